@@ -18,30 +18,30 @@ pub(crate) use init::Init;
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  stopped as asked, or nothing wrong found
+  0  success, or clean shutdown
   1  internal error: please report it
-  2  configuration: a property, a right or a missing object; the message says what to do
-  3  gap: rows may already be missing; the message says what is known and how to go on
-  4  poison: an event that cannot become a record
-  5  gave up retrying, which happens only with errors.max.retries or errors.retry.timeout";
+  2  configuration: an invalid property, or a missing permission or object
+  3  gap: rows may already be missing; the message describes the recovery
+  4  poison: an event cannot be published or applied
+  5  unavailable: `run` exceeded errors.max.retries or errors.retry.timeout, or another command cannot connect";
 
 const RECONCILE_CODES: &str = "\
 Exit codes:
   0  no difference, or all repaired
   1  internal error: please report it
-  2  configuration, or another run of this name is under way
-  3  differences
-  5  a side cannot be reached";
+  2  configuration error, or another run with this name is in progress
+  3  differences found
+  5  a database or Kafka is unreachable";
 
 const EXAMPLES: &str = "\
 Examples:
-  walpost init                                   write a connector file for a database
-  walpost validate orders.json                   is the file right?
-  walpost check -w worker.properties orders.json  and do database and brokers agree?
+  walpost init                                    generate a connector file
+  walpost validate orders.json                    validate it offline
+  walpost check -w worker.properties orders.json  check it against Postgres and Kafka
   walpost run -w worker.properties orders.json    run it
-  walpost offsets show orders.json                how far is it?
-  walpost dlq list orders.json                   what could not be published?
-  walpost config | less                           what can I say?";
+  walpost offsets show orders.json                show the stored offset
+  walpost dlq list orders.json                    list dead-letter records
+  walpost config | less                           list all properties";
 
 const COMPLETIONS: &str = "\
 Examples:
@@ -74,13 +74,13 @@ fn long_version() -> &'static str {
 /// How to log. Logs go to standard error.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Logging {
-    /// Least level to log: error, warn, info, debug, trace.
+    /// Minimum log level.
     ///
-    /// The variable WALPOST_LOG takes a finer filter, for example
-    /// `info,walpost::source=debug`; this option wins.
+    /// WALPOST_LOG takes a per-module filter, such as `info,walpost::source=debug`,
+    /// and overrides this option.
     #[arg(long, global = true, value_name = "LEVEL")]
     pub(crate) log_level: Option<Level>,
-    /// Form of a log line.
+    /// Log format.
     #[arg(long, global = true, value_name = "FORMAT", default_value = "text")]
     pub(crate) log_format: LogFormat,
 }
@@ -88,13 +88,13 @@ pub(crate) struct Logging {
 /// A log level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Level {
-    /// What stops a connector.
+    /// Failures that stop a connector.
     Error,
-    /// What needs attention.
+    /// Conditions that need attention.
     Warn,
-    /// What happens.
+    /// Normal operation.
     Info,
-    /// What it takes to see why.
+    /// Diagnostic detail.
     Debug,
     /// Everything.
     Trace,
@@ -116,55 +116,55 @@ impl Logging {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Ask a database for its outbox and write a connector file that works.
+    /// Inspect a database and generate a connector file.
     ///
-    /// Finds the outbox table, the names of its columns, and the slot and publication of whoever reads it
-    /// now. What the database lacks is installed if you want it, and shown before.
+    /// Detects the outbox table, its columns, and any existing slot and publication. Shows the SQL for
+    /// missing objects and offers to run it.
     #[command(after_help = init::AFTER_HELP)]
     Init(Init),
     /// Run connectors until stopped.
     ///
-    /// One process runs one or many. SIGTERM, SIGINT and SIGHUP stop it cleanly: the transaction at
-    /// hand is finished, delivered and stored. A second signal stops it at once. When one connector stops by
-    /// itself the others go on; the process exits when none is left.
+    /// SIGTERM, SIGINT and SIGHUP shut down gracefully: the current transaction is delivered and its offset
+    /// stored. A second signal exits immediately. If one connector fails the others continue; the process
+    /// exits when none is left.
     ///
-    /// Without connector files it takes the place of Kafka Connect's distributed workers, runs the
-    /// connectors of their cluster, and never ends by itself.
+    /// Without connector files it runs in cluster mode: it replaces Kafka Connect's distributed workers,
+    /// runs the connectors in their config topic, and keeps running when they fail.
     #[command(after_help = EXIT_CODES)]
     Run(Files),
-    /// Try everything that `run` needs, change nothing, say what is wrong and what to do.
+    /// Check the configuration against Postgres and Kafka, without changing anything.
     ///
-    /// Connects to Postgres and Kafka, looks at the slot, the publication, the tables, the rights and
-    /// the stored position, and says what `run` would do.
+    /// Checks the slot, publication, tables, permissions and stored offset. Reports what `run` would do,
+    /// and a remedy for each problem.
     #[command(after_help = EXIT_CODES)]
     Check(Files),
-    /// Read the configuration only, without connecting anywhere.
+    /// Validate the configuration without connecting.
     ///
-    /// Tells every problem at once. Placeholders are resolved, so the files and variables that they
+    /// Reports all problems at once. Placeholders are resolved, so the files and variables that they
     /// name must exist.
     #[command(after_help = EXIT_CODES)]
     Validate(Files),
-    /// Look at a connector's stored position, or move it.
+    /// Show, set or reset a connector's offsets.
     Offsets {
         #[command(subcommand)]
         action: Offsets,
     },
-    /// Look at the events that could not be published, publish them after all, or give them up.
+    /// List, show, replay or discard records in the dead-letter queue.
     ///
     /// Works while the connector runs.
     Dlq {
         #[command(subcommand)]
         action: Dlq,
     },
-    /// Compare business rows, events and read model, and say where they differ.
+    /// Compare business rows, events and read model, and report differences.
     ///
-    /// Works while all of them move: what is only on its way is no difference. Changes nothing without
+    /// Safe under load: events in flight do not count as differences. Repairs nothing without
     /// `--repair`.
     #[command(after_help = RECONCILE_CODES)]
     Reconcile {
         #[command(flatten)]
         which: ReconcileOptions,
-        /// Form of the answer.
+        /// Output format.
         #[arg(long, default_value = "text")]
         format: LetterFormat,
         /// Worker file, as for `run`.
@@ -174,25 +174,25 @@ pub(crate) enum Command {
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
-    /// Print every property: type, default, meaning, and whether it works.
+    /// Print the configuration reference.
     Config {
-        /// Form of the answer.
+        /// Output format.
         #[arg(long, default_value = "md")]
         format: ReferenceFormat,
     },
-    /// Print what makes a shell complete commands, options and file names.
+    /// Print a shell completion script.
     #[command(after_help = COMPLETIONS)]
     Completions {
         /// The shell.
         shell: Shell,
     },
-    /// Write the manual pages into a folder, for packages.
+    /// Write the man pages to a directory.
     #[command(hide = true)]
     ManPages {
-        /// It must exist.
+        /// An existing directory.
         folder: PathBuf,
     },
-    /// Ask a health endpoint: exit code 0 when it answers 200, else 1.
+    /// Query a health endpoint; exit with 0 on HTTP 200, otherwise 1.
     ///
     /// For container health checks, where there is no shell and no other HTTP client.
     #[command(hide = true)]
@@ -205,15 +205,15 @@ pub(crate) enum Command {
 /// Which files to read.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Files {
-    /// Worker file, as Kafka Connect's connect-standalone and connect-distributed take it.
+    /// Worker file, in the format of connect-standalone or connect-distributed.
     ///
-    /// Worker properties may also stand in the connector's file, which wins, or in CONNECT_*
-    /// variables, which come last.
+    /// Worker properties in the connector file override this file, which overrides CONNECT_*
+    /// variables.
     #[arg(short, long, value_name = "WORKER.properties")]
     pub(crate) worker: Option<PathBuf>,
     /// Connector files: JSON as for Kafka Connect, or .properties.
     ///
-    /// Without any, the connectors are those of the Connect cluster whose topics the worker file names.
+    /// Without any, connectors are read from config.storage.topic (cluster mode).
     #[arg(value_name = "CONNECTOR")]
     pub(crate) connectors: Vec<PathBuf>,
 }
@@ -224,72 +224,74 @@ pub(crate) struct OneFile {
     /// Worker file, as for `run`.
     #[arg(short, long, value_name = "WORKER.properties")]
     pub(crate) worker: Option<PathBuf>,
-    /// Connector file, as for `run`; or the name of a connector in the Connect cluster whose topics the
-    /// worker file names.
+    /// Connector file or, in cluster mode, connector name.
     #[arg(value_name = "CONNECTOR")]
     pub(crate) connector: PathBuf,
 }
 
-/// What to do with the stored position. The connector must not be running for `set` and `reset`.
+/// Offset commands. Stop the connector before `set` and `reset`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Offsets {
-    /// Show the stored position beside the slot's and the server's.
+    /// Show the stored offset, the slot's LSN and the server's LSN.
     Show(OneFile),
-    /// Store a position, so that the next run goes on from there.
+    /// Set the offset from which the next run resumes. Stop the connector first.
     ///
-    /// Events before it are not published any more; events after it that were published already
-    /// come again.
+    /// Events before it are skipped. Events after it are published, even if they were published
+    /// before.
     #[command(after_help = "Example:\n  walpost offsets set orders.json 16/B374D848")]
     Set {
         #[command(flatten)]
         file: OneFile,
-        /// The position: end of a commit, as `X/Y`.
+        /// End LSN of a commit, as `X/Y`.
         #[arg(value_name = "LSN")]
         lsn: Lsn,
     },
-    /// Forget the stored position, so that the next run starts as if it were the first.
+    /// Delete the connector's offsets. Stop the connector first.
+    ///
+    /// A source resumes from its slot, if there is one. For a sink this also deletes its inbox rows, so
+    /// every event still in the topics is applied again.
     Reset(OneFile),
 }
 
 /// What to do with dead letters.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Dlq {
-    /// List dead letters: when, where, why, and whether they wait; not what is in them.
+    /// List dead-letter records with time, origin, error and state, without payloads.
     List {
         #[command(flatten)]
         file: OneFile,
         #[command(flatten)]
         which: Which,
-        /// Also those that were replayed or discarded.
+        /// Include replayed and discarded records.
         #[arg(long)]
         all: bool,
-        /// Form of the answer.
+        /// Output format.
         #[arg(long, default_value = "text")]
         format: LetterFormat,
     },
-    /// Show dead letters with everything that is in them, payloads too.
+    /// Show dead-letter records in full, including payloads.
     Show {
         #[command(flatten)]
         file: OneFile,
         #[command(flatten)]
         which: Which,
     },
-    /// Publish dead letters, in order, by the configuration as it is now.
+    /// Replay dead-letter records in order, using the current configuration.
     ///
-    /// An aggregate of which no letter waits any more is released: its events are published again.
+    /// A blocked aggregate is released once it has no pending records.
     #[command(after_help = "Example:\n  walpost dlq replay orders.json --aggregate 4711")]
     Replay {
         #[command(flatten)]
         file: OneFile,
         #[command(flatten)]
         which: Which,
-        /// Every letter that waits.
+        /// Select all pending records.
         #[arg(long, required_unless_present_any = CONDITIONS, conflicts_with_all = CONDITIONS)]
         all: bool,
     },
-    /// Give dead letters up: they are never published.
+    /// Discard dead-letter records, so that they are never published.
     ///
-    /// An aggregate of which no letter waits any more is released.
+    /// A blocked aggregate is released once it has no pending records.
     #[command(
         after_help = "Example:\n  walpost dlq discard orders.json --event 0192f0c1-0000-7000-8000-000000000000"
     )]
@@ -298,7 +300,7 @@ pub(crate) enum Dlq {
         file: OneFile,
         #[command(flatten)]
         which: Which,
-        /// Every letter that waits.
+        /// Select all pending records.
         #[arg(long, required_unless_present_any = CONDITIONS, conflicts_with_all = CONDITIONS)]
         all: bool,
     },
@@ -310,16 +312,16 @@ const CONDITIONS: [&str; 4] = ["event", "aggregate", "since", "until"];
 /// Which dead letters; with several conditions, those that meet all of them.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Which {
-    /// Of this event, or of any of these.
+    /// Filter by event ID; repeatable.
     #[arg(long, value_name = "ID")]
     event: Vec<String>,
-    /// Of this aggregate, or of any of these.
+    /// Filter by aggregate ID; repeatable.
     #[arg(long, value_name = "ID")]
     aggregate: Vec<String>,
-    /// Set aside at this moment or later: `2026-01-31T12:00:00Z`, or `2h` for two hours ago.
+    /// Only records that failed at or after this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     since: Option<i64>,
-    /// Set aside before this moment.
+    /// Only records that failed before this time.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     until: Option<i64>,
 }
@@ -343,7 +345,9 @@ fn moment(text: &str) -> Result<i64, String> {
     };
     time.and_then(|time| time.duration_since(UNIX_EPOCH).ok())
         .and_then(|since| i64::try_from(since.as_millis()).ok())
-        .ok_or_else(|| "expected a moment like 2026-01-31T12:00:00Z or a span like 2h".to_owned())
+        .ok_or_else(|| {
+            "expected a timestamp like 2026-01-31T12:00:00Z or a duration like 2h".to_owned()
+        })
 }
 
 /// A time as RFC 3339 has it, or as Postgres prints it; without a zone it is UTC.
@@ -369,11 +373,11 @@ fn zoned(text: &str) -> Option<SystemTime> {
 /// What to compare, and what to do about it.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ReconcileOptions {
-    /// Only what changed since this moment: `2026-01-31T12:00:00Z`, or `2h` for two hours ago. Otherwise
-    /// reconcile.window.ms says how far back.
+    /// Compare changes since this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago. Defaults to
+    /// reconcile.window.ms.
     #[arg(long, value_name = "TIME", value_parser = moment, conflicts_with = "all")]
     since: Option<i64>,
-    /// Everything, whenever it changed.
+    /// Compare all rows, regardless of age.
     #[arg(long)]
     all: bool,
     /// Run reconcile.repair.log for each MISSING_EVENT, or reconcile.repair.read for each MISMATCH_READ.
@@ -408,9 +412,9 @@ impl From<ReconcileOptions> for ReconcileRequest {
 /// Form of `dlq list` and `reconcile`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LetterFormat {
-    /// One line each.
+    /// Plain text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 

@@ -13,63 +13,63 @@ Examples:
   walpost init --print-sql | psql shop
 
 Exit codes:
-  0  the file is written and `check` has nothing to say, except perhaps that Kafka is out of reach from here
-  2  an answer is missing, or something is left to do, which is told
-  5  the database cannot be reached";
+  0  the file is written and passes `check`, except that Kafka may be unreachable
+  2  a required option is missing, or a reported step remains to be done
+  5  the database is unreachable";
 
-/// Each question has an option. Where nobody sits at a terminal nothing is asked: what is missing is named.
+/// Every prompt has an option. Without a terminal, missing options are reported instead.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Init {
-    /// The database: `postgresql://user:password@host:port/database`, as libpq or JDBC writes it.
+    /// Database URL in libpq or JDBC format: `postgresql://user:password@host:port/database`.
     ///
-    /// Without it PGHOST, PGPORT, PGUSER, PGDATABASE and PGSSLMODE count, as for psql.
+    /// Defaults to PGHOST, PGPORT, PGUSER, PGDATABASE and PGSSLMODE, as in psql.
     #[arg(long, value_name = "URL", help_heading = "Database")]
     url: Option<String>,
-    /// Its host, or the folder of its socket.
+    /// Database host, or Unix socket directory.
     #[arg(long, value_name = "HOST", help_heading = "Database")]
     host: Option<String>,
-    /// Its port.
+    /// Database port.
     #[arg(long, value_name = "PORT", help_heading = "Database")]
     port: Option<u16>,
-    /// Whom to log in as.
+    /// Role to connect as.
     #[arg(long, value_name = "ROLE", help_heading = "Database")]
     user: Option<String>,
-    /// Its name.
+    /// Database name.
     #[arg(long, value_name = "DATABASE", help_heading = "Database")]
     dbname: Option<String>,
-    /// The variable that holds the password, also when walpost runs; PGPASSWORD unless told otherwise.
+    /// Environment variable with the password, now and at run time. Defaults to PGPASSWORD.
     ///
-    /// A password from elsewhere is kept in a file of its own that only you can read.
+    /// A password from any other source is saved in a separate file that only you can read.
     #[arg(long, value_name = "VARIABLE", help_heading = "Database")]
     password_env: Option<String>,
-    /// The outbox table, where several look like one: `schema.table`.
+    /// Outbox table, as `schema.table`, if there are several candidates.
     #[arg(long, value_name = "TABLE", help_heading = "Database")]
     table: Option<String>,
-    /// The replication slot: one to take over, or the name of a new one.
+    /// Replication slot to take over or create.
     #[arg(long, value_name = "SLOT", help_heading = "Database")]
     slot: Option<String>,
-    /// Install what the database lacks: outbox table, publication, and a role with no other rights.
+    /// Create missing objects: outbox table, publication and a least-privilege role.
     #[arg(long, help_heading = "Database")]
     install: bool,
-    /// Print the statements for that and do nothing else.
+    /// Print the SQL that --install would run, and exit.
     #[arg(long, help_heading = "Database")]
     print_sql: bool,
-    /// Kafka's brokers.
+    /// Kafka bootstrap servers.
     #[arg(long, value_name = "HOST:PORT,…", help_heading = "Kafka")]
     bootstrap_servers: Option<String>,
-    /// Worker file that says how to reach Kafka, as for `run`.
+    /// Worker file with the Kafka connection settings, as for `run`.
     #[arg(short, long, value_name = "WORKER.properties", help_heading = "Kafka")]
     worker: Option<PathBuf>,
-    /// The file to write, named after the database unless told otherwise; with --sample a folder.
+    /// Output file, by default named after the database; a directory with --sample.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Write a whole example: an outbox, a read model that follows it, and a script that tries both.
+    /// Generate a complete example: an outbox, a read model and a script that exercises both.
     #[arg(long)]
     sample: bool,
-    /// Ask nothing: take the defaults, and install what the database lacks.
+    /// Do not prompt: accept the defaults and create missing objects.
     #[arg(short, long)]
     yes: bool,
-    /// Replace files that are there.
+    /// Overwrite existing files.
     #[arg(long)]
     force: bool,
 }
