@@ -3,14 +3,14 @@
 use super::{Family, Kind, refused, works};
 
 const DOC: &str = "As librdkafka documents it.";
-const REFUSED: &str = "Refused.";
+const REFUSED: &str = "Not supported.";
 
 /// Settings that only librdkafka knows.
 #[rustfmt::skip] // one row per property
 pub(in super::super) static LIBRDKAFKA: Family = Family {
     title: "librdkafka",
-    intro: "Settings of the client library itself, passed through where the Java names of the \
-            section before stand.",
+    intro: "Settings passed through to librdkafka, under the same prefixes as the Java client \
+            settings.",
     prefix: "producer.override.",
     properties: &[
         works("allow.auto.create.topics", Kind::Flag, "false", DOC),
@@ -82,11 +82,11 @@ pub(in super::super) static LIBRDKAFKA: Family = Family {
         works("topic.metadata.refresh.interval.ms", Kind::Number(-1, 3600000), "300000", DOC),
         works("topic.metadata.refresh.sparse", Kind::Flag, "true", DOC),
         refused("compression.codec", Kind::Text, "", REFUSED, "use compression.type"),
-        refused("delivery.report.only.error", Kind::Text, "", REFUSED, "acknowledgements are what positions are stored by"),
-        refused("enable.gapless.guarantee", Kind::Text, "", REFUSED, "it is always on: behind a batch that a broker refuses nothing is sent"),
+        refused("delivery.report.only.error", Kind::Text, "", REFUSED, "offset commits depend on delivery reports"),
+        refused("enable.gapless.guarantee", Kind::Text, "", REFUSED, "it is always enabled: nothing is sent after a rejected batch"),
         refused("max.in.flight", Kind::Text, "", REFUSED, "use max.in.flight.requests.per.connection"),
-        refused("message.send.max.retries", Kind::Text, "", REFUSED, "a record is sent again until it is delivered or refused"),
-        refused("message.timeout.ms", Kind::Text, "", REFUSED, "giving up on one record would leave a gap"),
+        refused("message.send.max.retries", Kind::Text, "", REFUSED, "a record is retried until it is delivered or rejected"),
+        refused("message.timeout.ms", Kind::Text, "", REFUSED, "discarding a record would leave a gap"),
         refused("metadata.broker.list", Kind::Text, "", REFUSED, "use bootstrap.servers"),
         refused("partitioner", Kind::Text, "", REFUSED, "consumers rely on Java's placement of keys"),
         refused("plugin.library.paths", Kind::Text, "", REFUSED, "libraries cannot be loaded"),

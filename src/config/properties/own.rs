@@ -7,8 +7,7 @@ pub(super) const UNKNOWN: Property = works(
     "unknown.properties",
     Kind::Choice(&["refuse", "warn"]),
     "refuse",
-    "What to do with a property that is not on this page. `warn` is what Connect does: it \
-     goes on as if the line were not there.",
+    "Whether an unknown property is rejected, or ignored with a warning.",
 );
 
 /// Walpost's own properties.
@@ -29,122 +28,111 @@ pub(in super::super) static OWN: Family = Family {
                 "prefer-standby",
             ]),
             "",
-            "Which of the hosts of `database.hostname` will do, in libpq's words. When absent: \
-             `primary` with several hosts, `any` with one. Streaming from a standby needs Postgres \
-             16, and a slot and a publication that are there.",
+            "Required server type, as in libpq. Defaults to `primary` with several hosts, `any` \
+             with one. A standby needs Postgres 16 and an existing slot and publication.",
         ),
         works(
             "slot.retained.wal.warn.bytes",
             Kind::Number(0, i64::MAX),
             "0",
-            "Warn when the slot holds back at least so many bytes of WAL; 0 is never.",
+            "Retained WAL at which to log a warning; 0 disables it.",
         ),
         works(
             "slot.retained.wal.unready.bytes",
             Kind::Number(0, i64::MAX),
             "0",
-            "Fail the readiness probe while the slot holds back at least so many bytes of WAL; 0 is \
-             never.",
+            "Retained WAL at which the readiness probe fails; 0 disables it.",
         ),
         works(
             "slot.retained.wal.drop.bytes",
             Kind::Number(0, i64::MAX),
             "0",
-            "Drop the slot and stop with exit code 3 when it holds back at least so many bytes of \
-             WAL, so that the server does not run out of disk; rows that were not delivered by then \
-             are given up. 0 is never.",
+            "Retained WAL at which to drop the slot and exit with code 3. Undelivered events are \
+             lost. 0 disables it.",
         ),
         works(
             "slot.retained.wal.drop.after.ms",
             Kind::Millis(0),
             "60000",
-            "How long the slot must have been at or above `slot.retained.wal.drop.bytes` without \
-             coming down before it is dropped; a backlog that is being worked off is left alone.",
+            "How long retained WAL must stay at or above `slot.retained.wal.drop.bytes`, without \
+             shrinking, before the slot is dropped.",
         ),
         works(
             "record.timestamp",
             Kind::Choice(&["commit", "processing"]),
             "commit",
-            "Record timestamp when no column gives one: the commit's time, the same after every \
-             restart, or the clock when the row is processed, as Debezium does.",
+            "Record timestamp when no column provides one: commit time, or processing time as in \
+             Debezium.",
         ),
         works(
             "event.timestamp.strict",
             Kind::Flag,
             "false",
-            "Read `table.field.event.timestamp` as Debezium does: only a column of type `timestamp`, \
-             and a moment before 1970 stops. By default the column may also be a `timestamptz` or a \
-             `date`, and a moment that Kafka cannot date (infinite, before 1970, after the year \
-             9999) is replaced by that of `record.timestamp`, counted and reported.",
+            "As in Debezium, require `table.field.event.timestamp` to be a `timestamp` from 1970 \
+             on. Otherwise `timestamptz` and `date` work too, and values outside 1970 to 9999 \
+             fall back to `record.timestamp` and are counted.",
         ),
         works(
             "snapshot.existing.slot",
             Kind::Choice(&["stream", "snapshot"]),
             "stream",
-            "What to do with a slot that exists when no position is stored: stream from where it \
-             stands, or, as Debezium does, publish the existing rows and stream what commits after \
-             that. Rows that were deleted between the slot and the snapshot are then not published.",
+            "With a slot but no stored offset: stream from the slot, or snapshot as Debezium \
+             does, which misses rows deleted before the snapshot.",
         ),
         works(
             "include.partitions",
             Kind::Flag,
             "true",
-            "Take the rows of a partition when `table.include.list` takes its root, under whichever \
-             of the two names the publication sends them. `false` is Debezium's way: only the name \
-             that is sent counts, so the rows of partitions that are sent under their own names are \
-             passed over.",
+            "Include the partitions of an included table. With `false`, as in Debezium, only the \
+             published table name is matched.",
         ),
         works(
             "publication.mismatch.strategy",
             Kind::Choice(&["stop", "warn"]),
             "stop",
-            "What to do with a publication that cannot deliver inserts into the outbox. `warn` is \
-             close to what Debezium does, which streams without a word and publishes nothing.",
+            "Action when the publication does not publish outbox inserts. With `warn` those \
+             events are lost.",
         ),
         works(
             "allow.reordering",
             Kind::Flag,
             "false",
-            "Let the producer's settings give up what keeps events in order and unlost: `acks=all`, \
-             idempotence, at most five requests in flight.",
+            "Allow producer settings that can reorder or lose events: `acks` below `all`, no \
+             idempotence, more than five requests in flight.",
         ),
         works(
             "tracing.propagate",
             Kind::Flag,
             "false",
-            "Carry the tracing context of `tracing.span.context.field` on: `traceparent`, \
-             `tracestate` and `baggage` in the column become headers before `id`. Debezium does it \
-             when OpenTelemetry's classes are installed, which they are not by default. walpost's own \
-             spans need the header `traceparent`, see operations.md.",
+            "Copy `traceparent`, `tracestate` and `baggage` from `tracing.span.context.field` to \
+             record headers, as Debezium does with OpenTelemetry installed.",
         ),
         works(
             "transaction.max.records",
             Kind::Number(1, 1_000_000_000),
             "500000",
-            "With exactly-once delivery: a Postgres transaction with more events than this is \
-             committed to Kafka in parts, with a position inside it. One that takes longer than half \
-             of the producer's `transaction.timeout.ms` is too.",
+            "With exactly-once delivery, split a Postgres transaction that has more events than \
+             this or exceeds half of `transaction.timeout.ms`.",
         ),
         works(
             "in.flight.max.bytes",
             Kind::Number(65_536, 4_294_967_296),
             "33554432",
-            "Bytes handed to Kafka and not yet acknowledged, at most; reading pauses above it.",
+            "Maximum unacknowledged bytes; reading pauses at the limit.",
         ),
         works(
             "in.flight.max.records",
             Kind::Number(1, 10_000_000),
             "40000",
-            "Records handed to Kafka and not yet acknowledged, at most.",
+            "Maximum unacknowledged records.",
         ),
         works(
             "errors.deadletterqueue.order",
             Kind::Choice(&["none", "aggregate"]),
             "none",
-            "What a dead letter means for later events of its aggregate. `none`: nothing, they are \
-             published. `aggregate`: they follow it into the dead-letter topic until the aggregate \
-             is released by `walpost dlq replay` or `walpost dlq discard`, so that no consumer sees \
-             an event without the one before it.",
+            "`aggregate`: after a dead-letter record, later events of its aggregate also go to \
+             the dead-letter topic until it is replayed or discarded. `none`: they are \
+             published.",
         ),
     ],
 };
