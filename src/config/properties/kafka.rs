@@ -31,7 +31,7 @@ pub(in super::super) static KAFKA: Family = Family {
         works("linger.ms", Kind::Millis(0), "5", "Wait for a fuller batch."),
         works("batch.size", Kind::Number(0, i32::MAX as i64), "1000000", "Maximum batch size in bytes. Values below the default are ignored, because they reduce throughput."),
         works("buffer.memory", Kind::Number(1024, i64::MAX), "33554432", "Bytes waiting to be sent."),
-        works("max.request.size", Kind::Number(1000, 1_000_000_000), "1048576", "Maximum record size in bytes."),
+        works("max.request.size", Kind::Number(1000, 1_000_000_000), "104855552", "Maximum record size in bytes. By default the topic's `max.message.bytes` is the effective limit."),
         works("compression.type", Kind::Choice(&["none", "gzip", "snappy", "lz4", "zstd"]), "none", "Compression."),
         works("compression.gzip.level", Kind::Number(-1, 9), "-1", "Level of gzip."),
         works("compression.lz4.level", Kind::Number(1, 17), "9", "Level of lz4."),
