@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the release binary and measures: first the router alone, then the whole, between a real
-# Postgres and a real Kafka that are started for it. benches/README.md says how to read the output.
+# Postgres and a real Kafka that are started for it. docs/benchmarks.md says how to read the output.
 #
 #   BENCH_PARTS=throughput,formats,latency   what to measure; also: recovery, reconcile, sink, fleet
 #   BENCH_ROWS=N                             rows of each backlog

@@ -20,7 +20,7 @@ services:
       - postgres
       - -c
       - wal_level=logical
-      # A connector that stays away must not fill the disk; see docs/operations.md.
+      # A connector that stays away must not fill the disk; see docs/wal-retention.md.
       - -c
       - max_slot_wal_keep_size=10GB
     environment:

@@ -10,7 +10,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No walpost answers Prometheus
-          runbook_url: docs/operations.md#walpostabsent
+          runbook_url: docs/alerts.md#walpostabsent
 
       - alert: WalpostNobodyActive
         # A reconciliation reads and is never active.
@@ -21,7 +21,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No process works for connector {{ $labels.connector }}
-          runbook_url: docs/operations.md#walpostnobodyactive
+          runbook_url: docs/alerts.md#walpostnobodyactive
 
       - alert: WalpostGone
         # No process has it any more, though others answer.
@@ -33,7 +33,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The process of connector {{ $labels.connector }} has ended
-          runbook_url: docs/operations.md#walpostgone
+          runbook_url: docs/alerts.md#walpostgone
 
       - alert: WalpostLate
         expr: walpost_lag_seconds{stage="delivered"} > 60
@@ -41,7 +41,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Events of {{ $labels.connector }} have waited for Kafka for {{ $value | humanizeDuration }}
-          runbook_url: docs/operations.md#walpostlate
+          runbook_url: docs/alerts.md#walpostlate
 
       - alert: WalpostSlow
         expr: |
@@ -50,7 +50,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: One event in a hundred of {{ $labels.connector }} takes {{ $value | humanizeDuration }} or longer
-          runbook_url: docs/operations.md#walpostslow
+          runbook_url: docs/alerts.md#walpostslow
 
       - alert: WalpostLagUnknown
         expr: |
@@ -64,14 +64,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Nobody tells {{ $labels.connector }} how far behind it is
-          runbook_url: docs/operations.md#walpostlagunknown
+          runbook_url: docs/alerts.md#walpostlagunknown
 
       - alert: WalpostSlotAtRisk
         expr: walpost_slot_wal_status{status=~"unreserved|lost"} == 1
         labels: { severity: critical }
         annotations:
           summary: Postgres gives the slot of {{ $labels.connector }} up, or has
-          runbook_url: docs/operations.md#walpostslotatrisk
+          runbook_url: docs/alerts.md#walpostslotatrisk
 
       - alert: WalpostSlotNearLimit
         expr: walpost_slot_safe_wal_bytes < 5e9 or walpost_slot_seconds_to_limit < 4 * 3600
@@ -79,7 +79,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The slot of {{ $labels.connector }} will soon hold back as much WAL as it may
-          runbook_url: docs/operations.md#walpostslotnearlimit
+          runbook_url: docs/alerts.md#walpostslotnearlimit
 
       - alert: WalpostSlotRetains
         expr: walpost_slot_retained_bytes > 50e9
@@ -87,7 +87,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The slot of {{ $labels.connector }} holds back {{ $value | humanize1024 }}B of WAL
-          runbook_url: docs/operations.md#walpostslotretains
+          runbook_url: docs/alerts.md#walpostslotretains
 
       - alert: WalpostEventsDropped
         # A series begins with its first event, which `increase` does not see.
@@ -97,7 +97,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Events of {{ $labels.connector }} were left out ({{ $labels.reason }})
-          runbook_url: docs/operations.md#walposteventsdropped
+          runbook_url: docs/alerts.md#walposteventsdropped
 
       - alert: WalpostDeadLetters
         expr: |
@@ -106,7 +106,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Events of {{ $labels.connector }} went to the dead-letter topic ({{ $labels.cause }})
-          runbook_url: docs/operations.md#walpostdeadletters
+          runbook_url: docs/alerts.md#walpostdeadletters
 
       - alert: WalpostSinkStands
         expr: |
@@ -117,7 +117,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Sink {{ $labels.connector }} has {{ $value }} records before it and applies none
-          runbook_url: docs/operations.md#walpostsinkstands
+          runbook_url: docs/alerts.md#walpostsinkstands
 
       - alert: WalpostEventWaits
         expr: walpost_oldest_waiting_seconds > 600
@@ -125,7 +125,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Sink {{ $labels.connector }} has waited for an earlier version for {{ $value | humanizeDuration }}
-          runbook_url: docs/operations.md#walposteventwaits
+          runbook_url: docs/alerts.md#walposteventwaits
 
       - alert: WalpostDifferent
         expr: walpost_reconcile_findings{class!="IN_FLIGHT"} > 0
@@ -133,11 +133,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.connector }}: {{ $value }} keys differ ({{ $labels.class }})"
-          runbook_url: docs/operations.md#walpostdifferent
+          runbook_url: docs/alerts.md#walpostdifferent
 
       - alert: WalpostNotCompared
         expr: time() - walpost_reconcile_last_run_timestamp_seconds > 3600
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.connector }}: last compared {{ $value | humanizeDuration }} ago"
-          runbook_url: docs/operations.md#walpostnotcompared
+          runbook_url: docs/alerts.md#walpostnotcompared

@@ -46,7 +46,7 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: No walpost answers Prometheus
-              runbook_url: docs/operations.md#walpostabsent
+              runbook_url: docs/alerts.md#walpostabsent
       - alertname: WalpostNobodyActive
         eval_time: 4m
         exp_alerts: []
@@ -56,7 +56,7 @@ tests:
           - exp_labels: { severity: critical, connector: orders }
             exp_annotations:
               summary: No process works for connector orders
-              runbook_url: docs/operations.md#walpostnobodyactive
+              runbook_url: docs/alerts.md#walpostnobodyactive
 
   - name: the process of one connector ends, and that of another goes on
     interval: 1m
@@ -74,7 +74,7 @@ tests:
           - exp_labels: { severity: critical, connector: billing }
             exp_annotations:
               summary: The process of connector billing has ended
-              runbook_url: docs/operations.md#walpostgone
+              runbook_url: docs/alerts.md#walpostgone
       - alertname: WalpostGone
         eval_time: 140m
         exp_alerts: []
@@ -95,7 +95,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, connector: view, state: streaming }
             exp_annotations:
               summary: Nobody tells view how far behind it is
-              runbook_url: docs/operations.md#walpostlagunknown
+              runbook_url: docs/alerts.md#walpostlagunknown
 
   - name: Kafka does not take the events, and Postgres does not answer
     interval: 1m
@@ -114,21 +114,21 @@ tests:
           - exp_labels: { severity: warning, instance: a, connector: orders, stage: delivered }
             exp_annotations:
               summary: Events of orders have waited for Kafka for 10m 0s
-              runbook_url: docs/operations.md#walpostlate
+              runbook_url: docs/alerts.md#walpostlate
       - alertname: WalpostSlow
         eval_time: 15m
         exp_alerts:
           - exp_labels: { severity: warning, connector: orders }
             exp_annotations:
               summary: One event in a hundred of orders takes 50s or longer
-              runbook_url: docs/operations.md#walpostslow
+              runbook_url: docs/alerts.md#walpostslow
       - alertname: WalpostLagUnknown
         eval_time: 15m
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, connector: orders, role: active }
             exp_annotations:
               summary: Nobody tells orders how far behind it is
-              runbook_url: docs/operations.md#walpostlagunknown
+              runbook_url: docs/alerts.md#walpostlagunknown
 
   - name: a slot that grows until the server gives it up
     interval: 1m
@@ -145,14 +145,14 @@ tests:
           - exp_labels: { severity: warning, instance: a, connector: orders }
             exp_annotations:
               summary: The slot of orders holds back 55.88GiB of WAL
-              runbook_url: docs/operations.md#walpostslotretains
+              runbook_url: docs/alerts.md#walpostslotretains
       - alertname: WalpostSlotNearLimit
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: critical, instance: a, connector: orders }
             exp_annotations:
               summary: The slot of orders will soon hold back as much WAL as it may
-              runbook_url: docs/operations.md#walpostslotnearlimit
+              runbook_url: docs/alerts.md#walpostslotnearlimit
       - alertname: WalpostSlotAtRisk
         eval_time: 9m
         exp_alerts: []
@@ -162,7 +162,7 @@ tests:
           - exp_labels: { severity: critical, instance: a, connector: orders, status: unreserved }
             exp_annotations:
               summary: Postgres gives the slot of orders up, or has
-              runbook_url: docs/operations.md#walpostslotatrisk
+              runbook_url: docs/alerts.md#walpostslotatrisk
 
   - name: the first event that is left out or becomes a dead letter, whose series begins with it
     interval: 1m
@@ -177,7 +177,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, connector: orders, reason: poison }
             exp_annotations:
               summary: Events of orders were left out (poison)
-              runbook_url: docs/operations.md#walposteventsdropped
+              runbook_url: docs/alerts.md#walposteventsdropped
       - alertname: WalpostEventsDropped
         eval_time: 50m
         exp_alerts: []
@@ -187,7 +187,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, connector: view, cause: poison }
             exp_annotations:
               summary: Events of view went to the dead-letter topic (poison)
-              runbook_url: docs/operations.md#walpostdeadletters
+              runbook_url: docs/alerts.md#walpostdeadletters
       - alertname: WalpostDeadLetters
         eval_time: 50m
         exp_alerts: []
@@ -209,14 +209,14 @@ tests:
           - exp_labels: { severity: critical, connector: view }
             exp_annotations:
               summary: Sink view has 7 records before it and applies none
-              runbook_url: docs/operations.md#walpostsinkstands
+              runbook_url: docs/alerts.md#walpostsinkstands
       - alertname: WalpostEventWaits
         eval_time: 20m
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, connector: view }
             exp_annotations:
               summary: Sink view has waited for an earlier version for 20m 0s
-              runbook_url: docs/operations.md#walposteventwaits
+              runbook_url: docs/alerts.md#walposteventwaits
 
   - name: keys that differ, and comparisons that stopped
     interval: 1m
@@ -231,7 +231,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, connector: compare, class: MISSING_EVENT }
             exp_annotations:
               summary: "compare: 2 keys differ (MISSING_EVENT)"
-              runbook_url: docs/operations.md#walpostdifferent
+              runbook_url: docs/alerts.md#walpostdifferent
       - alertname: WalpostNotCompared
         eval_time: 59m
         exp_alerts: []
@@ -241,4 +241,4 @@ tests:
           - exp_labels: { severity: warning, instance: a, connector: compare }
             exp_annotations:
               summary: "compare: last compared 1h 10m 0s ago"
-              runbook_url: docs/operations.md#walpostnotcompared
+              runbook_url: docs/alerts.md#walpostnotcompared

@@ -8,7 +8,7 @@
 --    lag_bytes grows without end          nobody reads, or Kafka does not take: see /status
 --    wal_status extended                  more than max_wal_size is held back: look soon
 --    wal_status unreserved                at the next checkpoint the slot may be lost: act now
---    wal_status lost                      rows are missing: see operations.md, exit code 3
+--    wal_status lost                      rows are missing: see docs/troubleshooting.md#gaps-exit-code-3
 --    safe_wal_size                        bytes until then; NULL without max_slot_wal_keep_size
 --    inactive_since, invalidation_reason  from Postgres 17 on
 WITH server AS (

@@ -211,7 +211,7 @@ fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
             what: "the replication slot is lost".to_owned(),
             seconds: None,
             cause: sample.invalidation_reason.clone(),
-            remedy: "events may be missing: docs/operations.md, exit code 3, has the ways to go on",
+            remedy: "events may be missing; see docs/troubleshooting.md#gaps-exit-code-3",
         });
     lost.into_iter().chain(known).collect()
 }

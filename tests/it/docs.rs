@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use crate::resend::scene;
 
-/// `docs/guarantees.md` names, for each promise, the tests that break without it.
+/// `tests/guarantees.md` names, for each promise, the tests that break without it.
 #[test]
 fn every_test_that_a_guarantee_names_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
+    let page = fs::read_to_string(root.join("tests/guarantees.md")).unwrap();
     let sources = sources(&root.join("src")) + &sources(&root.join("tests"));
     let named: Vec<&str> = page
         .split('`')
@@ -23,7 +23,7 @@ fn every_test_that_a_guarantee_names_exists() {
     for name in named {
         assert!(
             sources.contains(&format!("fn {name}(")),
-            "docs/guarantees.md names {name}, which is no test"
+            "tests/guarantees.md names {name}, which is no test"
         );
     }
 }
@@ -49,11 +49,13 @@ fn rust_files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// `docs/consistency.md`: each statement works, and does what the page says.
+/// Each SQL sample works, and does what its page says.
 #[test]
-fn the_statements_of_the_consistency_page_work() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/consistency.md");
-    let page = fs::read_to_string(page).unwrap();
+fn the_sql_samples_of_the_inbox_and_outbox_pages_work() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = ["docs/inbox.md", "docs/outbox.md"]
+        .map(|page| fs::read_to_string(root.join(page)).unwrap())
+        .concat();
     let blocks = page.split("```sql\n").skip(1);
     let blocks: Vec<&str> = blocks.filter_map(|rest| rest.split("```").next()).collect();
     let mut scene = scene(&["outbox.sql", "cleanup.sql", "guards.sql", "inbox.sql"]);

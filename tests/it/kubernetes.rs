@@ -19,14 +19,14 @@ use crate::support::{Scene, Walpost, cleanup, http, ports, services, wait};
 /// The oldest version of Kubernetes that the chart is for, and the newest with schemas here.
 const VERSIONS: [&str; 2] = ["1.27", "1.37"];
 
-/// What README.md shows, and `kubernetes/walpost.yaml` is made with.
+/// What docs/kubernetes.md shows, and `kubernetes/walpost.yaml` is made with.
 const VALUES: &str = "kubernetes/values.yaml";
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// `helm COMMAND` with the chart, the values of README.md, and these.
+/// `helm COMMAND` with the chart, the values of docs/kubernetes.md, and these.
 fn helm(tools: &Path, words: &[&str], values: &Value) -> Output {
     let more = cleanup::folder("helm").join("values.json");
     fs::write(&more, values.to_string()).unwrap();
@@ -268,13 +268,16 @@ fn the_plain_manifests_are_those_of_the_chart() {
     );
 }
 
-/// README.md shows the values that the manifests are made with.
+/// docs/kubernetes.md shows the values that the manifests are made with.
 #[test]
-fn the_values_that_the_readme_shows_are_those_that_are_tested() {
+fn the_values_that_the_manual_shows_are_those_that_are_tested() {
     let values = fs::read_to_string(root().join(VALUES)).unwrap();
     let shown: String = values.lines().map(|line| format!("    {line}\n")).collect();
-    let readme = fs::read_to_string(root().join("README.md")).unwrap();
-    assert!(readme.contains(&shown), "README.md and {VALUES} differ");
+    let page = fs::read_to_string(root().join("docs/kubernetes.md")).unwrap();
+    assert!(
+        page.contains(&shown),
+        "docs/kubernetes.md and {VALUES} differ"
+    );
 }
 
 /// A pod of the chart, run by the test in place of a kubelet.
@@ -329,7 +332,7 @@ impl Pod {
     }
 }
 
-/// The addresses of a test's servers, for the values of README.md.
+/// The addresses of a test's servers, for the values of docs/kubernetes.md.
 fn here(scene: &Scene) -> Value {
     let topic = format!("{}.${{routedByValue}}", scene.name);
     json!({

@@ -172,13 +172,13 @@ fn every_query_of_board_and_rules_finds_what_it_asks_for() {
     let mut wanted = queries(&board);
     assert!(wanted.len() > 25, "the board has its queries");
 
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/alerts.md");
     let page = fs::read_to_string(page).unwrap();
     let rules = prometheus.rules();
     for rule in &rules {
         let name = rule["name"].as_str().unwrap();
         assert_eq!(rule["health"], "ok", "{rule}");
-        let paragraph = format!("docs/operations.md#{}", name.to_lowercase());
+        let paragraph = format!("docs/alerts.md#{}", name.to_lowercase());
         assert_eq!(rule["annotations"]["runbook_url"], paragraph, "{name}");
         assert!(
             page.contains(&format!("\n### {name}\n")),

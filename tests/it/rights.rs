@@ -1,4 +1,4 @@
-//! The least rights on a broker with an authorizer, as `docs/operations.md` lists them.
+//! The least rights on a broker with an authorizer, as `docs/kafka.md` lists them.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Faults that people who run this kind of software have reported, each done to walpost.
 //!
 //! A test here does what the report did, on real servers, and asks what should have happened
-//! instead. `docs/known-faults.md` lists all of them, with the tests elsewhere that answer one.
+//! instead. `tests/regressions/README.md` lists all of them, with the tests elsewhere that answer one.
 
 mod connections;
 mod decoding;
@@ -83,7 +83,7 @@ fn own_tests() -> BTreeSet<String> {
 #[test]
 fn every_known_fault_has_its_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = std::fs::read_to_string(root.join("docs/known-faults.md")).unwrap();
+    let page = std::fs::read_to_string(root.join("tests/regressions/README.md")).unwrap();
     let unit_tests = crate::docs::sources(&root.join("src"));
     let own = own_tests();
     let mut found: BTreeMap<String, usize> = BTreeMap::new();

@@ -125,7 +125,7 @@ pub struct Publication {
 }
 
 /// `publication.autocreate.mode`. All modes that create do so for the outbox tables only; see
-/// docs/differences-from-debezium.md.
+/// docs/debezium-compatibility.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Autocreate {
     /// Create when missing; for every table of the database only on Debezium's explicit word.

@@ -9,7 +9,7 @@ use crate::herder::State;
 pub(super) const STUCK: f64 = 30.0;
 
 /// Events that are later than this are worth a look, also while they move. As the alert in
-/// docs/operations.md.
+/// docs/alerts.md.
 const LATE: f64 = 60.0;
 
 /// A slot that reaches its limit sooner is, too.
@@ -141,7 +141,7 @@ fn warnings(figures: &Figures) -> Vec<Note> {
     if let Some(late) = late.filter(|_| figures.obstacles.is_empty() && figures.state != "paused") {
         let remedy = match figures.events_per_second > 0.0 {
             true => {
-                "It is moving. If it does not catch up, docs/operations.md says what limits it."
+                "It is moving. If it does not catch up, docs/alerts.md#walpostlate says what limits it."
             }
             false => "Nothing arrives in Kafka. A large transaction may be on its way.",
         };
