@@ -11,9 +11,6 @@ use super::settings::{Setting, Settings};
 use super::transforms::Offered;
 use super::{converters, transforms, value};
 
-/// The three converter properties.
-pub(super) const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "header.converter"];
-
 /// What stands before the settings of Kafka producers and consumers in a connector's file.
 pub(super) const CLIENT_PREFIXES: [&str; 4] = [
     "producer.override.",
@@ -211,7 +208,7 @@ fn topic_group_scope(settings: &Settings, rest: &str) -> Scope {
 
 /// `<key|value|header>.converter.…`, with any depth of delegates.
 fn converter_scope(settings: &Settings, name: &str) -> Option<Scope> {
-    let converter = CONVERTERS
+    let converter = converters::CONVERTERS
         .iter()
         .find(|converter| name.starts_with(&format!("{converter}.")))?;
     let mut prefix = format!("{converter}.");

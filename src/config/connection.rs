@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::hosts::{self, Host, SessionTarget};
+use super::hosts;
 use super::problem::Findings;
 use super::properties::SINK;
 use super::secret::Secret;
 use super::settings::{Setting, Settings, View};
-use super::validated::{Database, SslMode, Tls};
+use super::validated::{Database, Host, SessionTarget, SslMode, Tls};
 use super::value;
 
 const URL: &str = "connection.url";

@@ -1,30 +1,7 @@
 //! What one file describes, and what files of every kind have.
 
-use std::sync::Arc;
-
 use super::problem::Findings;
 use super::settings::Settings;
-use super::validated::{Connector, Worker};
-use super::{reconcile, sink, source};
-
-/// Reads a connector whose properties were checked one by one.
-pub(super) fn read(
-    settings: &Settings,
-    worker_settings: &Settings,
-    worker: &Worker,
-    findings: &mut Findings,
-) -> Connector {
-    if is_reconciliation(settings) {
-        let reconciliation = reconcile::read(settings, worker_settings, worker, findings);
-        return Connector::Reconciliation(Arc::new(reconciliation));
-    }
-    if is_sink(settings) {
-        let sink = sink::read(settings, worker_settings, worker, findings);
-        return Connector::Sink(Arc::new(sink));
-    }
-    let source = source::read(settings, worker_settings, worker, findings);
-    Connector::Source(Arc::new(source))
-}
 
 /// Debezium's connector, whose place a source takes, and the short names that Connect has for it.
 pub(crate) const POSTGRES_CLASSES: [&str; 3] = [
@@ -37,10 +14,13 @@ pub(crate) const SINK_CLASS: &str = "walpost.Sink";
 /// What it calls a reconciliation.
 pub(crate) const RECONCILIATION_CLASS: &str = "walpost.Reconcile";
 
+/// What makes a file a reconciliation.
+pub(super) const BUSINESS: &str = "reconcile.business";
+
 /// Whether the file compares a source with a read side, whose topics it names too.
 pub(super) fn is_reconciliation(settings: &Settings) -> bool {
     is(settings, RECONCILIATION_CLASS, || {
-        settings.get(reconcile::BUSINESS).is_some()
+        settings.get(BUSINESS).is_some()
     })
 }
 

@@ -1,10 +1,12 @@
 //! The converters of a connector, worker defaults applied as Connect applies them.
 
-use super::check::CONVERTERS;
 use super::problem::Findings;
 use super::properties::{CONVERTER, FRAMEWORK};
 use super::settings::Settings;
 use super::validated::{Converter, Converters, JsonConverter};
+
+/// The three converter properties.
+pub(super) const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "header.converter"];
 
 /// Reads the three converters.
 pub(super) fn read(connector: &Settings, worker: &Settings, findings: &mut Findings) -> Converters {

@@ -3,17 +3,59 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::PathBuf;
 
+use super::assemble::assemble;
 use super::check::belongs_to_worker;
 use super::connector::is_sink;
+use super::environment::{self, ENVIRONMENT};
+use super::files;
 use super::files::Pairs;
-use super::load::{LoadRequest, Loaded, assemble};
 use super::placeholder::Placeholders;
-use super::problem::{Findings, Problem};
+use super::problem::{Findings, Notice, Problem};
 use super::settings::{Setting, Settings};
-use super::validated::{Config, Connector};
+use super::validated::{Connector, Worker};
 use super::written::{Properties, is_secret};
-use super::{ENVIRONMENT, environment, files};
+
+/// Everything one process runs: the worker's settings and one or more connectors.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// Settings shared by all connectors of the process.
+    pub worker: Worker,
+    /// The connectors, in the order of the command line.
+    pub connectors: Vec<Connector>,
+    /// What it was made of.
+    pub definition: Definition,
+}
+
+/// What to load.
+#[derive(Clone, Default)]
+pub struct LoadRequest {
+    /// The worker file, `.properties`.
+    pub worker_file: Option<PathBuf>,
+    /// The connectors' files, JSON or `.properties`.
+    pub connector_files: Vec<PathBuf>,
+    /// The environment, for `CONNECT_*` and `${env:…}`.
+    pub environment: Vec<(String, String)>,
+}
+
+/// A configuration and what there is to say about it.
+#[derive(Debug, Clone)]
+pub struct Loaded {
+    /// The configuration.
+    pub config: Config,
+    /// Remarks for the operator.
+    pub notices: Vec<Notice>,
+}
+
+/// Loads a configuration: connector file before worker file before environment.
+///
+/// # Errors
+/// Every problem found, none of which shows a secret.
+pub fn load(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
+    let mut findings = Findings::default();
+    Definition::read(request, &mut findings)?.resolve_with(findings)
+}
 
 /// Names and values of one file, and where they come from.
 type Written = (String, Pairs);

@@ -2,6 +2,9 @@
 
 use super::files::Pairs;
 
+/// Name of the environment in messages.
+pub(super) const ENVIRONMENT: &str = "environment";
+
 /// Short names of the Debezium image.
 const SHORT: [(&str, &str); 9] = [
     ("BOOTSTRAP_SERVERS", "bootstrap.servers"),

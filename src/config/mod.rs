@@ -3,6 +3,7 @@
 //! Owns every property name, default and error text of the configuration. Opens nothing but the
 //! files it is given and the ones that placeholders name, and never prints a secret.
 
+mod assemble;
 mod check;
 mod connection;
 mod connector;
@@ -18,7 +19,6 @@ mod files;
 mod hosts;
 mod java;
 mod kafka;
-mod load;
 mod placeholder;
 mod plugins;
 mod problem;
@@ -45,10 +45,8 @@ use std::sync::Arc;
 pub use connection::database_at;
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 pub use date_pattern::{DatePattern, DatePatternError};
-pub use definition::Definition;
-pub use hosts::{Host, SessionTarget};
+pub use definition::{Config, Definition, LoadRequest, Loaded, load};
 pub use java::RegexError;
-pub use load::{LoadRequest, Loaded, load};
 pub use plugins::{Plugin, plugins};
 pub use problem::{Notice, Problem};
 pub use rest::users;
@@ -61,9 +59,6 @@ pub use written::Properties;
 
 use problem::Findings;
 use settings::{Setting, Settings};
-
-/// Name of the environment in messages.
-const ENVIRONMENT: &str = "environment";
 
 /// Worker properties for [`source_from_pairs`].
 #[derive(Clone, Default)]
@@ -88,7 +83,7 @@ pub fn source_from_pairs(
     };
     let worker = settings("worker", worker.0.clone());
     let connector = settings(origin, pairs);
-    let (_, mut connectors, _) = load::assemble(&[worker], &[connector], Findings::default())?;
+    let (_, mut connectors, _) = assemble::assemble(&[worker], &[connector], Findings::default())?;
     // One set of properties went in, so one connector comes out.
     match connectors.remove(0) {
         Connector::Source(source) => Ok(Arc::unwrap_or_clone(source)),

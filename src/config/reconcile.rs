@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
+use super::connector::BUSINESS;
 use super::problem::Findings;
 use super::properties::{CONNECTOR, RECONCILE, SINK};
 use super::settings::{Settings, View};
 use super::statement::{Parameter, SqlType, Statement};
 use super::validated::{Query, ReadModel, Reconciliation, Worker};
 use super::{connection, connector, database, kafka, sink};
-
-/// What makes a file a reconciliation.
-pub(super) const BUSINESS: &str = "reconcile.business";
 
 /// What a statement that repairs may name.
 const PARAMETERS: [Parameter; 4] = [

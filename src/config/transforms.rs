@@ -8,7 +8,6 @@ pub(super) use router::adjustment;
 
 use super::problem::Findings;
 use super::properties::{PREDICATE, TRANSFORM};
-use super::rewriter::TopicRewriter;
 use super::settings::{Settings, View};
 use super::validated::{Predicate, PredicateTest, Transform};
 use super::{java, value};
@@ -151,22 +150,4 @@ pub(super) fn predicate_class(class: &str) -> Result<&str, String> {
              RecordIsTombstone"
         )),
     }
-}
-
-/// What two options, an expression and its replacement, do to a topic.
-fn rewriter(
-    view: &View<'_>,
-    regex: &str,
-    replacement: &str,
-    findings: &mut Findings,
-) -> Option<TopicRewriter> {
-    let (regex, text) = (view.text(regex), view.text(replacement));
-    // An invalid expression was found when the property was checked.
-    let (whole, first) = (java::whole(&regex).ok()?, java::anywhere(&regex).ok()?);
-    TopicRewriter::new(whole, first, &text)
-        .map_err(|error| {
-            let problem = format!("{text:?} is not valid: {error}");
-            view.problem(replacement, problem, findings);
-        })
-        .ok()
 }

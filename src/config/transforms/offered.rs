@@ -1,8 +1,7 @@
 //! The transforms that work. All that `config` knows of one stands here and nowhere else: its class,
 //! its options with their documentation, and how they are read.
 
-use super::router::ROUTER;
-use super::{rewriter, router};
+use super::router::{self, ROUTER, rewriter};
 use crate::config::date_pattern::DatePattern;
 use crate::config::problem::Findings;
 use crate::config::properties::{CONNECTOR, Family, Kind, Property, works};

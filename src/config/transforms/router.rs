@@ -1,11 +1,11 @@
 //! The Event Router's own options.
 
-use super::rewriter;
 use crate::config::problem::Findings;
 use crate::config::properties::{Family, Kind, OWN, no_effect, works};
+use crate::config::rewriter::TopicRewriter;
 use crate::config::settings::View;
 use crate::config::validated::{Expand, InvalidOp, NameAdjustment, Place, Placement, Router};
-use crate::config::value;
+use crate::config::{java, value};
 
 /// Options of `io.debezium.transforms.outbox.EventRouter`.
 pub(super) const ROUTER: Family = Family {
@@ -221,4 +221,22 @@ pub(in crate::config) fn adjustment(word: &str) -> NameAdjustment {
         "avro_unicode" => NameAdjustment::AvroUnicode,
         _ => NameAdjustment::None,
     }
+}
+
+/// What two options, an expression and its replacement, do to a topic.
+pub(super) fn rewriter(
+    view: &View<'_>,
+    regex: &str,
+    replacement: &str,
+    findings: &mut Findings,
+) -> Option<TopicRewriter> {
+    let (regex, text) = (view.text(regex), view.text(replacement));
+    // An invalid expression was found when the property was checked.
+    let (whole, first) = (java::whole(&regex).ok()?, java::anywhere(&regex).ok()?);
+    TopicRewriter::new(whole, first, &text)
+        .map_err(|error| {
+            let problem = format!("{text:?} is not valid: {error}");
+            view.problem(replacement, problem, findings);
+        })
+        .ok()
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::config::hosts::{Host, SessionTarget};
+use super::{Host, SessionTarget};
 use crate::config::secret::Secret;
 
 /// How to reach Postgres.

@@ -5,6 +5,7 @@
 
 mod database;
 mod delivery;
+mod hosts;
 mod reconcile;
 mod sink;
 mod source;
@@ -15,6 +16,7 @@ mod worker;
 
 pub use database::*;
 pub use delivery::*;
+pub use hosts::*;
 pub use reconcile::*;
 pub use sink::*;
 pub use source::*;
@@ -24,19 +26,6 @@ pub use values::*;
 pub use worker::*;
 
 use std::sync::Arc;
-
-use super::definition::Definition;
-
-/// Everything one process runs: the worker's settings and one or more connectors.
-#[derive(Debug, Clone)]
-pub struct Config {
-    /// Settings shared by all connectors of the process.
-    pub worker: Worker,
-    /// The connectors, in the order of the command line.
-    pub connectors: Vec<Connector>,
-    /// What it was made of.
-    pub definition: Definition,
-}
 
 /// What one file describes.
 #[derive(Debug, Clone)]

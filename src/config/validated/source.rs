@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
-    ColumnRules, Converters, Database, Delivery, ErrorPolicy, NameFilter, RecordTime, TableFilter,
-    Transform, TransformKind, ValueOptions,
+    ColumnRules, Converters, Database, Delivery, ErrorPolicy, Host, NameFilter, RecordTime,
+    Renamed, TableFilter, Transform, TransformKind, ValueOptions,
 };
 
 /// From one slot of one database to Kafka.
@@ -46,6 +46,22 @@ pub struct SourceConnector {
 }
 
 impl SourceConnector {
+    /// The same connector with only this server to go to.
+    #[must_use]
+    pub fn at(&self, host: &Host) -> Self {
+        let mut pinned = self.clone();
+        pinned.database.hosts = vec![host.clone()];
+        pinned
+    }
+
+    /// The same connector, with tables that were renamed since the file was written.
+    #[must_use]
+    pub fn following(&self, renamed: Vec<Renamed>) -> Self {
+        let mut following = self.clone();
+        following.tables.renamed = renamed;
+        following
+    }
+
     /// Whether logical messages are routed: some transform turns them into events.
     pub fn wants_messages(&self) -> bool {
         self.routing

@@ -1,6 +1,5 @@
 //! Which tables and columns, by Java's expressions.
 
-use super::SourceConnector;
 use crate::config::java;
 use crate::config::java::RegexError;
 
@@ -114,16 +113,6 @@ impl TableFilter {
     /// Whether a partition of a table that is ours is ours as well.
     pub fn takes_leaf(&self, schema: &str, partition: &str) -> bool {
         self.partitions || self.takes(schema, partition)
-    }
-}
-
-impl SourceConnector {
-    /// The same connector, with tables that were renamed since the file was written.
-    #[must_use]
-    pub fn following(&self, renamed: Vec<Renamed>) -> Self {
-        let mut following = self.clone();
-        following.tables.renamed = renamed;
-        following
     }
 }
 

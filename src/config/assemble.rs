@@ -1,43 +1,15 @@
 //! Puts worker and connectors together: precedence, worker properties inside connector files,
 //! and what several connectors may not share.
 
-use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::check::Unknown;
-use super::definition::Definition;
+use super::connector::{is_reconciliation, is_sink};
+use super::environment::ENVIRONMENT;
 use super::problem::{Findings, Notice, Problem};
 use super::settings::Settings;
-use super::validated::{Config, Connector, Worker};
-use super::{ENVIRONMENT, check, connector, differences, worker};
-
-/// What to load.
-#[derive(Clone, Default)]
-pub struct LoadRequest {
-    /// The worker file, `.properties`.
-    pub worker_file: Option<PathBuf>,
-    /// The connectors' files, JSON or `.properties`.
-    pub connector_files: Vec<PathBuf>,
-    /// The environment, for `CONNECT_*` and `${env:…}`.
-    pub environment: Vec<(String, String)>,
-}
-
-/// A configuration and what there is to say about it.
-#[derive(Debug, Clone)]
-pub struct Loaded {
-    /// The configuration.
-    pub config: Config,
-    /// Remarks for the operator.
-    pub notices: Vec<Notice>,
-}
-
-/// Loads a configuration: connector file before worker file before environment.
-///
-/// # Errors
-/// Every problem found, none of which shows a secret.
-pub fn load(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
-    let mut findings = Findings::default();
-    Definition::read(request, &mut findings)?.resolve_with(findings)
-}
+use super::validated::{Connector, Worker};
+use super::{check, differences, reconcile, sink, source, worker};
 
 /// From resolved settings to worker and connectors. `layers` are the worker's, the weakest first.
 pub(super) fn assemble(
@@ -74,13 +46,32 @@ pub(super) fn assemble(
     let worker = worker::read(&worker_settings, &mut findings);
     let connectors: Vec<Connector> = connectors
         .iter()
-        .map(|settings| connector::read(settings, &worker_settings, &worker, &mut findings))
+        .map(|settings| connector(settings, &worker_settings, &worker, &mut findings))
         .collect();
     refuse_sharing(&connectors, &mut findings);
     if !findings.problems.is_empty() {
         return Err(findings.problems);
     }
     Ok((worker, connectors, findings.notices))
+}
+
+/// Reads a connector whose properties were checked one by one.
+fn connector(
+    settings: &Settings,
+    worker_settings: &Settings,
+    worker: &Worker,
+    findings: &mut Findings,
+) -> Connector {
+    if is_reconciliation(settings) {
+        let reconciliation = reconcile::read(settings, worker_settings, worker, findings);
+        return Connector::Reconciliation(Arc::new(reconciliation));
+    }
+    if is_sink(settings) {
+        let sink = sink::read(settings, worker_settings, worker, findings);
+        return Connector::Sink(Arc::new(sink));
+    }
+    let source = source::read(settings, worker_settings, worker, findings);
+    Connector::Source(Arc::new(source))
 }
 
 /// A worker property holds for the whole process.
