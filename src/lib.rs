@@ -13,6 +13,7 @@ pub mod config;
 mod control;
 pub mod deadletter;
 pub mod error;
+mod file;
 pub mod fleet;
 pub mod foreign;
 pub mod herder;

@@ -41,7 +41,7 @@ pub(super) fn worker(path: &Path, findings: &mut Findings) -> Pairs {
 }
 
 fn read(path: &Path, origin: &str, findings: &mut Findings) -> Option<Vec<u8>> {
-    std::fs::read(path)
+    crate::file::read(path)
         .map_err(|error| findings.problem_of_file(origin, format!("cannot be read: {error}")))
         .ok()
 }

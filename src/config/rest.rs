@@ -40,7 +40,7 @@ pub(super) fn login(settings: &Settings, findings: &mut Findings) -> Option<Logi
     let is_asked = extensions.iter().any(|class| class.ends_with(BASIC_AUTH));
     match &users {
         Some(file) => {
-            if let Err(error) = std::fs::read(file) {
+            if let Err(error) = crate::file::read(file) {
                 view.problem(USERS, format!("{} cannot be read: {error}", file.display()), findings);
             }
         }

@@ -136,7 +136,7 @@ impl FileStore {
     }
 
     fn entries(&self, when: When) -> Result<Entries, Failure> {
-        match fs::read(&self.path) {
+        match crate::file::read(&self.path) {
             Ok(bytes) => parse(&bytes).map_err(|problem| problem.failure(&self.path)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entries::new()),
             Err(error) => {
