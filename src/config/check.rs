@@ -186,7 +186,7 @@ fn alias_scope(settings: &Settings, kind: &str, rest: &str) -> Scope {
         };
     }
     match Offered::of(class) {
-        Ok(offered) => Scope::Families(prefix, vec![&TRANSFORM, &offered.family]),
+        Ok(offered) => Scope::Families(prefix, vec![&TRANSFORM, offered.family]),
         Err(_) => Scope::Nothing,
     }
 }

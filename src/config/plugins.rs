@@ -81,7 +81,7 @@ pub fn plugins() -> Vec<Plugin> {
     };
     let transforms = OFFERED.iter().flat_map(|offered| {
         let classes = offered.classes().into_iter();
-        classes.map(|class| Plugin::new(&class, "transformation", &[&offered.family]))
+        classes.map(|class| Plugin::new(&class, "transformation", &[offered.family]))
     });
     let connectors = CONNECTORS.iter();
     connectors

@@ -75,7 +75,7 @@ fn transform(
     let prefix = format!("transforms.{alias}.");
     let common = settings.view(&prefix, &TRANSFORM);
     let predicate = predicate(settings, &common, predicates, findings);
-    let kind = (offered.read)(&settings.view(&prefix, &offered.family), findings)?;
+    let kind = (offered.read)(&settings.view(&prefix, offered.family), findings)?;
     Some(Transform {
         alias: alias.to_owned(),
         predicate,

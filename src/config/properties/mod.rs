@@ -12,14 +12,14 @@ mod librdkafka;
 mod own;
 mod reconcile;
 mod reference;
+mod router;
 mod sink;
+pub(super) mod transforms;
 mod worker;
 
 pub use reference::{json, markdown};
 
 pub use super::value::Kind;
-
-use super::transforms::OFFERED;
 
 /// What walpost does with a property.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,14 +160,15 @@ pub(super) use kafka::KAFKA;
 pub(super) use librdkafka::LIBRDKAFKA;
 pub(super) use own::OWN;
 pub(super) use reconcile::RECONCILE;
+pub(super) use router::ROUTER;
 pub(super) use sink::SINK;
 pub(super) use worker::WORKER;
 
 /// Every family, in the order of the documentation.
 pub fn families() -> impl Iterator<Item = &'static Family> {
-    [&DATABASE, &CONNECTOR, &TRANSFORM]
+    [&DATABASE, &CONNECTOR, &TRANSFORM, &ROUTER]
         .into_iter()
-        .chain(OFFERED.iter().map(|transform| &transform.family))
+        .chain(transforms::ALL.iter().copied())
         .chain([&PREDICATE, &CONVERTER, &FRAMEWORK, &TOPIC_GROUP])
         .chain([
             &OWN,

@@ -1,10 +1,9 @@
-//! The transforms that work. All that `config` knows of one stands here and nowhere else: its class,
-//! its options with their documentation, and how they are read.
+//! The supported transforms: their classes, and how their options are read.
 
-use super::router::{self, ROUTER, rewriter};
+use super::router::{self, rewriter};
 use crate::config::date_pattern::DatePattern;
 use crate::config::problem::Findings;
-use crate::config::properties::{CONNECTOR, Family, Kind, Property, works};
+use crate::config::properties::{CONNECTOR, Family, ROUTER, transforms as options};
 use crate::config::settings::View;
 use crate::config::validated::{FieldAction, FieldTransform, TransformKind};
 
@@ -15,7 +14,7 @@ pub(in crate::config) struct Offered {
     /// There is one for the key and one for the value: `$Key` and `$Value`.
     for_key_and_value: bool,
     /// Its options.
-    pub(in crate::config) family: Family,
+    pub(in crate::config) family: &'static Family,
     /// What they mean; `None` after a problem.
     pub(super) read: fn(&View<'_>, &mut Findings) -> Option<TransformKind>,
 }
@@ -53,29 +52,20 @@ impl Offered {
     }
 }
 
-const PREFIX: &str = "transforms.<alias>.";
-
 /// In the order of the documentation.
-#[rustfmt::skip] // one row per property
 pub(in crate::config) static OFFERED: [Offered; 10] = [
     Offered {
         class: "io.debezium.transforms.outbox.EventRouter",
         for_key_and_value: false,
-        family: ROUTER,
-        read: |view, findings| router::read(view, findings).map(|router| TransformKind::EventRouter(Box::new(router))),
+        family: &ROUTER,
+        read: |view, findings| {
+            router::read(view, findings).map(|router| TransformKind::EventRouter(Box::new(router)))
+        },
     },
     Offered {
         class: "org.apache.kafka.connect.transforms.RegexRouter",
         for_key_and_value: false,
-        family: Family {
-            title: "RegexRouter",
-            intro: "Options of `org.apache.kafka.connect.transforms.RegexRouter`.",
-            prefix: PREFIX,
-            properties: &[
-                works("regex", Kind::Regex, "", "Expression that the whole topic must match. Required."),
-                works("replacement", Kind::Text, "", "New topic, in the replacement syntax of Java. Required."),
-            ],
-        },
+        family: &options::REGEX_ROUTER,
         read: |view, findings| {
             let regex = view.required("regex", findings);
             view.required("replacement", findings)?;
@@ -86,15 +76,7 @@ pub(in crate::config) static OFFERED: [Offered; 10] = [
     Offered {
         class: "org.apache.kafka.connect.transforms.InsertHeader",
         for_key_and_value: false,
-        family: Family {
-            title: "InsertHeader",
-            intro: "Options of `org.apache.kafka.connect.transforms.InsertHeader`.",
-            prefix: PREFIX,
-            properties: &[
-                works("header", Kind::Text, "", "Name of the header. Required."),
-                works("value.literal", Kind::Literal, "", "Its value, whose type follows from its looks. Required."),
-            ],
-        },
+        family: &options::INSERT_HEADER,
         read: |view, findings| {
             let name = view.required("header", findings);
             let value = view.required("value.literal", findings)?;
@@ -104,12 +86,7 @@ pub(in crate::config) static OFFERED: [Offered; 10] = [
     Offered {
         class: "org.apache.kafka.connect.transforms.DropHeaders",
         for_key_and_value: false,
-        family: Family {
-            title: "DropHeaders",
-            intro: "Options of `org.apache.kafka.connect.transforms.DropHeaders`.",
-            prefix: PREFIX,
-            properties: &[works("headers", Kind::List, "", "Names of the headers to drop. Required.")],
-        },
+        family: &options::DROP_HEADERS,
         read: |view, findings| {
             view.required("headers", findings)?;
             Some(TransformKind::DropHeaders(view.list("headers")))
@@ -118,33 +95,26 @@ pub(in crate::config) static OFFERED: [Offered; 10] = [
     Offered {
         class: "org.apache.kafka.connect.transforms.HeaderFrom",
         for_key_and_value: true,
-        family: Family {
-            title: "HeaderFrom",
-            intro: "Options of `org.apache.kafka.connect.transforms.HeaderFrom$Value` and `$Key`.",
-            prefix: PREFIX,
-            properties: &[
-                works("fields", Kind::List, "", "Fields to take. Required."),
-                works("headers", Kind::List, "", "Header names, one for each field. Required."),
-                works("operation", Kind::Choice(&["move", "copy"]), "", "Whether the field stays. Required."),
-                NULL_TO_DEFAULT,
-            ],
+        family: &options::HEADER_FROM,
+        read: |view, findings| {
+            header_from(view, findings).map(|action| field_transform(view, action))
         },
-        read: |view, findings| header_from(view, findings).map(|action| field_transform(view, action)),
     },
     Offered {
         class: "org.apache.kafka.connect.transforms.Filter",
         for_key_and_value: false,
-        family: Family {
-            title: "Filter",
-            intro: "`org.apache.kafka.connect.transforms.Filter` drops every record that its predicate holds for, and has no options of \
-                    its own. Without a predicate it drops everything.",
-            prefix: PREFIX,
-            properties: &[],
-        },
+        family: &options::FILTER,
         read: |view, findings| {
             // Legal, and hardly what anybody wants.
-            if view.configured("predicate").is_none_or(|name| name.trim().is_empty()) {
-                view.notice("type", "a Filter without a predicate drops every record", findings);
+            if view
+                .configured("predicate")
+                .is_none_or(|name| name.trim().is_empty())
+            {
+                view.notice(
+                    "type",
+                    "a Filter without a predicate drops every record",
+                    findings,
+                );
             }
             Some(TransformKind::Filter)
         },
@@ -152,18 +122,7 @@ pub(in crate::config) static OFFERED: [Offered; 10] = [
     Offered {
         class: "org.apache.kafka.connect.transforms.ReplaceField",
         for_key_and_value: true,
-        family: Family {
-            title: "ReplaceField",
-            intro: "Options of `org.apache.kafka.connect.transforms.ReplaceField$Value` and `$Key`, which need a struct: an envelope, or an \
-                    expanded payload.",
-            prefix: PREFIX,
-            properties: &[
-                works("exclude", Kind::List, "", "Fields to leave out, also those that `include` names."),
-                works("include", Kind::List, "", "Fields to keep; without it, all."),
-                works("renames", Kind::List, "", "Fields to rename, as `old:new`. `exclude` and `include` mean the old names."),
-                NULL_TO_DEFAULT,
-            ],
-        },
+        family: &options::REPLACE_FIELD,
         read: |view, findings| {
             let action = FieldAction::ReplaceField {
                 include: view.list("include"),
@@ -176,18 +135,7 @@ pub(in crate::config) static OFFERED: [Offered; 10] = [
     Offered {
         class: "org.apache.kafka.connect.transforms.ExtractField",
         for_key_and_value: true,
-        family: Family {
-            title: "ExtractField",
-            intro: "Options of `org.apache.kafka.connect.transforms.ExtractField$Value` and `$Key`, which need a struct: an envelope, or an \
-                    expanded payload.",
-            prefix: PREFIX,
-            properties: &[
-                works("field", Kind::Text, "", "Field that becomes the whole value. Required."),
-                works("field.syntax.version", Kind::Choice(&["V1", "V2"]), "V1", "How `field` is read: `V1` is a plain name.")
-                    .refusing(&[("V2", "paths are not offered; extract one field after the other")]),
-                NULL_TO_DEFAULT,
-            ],
-        },
+        family: &options::EXTRACT_FIELD,
         read: |view, findings| {
             let field = view.required("field", findings)?;
             Some(field_transform(view, FieldAction::ExtractField(field)))
@@ -196,16 +144,7 @@ pub(in crate::config) static OFFERED: [Offered; 10] = [
     Offered {
         class: "org.apache.kafka.connect.transforms.TimestampRouter",
         for_key_and_value: false,
-        family: Family {
-            title: "TimestampRouter",
-            intro: "Options of `org.apache.kafka.connect.transforms.TimestampRouter`, which puts the record's timestamp into the topic.",
-            prefix: PREFIX,
-            properties: &[
-                works("topic.format", Kind::Text, "${topic}-${timestamp}", "New topic; `${topic}` and `${timestamp}` are replaced."),
-                works("timestamp.format", Kind::DatePattern, "yyyyMMdd", "How the timestamp is written, in UTC: a pattern of Java's \
-                       `SimpleDateFormat`. Letters that depend on a country's weeks (`w`, `W`, `F`, `Y`) are refused."),
-            ],
-        },
+        family: &options::TIMESTAMP_ROUTER,
         read: |view, _| {
             Some(TransformKind::TimestampRouter {
                 topic_format: view.text("topic.format"),
@@ -217,13 +156,7 @@ pub(in crate::config) static OFFERED: [Offered; 10] = [
     Offered {
         class: "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent",
         for_key_and_value: false,
-        family: Family {
-            title: "DecodeLogicalDecodingMessageContent",
-            intro: "Options of `io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent`, which stands before the \
-                    router when events are written with `pg_logical_emit_message` instead of a table.",
-            prefix: PREFIX,
-            properties: &[works("fields.null.include", Kind::Flag, "false", "Keep members of the message that are null.")],
-        },
+        family: &options::DECODE_MESSAGE,
         read: |view, _| {
             Some(TransformKind::DecodeMessage {
                 include_nulls: view.flag("fields.null.include"),
@@ -232,13 +165,6 @@ pub(in crate::config) static OFFERED: [Offered; 10] = [
         },
     },
 ];
-
-const NULL_TO_DEFAULT: Property = works(
-    "replace.null.with.default",
-    Kind::Flag,
-    "true",
-    "Take a column's default where the value is NULL.",
-);
 
 fn field_transform(view: &View<'_>, action: FieldAction) -> TransformKind {
     TransformKind::Fields(FieldTransform {
