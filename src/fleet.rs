@@ -13,9 +13,10 @@ use tracing::{Instrument, info_span};
 
 use crate::config::{Config, Connector, Definition, Worker};
 use crate::control::{Control, Seats};
-use crate::error::{Class, Failure};
+use crate::error::Failure;
 use crate::observability::{Observability, Role, Telemetry};
 use crate::reconcile::schedule;
+pub use crate::state::RunState;
 use crate::{publish, sink};
 
 /// What is to be run: a connector, what it was made of, and the worker that goes with it.
@@ -27,26 +28,6 @@ pub struct Assignment {
     pub connector: Connector,
     /// What the operator wrote of it.
     pub definition: Definition,
-}
-
-/// What a connector of the fleet is doing.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RunState {
-    /// At work, or waiting for what it needs.
-    Running,
-    /// Told to wait. It keeps what it holds, so that nobody goes on in its place.
-    Paused,
-    /// Told to stop. Others may go on in its place.
-    Stopped,
-    /// Ended by an error that only an operator can help against.
-    Failed {
-        /// The error's class.
-        class: Class,
-        /// The error and the remedy.
-        error: String,
-    },
-    /// Ended by itself, or with the process.
-    Finished,
 }
 
 /// What can be asked of a connector.

@@ -25,11 +25,11 @@ use crate::fleet::{Assignment, Fleet};
 use crate::kafka::Admin;
 use crate::observability::{Format, Observability, render};
 
-pub use crate::cluster::Target;
-pub use answers::{Info, Kind, Refusal, Standing, State, Status, TaskId, TaskStanding};
+pub use crate::admin::offsets::PartitionOffset;
+pub use crate::state::{ConnectorState as State, Target};
+pub use answers::{Info, Kind, Refusal, Standing, Status, TaskId, TaskStanding};
 pub use brokers::Away;
 pub use letters::{LetterAction, WaitingLetters};
-pub use offsets::PartitionOffset;
 
 use brokers::Brokers;
 use offsets::apart;

@@ -6,6 +6,7 @@
 //! slot told. [`publish`] alone knows all four.
 
 mod access;
+mod admin;
 mod backoff;
 pub mod cluster;
 pub mod commands;
@@ -32,6 +33,7 @@ pub mod record;
 mod sabotage;
 mod sink;
 pub mod source;
+pub mod state;
 mod systemd;
 pub mod traces;
 pub mod worker;

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::taken;
 use crate::config::Properties;
 use crate::kafka::{Content, Record};
+use crate::state::Target;
 
 const CONNECTOR: &str = "connector-";
 const TARGET: &str = "target-state-";
@@ -19,18 +20,6 @@ const TASK: &str = "task-";
 const COMMIT: &str = "commit-";
 const RESTART: &str = "restart-connector-";
 const LOGGER: &str = "logger-cluster-";
-
-/// What a connector shall do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Target {
-    /// Run.
-    #[default]
-    Running,
-    /// Wait with what it has.
-    Paused,
-    /// Let go of everything.
-    Stopped,
-}
 
 /// One connector of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -299,10 +288,7 @@ impl Content for Configs {
         let value = match value.map(serde_json::from_slice).transpose() {
             Ok(value) => value,
             Err(error) => {
-                tracing::warn!(
-                    key,
-                    "skipped a record of the topic with connectors: {error}"
-                );
+                tracing::warn!(key, "skipped a record of the config topic: {error}");
                 return;
             }
         };

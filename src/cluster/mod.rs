@@ -6,9 +6,9 @@
 //! runs every connector, and the slot lets one of them in.
 
 mod configs;
-mod foreman;
-mod herald;
+mod controller;
 mod states;
+mod status_publisher;
 mod survey;
 mod taken;
 
@@ -19,34 +19,35 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-pub use configs::{Configs, Entry, Restart, Target, task};
-pub use states::{Known, Said, States};
+pub use crate::state::Target;
+pub use configs::{Configs, Entry, Restart, task};
+pub use states::{Known, States, StatusRecord, StatusRecord as Said};
 pub use survey::{check, definition};
 
 use crate::config::{Config, OffsetStorage, Properties};
 use crate::error::{Class, Failure};
 use crate::fleet::Fleet;
 use crate::kafka::{Access, Admin, Mirror, Record, Storage};
-use foreman::Foreman;
-use herald::Herald;
+use controller::ConnectorController;
 use states::{say, say_topic};
+use status_publisher::StatusPublisher;
 
 /// Before the topics are tried again.
 const PAUSE: Duration = Duration::from_secs(1);
 
 const CONFIGS: Storage = Storage {
-    what: "topic with connectors",
+    what: "config topic",
     content: "connectors",
     stem: "config",
 };
 const STATES: Storage = Storage {
-    what: "topic with states",
+    what: "status topic",
     content: "states",
     stem: "status",
 };
 const OFFSETS: Storage = Storage {
     what: "offsets topic",
-    content: "positions",
+    content: "offsets",
     stem: "offset",
 };
 
@@ -97,18 +98,18 @@ pub async fn run(
     fleet.observability().serves_cluster();
     opened(cluster.clone());
     let patience = config.worker.shutdown_timeout;
-    let foreman = Foreman::new(config.definition, cluster.clone(), fleet.clone());
-    let mut herald = Herald::new(cluster, fleet.clone(), worker_id, patience);
+    let controller = ConnectorController::new(config.definition, cluster.clone(), fleet.clone());
+    let mut status_publisher = StatusPublisher::new(cluster, fleet.clone(), worker_id, patience);
     tokio::select! {
-        () = foreman.run() => {
+        () = controller.run() => {
             return Err(Failure::internal("the thread that follows the cluster's topic has ended"));
         }
-        () = herald.run() => {}
+        () = status_publisher.run() => {}
         () = stop.cancelled() => {}
     }
     // One that failed has said so in its state; the process did what it was asked to.
     fleet.finished().await;
-    herald.take_leave().await;
+    status_publisher.release_all().await;
     Ok(())
 }
 

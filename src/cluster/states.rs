@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::kafka::{Content, Record};
+use crate::state::ConnectorState;
 
 const CONNECTOR: &str = "status-connector-";
 const TASK: &str = "status-task-";
@@ -13,7 +14,7 @@ const TOPIC: &str = "status-topic-";
 
 /// What a worker says of a connector or a task.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Said {
+pub struct StatusRecord {
     /// `RUNNING`, `PAUSED`, `STOPPED`, `FAILED`, `UNASSIGNED`, `RESTARTING`, `DESTROYED`.
     pub state: String,
     /// Why it failed.
@@ -26,10 +27,14 @@ pub struct Said {
     pub version: Option<String>,
 }
 
-impl Said {
+impl StatusRecord {
     /// Whether the worker claims to have what it speaks of.
     pub fn is_claim(&self) -> bool {
-        matches!(self.state.as_str(), "RUNNING" | "PAUSED" | "RESTARTING")
+        self.parsed_state().is_assigned()
+    }
+
+    pub(crate) fn parsed_state(&self) -> ConnectorState {
+        ConnectorState::named(&self.state)
     }
 }
 
@@ -37,9 +42,9 @@ impl Said {
 #[derive(Debug, Clone, Default)]
 pub struct Known {
     /// Of itself.
-    pub connector: Option<Said>,
+    pub connector: Option<StatusRecord>,
     /// Of its tasks.
-    pub tasks: BTreeMap<u32, Said>,
+    pub tasks: BTreeMap<u32, StatusRecord>,
     /// Topics that it has written to or read from.
     pub topics: Vec<String>,
 }
@@ -75,9 +80,10 @@ impl States {
         match said(value) {
             // The goodbye of one that is late.
             Some(said)
-                if said.state == "UNASSIGNED"
+                if said.parsed_state() == ConnectorState::Unassigned
                     && tasks.get(&number).is_some_and(|known| {
-                        known.state == "RUNNING" && known.worker_id != said.worker_id
+                        known.parsed_state() == ConnectorState::Running
+                            && known.worker_id != said.worker_id
                     }) => {}
             Some(said) => drop(tasks.insert(number, said)),
             None => drop(tasks.remove(&number)),
@@ -106,7 +112,7 @@ impl Content for States {
         let value = match value.map(serde_json::from_slice).transpose() {
             Ok(value) => value,
             Err(error) => {
-                tracing::warn!(key, "skipped a record of the topic with states: {error}");
+                tracing::warn!(key, "skipped a record of the status topic: {error}");
                 return;
             }
         };
@@ -127,12 +133,12 @@ impl Known {
     }
 }
 
-fn said(value: Option<Value>) -> Option<Said> {
+fn said(value: Option<Value>) -> Option<StatusRecord> {
     serde_json::from_value(value?).ok()
 }
 
 /// The record that says so of a connector, or of one of its tasks.
-pub(super) fn say(name: &str, task: Option<u32>, said: Option<&Said>) -> Record {
+pub(super) fn say(name: &str, task: Option<u32>, said: Option<&StatusRecord>) -> Record {
     let key = match task {
         Some(task) => format!("{TASK}{name}-{task}"),
         None => format!("{CONNECTOR}{name}"),

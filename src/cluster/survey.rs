@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::configs::{Configs, Entry, Target};
 use super::{CONFIGS, access, taken};
-use crate::commands::{self, Finding};
+use super::{Configs, Entry, Target};
+use crate::admin::{self, Finding};
 use crate::config::{Config, Definition, Problem, Worker};
 use crate::error::Failure;
 use crate::kafka::{Admin, Mirror};
@@ -127,6 +127,6 @@ async fn look(worker: &Definition, name: &str, entry: &Entry) -> Vec<Finding> {
         Target::Stopped => "would be stopped, as it is",
     };
     let mut findings = vec![finding("take-over", Ok(would.to_owned()))];
-    findings.extend(commands::check(&loaded.config).await);
+    findings.extend(admin::check(&loaded.config).await);
     findings
 }

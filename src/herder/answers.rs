@@ -4,29 +4,11 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::Restart;
+use super::{Restart, State};
 use crate::config::{POSTGRES_CLASSES, Problem, Properties, RECONCILIATION_CLASS};
 use crate::error::{Class, Failure};
 use crate::fleet::RunState;
 use crate::observability;
-
-/// What a connector does or one of its tasks. Serialised as Connect writes it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "UPPERCASE")]
-pub enum State {
-    /// It works, or waits for what it needs.
-    Running,
-    /// It was told to wait.
-    Paused,
-    /// It was told to stop.
-    Stopped,
-    /// It needs an operator.
-    Failed,
-    /// Nobody runs it.
-    Unassigned,
-    /// It is being started anew.
-    Restarting,
-}
 
 /// Which way a connector moves data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -118,34 +100,6 @@ pub enum Refusal {
     Failed(String),
 }
 
-impl State {
-    /// As a worker says it in the topic with states.
-    pub(super) fn named(word: &str) -> Self {
-        match word {
-            "RUNNING" => State::Running,
-            "PAUSED" => State::Paused,
-            "STOPPED" => State::Stopped,
-            "FAILED" => State::Failed,
-            "RESTARTING" => State::Restarting,
-            _ => State::Unassigned,
-        }
-    }
-}
-
-impl State {
-    /// As Connect's metrics say it.
-    fn label(self) -> &'static str {
-        match self {
-            State::Running => "running",
-            State::Paused => "paused",
-            State::Stopped => "stopped",
-            State::Failed => "failed",
-            State::Unassigned => "unassigned",
-            State::Restarting => "restarting",
-        }
-    }
-}
-
 impl Kind {
     /// By the class or the topics that a configuration names, known here or not.
     pub fn of(config: &Properties) -> Self {
@@ -193,17 +147,7 @@ impl Status {
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             trace,
         };
-        let (connector, task) = match state {
-            // One that has done all its work looks so in Connect, too.
-            RunState::Running | RunState::Finished => {
-                (State::Running, Some((State::Running, None)))
-            }
-            RunState::Paused => (State::Paused, Some((State::Paused, None))),
-            RunState::Stopped => (State::Stopped, None),
-            RunState::Failed { error, .. } => {
-                (State::Running, Some((State::Failed, Some(error.clone()))))
-            }
-        };
+        let (connector, task) = state.reported();
         let tasks = task.into_iter().map(|(state, trace)| TaskStanding {
             id: 0,
             standing: standing(state, trace),
@@ -220,7 +164,7 @@ impl Status {
     pub(super) fn seen_by(&self, worker_id: &str) -> observability::Standing {
         let state = |standing: &Standing| {
             let own = standing.worker_id == worker_id;
-            own.then(|| standing.state.label())
+            own.then_some(standing.state)
         };
         let tasks = self.tasks.iter();
         observability::Standing {

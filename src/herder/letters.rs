@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use super::offsets::apart_from;
 use super::{Herder, Kept, PATIENCE, Refusal, find};
-use crate::commands::{LetterFilter, discard_letters, replay_letters, waiting_letters};
+use crate::admin::dlq::{LetterFilter, Queue, waiting_letters};
 use crate::config::{Config, Definition};
 use crate::error::Failure;
 
@@ -75,16 +75,17 @@ impl Herder {
         let name = name.to_owned();
         let settling = apart_from(move || async move {
             let config = resolved(&definition)?;
+            let queue = Queue::of(&config)?;
             let settled = match action {
-                LetterAction::Replay => replay_letters(&config, &filter, &by).await,
-                LetterAction::Discard => discard_letters(&config, &filter, &by).await,
+                LetterAction::Replay => queue.replay(&filter, &by).await,
+                LetterAction::Discard => queue.discard(&filter, &by).await,
             };
             // Whoever asked may not wait for it.
             match &settled {
-                Ok(done) => tracing::info!(connector = name, by, "{}", done.trim_end()),
+                Ok(done) => tracing::info!(connector = name, by, "{done}"),
                 Err(failure) => tracing::info!(connector = name, by, "dead letters: {failure}"),
             }
-            settled.map(|done| done.trim_end().to_owned())
+            settled.map(|done| done.to_string())
         });
         match timeout(PATIENCE, settling).await {
             Ok(settled) => settled.map(Some),

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Mutex;
 
 use super::{Info, Kind, Refusal, Standing, State, Status, Target, TaskStanding};
-use crate::cluster::{Cluster, Entry, Known, Said, Verdict};
+use crate::cluster::{Cluster, Entry, Known, StatusRecord, Verdict};
 use crate::config::Properties;
 
 /// The cluster, once its topics are read.
@@ -108,10 +108,10 @@ impl Topics {
     }
 }
 
-impl From<Said> for Standing {
-    fn from(said: Said) -> Self {
+impl From<StatusRecord> for Standing {
+    fn from(said: StatusRecord) -> Self {
         Self {
-            state: State::named(&said.state),
+            state: said.parsed_state(),
             worker_id: said.worker_id,
             version: said.version,
             trace: said.trace,

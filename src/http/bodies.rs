@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use crate::commands::LetterFilter;
+use crate::admin::dlq::LetterFilter;
 use crate::config::Properties;
 use crate::herder::{PartitionOffset, Refusal, Target};
 

@@ -9,15 +9,16 @@ use super::exposition::{Families, Labels, MetricValue, Sample};
 use super::reports::State;
 use super::status::Role;
 use super::telemetry::Reporter;
+use crate::state::ConnectorState;
 
-/// How a connector of this process stands in Connect's terms. States are Connect's words in small letters.
+/// How a connector of this process stands in Connect's terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Standing {
     pub(crate) connector: String,
     /// `None`: it is another process that speaks for the connector.
-    pub(crate) state: Option<&'static str>,
+    pub(crate) state: Option<ConnectorState>,
     /// Its tasks in this process.
-    pub(crate) tasks: Vec<(u32, &'static str)>,
+    pub(crate) tasks: Vec<(u32, ConnectorState)>,
 }
 
 /// As Strimzi's rules write it: the state is a label, and only the current one has a series.
@@ -35,7 +36,7 @@ pub(super) fn connect(families: &mut Families, standing: &Standing) {
         add(
             "kafka_connect_connector_status",
             "The connector's state in Connect's terms; always 1",
-            &[("status", state)],
+            &[("status", state.label())],
             1,
         );
     }
@@ -43,7 +44,7 @@ pub(super) fn connect(families: &mut Families, standing: &Standing) {
         add(
             "kafka_connect_connector_task_status",
             "The task's state in Connect's terms; always 1. What fails is the task",
-            &[("task", &task.to_string()), ("status", state)],
+            &[("task", &task.to_string()), ("status", state.label())],
             1,
         );
     }
@@ -51,7 +52,7 @@ pub(super) fn connect(families: &mut Families, standing: &Standing) {
         let failed = standing
             .tasks
             .iter()
-            .filter(|(_, state)| *state == "failed");
+            .filter(|(_, state)| *state == ConnectorState::Failed);
         add(
             "kafka_connect_worker_connector_failed_task_count",
             "Tasks of the connector that failed in this process",

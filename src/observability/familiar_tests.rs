@@ -93,15 +93,24 @@ fn only_who_is_meant_to_be_connected_can_be_disconnected() {
 
 #[test]
 fn states_are_labels_as_the_exporters_rules_write_them() {
-    let standing = |connector: &str, state, tasks: &[(u32, &'static str)]| Standing {
+    use crate::state::ConnectorState;
+    let standing = |connector: &str, state, tasks: &[(u32, ConnectorState)]| Standing {
         connector: connector.to_owned(),
         state,
         tasks: tasks.to_vec(),
     };
     let standings = [
-        standing("a", Some("running"), &[(0, "failed")]),
-        standing("b", Some("stopped"), &[]),
-        standing("c", None, &[(0, "running"), (1, "running")]),
+        standing(
+            "a",
+            Some(ConnectorState::Running),
+            &[(0, ConnectorState::Failed)],
+        ),
+        standing("b", Some(ConnectorState::Stopped), &[]),
+        standing(
+            "c",
+            None,
+            &[(0, ConnectorState::Running), (1, ConnectorState::Running)],
+        ),
     ];
     let page = render(&Observability::new(), Format::Prometheus, Some(&standings)).unwrap();
     let mut ours: Vec<_> = page

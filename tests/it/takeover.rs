@@ -37,7 +37,7 @@ impl Topics {
         }
     }
 
-    /// Writes to the topic with connectors.
+    /// Writes to the config topic.
     fn write<'a>(&self, key: &str, value: impl Into<Option<&'a str>>) {
         consumer::write(
             &self.bootstrap,
@@ -71,7 +71,7 @@ impl Topics {
         }
     }
 
-    /// What is said last under each key of the topic with states.
+    /// What is said last under each key of the status topic.
     fn said(&self) -> BTreeMap<String, Value> {
         let topic = format!("{}-status", self.name);
         let records = consumer::read(&self.bootstrap, &[&topic]);
@@ -119,7 +119,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));
     let name = scene.name.clone();
     let mut walpost = Walpost::start(&worker, &[]).allowing("its configuration is not valid");
-    walpost.wait_log("created the topic with states");
+    walpost.wait_log("created the status topic");
     let (mut tail, mut others) = (scene.tail("order"), neighbour.tail("order"));
     let connector = scene.connector();
     wait::until("the topic is there", wait::SOON, || {

@@ -21,7 +21,7 @@ use self::install::Plan;
 use self::sample::quoted;
 use self::server::Login;
 use self::survey::Stream;
-use super::check::{look, probe};
+use crate::admin::check::{look, probe};
 use crate::config::{Connector, LoadRequest, Secret, load};
 use crate::error::{Class, Failure};
 use crate::postgres::Session;

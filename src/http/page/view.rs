@@ -82,14 +82,7 @@ fn letters(seen: &Seen) -> Option<String> {
 fn state(seen: &Seen, level: Level) -> String {
     let told = match &seen.figures {
         Ok(figures) => figures.state.as_str(),
-        Err(_) => match seen.status.connector.state {
-            State::Running => "running",
-            State::Paused => "paused",
-            State::Stopped => "stopped",
-            State::Failed => "failed",
-            State::Unassigned => "nobody runs it",
-            State::Restarting => "restarting",
-        },
+        Err(_) => seen.status.connector.state.label(),
     };
     match level {
         Level::Stopped => "failed".to_owned(),

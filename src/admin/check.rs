@@ -125,7 +125,7 @@ async fn inbox_rights(session: &Session, versions: Versions) -> Result<(), Failu
 }
 
 /// Looks at all that a source needs, with what is known of `kafka`.
-pub(super) async fn look(
+pub(crate) async fn look(
     worker: &Worker,
     connector: &SourceConnector,
     kafka: Result<String, Failure>,
@@ -195,7 +195,7 @@ fn describe(session: &Session, server: &ServerIdentity) -> String {
 }
 
 /// Whether a broker answers.
-pub(super) async fn probe(worker: &Worker, connector: &SourceConnector) -> Result<String, Failure> {
+pub(crate) async fn probe(worker: &Worker, connector: &SourceConnector) -> Result<String, Failure> {
     let options = publish::producer_options(worker, connector, BatchSize::default());
     Producer::open(&options)?.probe().await?;
     Ok("a broker answers and lets us in".to_owned())

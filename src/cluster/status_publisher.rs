@@ -1,22 +1,22 @@
-//! Says in the topic with states what the cluster's connectors do, as far as this process knows it.
+//! Publishes the states of the cluster's connectors to the status topic.
 //!
-//! Several processes share the topic, and each knows only its own part. Who has a connector's slot says
-//! so whenever somebody else has said something different. Everybody else says what he knows once, and
-//! over the claim of another only after that has had time to end.
+//! Several workers share the topic, and each knows only its own part. The worker that holds a connector's
+//! slot corrects any other record. Other workers publish a state once, and overwrite another worker's
+//! claim only after that worker has had time to stop.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::configs::Target;
-use super::states::{Known, Said, say, say_topic};
+use super::states::{Known, StatusRecord, say, say_topic};
 use super::{Cluster, GROUP_LOOK, Verdict};
 use crate::error::Class;
 use crate::fleet::{Fleet, RunState};
 use crate::kafka::Record;
 use crate::observability::Role;
 use crate::record::wall_clock_ms;
+use crate::state::{ConnectorState, Target, TaskState};
 
 /// How soon a change shows.
 const TICK: Duration = Duration::from_millis(250);
@@ -26,43 +26,43 @@ const SLACK: Duration = Duration::from_secs(2);
 /// A stop does not wait longer for Kafka to hear of it.
 const FAREWELL: Duration = Duration::from_secs(3);
 
-/// What there is to say of one connector.
+/// The state of one connector in this worker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Word {
+struct LocalStatus {
     /// `None`: it is gone.
-    connector: Option<&'static str>,
+    connector: Option<ConnectorState>,
     /// State and trace of its task, if it has one.
-    task: Option<(&'static str, Option<String>)>,
+    task: Option<TaskState>,
     /// It has its slot here, so nobody else can know better.
-    firm: bool,
+    holds_slot: bool,
 }
 
-/// A word, since when it is true, and whether it was said.
-struct Saying {
-    word: Word,
+/// A local state, when it began, and whether it has been published.
+struct Publication {
+    status: LocalStatus,
     since: Instant,
     said: bool,
 }
 
 /// What there is to write.
 #[derive(Default)]
-struct News {
+struct Updates {
     /// Connectors whose states are among the following.
     said: Vec<String>,
-    /// For the topic with states.
+    /// For the status topic.
     states: Vec<Record>,
-    /// For the topic with connectors.
+    /// For the config topic.
     tasks: Vec<Record>,
 }
 
-/// The one who says it.
-pub(super) struct Herald {
+/// Writes to the status topic.
+pub(super) struct StatusPublisher {
     cluster: Cluster,
     fleet: Fleet,
     worker_id: String,
     /// How long the claim of another is left alone.
     patience: Duration,
-    sayings: BTreeMap<String, Saying>,
+    publications: BTreeMap<String, Publication>,
     /// Java's workers that were seen last, and when they were looked for.
     workers: Vec<String>,
     looked: Option<Instant>,
@@ -70,14 +70,14 @@ pub(super) struct Herald {
     told: bool,
 }
 
-impl Herald {
+impl StatusPublisher {
     pub(super) fn new(cluster: Cluster, fleet: Fleet, worker_id: String, stop: Duration) -> Self {
         Self {
             cluster,
             fleet,
             worker_id,
             patience: stop + SLACK,
-            sayings: BTreeMap::new(),
+            publications: BTreeMap::new(),
             workers: Vec::new(),
             looked: None,
             told: false,
@@ -94,15 +94,15 @@ impl Herald {
                 self.look_for_workers().await;
             }
             if !self.workers.is_empty() {
-                // Theirs is the word, and what was said before does not count any more.
-                self.sayings.clear();
+                // Connect workers own the topic, and may overwrite what was published.
+                self.publications.clear();
                 continue;
             }
-            let News {
+            let Updates {
                 said,
                 states,
                 tasks,
-            } = self.news();
+            } = self.updates();
             if states.is_empty() && tasks.is_empty() {
                 continue;
             }
@@ -110,13 +110,13 @@ impl Herald {
                 Ok(()) => {
                     self.told = false;
                     for name in said {
-                        if let Some(saying) = self.sayings.get_mut(&name) {
-                            saying.said = true;
+                        if let Some(publication) = self.publications.get_mut(&name) {
+                            publication.said = true;
                         }
                     }
                 }
                 Err(failure) if !std::mem::replace(&mut self.told, true) => {
-                    tracing::warn!("{failure}; what runs does not depend on it");
+                    tracing::warn!("{failure}; running connectors are not affected");
                 }
                 Err(_) => {}
             }
@@ -124,79 +124,83 @@ impl Herald {
     }
 
     /// What was not said yet.
-    fn news(&mut self) -> News {
-        let mut news = News::default();
+    fn updates(&mut self) -> Updates {
+        let mut updates = Updates::default();
         for name in self.cluster.all_names() {
-            let Some(word) = self.word(&name) else {
-                self.sayings.remove(&name);
+            let Some(status) = self.status(&name) else {
+                self.publications.remove(&name);
                 continue;
             };
             let known = self.cluster.known(&name).unwrap_or_default();
             let (patience, id) = (self.patience, self.worker_id.clone());
-            let saying = self.sayings.entry(name.clone()).or_insert_with(|| Saying {
-                word: word.clone(),
-                since: Instant::now(),
-                said: false,
-            });
-            if saying.word != word {
-                *saying = Saying {
-                    word,
+            let publication =
+                self.publications
+                    .entry(name.clone())
+                    .or_insert_with(|| Publication {
+                        status: status.clone(),
+                        since: Instant::now(),
+                        said: false,
+                    });
+            if publication.status != status {
+                *publication = Publication {
+                    status,
                     since: Instant::now(),
                     said: false,
                 };
             }
-            if saying.is_due(&known, &id, patience) {
-                news.states.extend(saying.word.records(&name, &known, &id));
-                news.said.push(name.clone());
+            if publication.is_due(&known, &id, patience) {
+                updates
+                    .states
+                    .extend(publication.status.records(&name, &known, &id));
+                updates.said.push(name.clone());
             }
-            if saying.word.firm {
+            if publication.status.holds_slot {
                 let used = self.fleet.topics(&name).into_iter();
                 let new = used.filter(|topic| !known.topics.contains(topic));
-                news.states
+                updates
+                    .states
                     .extend(new.map(|topic| say_topic(&name, &topic, Some(wall_clock_ms()))));
-                if saying.since.elapsed() > SLACK {
-                    news.tasks.extend(self.cluster.missing_tasks(&name));
+                if publication.since.elapsed() > SLACK {
+                    updates.tasks.extend(self.cluster.missing_tasks(&name));
                 }
             }
         }
-        news
+        updates
     }
 
     /// What this process knows of the connector; `None` when it is for others to say.
-    fn word(&self, name: &str) -> Option<Word> {
+    fn status(&self, name: &str) -> Option<LocalStatus> {
         let state = self.fleet.state(name);
         let Some(target) = self.cluster.target(name) else {
             // While it still stops here it is not gone.
-            return state.is_none().then(Word::default);
+            return state.is_none().then(LocalStatus::default);
         };
-        let (connector, is_left) = match target {
-            Target::Running => ("RUNNING", false),
-            Target::Paused => ("PAUSED", false),
-            Target::Stopped => ("STOPPED", state.is_some()),
-        };
-        let mut word = Word {
+        let connector = ConnectorState::from(target);
+        let mut status = LocalStatus {
             connector: Some(connector),
-            ..Word::default()
+            ..LocalStatus::default()
         };
         match (self.cluster.verdict(name)?, state) {
             (Verdict::Left(_), _) => return None,
-            (Verdict::Invalid(problems), _) => word.task = Some(("FAILED", Some(problems))),
+            (Verdict::Invalid(problems), _) => {
+                status.task = Some((ConnectorState::Failed, Some(problems)))
+            }
             // It still has to stop, or to start.
-            (Verdict::Taken, Some(_)) if is_left => return None,
+            (Verdict::Taken, Some(_)) if target == Target::Stopped => return None,
             (Verdict::Taken, None) if target == Target::Running => return None,
             (Verdict::Taken, None) => {}
             (Verdict::Taken, Some(RunState::Failed { error, .. })) => {
-                word.task = Some(("FAILED", Some(error)));
+                status.task = Some((ConnectorState::Failed, Some(error)));
             }
             (Verdict::Taken, Some(_)) => {
                 let role = self.fleet.role(name);
                 // Whoever waits knows no better than others, but the slot may be with somebody who says
                 // nothing.
-                word.firm = role == Some(Role::Active) && target == Target::Running;
-                word.task = Some((connector, None));
+                status.holds_slot = role == Some(Role::Active) && target == Target::Running;
+                status.task = Some((connector, None));
             }
         }
-        Some(word)
+        Some(status)
     }
 
     /// While Java's workers are in the group they say what there is to say.
@@ -210,7 +214,7 @@ impl Herald {
             // What passes by itself has changed nothing in the group.
             Err(failure) => {
                 if failure.class() != Class::Retriable && !std::mem::replace(&mut self.told, true) {
-                    tracing::warn!("{failure}; if any run, their states may be written over");
+                    tracing::warn!("{failure}; if any run, their states may be overwritten");
                 }
                 return;
             }
@@ -219,8 +223,8 @@ impl Herald {
             tracing::info!("the cluster's Connect workers have left it");
         } else if !workers.is_empty() && self.workers.is_empty() {
             tracing::warn!(
-                "Connect workers run in this cluster ({}): what they have stays theirs until they \
-                 stop, and goes on here then",
+                "Connect workers run in this cluster ({}): walpost takes over their connectors when \
+                 they stop",
                 workers.join(", ")
             );
         }
@@ -232,13 +236,13 @@ impl Herald {
     }
 
     /// What says that nobody has the connectors and tasks any more whose claims are `of` these.
-    fn released(&self, of: impl Fn(&str, &Said) -> bool) -> Vec<Record> {
+    fn released(&self, of: impl Fn(&str, &StatusRecord) -> bool) -> Vec<Record> {
         let mut records = Vec::new();
         for name in self.cluster.all_names() {
             let known = self.cluster.known(&name).unwrap_or_default();
-            let claimed = |said: &&Said| said.is_claim() && of(&name, said);
-            let unassigned = |said: &Said| Said {
-                state: "UNASSIGNED".to_owned(),
+            let claimed = |said: &&StatusRecord| said.is_claim() && of(&name, said);
+            let unassigned = |said: &StatusRecord| StatusRecord {
+                state: ConnectorState::Unassigned.name(),
                 trace: None,
                 ..said.clone()
             };
@@ -253,7 +257,7 @@ impl Herald {
     }
 
     /// Gives back what only this process has claimed.
-    pub(super) async fn take_leave(&self) {
+    pub(super) async fn release_all(&self) {
         let records = self.released(|_, said| said.worker_id == self.worker_id);
         if !records.is_empty()
             && !matches!(
@@ -261,39 +265,43 @@ impl Herald {
                 Ok(Ok(()))
             )
         {
-            tracing::info!("kafka did not hear that the connectors are free");
+            tracing::info!(
+                "could not mark the connectors UNASSIGNED in the status topic before shutdown"
+            );
         }
     }
 }
 
-impl Saying {
+impl Publication {
     /// Whether to say it, where `known` is what was said last.
     fn is_due(&self, known: &Known, worker_id: &str, patience: Duration) -> bool {
-        if self.word.is_said(known, worker_id) {
+        if self.status.is_published(known, worker_id) {
             return false;
         }
         let mut said = known.connector.iter().chain(known.tasks.values());
         let is_claimed = said.any(|said| said.is_claim() && said.worker_id != worker_id);
         // A connector made anew has nothing said of it, whatever was said of the one before.
         let is_new = known.connector.is_none();
-        self.word.firm || is_new || (!self.said && (!is_claimed || self.since.elapsed() > patience))
+        self.status.holds_slot
+            || is_new
+            || (!self.said && (!is_claimed || self.since.elapsed() > patience))
     }
 }
 
-impl Word {
+impl LocalStatus {
     /// Whether `known` says just that, and in the name of who has it.
-    fn is_said(&self, known: &Known, worker_id: &str) -> bool {
-        let is = |said: &Said, state: &str, trace: &Option<String>| {
-            said.state == state
+    fn is_published(&self, known: &Known, worker_id: &str) -> bool {
+        let is = |said: &StatusRecord, state: ConnectorState, trace: &Option<String>| {
+            said.parsed_state() == state
                 && said.trace == *trace
-                && (!self.firm || said.worker_id == worker_id)
+                && (!self.holds_slot || said.worker_id == worker_id)
         };
         let connector = match (&known.connector, self.connector) {
             (Some(said), Some(state)) => is(said, state, &None),
             (said, state) => said.is_none() && state.is_none(),
         };
         let task = match (known.tasks.get(&0), &self.task) {
-            (Some(said), Some((state, trace))) => is(said, state, trace),
+            (Some(said), Some((state, trace))) => is(said, *state, trace),
             (said, task) => said.is_none() && task.is_none(),
         };
         let is_gone = self.connector.is_none();
@@ -301,14 +309,14 @@ impl Word {
     }
 
     fn records(&self, name: &str, known: &Known, worker_id: &str) -> Vec<Record> {
-        let said = |state: &str, trace: &Option<String>| Said {
-            state: state.to_owned(),
+        let said = |state: ConnectorState, trace: &Option<String>| StatusRecord {
+            state: state.name(),
             trace: trace.clone(),
             worker_id: worker_id.to_owned(),
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         };
         let connector = self.connector.map(|state| said(state, &None));
-        let task = self.task.as_ref().map(|(state, trace)| said(state, trace));
+        let task = self.task.as_ref().map(|(state, trace)| said(*state, trace));
         let mut records = vec![say(name, None, connector.as_ref())];
         match task {
             Some(task) => records.push(say(name, Some(0), Some(&task))),
@@ -331,7 +339,7 @@ mod tests {
     use super::*;
 
     fn known(state: &str, worker_id: &str) -> Known {
-        let said = Said {
+        let said = StatusRecord {
             state: state.to_owned(),
             trace: None,
             worker_id: worker_id.to_owned(),
@@ -346,25 +354,25 @@ mod tests {
 
     #[test]
     fn whoever_has_the_slot_has_the_last_word_and_others_wait_for_its_end() {
-        let running = |firm| Saying {
-            word: Word {
-                connector: Some("RUNNING"),
-                task: Some(("RUNNING", None)),
-                firm,
+        let running = |holds_slot| Publication {
+            status: LocalStatus {
+                connector: Some(ConnectorState::Running),
+                task: Some((ConnectorState::Running, None)),
+                holds_slot,
             },
             since: Instant::now(),
             said: false,
         };
-        let failed = |said| Saying {
-            word: Word {
-                task: Some(("FAILED", Some("no table".to_owned()))),
-                ..running(false).word
+        let failed = |said| Publication {
+            status: LocalStatus {
+                task: Some((ConnectorState::Failed, Some("no table".to_owned()))),
+                ..running(false).status
             },
             said,
             ..running(false)
         };
         let long = Duration::from_secs(60);
-        for (saying, state, by, patience, due) in [
+        for (publication, state, by, patience, due) in [
             (running(true), "RUNNING", "we", long, false),
             (running(true), "RUNNING", "they", long, true),
             (running(true), "UNASSIGNED", "they", long, true),
@@ -375,13 +383,13 @@ mod tests {
             (failed(false), "RUNNING", "we", long, true),
             (failed(true), "RUNNING", "they", Duration::ZERO, false),
         ] {
-            let word = &saying.word;
-            let is_due = saying.is_due(&known(state, by), "we", patience);
-            assert_eq!(is_due, due, "{word:?} over {state} by {by}");
+            let status = &publication.status;
+            let is_due = publication.is_due(&known(state, by), "we", patience);
+            assert_eq!(is_due, due, "{status:?} over {state} by {by}");
         }
-        let gone = Word::default();
-        assert!(gone.is_said(&Known::default(), "we"));
-        assert!(!gone.is_said(&known("STOPPED", "they"), "we"));
+        let gone = LocalStatus::default();
+        assert!(gone.is_published(&Known::default(), "we"));
+        assert!(!gone.is_published(&known("STOPPED", "they"), "we"));
         assert_eq!(gone.records("c", &known("STOPPED", "they"), "we").len(), 2);
     }
 }

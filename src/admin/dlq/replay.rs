@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::dlq::{Auditor, LetterFilter, Source, each, letters, none};
+use super::source::{Auditor, Source, each};
+use super::{LetterFilter, Settled, letters, none};
 use crate::config::SourceConnector;
 use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
 use crate::error::Failure;
@@ -94,22 +95,21 @@ impl<'c> Replay<'c> {
         })
     }
 
-    pub(super) async fn run(mut self, filter: &LetterFilter) -> Result<String, Failure> {
+    pub(super) async fn run(mut self, filter: &LetterFilter) -> Result<Settled, Failure> {
         let news = self.pass(|_, found| filter.takes(found)).await?;
         let freed: HashSet<Vec<u8>> = self.freed.difference(&self.stuck).cloned().collect();
         let stays = match self.by_aggregate && !freed.is_empty() && self.is_running().await? {
             true => self.hand_over(freed, news).await?,
             false => 0,
         };
-        let text = format!("replayed {}\n", letters(self.published));
+        let text = format!("replayed {}", letters(self.published));
         if let Some(poison) = self.poison {
-            return Err(poison.within(text.trim_end()));
+            return Err(poison.within(&text));
         }
         if stays > 0 {
             return Err(Failure::retriable(format!(
-                "{}, but the running connector has not released {stays} of their aggregates within \
+                "{text}, but the running connector has not released {stays} of their aggregates within \
                  {} s; it keeps the order, replay again",
-                text.trim_end(),
                 ANSWER.as_secs()
             )));
         }
@@ -123,11 +123,7 @@ impl<'c> Replay<'c> {
                     left => format!("{left} dead letters wait"),
                 }
             ))),
-            (_, 0) => Ok(text),
-            (_, left) => Ok(format!(
-                "{text}left {} behind earlier ones of their aggregates\n",
-                letters(left)
-            )),
+            (count, blocked) => Ok(Settled::Replayed { count, blocked }),
         }
     }
 

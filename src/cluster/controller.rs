@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::configs::{Configs, Entry, Target};
-use super::{Cluster, Verdict, taken};
+use super::configs::{Configs, Entry};
+use super::{Cluster, Target, Verdict, taken};
 use crate::config::{Definition, Problem};
 use crate::fleet::{Assignment, Fleet, RunState};
 use crate::kafka::Seen;
@@ -15,7 +15,7 @@ use crate::observability::set_logger;
 
 /// Cheap to clone; each connector has its own.
 #[derive(Clone)]
-pub(super) struct Foreman {
+pub(super) struct ConnectorController {
     /// The worker's.
     definition: Arc<Definition>,
     configs: watch::Receiver<Seen<Configs>>,
@@ -23,7 +23,7 @@ pub(super) struct Foreman {
     fleet: Fleet,
 }
 
-impl Foreman {
+impl ConnectorController {
     pub(super) fn new(definition: Definition, cluster: Cluster, fleet: Fleet) -> Self {
         Self {
             definition: Arc::new(definition),

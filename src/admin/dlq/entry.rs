@@ -1,0 +1,69 @@
+//! A dead-letter record as the CLI and the REST API present it.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use rdkafka::Message;
+use serde_json::{Value, json};
+
+use crate::deadletter::{Action, FoundLetter};
+use crate::error::Failure;
+use crate::sink::SinkLetter;
+
+/// One record of a dead-letter queue.
+#[derive(Clone, Copy)]
+pub(crate) enum Entry<'a> {
+    Source(&'a FoundLetter),
+    Sink(&'a FoundLetter<SinkLetter>),
+}
+
+impl Entry<'_> {
+    /// Everything but the payload.
+    pub(crate) fn summary(self) -> Value {
+        match self {
+            Entry::Source(found @ FoundLetter { letter, .. }) => json!({
+                "time": rfc3339(found.time_ms.unwrap_or_default()),
+                "state": found.settled.map_or("waiting", Action::label),
+                "cause": letter.cause.label(),
+                "event_id": letter.event_id,
+                "aggregate": letter.aggregate.as_deref().map(String::from_utf8_lossy),
+                "table": letter.table(),
+                "lsn": letter.lsn.to_string(),
+                "reason": letter.reason,
+                "letter": found.id.to_string(),
+                "partition": found.partition,
+                "offset": found.offset,
+            }),
+            Entry::Sink(found @ FoundLetter { letter, .. }) => json!({
+                "time": rfc3339(letter.time_ms()),
+                "state": found.settled.map_or("waiting", Action::label),
+                "cause": letter.get("cause"),
+                "event_id": letter.get("event.id"),
+                "aggregate": letter.record.key().map(String::from_utf8_lossy),
+                "topic": letter.get("topic"),
+                "partition": letter.get("partition"),
+                "offset": letter.get("offset"),
+                "reason": letter.get("reason"),
+            }),
+        }
+    }
+
+    /// The summary and the content, payload included.
+    pub(crate) fn details(self) -> Result<Value, Failure> {
+        Ok(match self {
+            Entry::Source(found) => {
+                let letter: Value = serde_json::from_slice(&found.letter.encode())
+                    .map_err(|error| Failure::internal("show a dead letter").caused_by(error))?;
+                json!({"found": self.summary(), "letter": letter})
+            }
+            Entry::Sink(found) => {
+                let value = found.letter.record.payload().map(String::from_utf8_lossy);
+                json!({"found": self.summary(), "value": value})
+            }
+        })
+    }
+}
+
+fn rfc3339(time_ms: i64) -> String {
+    let elapsed = Duration::from_millis(time_ms.try_into().unwrap_or_default());
+    humantime::format_rfc3339_millis(UNIX_EPOCH + elapsed).to_string()
+}

@@ -1,0 +1,44 @@
+//! The dead-letter queue of a sink.
+
+use rdkafka::Message;
+
+use super::{LetterFilter, none};
+use crate::config::SinkConnector;
+use crate::deadletter::{FoundLetter, Log};
+use crate::error::Failure;
+use crate::sink::{self, SinkLetter};
+
+pub(super) type Found = FoundLetter<SinkLetter>;
+
+/// The matching records; with `all`, also replayed and discarded ones.
+pub(super) async fn find(
+    sink: &SinkConnector,
+    log: &Log,
+    filter: &LetterFilter,
+    all: bool,
+) -> Result<Vec<Found>, Failure> {
+    let filter = filter.clone();
+    let wanted = move |found: &Found| {
+        let letter = &found.letter;
+        (all || found.settled.is_none())
+            && filter.matches(
+                letter.get("event.id"),
+                letter.record.key(),
+                letter.time_ms(),
+            )
+    };
+    sink::letters(sink, log, wanted).await
+}
+
+/// The matching pending records, of which there must be at least one.
+pub(super) async fn pending(
+    sink: &SinkConnector,
+    log: &Log,
+    filter: &LetterFilter,
+) -> Result<Vec<Found>, Failure> {
+    let found = find(sink, log, filter, false).await?;
+    if found.is_empty() {
+        return Err(none());
+    }
+    Ok(found)
+}

@@ -1,0 +1,252 @@
+//! Reading, setting and deleting a connector's offsets.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::config::{Connector, SourceConnector, Worker};
+use crate::error::Failure;
+use crate::lsn::Lsn;
+use crate::offset::{OffsetStore, Ownership, StoredOffset};
+use crate::postgres::{ServerIdentity, Session};
+use crate::producer::{BatchSize, Producer};
+use crate::publish::{identity, producer_options};
+use crate::sink;
+use crate::source::SlotState;
+
+const KAFKA_TOPIC: &str = "kafka_topic";
+const KAFKA_PARTITION: &str = "kafka_partition";
+const KAFKA_OFFSET: &str = "kafka_offset";
+
+/// An offset in Kafka Connect's format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartitionOffset {
+    /// `{"server": topic.prefix}` for a source, a topic partition for a sink.
+    pub partition: Map<String, Value>,
+    /// For a source, the value in the offsets topic. `None` deletes the offset.
+    pub offset: Option<Map<String, Value>>,
+}
+
+/// A source's stored LSN.
+pub(crate) struct StoredLsn {
+    /// The topic or file that holds it.
+    pub(crate) store: String,
+    pub(crate) lsn: Option<Lsn>,
+}
+
+/// A source's stored LSN beside its slot and server.
+pub(crate) struct SourceProgress {
+    pub(crate) stored: StoredLsn,
+    pub(crate) slot: Option<SlotState>,
+    pub(crate) server: ServerIdentity,
+}
+
+/// The connector's offsets. Creates no topic.
+pub(crate) async fn list(
+    worker: &Worker,
+    connector: &Connector,
+) -> Result<Vec<PartitionOffset>, Failure> {
+    match connector {
+        Connector::Source(source) => {
+            let Some(store) = OffsetStore::open_existing(worker, source).await? else {
+                return Ok(Vec::new());
+            };
+            let offset = store.written().await?.map(|offset| PartitionOffset {
+                partition: partition(source),
+                offset: Some(offset),
+            });
+            Ok(Vec::from_iter(offset))
+        }
+        Connector::Sink(sink) => {
+            let partitions = sink::standing(sink).await?.into_iter();
+            Ok(partitions.filter_map(PartitionOffset::of).collect())
+        }
+        Connector::Reconciliation(_) => Ok(Vec::new()),
+    }
+}
+
+/// Sets offsets of a connector that is not running.
+pub(crate) async fn alter(
+    worker: &Worker,
+    connector: &Connector,
+    offsets: Vec<PartitionOffset>,
+) -> Result<(), Failure> {
+    match connector {
+        Connector::Source(source) => alter_source(worker, source, offsets).await,
+        Connector::Sink(sink) => {
+            let places = offsets.iter().map(PartitionOffset::place);
+            let places = places.collect::<Option<_>>().ok_or_else(|| {
+                Failure::config(format!(
+                    "a sink's partition is {{\"{KAFKA_TOPIC}\": \"…\", \"{KAFKA_PARTITION}\": 0}}, its \
+                     offset {{\"{KAFKA_OFFSET}\": 0}} or null"
+                ))
+            })?;
+            sink::set_offsets(sink, places).await
+        }
+        Connector::Reconciliation(_) => Err(no_offsets(connector)),
+    }
+}
+
+async fn alter_source(
+    worker: &Worker,
+    source: &SourceConnector,
+    mut offsets: Vec<PartitionOffset>,
+) -> Result<(), Failure> {
+    let own = partition(source);
+    if offsets.iter().any(|offset| offset.partition != own) {
+        return Err(Failure::config(format!(
+            "the partition of connector {} is {}; it has no other",
+            source.name,
+            Value::Object(own)
+        )));
+    }
+    // The last one wins, as in the offsets topic.
+    match offsets.pop().map(|last| last.offset) {
+        Some(Some(offset)) => {
+            store_to_overwrite(worker, source)
+                .await?
+                .0
+                .put(offset)
+                .await
+        }
+        Some(None) => {
+            free_store(worker, source, "reset")
+                .await?
+                .reset(false)
+                .await
+        }
+        None => Ok(()),
+    }
+}
+
+/// Deletes all offsets of a connector that is not running, also those under an earlier `topic.prefix`.
+pub(crate) async fn reset(worker: &Worker, connector: &Connector) -> Result<(), Failure> {
+    match connector {
+        Connector::Source(source) => free_store(worker, source, "reset").await?.reset(true).await,
+        Connector::Sink(sink) => sink::reset_offsets(sink).await.map(drop),
+        Connector::Reconciliation(_) => Err(no_offsets(connector)),
+    }
+}
+
+pub(crate) async fn source_progress(
+    worker: &Worker,
+    source: &SourceConnector,
+) -> Result<SourceProgress, Failure> {
+    let mut store = OffsetStore::open(worker, source).await?;
+    let stored = store.load().await?;
+    let session = Session::connect(&source.database, "offsets").await?;
+    Ok(SourceProgress {
+        stored: StoredLsn::new(&store, stored),
+        server: session.identify().await?,
+        slot: session.slot(&source.slot.name).await?,
+    })
+}
+
+/// Stores `lsn` and returns the previous one.
+pub(crate) async fn set_lsn(
+    worker: &Worker,
+    source: &SourceConnector,
+    lsn: Lsn,
+) -> Result<StoredLsn, Failure> {
+    let (mut store, previous) = store_to_overwrite(worker, source).await?;
+    store.set(lsn).await?;
+    Ok(StoredLsn::new(&store, previous))
+}
+
+/// Deletes the stored LSN and returns it.
+pub(crate) async fn delete_lsn(
+    worker: &Worker,
+    source: &SourceConnector,
+) -> Result<StoredLsn, Failure> {
+    let mut store = free_store(worker, source, "reset").await?;
+    let previous = store.load().await?;
+    store.reset(false).await?;
+    Ok(StoredLsn::new(&store, previous))
+}
+
+pub(crate) fn no_offsets(connector: &Connector) -> Failure {
+    Failure::config(format!("{} has no offsets", connector.name()))
+}
+
+/// A new offset must keep the table oids of the one it replaces.
+async fn store_to_overwrite(
+    worker: &Worker,
+    source: &SourceConnector,
+) -> Result<(OffsetStore, Option<StoredOffset>), Failure> {
+    let mut store = free_store(worker, source, "set").await?;
+    let previous = store.load().await?;
+    store.recall(Ownership::default(), previous.as_ref());
+    Ok((store, previous))
+}
+
+/// The store of a connector that is not running: a running one would overwrite the change.
+async fn free_store(
+    worker: &Worker,
+    connector: &SourceConnector,
+    verb: &str,
+) -> Result<OffsetStore, Failure> {
+    let session = Session::connect(&connector.database, "offsets").await?;
+    let server = session.identify().await?;
+    if let Some(pid) = session
+        .slot(&connector.slot.name)
+        .await?
+        .and_then(|slot| slot.active_pid)
+    {
+        return Err(Failure::config(format!(
+            "{verb} the stored offset of {:?}: slot {:?} is in use by server process {pid}; \
+             stop the connector first",
+            connector.name, connector.slot.name
+        )));
+    }
+    let mut store = OffsetStore::open(worker, connector).await?;
+    store.identify(identity(connector, &server));
+    if connector.delivery.exactly_once.is_some() {
+        // A frozen process could otherwise commit an older offset afterwards.
+        let options = producer_options(worker, connector, BatchSize::default());
+        Producer::open(&options)?.fence().await?;
+    }
+    Ok(store)
+}
+
+impl StoredLsn {
+    fn new(store: &OffsetStore, stored: Option<StoredOffset>) -> Self {
+        Self {
+            store: store.describe(),
+            lsn: stored.and_then(|stored| stored.position).map(|at| at.lsn()),
+        }
+    }
+}
+
+impl PartitionOffset {
+    /// What a sink's group has stored for a partition, if anything.
+    fn of(at: sink::Standing) -> Option<Self> {
+        let offset = Map::from_iter([(KAFKA_OFFSET.to_owned(), at.next?.into())]);
+        Some(Self {
+            partition: Map::from_iter([
+                (KAFKA_TOPIC.to_owned(), at.topic.into()),
+                (KAFKA_PARTITION.to_owned(), at.partition.into()),
+            ]),
+            offset: Some(offset),
+        })
+    }
+
+    /// The topic partition and offset, if this is a valid sink offset.
+    fn place(&self) -> Option<((String, i32), Option<i64>)> {
+        let topic = self.partition.get(KAFKA_TOPIC)?.as_str()?.to_owned();
+        let partition = number(self.partition.get(KAFKA_PARTITION)?)?;
+        let offset = match &self.offset {
+            Some(offset) => Some(number(offset.get(KAFKA_OFFSET)?)?),
+            None => None,
+        };
+        Some(((topic, partition.try_into().ok()?), offset))
+    }
+}
+
+/// As in Connect, a number may be written as a text.
+fn number(value: &Value) -> Option<i64> {
+    let text = || value.as_str()?.trim().parse().ok();
+    value.as_i64().or_else(text)
+}
+
+fn partition(source: &SourceConnector) -> Map<String, Value> {
+    Map::from_iter([("server".to_owned(), source.topic_prefix.clone().into())])
+}
