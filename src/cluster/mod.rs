@@ -197,6 +197,13 @@ impl Cluster {
         self.0.configs.borrow().get(name).map(|entry| entry.target)
     }
 
+    fn is_shared(&self, name: &str) -> bool {
+        let configs = self.0.configs.borrow();
+        configs
+            .get(name)
+            .is_some_and(|entry| taken::is_shared(&entry.properties))
+    }
+
     /// What whoever runs the connector says of it.
     pub fn known(&self, name: &str) -> Option<Known> {
         self.0.states.borrow().get(name).cloned()

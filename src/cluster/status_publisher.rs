@@ -3,6 +3,9 @@
 //! Several workers share the topic, and each knows only its own part. The worker that holds a connector's
 //! slot corrects any other record. Other workers publish a state once, and overwrite another worker's
 //! claim only after that worker has had time to stop.
+//!
+//! A sink runs on every worker, and a killed worker cannot withdraw its record. The survivors therefore
+//! publish under their own ids after each rebalance, and a local failure outranks another worker's RUNNING.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -35,6 +38,8 @@ struct LocalStatus {
     task: Option<TaskState>,
     /// It has its slot here, so nobody else can know better.
     holds_slot: bool,
+    /// For a connector that runs on every worker: how often it was assigned work here.
+    assignments: Option<u64>,
 }
 
 /// A local state, when it began, and whether it has been published.
@@ -178,6 +183,10 @@ impl StatusPublisher {
         let connector = ConnectorState::from(target);
         let mut status = LocalStatus {
             connector: Some(connector),
+            assignments: self
+                .cluster
+                .is_shared(name)
+                .then(|| self.fleet.observability().assignments(name)),
             ..LocalStatus::default()
         };
         match (self.cluster.verdict(name)?, state) {
@@ -275,16 +284,21 @@ impl StatusPublisher {
 impl Publication {
     /// Whether to say it, where `known` is what was said last.
     fn is_due(&self, known: &Known, worker_id: &str, patience: Duration) -> bool {
+        let records = || known.connector.iter().chain(known.tasks.values());
+        let is_claimed = records().any(|record| record.is_claim() && record.worker_id != worker_id);
         if self.status.is_published(known, worker_id) {
-            return false;
+            return is_claimed && !self.said && self.status.assignments > Some(0);
         }
-        let mut said = known.connector.iter().chain(known.tasks.values());
-        let is_claimed = said.any(|said| said.is_claim() && said.worker_id != worker_id);
-        // A connector made anew has nothing said of it, whatever was said of the one before.
-        let is_new = known.connector.is_none();
-        self.status.holds_slot
-            || is_new
-            || (!self.said && (!is_claimed || self.since.elapsed() > patience))
+        // A recreated connector has no record, whatever was published for its predecessor.
+        if self.status.holds_slot || known.connector.is_none() {
+            return true;
+        }
+        let is_released =
+            records().any(|record| record.parsed_state() == ConnectorState::Unassigned);
+        let hides_failure = matches!(self.status.task, Some((ConnectorState::Failed, _)))
+            && known.tasks.values().any(StatusRecord::is_claim);
+        let repeats = self.status.assignments.is_some() && (is_released || hides_failure);
+        (!self.said || repeats) && (!is_claimed || self.since.elapsed() > patience)
     }
 }
 
@@ -359,6 +373,7 @@ mod tests {
                 connector: Some(ConnectorState::Running),
                 task: Some((ConnectorState::Running, None)),
                 holds_slot,
+                assignments: None,
             },
             since: Instant::now(),
             said: false,
@@ -391,5 +406,35 @@ mod tests {
         assert!(gone.is_published(&Known::default(), "we"));
         assert!(!gone.is_published(&known("STOPPED", "they"), "we"));
         assert_eq!(gone.records("c", &known("STOPPED", "they"), "we").len(), 2);
+    }
+
+    #[test]
+    fn a_shared_connector_is_claimed_once_per_assignment_and_a_failure_stays_visible() {
+        use ConnectorState::{Failed, Running};
+        for (local, assignments, said, record, due) in [
+            (Running, 0, false, "RUNNING", false),
+            (Running, 1, false, "RUNNING", true),
+            (Running, 1, true, "RUNNING", false),
+            (Running, 1, true, "UNASSIGNED", true),
+            (Running, 1, true, "FAILED", false),
+            (Failed, 1, true, "RUNNING", true),
+            (Failed, 1, true, "FAILED", false),
+        ] {
+            let publication = Publication {
+                status: LocalStatus {
+                    connector: Some(Running),
+                    task: Some((local, None)),
+                    holds_slot: false,
+                    assignments: Some(assignments),
+                },
+                since: Instant::now() - SLACK,
+                said,
+            };
+            let is_due = publication.is_due(&known(record, "they"), "we", Duration::ZERO);
+            assert_eq!(
+                is_due, due,
+                "{local:?}, {assignments}, {said} over {record}"
+            );
+        }
     }
 }

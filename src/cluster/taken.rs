@@ -32,6 +32,11 @@ pub(crate) fn refusal(properties: &Properties) -> Option<String> {
     })
 }
 
+/// Whether every worker runs the connector at once, because no slot selects one of them.
+pub(super) fn is_shared(properties: &Properties) -> bool {
+    OWN.contains(&properties.class())
+}
+
 /// The class by its full name.
 pub(crate) fn full_class(class: &str) -> &str {
     match POSTGRES_CLASSES.contains(&class) {

@@ -123,6 +123,15 @@ impl Observability {
         })
     }
 
+    /// How often connector `name` has reported [`Telemetry::assigned`].
+    pub(crate) fn assignments(&self, name: &str) -> u64 {
+        let reporters = self.connectors();
+        let own = reporters
+            .iter()
+            .find(|reporter| reporter.about.name == name);
+        own.map_or(0, |reporter| reporter.assignments.load(Ordering::Relaxed))
+    }
+
     fn connectors(&self) -> Vec<Arc<Reporter>> {
         self.process
             .connectors

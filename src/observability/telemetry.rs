@@ -58,6 +58,12 @@ impl Telemetry {
         });
     }
 
+    /// A connector without a slot has taken on work: its consumer group rebalanced, or a comparison
+    /// began. The worker that did this work before may be gone.
+    pub(crate) fn assigned(&self) {
+        self.reporter.assignments.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// The counter of `topic`; resolve it once and keep it.
     pub fn topic(&self, topic: &str) -> TopicCounter {
         let mut topics = self.reporter.topics();
@@ -261,6 +267,8 @@ pub(super) struct Reporter {
     pub(super) errors: [AtomicU64; Class::ALL.len()],
     pub(super) retries: AtomicU64,
     pub(super) reconnects: AtomicU64,
+    /// Calls of [`Telemetry::assigned`].
+    pub(super) assignments: AtomicU64,
     /// Records acknowledged, or events applied, over all topics.
     pub(super) delivered: AtomicU64,
     /// Those of them that a snapshot read.
@@ -288,6 +296,7 @@ impl Reporter {
             errors: Default::default(),
             retries: AtomicU64::default(),
             reconnects: AtomicU64::default(),
+            assignments: AtomicU64::default(),
             delivered: AtomicU64::default(),
             snapshotted: AtomicU64::default(),
             in_snapshot: AtomicBool::default(),

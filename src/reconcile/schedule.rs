@@ -54,6 +54,7 @@ pub(crate) async fn run(
             continue;
         }
         let reconciliation = access.now();
+        telemetry.assigned();
         let outcome = tokio::select! {
             outcome = once(&reconciliation, &telemetry) => outcome,
             () = stop.cancelled() => break,

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::handover::Page;
 use crate::restart::{Load, check, wait_delivered};
+use crate::sink;
 use crate::support::command::{run, run_files};
 use crate::support::connect::{self, Connect};
 use crate::support::connector::write_files;
@@ -447,5 +448,34 @@ fn processes_share_a_cluster_s_connectors_and_take_over_from_one_that_is_killed(
         died.elapsed()
     );
     assert_eq!(streaming(&mut second), 6);
+    second.stop();
+}
+
+#[test]
+fn a_sink_is_not_reported_as_running_on_a_killed_worker() {
+    let mut scene = sink::scene("killed");
+    let (topics, worker) = (Topics::of(&scene), distributed(&scene));
+    let writer = sink::Writer::new(&scene, 2);
+    let connector = sink::sink(&scene, sink::EFFECT)
+        .set("connector.class", "walpost.Sink")
+        .set("consumer.override.session.timeout.ms", "6000")
+        .set("consumer.override.heartbeat.interval.ms", "500");
+    let mut first = Walpost::start(&worker, &[]);
+    first.wait_ready();
+    topics.put(&connector);
+    writer.events(1, 10);
+    sink::expect_effects(&mut scene, 10);
+    let reported_on = |walpost: &mut Walpost| {
+        let port = format!(":{}", walpost.port());
+        wait::until("the task is reported on this worker", wait::SOON, || {
+            let task = topics.wait(&connector.name, "RUNNING", Some("RUNNING"));
+            task["worker_id"].as_str().unwrap().ends_with(&port)
+        });
+    };
+    reported_on(&mut first);
+    let mut second = first.again();
+    second.wait_ready();
+    first.kill();
+    reported_on(&mut second);
     second.stop();
 }
