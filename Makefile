@@ -22,18 +22,24 @@ INSTALL = @tests/services/install.sh
 FOR_TESTS = debezium pgbouncer prometheus debian drivers collector browser image helm 17 18
 
 GOLDEN = golden::every_case_is_written
+EXTENDED = $(shell grep '^[a-z]' tests/extended.txt)
 
-# The build that torture and soak run; `dev` is the one that the tests have already.
+# Demo, tests and torture share one build; PROFILE=release optimises it.
 PROFILE ?= dev
-SABOTAGED = $(CARGO) test --profile $(PROFILE) --locked --quiet --features sabotage
-TORTURE = $(CARGO) test --profile $(PROFILE) --locked --quiet --test torture --
+# Development builds link the system's OpenSSL 3 if there is one; `make test FEATURES=` compiles the
+# release's. The shell evaluates this in each recipe, after the installation.
+FEATURES ?= $$(pkg-config --atleast-version=3 openssl && echo --no-default-features)
+TEST = $(CARGO) test --profile $(PROFILE) --locked $(FEATURES)
+SABOTAGED = $(TEST) --features sabotage
+TORTURE = $(TEST) --test torture --
 export ROUNDS SEED FROM MODE EVERY SOAK_SECONDS
 
+.NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build image manifests demo demo-takeover test torture torture-check mutants soak test-matrix bench lint deny fuzz fuzz-keep sbom release services clean
+.PHONY: help build image manifests demo demo-takeover test test-extended test-all torture torture-check mutants soak test-matrix bench lint deny fuzz fuzz-keep sbom release services clean
 
 help: ## this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## the release binary, target/release/walpost
 	$(CARGO) build --release --locked
@@ -41,31 +47,36 @@ build: ## the release binary, target/release/walpost
 image: ## the container image, called IMAGE, by docker, podman or buildah (BUILDER=podman)
 	@docker/build $(IMAGE)
 
-manifests: ## kubernetes/walpost.yaml anew, from the chart
+manifests: ## kubernetes/walpost.yaml regenerated from the chart
 	$(INSTALL) helm
 	kubernetes/render >kubernetes/walpost.yaml
 
 demo: ## orders in Postgres, Kafka and a read model, a SIGKILL in between; KEEP=1 leaves it running
 	$(INSTALL)
-	$(CARGO) test --release --locked --quiet --test demo
+	@$(TEST) --test demo
 
 demo-takeover: ## a Connect cluster with CONNECTORS=20 goes to walpost and back; what both take, side by side
 	$(INSTALL) debezium
-	$(CARGO) test --release --locked --quiet --test demo -- takeover
+	@$(TEST) --test demo -- takeover
 
-test: ## unit, property, integration and documentation tests
+# The golden cases keep every core busy, so they run apart from the tests that have deadlines.
+test: ## unit, golden and integration tests that need only Postgres and Kafka
+	$(INSTALL) 17 18
+	@$(TEST) -- $(addprefix --skip ,$(GOLDEN) $(EXTENDED))
+	@$(TEST) --test it $(GOLDEN)
+
+test-extended: ## the other tests: Debezium, PgBouncer, registry, browser, image, packages
 	$(INSTALL) $(FOR_TESTS)
-	# The golden cases keep every core busy for minutes: beside them, tests that watch the clock
-	# would measure the machine.
-	$(CARGO) test --locked -- --skip $(GOLDEN)
-	$(CARGO) test --locked --test it $(GOLDEN)
+	@$(TEST) --test it -- $(EXTENDED)
+
+test-all: test test-extended ## both; installs several GB of tools
 
 torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); MODE=sink: of a read model; MODE=reconcile: comparisons while all moves (SEED, FROM, PROFILE=release)
 	$(INSTALL) faketime debezium
-	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(CARGO) test --profile $(PROFILE) --locked --quiet --test it -- \
+	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    reconcile_read::what_only_moves,$(TORTURE))
 	@# Who runs a round again, or has a read model in mind, has no use for these.
-	@$(if $(FROM)$(filter sink reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(CARGO) test --profile $(PROFILE) --locked --quiet --test it -- \
+	@$(if $(FROM)$(filter sink reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
 	    --nocapture takeover::a_cluster takeover::a_killed)
 
 torture-check: ## checker and tests find a walpost that breaks its promises (ROUNDS for longer)
@@ -85,8 +96,8 @@ test-matrix: ## the integration tests over every Postgres version (POSTGRES_VERS
 	@failed=; for version in $(POSTGRES_VERSIONS); do \
 	    echo "== Postgres $$version"; \
 	    export WALPOST_TEST_PG_BIN="$$WALPOST_CACHE/postgres-$$version/bin"; \
-	    $(CARGO) test --locked --test it -- --skip $(GOLDEN) && \
-	        $(CARGO) test --locked --test it $(GOLDEN) || failed="$$failed $$version"; \
+	    $(TEST) --test it -- --skip $(GOLDEN) && \
+	        $(TEST) --test it $(GOLDEN) || failed="$$failed $$version"; \
 	done; \
 	if [ -n "$$failed" ]; then echo "test-matrix: failed over Postgres$$failed" >&2; exit 1; fi
 
@@ -95,9 +106,9 @@ bench: ## throughput, processor time, memory, latency; BENCH_DEBEZIUM=1 compares
 
 lint: ## format, clippy, documentation, and dependencies when cargo-deny is installed
 	$(CARGO) fmt --check
-	$(CARGO) clippy --locked --all-targets -- -D warnings
-	$(CARGO) clippy --locked --test demo --test torture -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --document-private-items --quiet
+	$(CARGO) clippy --locked $(FEATURES) --all-targets -- -D warnings
+	$(CARGO) clippy --locked $(FEATURES) --test demo --test torture -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked $(FEATURES) --no-deps --document-private-items --quiet
 	@if $(CARGO) deny --version >/dev/null 2>&1; then $(MAKE) --no-print-directory deny; \
 	    else echo "lint: cargo-deny is not installed, dependencies were not checked"; fi
 

@@ -8,12 +8,12 @@
 #       faketime             a wall clock that jumps
 #       debian               a Debian that boots beside this one, to install packages in
 #       prometheus           Prometheus and promtool
-#       drivers              for Postgres, Kafka and Connect, in each of Python, Go, Node and Java that is there
-#       collector            what the OpenTelemetry Collector receives spans with, where Go is there
+#       drivers              for Postgres, Kafka and Connect, in Python, Go, Node and Java
+#       collector            what the OpenTelemetry Collector receives spans with; needs Go
 #       browser              Chromium with its WebDriver, and an accessibility checker
 #       image                buildah, and the packages that the container image's base consists of
 #       zig                  a C compiler for other machines and older C libraries, for `make release`
-#       helm                 Helm and the schemas of Kubernetes, where Go and Python are there
+#       helm                 Helm and the schemas of Kubernetes; needs Go and Python
 #       14 | 15 | ... | 18   that version of Postgres
 #
 # Packages come from the distribution through apt, jars from Maven, drivers from where their language
@@ -55,7 +55,7 @@ update_apt() {
 }
 
 apt_install() {
-    have apt-get || die "no apt-get here; install the equivalent of these packages by hand: $*"
+    have apt-get || die "apt-get not found; install the equivalents of these Debian packages and run again: $*"
     update_apt
     say "apt: $*"
     as_root env DEBIAN_FRONTEND=noninteractive \
@@ -73,7 +73,7 @@ postgres_bin() {
     if [ -n "${WALPOST_TEST_PG_BIN:-}" ]; then
         [ -x "$WALPOST_TEST_PG_BIN/postgres" ]
     else
-        compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null
+        compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || { have initdb && have postgres; }
     fi
 }
 
@@ -99,6 +99,13 @@ packages() {
     have openssl || missing+=(openssl)
     have setpriv || missing+=(util-linux)
     java_is_recent || missing+=(openjdk-17-jre-headless)
+    have mvn || [ -e "$cache/kafka-$kafka_version/complete" ] || missing+=(maven)
+    if have apt-get; then
+        # Optional elsewhere: without it the build compiles OpenSSL.
+        [ -e /usr/include/openssl/ssl.h ] || missing+=(libssl-dev)
+    elif ! postgres_bin; then
+        missing+=("postgresql (14 or later with contrib modules; put initdb and postgres on PATH, or set WALPOST_TEST_PG_BIN)")
+    fi
     [ ${#missing[@]} = 0 ] || apt_install "${missing[@]}"
     postgres_bin || install_postgres
 }
@@ -212,11 +219,11 @@ drivers() {
     driver java javac org.sourcelab:kafka-connect-client:4.0.5
 }
 
-# driver NAME TOOL PACKAGE...: without TOOL, or where it fails, the tests that need them do not run, and say so.
+# driver NAME TOOL PACKAGE...
 driver() {
     local language=$1 tool=$2 folder=$cache/drivers/$1
     shift 2
-    have "$tool" || return 0
+    have "$tool" || die "$tool not found; the $language tests need it on PATH"
     [ "$(cat "$folder/complete" 2>/dev/null)" = "$*" ] && return
     say "$tool: $* into $folder"
     rm -rf "$folder"
@@ -224,7 +231,7 @@ driver() {
     if (cd "$folder" && "drivers_for_$language" "$@") >"$folder/log" 2>&1; then
         echo "$*" >"$folder/complete"
     else
-        say "$tool could not; see $folder/log"
+        die "$tool failed; see $folder/log"
     fi
 }
 
@@ -242,14 +249,13 @@ drivers_for_go() {
     go mod init drivers && go get "$@" && go build "${@%@*}"
 }
 
-# Without it the tests of traces do not run, and say so.
 collector() {
     local folder=$cache/collector source=$here/collector.go
     local modules=(
         go.opentelemetry.io/collector/receiver/otlpreceiver@v0.166.0
         go.opentelemetry.io/collector/component/componenttest@v0.166.0
     )
-    have go || return 0
+    have go || die "go not found; the tracing tests need it on PATH"
     cmp -s "$source" "$folder/main.go" && [ "$(cat "$folder/complete" 2>/dev/null)" = "${modules[*]}" ] && return
     say "Go: the OpenTelemetry Collector's receiver into $folder"
     rm -rf "$folder"
@@ -259,21 +265,22 @@ collector() {
         go build -ldflags '-s -w' -o collector .) >"$folder/log" 2>&1; then
         echo "${modules[*]}" >"$folder/complete"
     else
-        say "Go could not; see $folder/log"
+        die "go failed; see $folder/log"
     fi
 }
 
 # See tests/image/stand-ins. What checks the compose file comes with it.
 image() {
-    local folder=$cache/image-base
+    local folder=$cache/image-base base=(libc6 libgcc-s1 libssl3 ca-certificates tzdata)
     driver compose go "github.com/compose-spec/compose-go/v2/cmd@v$compose_go_version"
     have buildah || apt_install buildah
-    [ -e "$folder/complete" ] && return
+    [ "$(cat "$folder/complete" 2>/dev/null)" = "${base[*]}" ] && return
+    have apt-get || die "apt-get not found; put Debian 12's .deb files of ${base[*]} into $folder, and these names into $folder/complete"
     update_apt
     rm -rf "$folder"
     mkdir -p "$folder"
-    (cd "$folder" && apt-get download -qq -o APT::Sandbox::User=root libc6 libgcc-s1 ca-certificates tzdata)
-    touch "$folder/complete"
+    (cd "$folder" && apt-get download -qq -o APT::Sandbox::User=root "${base[@]}")
+    echo "${base[*]}" >"$folder/complete"
 }
 
 helm() {

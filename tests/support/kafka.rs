@@ -371,6 +371,12 @@ pub(crate) fn java() -> Command {
     command
         .args(["-Xms64m", "-Xmx512m", "-XX:+UseSerialGC", "-Xshare:auto"])
         .args(["-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"])
+        // Bytecode verification is a large part of the start of each broker.
+        .args([
+            "-XX:+UnlockDiagnosticVMOptions",
+            "-XX:-BytecodeVerificationRemote",
+            "-XX:-PrintWarnings",
+        ])
         .arg("-cp")
         .arg(folder.join("libs").join("*"));
     command

@@ -336,11 +336,11 @@ impl Postgres {
     }
 }
 
-/// The folder with `initdb` and `postgres`: `WALPOST_TEST_PG_BIN`, else the distribution's newest.
+/// The folder with `initdb` and `postgres`: `WALPOST_TEST_PG_BIN`, else Debian's newest, else `PATH`.
 fn bin() -> &'static Path {
     static BIN: LazyLock<PathBuf> = LazyLock::new(|| {
         let found = std::env::var_os("WALPOST_TEST_PG_BIN").map(PathBuf::from);
-        let bin = found.or_else(newest_installed).expect(
+        let bin = found.or_else(newest_installed).or_else(on_path).expect(
             "no Postgres here: run `make services`, or set WALPOST_TEST_PG_BIN to the folder that \
              holds initdb and postgres",
         );
@@ -378,6 +378,13 @@ fn version(bin: &Path) -> u32 {
     let digits = text.trim_start_matches(|c: char| !c.is_ascii_digit());
     let end = digits.find(|c: char| !c.is_ascii_digit());
     digits[..end.unwrap_or(digits.len())].parse().unwrap()
+}
+
+fn on_path() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    let initdb =
+        std::env::split_paths(&path).find_map(|bin| bin.join("initdb").canonicalize().ok())?;
+    initdb.parent().map(Path::to_owned)
 }
 
 fn newest_installed() -> Option<PathBuf> {
