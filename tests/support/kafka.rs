@@ -1,6 +1,7 @@
 //! A Kafka of our own: KRaft, one node or several.
 
 mod access;
+mod delayed;
 mod settings;
 
 use std::collections::BTreeMap;
@@ -55,6 +56,9 @@ pub(crate) struct Options<'a> {
     pub(crate) behind: Option<(u16, u16)>,
     /// The name that clients of the plain listener are sent to, in place of 127.0.0.1.
     pub(crate) host: Option<&'a str>,
+    /// Adds a listener with this latency, see [`Kafka::delayed_bootstrap`]. The secure listener and
+    /// the replication between nodes get it too; the plain listener stays direct.
+    pub(crate) round_trip: Option<Duration>,
 }
 
 /// How the second listener is secured.
@@ -80,6 +84,7 @@ struct Node {
     port: u16,
     advertised: u16,
     secure_port: u16,
+    delayed: Option<delayed::Listeners>,
     service: Mutex<Option<Service>>,
 }
 
@@ -96,11 +101,14 @@ impl Kafka {
             .map(|_| {
                 let own = ports::free();
                 let (port, advertised) = options.behind.unwrap_or((own, own));
+                let secure_port = ports::free();
+                let delay = |round_trip| delayed::Listeners::new(secure_port, round_trip);
                 Node {
                     folder: cleanup::folder("kafka"),
                     port,
                     advertised,
-                    secure_port: ports::free(),
+                    secure_port,
+                    delayed: options.round_trip.map(delay),
                     service: Mutex::new(None),
                 }
             })
@@ -140,7 +148,7 @@ impl Kafka {
 
     /// `bootstrap.servers` of the secure listener.
     pub(crate) fn secure_bootstrap(&self) -> String {
-        format!("localhost:{}", self.nodes[0].secure_port)
+        format!("localhost:{}", self.nodes[0].advertised_secure_port())
     }
 
     /// The first node's process.

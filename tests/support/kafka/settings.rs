@@ -76,7 +76,8 @@ fn properties(
     let mut protocols = "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT".to_owned();
     if let Some(secure) = options.secure {
         write!(listeners, ",SECURE://127.0.0.1:{}", node.secure_port).unwrap();
-        write!(advertised, ",SECURE://localhost:{}", node.secure_port).unwrap();
+        let port = node.advertised_secure_port();
+        write!(advertised, ",SECURE://localhost:{port}").unwrap();
         write!(protocols, ",SECURE:{}", secure.protocol).unwrap();
     }
     // The broker's own traffic, and the kit's, must not pass the relay.
@@ -88,6 +89,14 @@ fn properties(
         advertised.push_str(&listener);
         protocols.push_str(",DIRECT:PLAINTEXT");
         inner = "inter.broker.listener.name=DIRECT\n";
+    }
+    if let Some(delayed) = &node.delayed {
+        write!(listeners, ",DELAYED://127.0.0.1:{}", delayed.port).unwrap();
+        write!(advertised, ",DELAYED://{}", delayed.address()).unwrap();
+        protocols.push_str(",DELAYED:PLAINTEXT");
+        if voters.len() > 1 {
+            inner = "inter.broker.listener.name=DELAYED\n";
+        }
     }
     let copies = voters.len().min(3);
     let in_sync = copies.div_ceil(2);
