@@ -32,6 +32,7 @@ mod init;
 mod kit;
 mod kubernetes;
 mod limits;
+mod manual;
 mod monitoring;
 mod offsets;
 mod outage;

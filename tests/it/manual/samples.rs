@@ -1,0 +1,137 @@
+//! A new user's path: the README's connector, a Kafka with SASL and ACLs, and a sink.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::messages::remedies;
+use super::read;
+use crate::support::command::run_with;
+use crate::support::kafka::{Options, Secure};
+use crate::support::scene::file;
+use crate::support::tls::Authority;
+use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, postgres, wait};
+
+const KAFKA_PASSWORD: &str = "planted-manual-password";
+
+const ENVIRONMENT: [(&str, &str); 3] = [
+    ("DATABASE_PASSWORD", postgres::PASSWORD),
+    ("KAFKA_PASSWORD", KAFKA_PASSWORD),
+    ("CONNECT_LISTENERS", "http://127.0.0.1:0"),
+];
+
+/// The first code block in `language` on `page`.
+fn sample(page: &str, language: &str) -> String {
+    let page = read(page);
+    let (_, rest) = page.split_once(&format!("```{language}\n")).unwrap();
+    rest.split_once("```").unwrap().0.to_owned()
+}
+
+/// Writes a sample with the test broker's address, and returns its path.
+fn save(scene: &Scene, name: &str, text: &str) -> String {
+    let path = cleanup::folder("manual").join(name);
+    fs::write(
+        &path,
+        text.replace("kafka:9092", &scene.kafka.secure_bootstrap()),
+    )
+    .unwrap();
+    path.display().to_string()
+}
+
+/// The connector on `page`, with the settings that point it at the test's database.
+fn connector(scene: &Scene, page: &str, settings: &[(&str, &str)]) -> String {
+    let mut connector: Value = serde_json::from_str(&sample(page, "json")).unwrap();
+    for (name, value) in settings {
+        connector["config"][name] = (*value).into();
+    }
+    save(scene, "connector.json", &connector.to_string())
+}
+
+fn source_and_sink(scene: &Scene) -> [String; 2] {
+    let port = scene.postgres.port().to_string();
+    let source = [
+        ("database.hostname", "127.0.0.1"),
+        ("database.port", &port),
+        ("database.user", postgres::USER),
+        ("database.dbname", &scene.name),
+        ("slot.name", &scene.name),
+    ];
+    let url = format!("jdbc:postgresql://127.0.0.1:{port}/{}", scene.name);
+    let sink = [
+        ("connection.username", postgres::USER),
+        ("connection.url", &url),
+    ];
+    [
+        connector(scene, "README.md", &source),
+        connector(scene, "docs/sink.md", &sink),
+    ]
+}
+
+fn grant_documented_acls(kafka: &Kafka) {
+    let commands = sample("docs/kafka.md", "sh");
+    for arguments in commands
+        .lines()
+        .filter_map(|line| line.strip_prefix("allow "))
+    {
+        kafka.allow_users(&["walpost"], &arguments.split(' ').collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
+    let authority = Authority::new();
+    let kafka = Kafka::start(&Options {
+        secure: Some(Secure {
+            protocol: "SASL_SSL",
+            authority: &authority,
+            client_certificates: false,
+        }),
+        acls: true,
+        ..Options::default()
+    });
+    let mut scene = Scene::bare("manual", Postgres::shared(), kafka);
+    for name in ["outbox.sql", "publication.sql", "inbox.sql"] {
+        scene.sql(&file(name));
+    }
+    scene.sql("CREATE TABLE order_view (id text PRIMARY KEY, state text)");
+    let ca = authority.certificate().display().to_string();
+    let worker = sample("docs/kafka.md", "properties").replace("/etc/walpost/kafka-ca.pem", &ca);
+    let worker = save(&scene, "worker.properties", &worker);
+    let [source, sink] = source_and_sink(&scene);
+
+    let expect_remedy = |environment: &[(&str, &str)], remedy: &str| {
+        let output = run_with(&["check", "-w", &worker, &source], environment).text();
+        assert!(
+            remedies(&output).contains(remedy),
+            "no {remedy:?} for: {output}"
+        );
+    };
+    expect_remedy(&[], "placeholder");
+    expect_remedy(&ENVIRONMENT, "kafka.md#sasl-and-tls");
+    scene
+        .kafka
+        .set_password("SCRAM-SHA-512", "walpost", KAFKA_PASSWORD);
+    expect_remedy(&ENVIRONMENT, "kafka.md#acls");
+    grant_documented_acls(&scene.kafka);
+
+    let start = |file: &str| {
+        Walpost::start_files(
+            vec!["-w".to_owned(), worker.clone(), file.to_owned()],
+            &ENVIRONMENT,
+        )
+    };
+    let mut source = start(&source);
+    source.wait_streaming();
+    let readme = read("README.md");
+    let insert = &readme[readme.find("INSERT INTO outbox").unwrap()..];
+    scene.sql(insert.split_once(';').unwrap().0);
+    let position = scene.position();
+    scene.wait_confirmed(position);
+    let mut sink = start(&sink);
+    wait::until("the event reaches the read model", wait::SOON, || {
+        scene.number("SELECT count(*) FROM order_view WHERE id = '4711' AND state = 'paid'")
+            == Some(1)
+    });
+    sink.stop();
+    source.stop();
+}
