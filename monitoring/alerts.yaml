@@ -9,7 +9,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: No walpost answers Prometheus
+          summary: Prometheus cannot scrape any walpost process
           runbook_url: docs/alerts.md#walpostabsent
 
       - alert: WalpostNobodyActive
@@ -20,7 +20,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: No process works for connector {{ $labels.connector }}
+          summary: No process is active for connector {{ $labels.connector }}
           runbook_url: docs/alerts.md#walpostnobodyactive
 
       - alert: WalpostGone
@@ -49,7 +49,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: One event in a hundred of {{ $labels.connector }} takes {{ $value | humanizeDuration }} or longer
+          summary: The p99 latency of {{ $labels.connector }} is {{ $value | humanizeDuration }}
           runbook_url: docs/alerts.md#walpostslow
 
       - alert: WalpostLagUnknown
@@ -63,14 +63,14 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Nobody tells {{ $labels.connector }} how far behind it is
+          summary: The lag of {{ $labels.connector }} is unknown
           runbook_url: docs/alerts.md#walpostlagunknown
 
       - alert: WalpostSlotAtRisk
         expr: walpost_slot_wal_status{status=~"unreserved|lost"} == 1
         labels: { severity: critical }
         annotations:
-          summary: Postgres gives the slot of {{ $labels.connector }} up, or has
+          summary: The slot of {{ $labels.connector }} is invalidated or about to be
           runbook_url: docs/alerts.md#walpostslotatrisk
 
       - alert: WalpostSlotNearLimit
@@ -78,7 +78,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: The slot of {{ $labels.connector }} will soon hold back as much WAL as it may
+          summary: The slot of {{ $labels.connector }} is close to its WAL retention limit
           runbook_url: docs/alerts.md#walpostslotnearlimit
 
       - alert: WalpostSlotRetains
@@ -86,7 +86,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: The slot of {{ $labels.connector }} holds back {{ $value | humanize1024 }}B of WAL
+          summary: The slot of {{ $labels.connector }} retains {{ $value | humanize1024 }}B of WAL
           runbook_url: docs/alerts.md#walpostslotretains
 
       - alert: WalpostEventsDropped
@@ -96,7 +96,7 @@ groups:
             or walpost_dropped_events_total{reason!~"delete|truncate|skipped|prefix|filtered"} unless walpost_dropped_events_total offset 15m
         labels: { severity: warning }
         annotations:
-          summary: Events of {{ $labels.connector }} were left out ({{ $labels.reason }})
+          summary: Events of {{ $labels.connector }} were skipped ({{ $labels.reason }})
           runbook_url: docs/alerts.md#walposteventsdropped
 
       - alert: WalpostDeadLetters
@@ -116,7 +116,7 @@ groups:
         for: 10m
         labels: { severity: critical }
         annotations:
-          summary: Sink {{ $labels.connector }} has {{ $value }} records before it and applies none
+          summary: Sink {{ $labels.connector }} has {{ $value }} pending records and is stalled
           runbook_url: docs/alerts.md#walpostsinkstands
 
       - alert: WalpostEventWaits

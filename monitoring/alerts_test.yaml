@@ -45,7 +45,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: No walpost answers Prometheus
+              summary: Prometheus cannot scrape any walpost process
               runbook_url: docs/alerts.md#walpostabsent
       - alertname: WalpostNobodyActive
         eval_time: 4m
@@ -55,7 +55,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, connector: orders }
             exp_annotations:
-              summary: No process works for connector orders
+              summary: No process is active for connector orders
               runbook_url: docs/alerts.md#walpostnobodyactive
 
   - name: the process of one connector ends, and that of another goes on
@@ -94,7 +94,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, connector: view, state: streaming }
             exp_annotations:
-              summary: Nobody tells view how far behind it is
+              summary: The lag of view is unknown
               runbook_url: docs/alerts.md#walpostlagunknown
 
   - name: Kafka does not take the events, and Postgres does not answer
@@ -120,14 +120,14 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, connector: orders }
             exp_annotations:
-              summary: One event in a hundred of orders takes 50s or longer
+              summary: The p99 latency of orders is 50s
               runbook_url: docs/alerts.md#walpostslow
       - alertname: WalpostLagUnknown
         eval_time: 15m
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, connector: orders, role: active }
             exp_annotations:
-              summary: Nobody tells orders how far behind it is
+              summary: The lag of orders is unknown
               runbook_url: docs/alerts.md#walpostlagunknown
 
   - name: a slot that grows until the server gives it up
@@ -144,14 +144,14 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, connector: orders }
             exp_annotations:
-              summary: The slot of orders holds back 55.88GiB of WAL
+              summary: The slot of orders retains 55.88GiB of WAL
               runbook_url: docs/alerts.md#walpostslotretains
       - alertname: WalpostSlotNearLimit
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: critical, instance: a, connector: orders }
             exp_annotations:
-              summary: The slot of orders will soon hold back as much WAL as it may
+              summary: The slot of orders is close to its WAL retention limit
               runbook_url: docs/alerts.md#walpostslotnearlimit
       - alertname: WalpostSlotAtRisk
         eval_time: 9m
@@ -161,7 +161,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, instance: a, connector: orders, status: unreserved }
             exp_annotations:
-              summary: Postgres gives the slot of orders up, or has
+              summary: The slot of orders is invalidated or about to be
               runbook_url: docs/alerts.md#walpostslotatrisk
 
   - name: the first event that is left out or becomes a dead letter, whose series begins with it
@@ -176,7 +176,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a, connector: orders, reason: poison }
             exp_annotations:
-              summary: Events of orders were left out (poison)
+              summary: Events of orders were skipped (poison)
               runbook_url: docs/alerts.md#walposteventsdropped
       - alertname: WalpostEventsDropped
         eval_time: 50m
@@ -208,7 +208,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, connector: view }
             exp_annotations:
-              summary: Sink view has 7 records before it and applies none
+              summary: Sink view has 7 pending records and is stalled
               runbook_url: docs/alerts.md#walpostsinkstands
       - alertname: WalpostEventWaits
         eval_time: 20m
