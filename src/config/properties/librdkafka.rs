@@ -2,7 +2,7 @@
 
 use super::{Family, Kind, refused, works};
 
-const DOC: &str = "As librdkafka documents it.";
+const DOC: &str = "See librdkafka.";
 const REFUSED: &str = "Not supported.";
 
 /// Settings that only librdkafka knows.

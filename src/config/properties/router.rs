@@ -143,4 +143,4 @@ pub(in crate::config) static ROUTER: Family = Family {
     ],
 };
 
-const NO_SPANS: &str = "walpost makes no spans of its own; it carries the row's context on";
+const NO_SPANS: &str = "spans have fixed names, and are created only for rows with a context";

@@ -42,7 +42,7 @@ pub(in crate::config) static INSERT_HEADER: Family = Family {
     prefix: PREFIX,
     properties: &[
         works("header", Kind::Text, "", "Name of the header. Required."),
-        works("value.literal", Kind::Literal, "", "Its value, whose type follows from its looks. Required."),
+        works("value.literal", Kind::Literal, "", "Header value; its type is inferred. Required."),
     ],
 };
 
@@ -99,7 +99,7 @@ pub(in crate::config) static EXTRACT_FIELD: Family = Family {
     properties: &[
         works("field", Kind::Text, "", "Field that becomes the whole value. Required."),
         works("field.syntax.version", Kind::Choice(&["V1", "V2"]), "V1", "How `field` is read: `V1` is a plain name.")
-            .refusing(&[("V2", "paths are not offered; extract one field after the other")]),
+            .refusing(&[("V2", "paths are not supported; extract one field after the other")]),
         NULL_TO_DEFAULT,
     ],
 };
@@ -112,14 +112,14 @@ pub(in crate::config) static TIMESTAMP_ROUTER: Family = Family {
     properties: &[
         works("topic.format", Kind::Text, "${topic}-${timestamp}", "New topic; `${topic}` and `${timestamp}` are replaced."),
         works("timestamp.format", Kind::DatePattern, "yyyyMMdd", "How the timestamp is written, in UTC: a pattern of Java's \
-               `SimpleDateFormat`. Letters that depend on a country's weeks (`w`, `W`, `F`, `Y`) are refused."),
+               `SimpleDateFormat`. Letters that depend on a country's weeks (`w`, `W`, `F`, `Y`) are rejected."),
     ],
 };
 
 #[rustfmt::skip] // one row per property
 pub(in crate::config) static DECODE_MESSAGE: Family = Family {
     title: "DecodeLogicalDecodingMessageContent",
-    intro: "Options of `io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent`, which stands before the \
+    intro: "Options of `io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent`, which precedes the \
             router when events are written with `pg_logical_emit_message` instead of a table.",
     prefix: PREFIX,
     properties: &[works("fields.null.include", Kind::Flag, "false", "Keep members of the message that are null.")],
