@@ -100,7 +100,7 @@ impl Reports {
     /// Whoever listens may be busy or just starting anew: the next message may arrive again.
     fn say(&self, message: &str) {
         if let Err(error) = self.socket.send(message.as_bytes()) {
-            tracing::debug!("tell the service manager {message}: {error}");
+            tracing::debug!("notify the service manager of {message}: {error}");
         }
     }
 }

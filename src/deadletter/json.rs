@@ -17,7 +17,7 @@ const VERSION: u64 = 1;
 
 /// A record that is not a dead letter of ours. Says which member, never its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a dead letter that this version of walpost can read: member {0:?}")]
+#[error("unreadable dead-letter record: invalid or missing member {0:?}")]
 pub struct Unreadable(pub &'static str);
 
 impl Letter {

@@ -177,8 +177,8 @@ impl Log {
             tracing::info!(
                 topic,
                 retention_ms = retention,
-                "the {what} forgets: a dead letter that it deletes holds its aggregate back no \
-                 longer after the next start; set retention.ms=-1 on it"
+                "the {what} has limited retention: an expired dead-letter record no longer \
+                 blocks its aggregate after a restart; set retention.ms=-1 on it"
             );
         }
         Ok(())

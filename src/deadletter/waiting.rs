@@ -14,8 +14,8 @@ const LETTERS_MAX: usize = 1_000_000;
 /// More letters wait than may be remembered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{LETTERS_MAX} dead letters wait, and to keep the order each has to be remembered; replay or \
-     discard them with `walpost dlq`, or set errors.deadletterqueue.order=none"
+    "the limit of {LETTERS_MAX} pending dead-letter records is reached; replay or discard them \
+     with `walpost dlq`, or set errors.deadletterqueue.order=none"
 )]
 pub struct Full;
 

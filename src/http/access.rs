@@ -46,8 +46,9 @@ fn may_write(writers: Writers, parts: &Parts) -> Result<(), &'static str> {
         .is_some_and(|door| door.local);
     if !local && !is_known && writers == Writers::Local {
         return Err(
-            "this listener can be reached from other hosts and asks for no login, so it only reads; to \
-             change connectors here set rest.write=all in the worker file, or rest.users.file for logins",
+            "this listener is read-only because it is reachable from other hosts without \
+             authentication; to change connectors, set rest.users.file or rest.write=all in the \
+             worker file",
         );
     }
     let host = header(&parts.headers, header::HOST).map(str::to_ascii_lowercase);
@@ -65,9 +66,7 @@ fn may_write(writers: Writers, parts: &Parts) -> Result<(), &'static str> {
         authority.is_none_or(|authority| authority != host && asked.as_deref() != Some(authority))
     });
     match foreign {
-        true => {
-            Err("the Origin header names another site; requests of foreign web pages are refused")
-        }
+        true => Err("the Origin header names another site; cross-origin requests are rejected"),
         false => Ok(()),
     }
 }

@@ -98,7 +98,7 @@ pub fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
             }
         };
         *list = serde_json::from_value(value)
-            .map_err(|_| invalid("\"events\" and \"aggregates\" are lists of texts"))?;
+            .map_err(|_| invalid("\"events\" and \"aggregates\" must be arrays of strings"))?;
     }
     Ok(filter)
 }
@@ -110,7 +110,7 @@ fn behind(time: &Value) -> Result<i64, Refusal> {
         .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
         .and_then(|since| i64::try_from(since.as_millis()).ok())
         .map(|ms| ms.saturating_add(1))
-        .ok_or_else(|| invalid("\"until\" is a time like \"2026-01-31T12:00:00.000Z\""))
+        .ok_or_else(|| invalid("\"until\" must be a timestamp like \"2026-01-31T12:00:00.000Z\""))
 }
 
 /// Reads the body of `PATCH /connectors/{name}/offsets`.
@@ -130,7 +130,7 @@ pub fn offsets(bytes: &[u8]) -> Result<Vec<PartitionOffset>, Refusal> {
         None | Some(Value::Null | Value::Array(_)) => Err(invalid(
             "Partitions / offsets need to be provided for an alter offsets request",
         )),
-        Some(_) => Err(invalid("\"offsets\" is no array")),
+        Some(_) => Err(invalid("\"offsets\" must be an array")),
     }
 }
 
@@ -170,7 +170,7 @@ fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
         // Its own text may quote a value.
         let (line, column) = (error.line(), error.column());
         invalid(format!(
-            "the body is no JSON object (line {line}, column {column})"
+            "the body is not a JSON object (line {line}, column {column})"
         ))
     })
 }
@@ -207,7 +207,7 @@ fn target(word: &str) -> Result<Target, Refusal> {
         "RUNNING" => Ok(Target::Running),
         "PAUSED" => Ok(Target::Paused),
         "STOPPED" => Ok(Target::Stopped),
-        _ => Err(invalid("initial_state is RUNNING, PAUSED or STOPPED")),
+        _ => Err(invalid("initial_state must be RUNNING, PAUSED or STOPPED")),
     }
 }
 
@@ -216,10 +216,11 @@ fn text(name: &str, value: &RawValue) -> Result<Option<String>, Refusal> {
     let written = value.get();
     match written.as_bytes().first() {
         // Only half of a character outside the basic plane cannot be read.
-        Some(b'"') => serde_json::from_str(written)
-            .map_err(|_| invalid(format!("{name}: this is no valid text"))),
+        Some(b'"') => {
+            serde_json::from_str(written).map_err(|_| invalid(format!("{name}: invalid string")))
+        }
         Some(b'{' | b'[') => Err(invalid(format!(
-            "{name}: a text is expected, no list and no object"
+            "{name}: expected a string, not an array or object"
         ))),
         _ => Ok((written != "null").then(|| written.to_owned())),
     }

@@ -69,7 +69,7 @@ pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
 async fn in_time(request: Request, next: Next) -> Response {
     let answer = timeout(ANSWER_TIMEOUT, next.run(request)).await;
     answer.unwrap_or_else(|_| {
-        let text = "Request timed out; what it asked for may still be done";
+        let text = "Request timed out; the operation may still complete";
         error(StatusCode::INTERNAL_SERVER_ERROR, text)
     })
 }

@@ -57,7 +57,7 @@ async fn settle(
         Some(done) => (StatusCode::OK, done),
         None => (
             StatusCode::ACCEPTED,
-            "still under way; the log will say how it ends".to_owned(),
+            "still in progress; the result will be logged".to_owned(),
         ),
     };
     Ok((code, Json(json!({ "message": message }))).into_response())

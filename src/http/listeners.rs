@@ -112,7 +112,7 @@ impl Listeners {
         match outcome.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(Failure::internal("start the HTTP server").caused_by(error)),
-            Err(_) => Err(Failure::internal("the HTTP thread ended as it began")),
+            Err(_) => Err(Failure::internal("the HTTP thread exited during startup")),
         }
     }
 }
@@ -207,8 +207,8 @@ fn refused(listener: &Listener, error: io::Error) -> Failure {
     let Listener { host, port, tls } = listener;
     let scheme = scheme(*tls);
     let remedy = match error.kind() {
-        ErrorKind::AddrInUse => "another process uses this port; choose another, or 0 for any",
-        ErrorKind::PermissionDenied => "this port needs a privilege; choose one above 1023",
+        ErrorKind::AddrInUse => "address already in use; choose another port, or 0 for a free one",
+        ErrorKind::PermissionDenied => "permission denied; choose a port above 1023",
         _ => "use an address of this machine",
     };
     Failure::config(format!(
@@ -276,7 +276,7 @@ async fn accept(listener: TcpListener, https: Option<ServerTls>, router: Router)
                     && let Some(oldest) = open.pop_front()
                 {
                     oldest.abort();
-                    tracing::debug!("closed the HTTP connection that was open longest");
+                    tracing::debug!("connection limit reached; closed the oldest HTTP connection");
                 }
                 let conversation = tokio::spawn(attend(stream, https.clone(), router.clone()));
                 open.push_back(conversation.abort_handle());
@@ -298,7 +298,7 @@ async fn attend(stream: TcpStream, https: Option<ServerTls>, router: Router) {
         match tls::server_config(&https) {
             Ok(config) => match TlsAcceptor::from(config).accept(stream).await {
                 Ok(stream) => converse(stream, router).await,
-                Err(error) => tracing::debug!(%error, "agree on TLS with an HTTP client"),
+                Err(error) => tracing::debug!(%error, "TLS handshake with an HTTP client"),
             },
             Err(failure) => tracing::warn!("{failure}"),
         }
@@ -307,7 +307,7 @@ async fn attend(stream: TcpStream, https: Option<ServerTls>, router: Router) {
         .await
         .is_err()
     {
-        tracing::debug!("an HTTP client took too long");
+        tracing::debug!("an HTTP client timed out");
     }
 }
 

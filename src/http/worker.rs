@@ -50,7 +50,7 @@ async fn root(
 async fn health(State(herder): State<Herder>) -> Response {
     let (code, status, message) = if !Health::live(herder.observability()).is_good() {
         let message = "Worker was unable to handle this request and may be unable to handle other \
-                       requests. /health/live says why.";
+                       requests. /health/live reports the cause.";
         (StatusCode::INTERNAL_SERVER_ERROR, "unhealthy", message)
     } else if herder.names().is_err() {
         let message = "Worker is still starting up. It reads the cluster's topics first.";

@@ -43,7 +43,7 @@ pub(super) fn connect(families: &mut Families, standing: &Standing) {
     for (task, state) in &standing.tasks {
         add(
             "kafka_connect_connector_task_status",
-            "The task's state in Connect's terms; always 1. What fails is the task",
+            "The task's state in Connect's terms; always 1. Errors are reported on the task",
             &[("task", &task.to_string()), ("status", state.label())],
             1,
         );
@@ -120,13 +120,13 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
     let completed = !running && reporter.snapshot_completed.load(Relaxed);
     add(
         "debezium_metrics_SnapshotRunning",
-        "Whether the existing rows are being read",
+        "Whether a snapshot is running",
         "snapshot",
         Some(u64::from(running).into()),
     );
     add(
         "debezium_metrics_SnapshotCompleted",
-        "Whether they were, since the start",
+        "Whether a snapshot has completed since startup",
         "snapshot",
         Some(u64::from(completed).into()),
     );

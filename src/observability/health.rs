@@ -136,7 +136,7 @@ pub(super) fn not_live(reporter: &Reporter, now: Now) -> Vec<String> {
     let silence = reporter.silent_for(now);
     if silence > allowed {
         vec![format!(
-            "the loop has shown no sign of life for {} s",
+            "the connector thread has been unresponsive for {} s",
             silence.as_secs()
         )]
     } else {
@@ -176,7 +176,7 @@ pub(crate) fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
 fn starting(reporter: &Reporter, board: &Board) -> String {
     let whom = match board.awaited() {
         Awaited::Postgres => "postgres",
-        Awaited::Offsets => &format!("the stored position ({})", reporter.about.offsets),
+        Awaited::Offsets => &format!("the stored offset ({})", reporter.about.offsets),
         Awaited::Kafka => "kafka",
     };
     let before = board.last_error().and_then(|last| last.text.as_deref());
@@ -203,8 +203,8 @@ fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
         let error = board.last_error().and_then(|last| last.text.as_deref());
         let error = error.map_or(String::new(), |text| format!(": {text}"));
         let what = match board.backlog_now() {
-            Some(_) => "records wait",
-            None => "how many records wait is unknown",
+            Some(_) => "records are pending",
+            None => "consumer lag is unknown",
         };
         reasons.push(format!(
             "{what}, and nothing was committed for {} s{error}",
@@ -224,7 +224,7 @@ fn stalls(board: &Board, now: Now, reasons: &mut Vec<String>) {
     let waited = board.unstored_for(now);
     if waited > STALL_MAX {
         reasons.push(format!(
-            "a delivered position has waited {} s to be stored",
+            "an offset has waited {} s to be stored",
             waited.as_secs()
         ));
     }

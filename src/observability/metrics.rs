@@ -56,7 +56,7 @@ pub(crate) fn render(
 fn process(families: &mut Families, observability: &Observability) {
     families.add(
         "walpost_build_info",
-        "The running program; always 1",
+        "Build information; always 1",
         vec![("version", env!("CARGO_PKG_VERSION").to_owned())],
         Sample::Gauge(1_u64.into()),
     );
@@ -70,7 +70,7 @@ fn process(families: &mut Families, observability: &Observability) {
         for (outcome, number) in [("exported", spans.exported), ("dropped", spans.dropped)] {
             families.add(
                 "walpost_spans",
-                "Spans that the OpenTelemetry collector has taken, and those that were lost",
+                "OpenTelemetry spans exported or dropped",
                 vec![("outcome", outcome.to_owned())],
                 Sample::Counter(number),
             );
@@ -185,7 +185,7 @@ impl Series<'_> {
         for (reason, count) in reporter.dropped().iter() {
             self.counter(
                 "walpost_dropped_events",
-                "Events left out on purpose, by reason",
+                "Events skipped deliberately, by reason",
                 Some(("reason", reason)),
                 *count,
             );
@@ -193,7 +193,7 @@ impl Series<'_> {
         for (what, count) in reporter.replaced().iter() {
             self.counter(
                 "walpost_replaced_values",
-                "Values published otherwise than they stand in the row, by what they were",
+                "Out-of-range timestamps and unconvertible values that were replaced",
                 Some(("what", what)),
                 *count,
             );
@@ -201,21 +201,21 @@ impl Series<'_> {
         for (cause, count) in reporter.dead_letters().iter() {
             self.counter(
                 "walpost_dead_letters",
-                "Events that went to the dead-letter topic, by cause: poison, or order, which \
-                 follows a dead letter of the same aggregate",
+                "Dead-letter records by cause: poison, or order for events of a blocked \
+                 aggregate",
                 Some(("cause", cause)),
                 *count,
             );
         }
         self.counter(
             "walpost_retries",
-            "Attempts after a retriable error",
+            "Retries after a transient error",
             None,
             reporter.retries.load(Relaxed),
         );
         self.counter(
             "walpost_reconnects",
-            "Connections to Postgres opened again after a loss",
+            "Reconnections to Postgres",
             None,
             reporter.reconnects.load(Relaxed),
         );
@@ -230,10 +230,9 @@ impl Series<'_> {
     fn delays(&mut self, reporter: &Reporter) {
         self.sample(
             "walpost_delivery_seconds",
-            "Source: from an event's commit until Kafka has acknowledged its whole transaction, without \
-             the rows of a snapshot. Sink: from the record's timestamp, which is that commit unless the \
-             source chose another, until the read model has committed it, without events that waited \
-             for an earlier version",
+            "Delivery latency. Source: from commit to Kafka's acknowledgement of the whole \
+             transaction, excluding snapshots. Sink: from record timestamp to database commit, \
+             excluding events that waited for an earlier version",
             None,
             Sample::Histogram(reporter.delays.distribution()),
         );
@@ -276,7 +275,7 @@ impl Series<'_> {
         };
         self.gauge(
             "walpost_slot_retained_bytes",
-            "WAL that the replication slot holds back",
+            "WAL retained by the replication slot",
             None,
             sample.retained_bytes,
         );
@@ -288,26 +287,26 @@ impl Series<'_> {
         );
         self.gauge(
             "walpost_slot_seconds_to_limit",
-            "Seconds until the slot holds back as much WAL as it may, at the current rate",
+            "Seconds until the slot reaches its WAL retention limit at the current rate",
             None,
             sample.seconds_to_limit,
         );
         self.gauge(
             "walpost_slot_inactive_seconds",
-            "For how long nobody has used the replication slot; absent while it is in use",
+            "Time the replication slot has been inactive; absent while it is active",
             None,
             sample.inactive_seconds,
         );
         if let Some(status) = &sample.wal_status {
             self.gauge(
                 "walpost_slot_invalidated",
-                "Whether the server has given the replication slot up",
+                "Whether the replication slot is invalidated",
                 None,
                 Some(u64::from(sample.is_slot_lost())),
             );
             self.one_hot(
                 "walpost_slot_wal_status",
-                "What the server says of the WAL that the slot needs; 1 for the current status",
+                "The slot's wal_status; 1 for the current status",
                 "status",
                 WAL_STATUSES,
                 status,
@@ -319,7 +318,7 @@ impl Series<'_> {
         let state = board.current_state();
         self.one_hot(
             "walpost_state",
-            "What the connector is doing; 1 for the current state",
+            "Connector state; 1 for the current state",
             "state",
             STATES,
             state_label(state),
@@ -327,7 +326,7 @@ impl Series<'_> {
         let role = Role::of(state);
         self.one_hot(
             "walpost_role",
-            "Whether the connector has the slot or waits for it; 0 for both when it does neither",
+            "Connector role, active or standby; 0 for both if it is neither",
             "role",
             [Role::Active.label(), Role::Standby.label()],
             role.label(),
@@ -337,7 +336,7 @@ impl Series<'_> {
     fn sink(&mut self, reporter: &Reporter, board: &Board) {
         self.counter(
             "walpost_duplicate_events",
-            "Events that came again after they had taken effect, or too late to",
+            "Duplicate or outdated events that the sink skipped",
             None,
             reporter.repeated.load(Relaxed),
         );
@@ -360,7 +359,7 @@ impl Series<'_> {
         );
         self.gauge(
             "walpost_oldest_waiting_seconds",
-            "For how long the oldest of them has waited; 0 when there is none",
+            "Longest current wait for an earlier version; 0 if no event is waiting",
             None,
             Some(backlog.oldest.as_secs()),
         );
@@ -382,7 +381,7 @@ impl Series<'_> {
         );
         self.gauge(
             "walpost_queue_fill_ratio",
-            "How full that queue is, 0 to 1; at 1 nothing more is read from Postgres",
+            "Fill ratio of the producer queue, 0 to 1; reading from Postgres pauses at 1",
             None,
             Some(queue.fill_ratio),
         );
@@ -395,7 +394,7 @@ impl Series<'_> {
         );
         self.gauge(
             "walpost_blocking_dead_letters",
-            "Dead letters that wait to be replayed or discarded and hold these aggregates back",
+            "Pending dead-letter records that block an aggregate",
             None,
             blocked.map(|blocked| blocked.letters),
         );

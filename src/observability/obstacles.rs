@@ -15,18 +15,17 @@ use crate::error::Class;
 const NOTICEABLE: Duration = Duration::from_secs(3);
 
 /// Without it nothing is lost, and nobody has to start anything again.
-const OF_KAFKA: &str = "events stay in postgres and go on by themselves once the brokers in \
-                        bootstrap.servers answer; look at these brokers and the way to them";
-const OF_POSTGRES: &str =
-    "goes on by itself once the server answers; look at it, and at the way to it";
-const OF_OFFSETS: &str = "goes on by itself once the position can be kept; until then a restart repeats \
-                          events";
-const OF_SINK: &str = "nothing is lost: records stay in kafka, and go on by themselves once the database takes \
-                       them";
-const OF_ANSWERS: &str = "nothing is lost: records stay in kafka; look at the brokers in bootstrap.servers, at the \
-                          database, and at the ways to them";
+const OF_KAFKA: &str = "events stay in postgres, and delivery resumes automatically; check the \
+                        brokers in bootstrap.servers and the network";
+const OF_POSTGRES: &str = "resumes automatically; check the database server and the network";
+const OF_OFFSETS: &str = "resumes once the offset can be stored; until then a restart causes \
+                          duplicates";
+const OF_SINK: &str = "nothing is lost: records stay in kafka, and are applied once the database \
+                       is available";
+const OF_ANSWERS: &str = "nothing is lost: records stay in kafka; check the brokers in \
+                          bootstrap.servers, the database and the network";
 const OF_ATTEMPT: &str =
-    "nothing is lost: it is tried again by itself until what the message names is there";
+    "nothing is lost: the connector retries until the reported problem is fixed";
 
 /// Something without which a connector does not go on, or soon will not.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -99,20 +98,20 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
 /// What helps one that an error has stopped.
 fn after(class: Option<Class>) -> &'static str {
     match class {
-        Some(Class::Retriable) => "restart the connector once what the message names is there",
+        Some(Class::Retriable) => {
+            "retries are exhausted: fix the reported problem, then restart the connector"
+        }
         Some(Class::Poison) => {
-            "one event is in the way: do what the message says, then restart the connector"
+            "a poison event blocks the connector: apply the remedy in the message, then restart the connector"
         }
         Some(Class::Gap) => {
-            "events may be missing, so it does not go on by itself: choose one of the ways that the message \
-             names, then restart the connector"
+            "events may be missing: choose a recovery from the message, then restart the \
+             connector"
         }
         Some(Class::Internal) => {
             "restart the connector; if that does not help, report the message with the log around it"
         }
-        Some(Class::Config) | None => {
-            "put right what the message names, then restart the connector"
-        }
+        Some(Class::Config) | None => "fix the reported problem, then restart the connector",
     }
 }
 
@@ -122,10 +121,10 @@ fn starting(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
         Awaited::Postgres => ("starting, waiting for postgres", OF_POSTGRES),
         Awaited::Kafka => ("starting, waiting for kafka", OF_KAFKA),
         Awaited::Offsets if reporter.about.offsets.starts_with("topic") => (
-            "starting, waiting for kafka to say the stored position",
+            "starting, waiting for kafka to return the stored offset",
             OF_KAFKA,
         ),
-        Awaited::Offsets => ("starting, waiting for the stored position", OF_OFFSETS),
+        Awaited::Offsets => ("starting, waiting for the stored offset", OF_OFFSETS),
     };
     let cause = board.last_error().and_then(|last| last.text.as_deref());
     (lasted >= NOTICEABLE).then(|| Obstacle::new(what, lasted, cause, remedy))
@@ -138,9 +137,9 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
         .filter(|last| now.since(last.at) <= lasted);
     let cause = recent.and_then(|last| last.text.as_deref());
     let (what, remedy) = match board.backlog_now() {
-        Some(_) => ("records wait, and none is applied", OF_SINK),
+        Some(_) => ("records are pending, and none is being applied", OF_SINK),
         None => (
-            "how many records wait is unknown, and none is applied",
+            "consumer lag is unknown, and no record is being applied",
             OF_ANSWERS,
         ),
     };
@@ -151,8 +150,8 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
 fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     let kafka = board.trouble_with(Trouble::Kafka).map(without_time);
     let stored = match reporter.about.offsets.starts_with("topic") {
-        true => ("waiting for kafka to keep the position", kafka, OF_KAFKA),
-        false => ("waiting for the position to be stored", None, OF_OFFSETS),
+        true => ("waiting for kafka to store the offset", kafka, OF_KAFKA),
+        false => ("waiting for the offset to be stored", None, OF_OFFSETS),
     };
     let candidates = [
         (
@@ -186,13 +185,13 @@ fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
     let known = [
         (
             Trouble::Publication,
-            "the publication does not serve our tables",
-            "put the publication right as the message says; it goes on by itself",
+            "the publication does not cover the outbox tables",
+            "fix the publication as described; streaming resumes automatically",
         ),
         (
             Trouble::Slot,
-            "the slot holds back too much wal",
-            "see that events flow again, or give the slot more room, before the limit is reached",
+            "the slot retains too much wal",
+            "restore delivery, or raise the retention limit before it is reached",
         ),
         (Trouble::SetUp, "the slot cannot be set up yet", OF_ATTEMPT),
     ];

@@ -36,7 +36,7 @@ struct Header {
 pub(super) fn survey(path: &Path) -> Result<String, Failure> {
     let file = path.display();
     if path.exists() {
-        return Ok(format!("file {file} is there"));
+        return Ok(format!("file {file} exists"));
     }
     let folder = path
         .parent()
@@ -45,7 +45,7 @@ pub(super) fn survey(path: &Path) -> Result<String, Failure> {
         return Ok(format!("would create file {file}"));
     }
     Err(Failure::config(format!(
-        "offset.storage.file.filename must name a file in a folder that exists, not {file}"
+        "offset.storage.file.filename must name a file in an existing directory, not {file}"
     )))
 }
 
@@ -118,8 +118,8 @@ impl FileStore {
             .and_then(|file| file.lock().map(|()| file));
         opened.map_err(|error| {
             Failure::config(format!(
-                "lock {}; offset.storage.file.filename must name a file in a folder that exists \
-                 and can be written",
+                "lock {}; offset.storage.file.filename must name a file in an existing, writable \
+                 directory",
                 path.display()
             ))
             // A volume that goes away while running may come back.
@@ -224,8 +224,8 @@ impl Problem {
         let path = path.display();
         match self {
             Problem::Damaged(what) => Failure::gap(format!(
-                "offset file {path} is damaged ({what}); restore it from a copy, or move it away \
-                 and set the position with \"walpost offsets set\""
+                "offset file {path} is damaged ({what}); restore it from a backup, or move it \
+                 away and run \"walpost offsets set\""
             )),
             Problem::Newer(version) => Failure::config(format!(
                 "offset file {path} has version {version}, this walpost reads {VERSION}; use the \
@@ -236,7 +236,7 @@ impl Problem {
                  offset.storage.file.filename and set the position with \"walpost offsets set\""
             )),
             Problem::Foreign => Failure::config(format!(
-                "offset file {path} is no offset file; name another one in \
+                "offset file {path} is not in walpost's format; name another one in \
                  offset.storage.file.filename"
             )),
         }
@@ -344,7 +344,7 @@ mod tests {
             (&b""[..], Class::Gap, "empty"),
             (&[0; 512], Class::Gap, "damaged"),
             (b"\xAC\xED\x00\x05sr", Class::Config, "Kafka Connect"),
-            (b"hello\n", Class::Config, "no offset file"),
+            (b"hello\n", Class::Config, "not in walpost's format"),
             (
                 b"{\"format\":\"walpost-offsets\",\"version\":2,\"checksum\":\"x\"}\n{}\n",
                 Class::Config,

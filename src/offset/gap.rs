@@ -21,18 +21,17 @@ impl Gap {
     pub(super) fn remedy(&self) -> &'static str {
         match self {
             Gap::Behind(_) => {
-                "go on without these rows with offset.mismatch.strategy=trust_slot or \
-                 \"walpost offsets set\", or publish every row of the table again with \
-                 snapshot.mode=when_needed"
+                "accept the gap with offset.mismatch.strategy=trust_slot or \"walpost offsets \
+                 set\", or publish every row of the table again with snapshot.mode=when_needed"
             }
             Gap::NoSlot | Gap::Invalidated(_) => {
-                "publish every row of the table again with snapshot.mode=when_needed, or go on \
-                 without these rows: drop the slot if it exists, then \"walpost offsets reset\" \
-                 and snapshot.mode=no_data"
+                "publish every row of the table again with snapshot.mode=when_needed, or accept \
+                 the gap: drop the slot if it exists, then use \"walpost offsets reset\" and \
+                 snapshot.mode=no_data"
             }
             Gap::Beyond | Gap::Forked(_) => {
-                "connect to the server that has the newest data, or go on from here with \
-                 \"walpost offsets set\", or publish every row of the table again with \
+                "connect to the server that has the newest data, or resume here with \"walpost \
+                 offsets set\", or publish every row of the table again with \
                  snapshot.mode=when_needed"
             }
         }
@@ -41,8 +40,8 @@ impl Gap {
     /// What happened: both positions, and how many bytes may be missing.
     pub(super) fn explain(&self, slot: &str, server: Lsn, at: Option<ResumePoint>) -> String {
         let stored = match at {
-            Some(at) => format!("the stored position is {}", at.lsn()),
-            None => "no position is stored".to_owned(),
+            Some(at) => format!("the stored offset is {}", at.lsn()),
+            None => "no offset is stored".to_owned(),
         };
         let missing = |end: Lsn| match at {
             Some(at) => format!(
@@ -52,8 +51,8 @@ impl Gap {
             None => "an unknown number of changes may be missing".to_owned(),
         };
         let differing = |from: Lsn| match at {
-            Some(at) => format!("{} bytes of its past differ", at.lsn().bytes_since(from)),
-            None => "its past differs".to_owned(),
+            Some(at) => format!("{} bytes of WAL history differ", at.lsn().bytes_since(from)),
+            None => "its WAL history differs".to_owned(),
         };
         match self {
             Gap::NoSlot => format!(
@@ -66,16 +65,16 @@ impl Gap {
                 missing(server)
             ),
             Gap::Behind(confirmed) => format!(
-                "slot {slot:?} was confirmed up to {confirmed} by someone else; {stored}, {}",
+                "slot {slot:?} was confirmed up to {confirmed} by another client; {stored}, {}",
                 missing(*confirmed)
             ),
             Gap::Beyond => format!(
                 "{stored}, but the server is only at {server}: it was restored from a backup, or \
-                 a copy that lagged behind was promoted, {}",
+                 a lagging standby was promoted, {}",
                 differing(server)
             ),
             Gap::Forked(end) => format!(
-                "{stored}, but the server went on from {end}: a copy that lagged behind was \
+                "{stored}, but the server's timeline forked at {end}: a lagging standby was \
                  promoted, {}",
                 differing(*end)
             ),

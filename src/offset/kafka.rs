@@ -84,7 +84,7 @@ impl KafkaStore {
             return Ok(format!("would create topic {topic:?}"));
         }
         POSITIONS.keeps_newest(&admin, topic).await?;
-        Ok(format!("topic {topic:?} is there"))
+        Ok(format!("topic {topic:?} exists"))
     }
 
     fn connect(
@@ -135,8 +135,8 @@ impl KafkaStore {
         match serde_json::from_slice(&bytes) {
             Ok(Value::Object(members)) => Ok(Some(members)),
             _ => Err(Failure::gap(format!(
-                "the position of {:?} in topic {:?} is not a JSON object; set it with \"walpost \
-                 offsets set\" or forget it with \"walpost offsets reset\"",
+                "the offset of {:?} in topic {:?} is not a JSON object; set it with \"walpost \
+                 offsets set\" or delete it with \"walpost offsets reset\"",
                 self.connector, place.topic
             ))),
         }
@@ -159,7 +159,7 @@ impl KafkaStore {
         let sent = self.producer.produce(topic, &self.key, value.as_deref());
         if let Err(code) = sent.await {
             let aside = self.trouble.aside();
-            let attempt = format!("store the position in topic {topic:?}{aside}");
+            let attempt = format!("store the offset in topic {topic:?}{aside}");
             return Err(position_refused(&attempt, code));
         }
         self.trouble.clear();
@@ -207,7 +207,7 @@ impl KafkaStore {
         for key in keys {
             let sent = producer.produce(&place.topic, &key, None).await;
             sent.map(drop).map_err(|code| {
-                let attempt = format!("forget the position in topic {:?}", place.topic);
+                let attempt = format!("delete the offset in topic {:?}", place.topic);
                 position_refused(&attempt, code)
             })?;
         }

@@ -142,8 +142,8 @@ impl OffsetStore {
             .map(|members| {
                 StoredOffset::decode(&members).map_err(|problem| {
                     Failure::gap(format!(
-                        "the stored position of {:?} in {} cannot be used: {problem}; set it with \
-                         \"walpost offsets set\" or forget it with \"walpost offsets reset\"",
+                        "the stored offset of {:?} in {} is invalid: {problem}; set it with \
+                         \"walpost offsets set\" or delete it with \"walpost offsets reset\"",
                         self.connector,
                         self.describe()
                     ))
@@ -235,8 +235,8 @@ impl OffsetStore {
         match &self.backend {
             Backend::Kafka(store) => Ok(store.record(members, at)),
             Backend::File(_) => Err(Failure::config(
-                "exactly once needs the positions in a topic: a file is no part of a Kafka \
-                 transaction; set offset.storage.topic",
+                "exactly-once delivery needs an offsets topic, because a file cannot join a \
+                 Kafka transaction; set offset.storage.topic",
             )),
         }
     }
@@ -289,7 +289,7 @@ impl OffsetStore {
     /// `Config` when it is none. It may not be set.
     pub async fn put(&mut self, mut members: Map<String, Value>) -> Result<(), Failure> {
         let position = StoredOffset::decode(&members)
-            .map_err(|problem| Failure::config(format!("this is no position: {problem}")))?
+            .map_err(|problem| Failure::config(format!("invalid offset: {problem}")))?
             .position;
         value::sign(&mut members, &self.signature, position);
         self.write(Some(members)).await

@@ -189,7 +189,7 @@ impl Case<'_> {
                     Ok(self.rows_first(decision))
                 }
                 None => Err(Failure::internal(
-                    "the stored position is empty although no snapshot is under way",
+                    "the stored offset is empty although no snapshot is in progress",
                 )),
             },
         }
@@ -225,9 +225,9 @@ impl Case<'_> {
     fn belongs_here(&self, identity: &OffsetIdentity) -> Result<(), Failure> {
         let differs = |what: &str, stored: &str, here: &str| {
             Err(Failure::gap(format!(
-                "the stored position of {:?} belongs to {what} {stored}, but this is {here}; go \
-                 on with the right one, or, if this is meant, forget the position with \
-                 \"walpost offsets reset\" or set it with \"walpost offsets set\"",
+                "the stored offset of {:?} belongs to {what} {stored}, but this is {here}; \
+                 correct the configuration or, if this is intended, run \"walpost offsets \
+                 reset\" or \"walpost offsets set\"",
                 self.policy.connector
             )))
         };
@@ -310,7 +310,7 @@ impl Case<'_> {
         if self.policy.over_existing_slot && self.takes_snapshot() {
             return Ok(Decision::SnapshotAgain {
                 slot: SlotFate::PassOver,
-                reason: "the slot exists and no position is stored: publishing the existing rows \
+                reason: "the slot exists and no offset is stored: publishing the existing rows \
                          first, as snapshot.existing.slot asks; rows that were deleted since the \
                          slot was created are not published"
                     .to_owned(),
@@ -324,7 +324,7 @@ impl Case<'_> {
     fn confirmed(&self, slot: &SlotFacts) -> Result<Lsn, Failure> {
         slot.confirmed.ok_or_else(|| {
             Failure::retriable(format!(
-                "slot {:?} has no confirmed position yet; it is being created",
+                "slot {:?} has no confirmed LSN yet; it is being created",
                 self.policy.slot
             ))
         })

@@ -195,7 +195,7 @@ fn nothing_stored_and_an_invalidated_slot_is_a_gap() {
     };
     gap(
         decide(None, Some(&lost), &server(), &policy()),
-        &["invalidated", "no position", "0/1000"],
+        &["invalidated", "no offset", "0/1000"],
     );
 }
 

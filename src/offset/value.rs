@@ -333,7 +333,7 @@ fn identity(members: &Map<String, Value>) -> Result<Option<OffsetIdentity>, Stri
         value
             .and_then(Value::as_str)
             .map(str::to_owned)
-            .ok_or_else(|| format!("{name} is not a text"))
+            .ok_or_else(|| format!("{name} is not a string"))
     };
     Ok(Some(OffsetIdentity {
         system_id: text(SYSTEM_ID, Some(system_id))?,

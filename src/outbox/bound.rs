@@ -122,8 +122,8 @@ impl BoundTable {
             }
             Operation::Truncate => {
                 let problem = RowProblem::new(
-                    "a TRUNCATE of an outbox table is no event that the router could publish; \
-                     leave t in skipped.operations",
+                    "a TRUNCATE of an outbox table cannot be published; keep t in \
+                     skipped.operations",
                 );
                 return Err((problem, None));
             }

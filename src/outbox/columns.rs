@@ -383,7 +383,7 @@ impl BoundColumn {
             FailureMode::Fail => Err(RowProblem::column(
                 &self.name,
                 format!(
-                    "the value of type {} has no form in the column's Connect schema; \
+                    "the value of type {} cannot be converted to the column's Connect schema; \
                      event.converting.failure.handling.mode=warn would publish it as null",
                     self.type_name
                 ),

@@ -90,7 +90,7 @@ pub(super) fn legal_timestamp(timestamp_ms: i64) -> Result<Option<i64>, RowProbl
     match timestamp_ms {
         -1 => Ok(None),
         negative if negative < 0 => Err(RowProblem::new(
-            "the event timestamp lies before 1970, which Kafka has no timestamps for",
+            "the event timestamp is before 1970, which Kafka does not support",
         )),
         timestamp_ms => Ok(Some(timestamp_ms)),
     }

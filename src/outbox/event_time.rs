@@ -53,7 +53,7 @@ fn debeziums_timestamp(
         _ => {
             return Err(RowProblem::column(
                 name,
-                "time.precision.mode=connect and an event timestamp column do not go together",
+                "time.precision.mode=connect does not support an event timestamp column",
             ));
         }
     };

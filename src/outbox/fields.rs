@@ -62,7 +62,7 @@ impl FieldTransform {
                 Ok(())
             }
             _ => Err(RowProblem::new(format!(
-                "{} finds no struct to take members from; place columns in the envelope",
+                "{} requires a struct; place columns in the envelope",
                 self.label()
             ))),
         }
@@ -84,7 +84,7 @@ impl FieldTransform {
             if fields.iter().any(|other| other.name == name) {
                 return Err(RowProblem::column(
                     &name,
-                    "ReplaceField gives this name to two members",
+                    "ReplaceField gives this name to two fields",
                 ));
             }
             // Looked up by the way back, even when no rename led here.
@@ -148,7 +148,7 @@ impl FieldTransform {
     }
 
     fn no_such(&self, name: &str) -> RowProblem {
-        RowProblem::column(name, format!("{} finds no such member", self.label()))
+        RowProblem::column(name, format!("{}: no such field", self.label()))
     }
 }
 

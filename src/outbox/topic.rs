@@ -58,7 +58,7 @@ impl TopicCache {
             Some(topic) => topic.as_ref().map_err(RowProblem::clone),
             // `remember` has just put it there.
             None => Err(RowProblem::new(
-                "the topic was forgotten while it was looked up",
+                "the topic was evicted from the cache during lookup",
             )),
         }
     }
@@ -92,7 +92,7 @@ pub(super) fn rewritten(
 ) -> Result<Option<String>, RowProblem> {
     rewriter
         .rewrite(text)
-        .map_err(|_| RowProblem::new("the topic's regular expression gave up on the routing value"))
+        .map_err(|_| RowProblem::new("the topic's regular expression failed on the routing value"))
 }
 
 /// Refuses what Kafka would refuse.
@@ -107,8 +107,8 @@ pub(super) fn check(topic: &str) -> Result<(), RowProblem> {
         ""
     };
     Err(RowProblem::new(format!(
-        "{shown:?}{more} is no legal topic name: Kafka takes 1 to 249 characters of a-z, A-Z, 0-9, \
-         dot, underscore and dash"
+        "{shown:?}{more} is not a valid topic name: Kafka allows 1 to 249 characters of a-z, \
+         A-Z, 0-9, dot, underscore and dash"
     )))
 }
 

@@ -223,8 +223,7 @@ fn apply<'a>(kind: &'a TransformKind, record: &mut ChainRecord<'_, 'a>) -> Resul
 
 fn too_early(transform: &str) -> RowProblem {
     RowProblem::new(format!(
-        "{transform} stands before the router, where walpost has no record yet; put it behind the \
-         router"
+        "{transform} is not supported before the router; move it after the router"
     ))
 }
 
@@ -241,7 +240,7 @@ fn decode(include_nulls: bool, binary: bool, raw: &mut Raw<'_, '_>) -> Result<()
     let document = expand::decode(include_nulls, &String::from_utf8_lossy(bytes));
     raw.content = RawContent::Document(document.ok_or_else(|| {
         RowProblem::new(
-            "the content of the logical message is no JSON object that Connect has a schema for",
+            "the content of the logical message is not a JSON object with an inferable Connect schema",
         )
     })?);
     Ok(())

@@ -105,7 +105,7 @@ fn poison_between_good_events_goes_to_the_topic_and_the_rest_stays_in_order() {
         assert_eq!(letter.header(name), Some(value), "{name}");
     }
     let message = letter.header("__connect.errors.exception.message").unwrap();
-    assert!(message.contains("no legal topic name"), "{message}");
+    assert!(message.contains("not a valid topic name"), "{message}");
     let metrics = walpost.metrics();
     assert_eq!(
         metrics.sum("walpost_dead_letters_total", &[("cause", "poison")]),
@@ -218,7 +218,7 @@ fn a_replay_beside_the_running_connector_publishes_in_order_and_releases() {
         .clone()
         .router("route.topic.replacement", &format!("{}.order", scene.name));
     let front = dlq(&scene, &connector, &["replay", "--aggregate", "a"]);
-    front.expect(4).says(&["no legal topic name"]);
+    front.expect(4).says(&["not a valid topic name"]);
     let list = listed(&scene, &connector, &["--aggregate", "a"]);
     assert_eq!(list.len(), 5, "nothing was published");
     let last = list[4]["event_id"].as_str().unwrap();

@@ -122,9 +122,9 @@ fn a_promoted_standby_behind_the_stored_position_is_a_gap() {
     scene.postgres.stop(Shutdown::Immediate);
     standby.start();
     standby.promote();
-    walpost.expect_exit(3, &["lagged behind was promoted"]);
+    walpost.expect_exit(3, &["lagging standby was promoted"]);
     let all = walpost.log();
-    assert!(all.contains("bytes of its past differ"), "{all}");
+    assert!(all.contains("bytes of WAL history differ"), "{all}");
 }
 
 #[test]

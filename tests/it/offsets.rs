@@ -70,7 +70,7 @@ fn stored_is_never_behind_what_the_slot_was_told() {
         );
         !walpost.is_running()
     });
-    walpost.expect_exit(2, &[&topic, "store the position"]);
+    walpost.expect_exit(2, &[&topic, "store the offset"]);
 
     // With room for it everything is stored, and told.
     scene.kafka.set_topic(&topic, &[compact]);

@@ -74,7 +74,7 @@ fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
     for word in ["for ", "Connection refused", "bootstrap.servers"] {
         assert!(note.contains(word), "{word:?} is not in {note}");
     }
-    browser.wait_text("h1", "Kafka does not answer", Duration::from_secs(15));
+    browser.wait_text("h1", "Kafka is unreachable", Duration::from_secs(15));
     expect_sound(&browser);
     load.finish();
     scene.kafka.start_node(0);
@@ -128,10 +128,10 @@ fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
     browser.wait_text("#connector-orders", "streaming", wait::SOON);
 
     browser.click("[aria-label='Dead letters of orders']");
-    browser.wait_text("#letters-part", "no legal topic name", wait::SOON);
+    browser.wait_text("#letters-part", "not a valid topic name", wait::SOON);
     expect_sound(&browser);
     press(&browser, "Discard");
-    browser.wait_text("#ask-effect", "given up for good", wait::SOON);
+    browser.wait_text("#ask-effect", "discarded permanently", wait::SOON);
     press(&browser, "Discard");
     browser.wait_text("#said", "discarded 1 dead letter", wait::SOON);
     assert_eq!(
@@ -264,7 +264,7 @@ fn a_browser_gets_the_page_and_everybody_else_connects_answer() {
         "{}",
         page.body
     );
-    assert!(page.body.contains("Who may do what"), "{}", page.body);
+    assert!(page.body.contains("Read-only access"), "{}", page.body);
     no_secret(&page.body);
     scene.event("k", 1);
     scene.tail("order").at_least(1);

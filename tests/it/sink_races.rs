@@ -255,7 +255,9 @@ fn a_database_that_answers_and_takes_nothing_makes_a_sink_unready() {
         walpost.wait_readiness(503);
         let status = walpost.get("/status").json()["connectors"][0].clone();
         assert!(
-            status["reasons"].to_string().contains("records wait"),
+            status["reasons"]
+                .to_string()
+                .contains("records are pending"),
             "{status}"
         );
         assert!(

@@ -166,7 +166,7 @@ fn an_invalidated_slot_is_a_gap_with_the_servers_reason() {
         )),
         Some(1)
     );
-    let said = ["max_slot_wal_keep_size", "stored position"];
+    let said = ["max_slot_wal_keep_size", "stored offset"];
     scene.spawn().expect_exit(3, &said);
     // A comparison that waits for events says so instead of waiting in vain.
     let url = format!("postgresql://127.0.0.1:{}/{name}", scene.postgres.port());

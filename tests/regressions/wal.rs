@@ -46,7 +46,7 @@ fn a_slot_given_up_while_kafka_is_away_is_foretold_and_a_gap() {
     fill(&mut scene);
     walpost.wait_log("wal_status of the slot is unreserved");
     scene.sql("checkpoint");
-    walpost.expect_exit(3, &["max_slot_wal_keep_size", "stored position"]);
+    walpost.expect_exit(3, &["max_slot_wal_keep_size", "stored offset"]);
     let slot = scene.name.clone();
     let left = format!(
         "select count(*) from pg_replication_slots where slot_name = '{slot}' and wal_status = 'lost'"

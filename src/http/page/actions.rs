@@ -49,8 +49,8 @@ pub(super) fn actions(seen: &Seen) -> Vec<Action> {
     }
 }
 
-const RESTART_FAILED: &str = "It starts anew, from where it stopped. If the cause is still there, it stops again \
-                              with the same message.";
+const RESTART_FAILED: &str = "The connector restarts from its stored offset. It fails again \
+                              unless the cause is fixed.";
 
 fn direction(seen: &Seen) -> Option<Direction> {
     seen.figures.as_ref().ok().map(|figures| figures.direction)
@@ -59,9 +59,9 @@ fn direction(seen: &Seen) -> Option<Direction> {
 fn pause(seen: &Seen) -> String {
     match direction(seen) {
         Some(Direction::Sink) => {
-            "It applies nothing more; records wait in Kafka. Nothing is lost.".to_owned()
+            "The sink stops applying events; records stay in Kafka. Nothing is lost.".to_owned()
         }
-        Some(Direction::Reconciliation) => "It compares no more until it is resumed.".to_owned(),
+        Some(Direction::Reconciliation) => "Reconciliation stops until it is resumed.".to_owned(),
         _ => {
             let slot = seen
                 .figures
@@ -71,13 +71,13 @@ fn pause(seen: &Seen) -> String {
             let held = slot.and_then(|slot| slot.retained_bytes).map(bytes);
             let limit = slot.and_then(|slot| slot.limit_bytes).map(bytes);
             let held = match (held, limit) {
-                (Some(held), Some(limit)) => format!(": {held} now, and {limit} is the limit"),
-                (Some(held), None) => format!(": {held} now, without a limit but the disk"),
+                (Some(held), Some(limit)) => format!(": currently {held}, with a limit of {limit}"),
+                (Some(held), None) => format!(": currently {held}, limited only by disk space"),
                 _ => String::new(),
             };
             format!(
-                "It publishes nothing more and keeps its slot, so no standby goes on in its place. Until it \
-                 is resumed Postgres keeps all WAL{held}."
+                "The connector stops publishing and keeps its slot, so no standby takes over. \
+                 Until it is resumed, Postgres retains all WAL{held}."
             )
         }
     }
@@ -90,22 +90,24 @@ fn resume(seen: &Seen, state: State) -> String {
         .ok()
         .and_then(|figures| figures.delivered().seconds);
     let behind = lag.filter(|lag| *lag > 1.0).map(duration);
-    let behind = behind.map_or(String::new(), |lag| format!(" It has {lag} to catch up."));
+    let behind = behind.map_or(String::new(), |lag| format!(" Its lag is {lag}."));
     let begins = match state {
-        State::Stopped => "It starts, and goes on where it stopped.",
-        _ => "It goes on where it was paused.",
+        State::Stopped => "The connector starts from its stored offset.",
+        _ => "The connector resumes where it was paused.",
     };
     format!("{begins}{behind}")
 }
 
 fn restart(seen: &Seen) -> String {
     match direction(seen) {
-        Some(Direction::Reconciliation) => "It ends a comparison under way, and begins anew.".to_owned(),
-        Some(Direction::Sink) => {
-            "It finishes what it is applying, stops, and starts anew where it stopped.".to_owned()
+        Some(Direction::Reconciliation) => {
+            "Any running reconciliation is canceled, and a new one starts.".to_owned()
         }
-        _ => "It delivers what it has begun, stops, and starts anew where it stopped. Nothing is lost, and a \
-              standby may take its place."
+        Some(Direction::Sink) => {
+            "The sink finishes its current batch and restarts from there.".to_owned()
+        }
+        _ => "The connector finishes its current transaction and restarts from there. Nothing is \
+              lost, and a standby may take over."
             .to_owned(),
     }
 }

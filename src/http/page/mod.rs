@@ -115,7 +115,7 @@ fn shown(part: &impl Template) -> Response {
     ];
     match part.render() {
         Ok(page) => (headers, page).into_response(),
-        Err(_) => error(StatusCode::INTERNAL_SERVER_ERROR, "write the page"),
+        Err(_) => error(StatusCode::INTERNAL_SERVER_ERROR, "render the web UI"),
     }
 }
 
@@ -221,12 +221,12 @@ async fn ask(worker: String, login: Option<HeaderValue>) -> (String, Option<Vec<
 /// What `worker` says of connector `name`, or why that is not known.
 fn of(told: &Told, worker: &str, name: &str) -> Result<Figures, String> {
     let Some(Some(all)) = told.get(worker) else {
-        return Err(format!("{worker}, which has it, does not answer."));
+        return Err(format!("Its worker {worker} is unreachable."));
     };
     let found = all.iter().find(|figures| figures.name == name);
     found
         .cloned()
-        .ok_or_else(|| format!("{worker}, which should have it, does not know it."))
+        .ok_or_else(|| format!("Its worker {worker} does not report this connector."))
 }
 
 /// What waits in a dead-letter topic.
@@ -261,13 +261,13 @@ impl Letters {
         let seen = json!({ "until": until }).to_string();
         let (said, letters) = match found {
             Err(refusal) => (words::sentence(&refusal.to_string()), Vec::new()),
-            Ok(found) if found.waiting == 0 => ("None waits.".to_owned(), Vec::new()),
+            Ok(found) if found.waiting == 0 => ("No pending records.".to_owned(), Vec::new()),
             Ok(found) => {
                 let letters: Vec<_> = found.letters.iter().map(Letter::from).collect();
                 let waiting = words::many(found.waiting as u64, "dead letter");
                 let said = match found.waiting > letters.len() {
-                    true => format!("{waiting} wait; these are the oldest {}.", letters.len()),
-                    false => format!("Waiting: {waiting}."),
+                    true => format!("Pending: {waiting}; showing the oldest {}.", letters.len()),
+                    false => format!("Pending: {waiting}."),
                 };
                 (said, letters)
             }
@@ -281,12 +281,10 @@ impl Letters {
             letters,
             seen,
             replay: match kind {
-                Kind::Sink => {
-                    "They are applied now. The inbox sees to it that none takes effect twice."
-                }
+                Kind::Sink => "The events are applied now. The inbox prevents duplicates.",
                 _ => {
-                    "They are published now, as the connector is configured by now. Readers see them after \
-                     events that came later; what waits behind them goes on."
+                    "The events are published now, using the current configuration. Consumers \
+                     may see them after newer events. Blocked aggregates are released."
                 }
             },
         }

@@ -104,13 +104,13 @@ fn untold(seen: &Seen, why: &str) -> Vec<Note> {
             title: if is_failed {
                 "Stopped by an error"
             } else {
-                "Left to others"
+                "Not run by walpost"
             }
             .to_owned(),
             lasting: None,
             cause: standing.trace.clone(),
             remedy: match is_failed {
-                true => "Put right what the message names, then restart the connector.".to_owned(),
+                true => "Fix the reported problem, then restart the connector.".to_owned(),
                 false => String::new(),
             },
         }];
@@ -118,7 +118,7 @@ fn untold(seen: &Seen, why: &str) -> Vec<Note> {
     if matches!(seen.status.connector.state, State::Paused | State::Stopped) {
         return Vec::new();
     }
-    vec![look("No live figures", None, why.to_owned())]
+    vec![look("Status unavailable", None, why.to_owned())]
 }
 
 fn look(title: &str, lasting: Option<String>, remedy: String) -> Note {
@@ -141,9 +141,9 @@ fn warnings(figures: &Figures) -> Vec<Note> {
     if let Some(late) = late.filter(|_| figures.obstacles.is_empty() && figures.state != "paused") {
         let remedy = match figures.events_per_second > 0.0 {
             true => {
-                "It is moving. If it does not catch up, docs/alerts.md#walpostlate says what limits it."
+                "Events are flowing. If the lag does not shrink, see docs/alerts.md#walpostlate."
             }
-            false => "Nothing arrives in Kafka. A large transaction may be on its way.",
+            false => "No events are reaching Kafka. A large transaction may be in progress.",
         };
         notes.push(look(
             "Events are late",
@@ -159,8 +159,8 @@ fn warnings(figures: &Figures) -> Vec<Note> {
             notes.push(look(
                 &format!("The slot reaches its limit{left}"),
                 None,
-                "Then Postgres gives it up and events are lost. See that events flow, or raise \
-                 max_slot_wal_keep_size."
+                "Postgres then invalidates the slot and events are lost. Restore delivery, or \
+                 raise max_slot_wal_keep_size."
                     .to_owned(),
             ));
         }
@@ -178,7 +178,7 @@ fn warnings(figures: &Figures) -> Vec<Note> {
                 many(letters, "dead letter")
             ),
             None,
-            "Later events of these aggregates wait. Replay the dead letters, or discard them."
+            "Later events of these aggregates are blocked. Replay or discard the dead-letter records."
                 .to_owned(),
         ));
     }
@@ -189,14 +189,13 @@ fn warnings(figures: &Figures) -> Vec<Note> {
         notes.push(look(
             &format!("Waiting for an earlier version: {}", many(events, "event")),
             Some(lasting(oldest)),
-            "The earlier event was lost, or is a dead letter. Replay it, or send it again."
-                .to_owned(),
+            "The earlier event was lost or dead-lettered. Replay or resend it.".to_owned(),
         ));
     }
     if figures.differences() > 0 {
         notes.push(look(
             &format!(
-                "{} between the two ends",
+                "Reconciliation found {}",
                 many(figures.differences(), "difference")
             ),
             None,

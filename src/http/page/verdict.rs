@@ -38,7 +38,7 @@ impl Verdict {
             return Self {
                 level: Level::Good,
                 headline: "No connector yet".to_owned(),
-                summary: "POST /connectors takes one.".to_owned(),
+                summary: "Create one with POST /connectors.".to_owned(),
                 tally: String::new(),
                 kafka: None,
             };
@@ -53,10 +53,10 @@ impl Verdict {
         let headline = match (level, alike) {
             (Level::Good | Level::Off, _) => "All is well".to_owned(),
             (Level::Stopped, 1) => format!("{} was stopped by an error", worst.name),
-            (Level::Stuck, 1) => format!("{} is stuck", worst.name),
-            (Level::Stopped | Level::Stuck, _) => format!("{of} are stuck"),
-            (Level::Look, 1) => format!("{} needs a look", worst.name),
-            (Level::Look, _) => format!("{of} need a look"),
+            (Level::Stuck, 1) => format!("{} is stalled", worst.name),
+            (Level::Stopped | Level::Stuck, _) => format!("{of} are stalled"),
+            (Level::Look, 1) => format!("{} needs attention", worst.name),
+            (Level::Look, _) => format!("{of} need attention"),
             (Level::Waiting, 1) => format!("{} is waiting", worst.name),
             (Level::Waiting, _) => format!("{of} are waiting"),
         };
@@ -87,13 +87,13 @@ impl Verdict {
         };
         Self {
             level,
-            headline: "Kafka does not answer".to_owned(),
-            summary: "Events stay in Postgres and go on by themselves once it does. Look at the brokers in \
-                      bootstrap.servers, and at the way to them."
+            headline: "Kafka is unreachable".to_owned(),
+            summary: "Events stay in Postgres, and delivery resumes automatically. Check the \
+                      brokers in bootstrap.servers and the network."
                 .to_owned(),
             kafka: Some(Note {
                 level,
-                title: "No answer".to_owned(),
+                title: "No response".to_owned(),
                 lasting: Some(lasting(seconds)),
                 cause,
                 remedy: String::new(),
@@ -118,11 +118,11 @@ fn delivered(seen: &[Seen]) -> String {
 fn tally(rows: &[Row], seen: &[Seen]) -> String {
     let words = [
         (Level::Stopped, "failed"),
-        (Level::Stuck, "stuck"),
-        (Level::Look, "to look at"),
+        (Level::Stuck, "stalled"),
+        (Level::Look, "degraded"),
         (Level::Waiting, "waiting"),
         (Level::Off, "paused or stopped"),
-        (Level::Good, "well"),
+        (Level::Good, "healthy"),
     ];
     let counted = words.into_iter().filter_map(|(level, word)| {
         let number = rows.iter().filter(|row| row.level == level).count();

@@ -86,7 +86,7 @@ fn state(seen: &Seen, level: Level) -> String {
     };
     match level {
         Level::Stopped => "failed".to_owned(),
-        Level::Stuck => "stuck".to_owned(),
+        Level::Stuck => "stalled".to_owned(),
         _ => told.to_owned(),
     }
 }
@@ -95,10 +95,10 @@ fn state(seen: &Seen, level: Level) -> String {
 fn about(seen: &Seen) -> String {
     let direction = seen.figures.as_ref().map(|figures| figures.direction);
     let way = match (direction, seen.status.kind) {
-        (Ok(Direction::Reconciliation), _) => "compares both ends",
+        (Ok(Direction::Reconciliation), _) => "reconciliation",
         (Ok(Direction::Source), _) | (Err(_), Kind::Source) => "Postgres → Kafka",
         (Ok(Direction::Sink), _) | (Err(_), Kind::Sink) => "Kafka → Postgres",
-        (Err(_), Kind::Unknown) => "of another kind",
+        (Err(_), Kind::Unknown) => "unsupported type",
     };
     let mut parts = vec![way.to_owned()];
     if let Ok(figures) = &seen.figures {
@@ -153,7 +153,7 @@ fn figures(figures: &Figures) -> Vec<Figure> {
         let left = left.map(|left| format!("full in {}", lasting(left)));
         let detail: Vec<_> = limit.into_iter().chain(left).collect();
         figure(
-            "WAL held",
+            "Retained WAL",
             slot.retained_bytes.map_or_else(unknown, bytes),
             detail.join(", "),
         )
@@ -193,12 +193,12 @@ fn behind(figures: &Figures) -> Figure {
         );
     }
     match &figures.lag_records {
-        Some(lag) => figure("Behind", many(lag.values().sum(), "record"), String::new()),
-        None if figures.direction == Direction::Sink => figure("Behind", unknown(), String::new()),
+        Some(lag) => figure("Lag", many(lag.values().sum(), "record"), String::new()),
+        None if figures.direction == Direction::Sink => figure("Lag", unknown(), String::new()),
         None => {
             let lag = figures.delivered();
             let detail = lag.bytes.map_or(String::new(), bytes);
-            figure("Behind", lag.seconds.map_or_else(unknown, duration), detail)
+            figure("Lag", lag.seconds.map_or_else(unknown, duration), detail)
         }
     }
 }

@@ -45,7 +45,7 @@ pub(super) fn convert<'a>(
         Converter::BinaryData(delegate) => binary_data(delegate.as_deref(), schema, value),
         // Alone of these it looks at the schema, even where there is no value.
         Converter::Boolean if schema.is_some_and(|schema| schema.kind != Kind::Boolean) => Err(
-            ConversionError("BooleanConverter takes booleans only".to_owned()),
+            ConversionError("BooleanConverter accepts only booleans".to_owned()),
         ),
         Converter::Boolean
         | Converter::Short
@@ -88,11 +88,10 @@ fn byte_array<'a>(schema: Option<&Schema>, value: Value<'a>) -> Result<Bytes<'a>
     let type_name = schema.map_or("no", |schema| schema.kind.label());
     if !takes_bytes(schema) {
         return Err(ConversionError(format!(
-            "ByteArrayConverter takes bytes and not {type_name}"
+            "ByteArrayConverter accepts only bytes, not {type_name}"
         )));
     }
-    raw(value)
-        .map_err(|_| ConversionError("ByteArrayConverter takes bytes and nothing else".to_owned()))
+    raw(value).map_err(|_| ConversionError("ByteArrayConverter accepts only bytes".to_owned()))
 }
 
 fn binary_data<'a>(
@@ -111,7 +110,7 @@ fn binary_data<'a>(
     match delegate {
         Some(delegate) => convert(delegate, schema, value),
         None => Err(ConversionError(format!(
-            "BinaryDataConverter takes bytes and not {}; set delegate.converter.type",
+            "BinaryDataConverter accepts only bytes, not {}; set delegate.converter.type",
             schema.map_or("a value without schema", |schema| schema.kind.label())
         ))),
     }
@@ -128,7 +127,7 @@ fn primitive<'a>(converter: &Converter, value: &Value<'_>) -> Result<Bytes<'a>, 
         (Converter::Double, Value::Float64(value)) => canonical_f64(*value).to_be_bytes().into(),
         _ => {
             return Err(ConversionError(format!(
-                "{converter:?}Converter takes values of that type only"
+                "{converter:?}Converter accepts only values of that type"
             )));
         }
     };

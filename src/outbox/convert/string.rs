@@ -34,7 +34,7 @@ fn write(out: &mut String, value: &Value<'_>) -> Result<(), ConversionError> {
         }
         Value::Bytes(_) => {
             return Err(ConversionError(
-                "StringConverter has no text for raw bytes (Java prints their address); choose \
+                "StringConverter cannot serialize raw bytes (Java prints their address); choose \
                  another converter or, for numeric, decimal.handling.mode=string"
                     .to_owned(),
             ));
