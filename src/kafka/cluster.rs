@@ -215,7 +215,7 @@ impl Admin {
         let mut settings = Settings::translate(java, Role::Admin, client_id)?;
         settings.force("allow.auto.create.topics", "false");
         let trouble = Arc::default();
-        let scout = Arc::new(settings.create(ClientLog::of(&trouble))?);
+        let scout = settings.create(ClientLog::of(&trouble))?;
         Ok(Self {
             scout,
             settings,
@@ -232,7 +232,7 @@ impl Admin {
         }
         let created = self.settings.create(ClientLog::of(&self.trouble));
         // The same settings have made a client already.
-        let client = Arc::new(created.map_err(|_| Code::InvalidConfig)?);
+        let client = created.map_err(|_| Code::InvalidConfig)?;
         Ok(Arc::clone(self.client.get_or_init(|| client)))
     }
 

@@ -1,6 +1,7 @@
 //! How far a consumer group has read. Somebody else's: it is asked about and never joined.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,9 +24,9 @@ pub(crate) struct ConsumerGroup {
     attempt: String,
     topics: Topics,
     /// Sees what the group sees.
-    reader: BaseConsumer<ClientLog>,
+    reader: Arc<BaseConsumer<ClientLog>>,
     /// Sees the end of everything, also behind a transaction that is open.
-    ends: BaseConsumer<ClientLog>,
+    ends: Arc<BaseConsumer<ClientLog>>,
     /// Records that the group had not read when they were seen. Until it has, nothing needs to be looked for.
     seen: Mutex<BTreeMap<TopicPartition, i64>>,
 }

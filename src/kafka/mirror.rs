@@ -230,13 +230,13 @@ impl<C: Content> Seen<C> {
 
 impl<C: Content> Follower<C> {
     /// For what comes after what was seen.
-    fn consumer(&self) -> Result<BaseConsumer<ClientLog>, Failure> {
+    fn consumer(&self) -> Result<Arc<BaseConsumer<ClientLog>>, Failure> {
         let settings = settings(&self.java, &self.topic)?;
         let place = (self.what, self.topic.as_str());
         follow_topic(settings, GROUP, place, &self.seen.borrow().next)
     }
 
-    fn run(mut self, mut consumer: BaseConsumer<ClientLog>) {
+    fn run(mut self, mut consumer: Arc<BaseConsumer<ClientLog>>) {
         let attempt = format!("follow {} {:?}", self.what, self.topic);
         let mut told = false;
         let mut tell = |failure: &Failure| {

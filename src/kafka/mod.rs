@@ -17,6 +17,8 @@ mod rebootstrap;
 mod security;
 mod storage;
 
+use std::sync::Arc;
+
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::error::KafkaError;
 
@@ -146,7 +148,7 @@ impl Settings {
     }
 
     /// The client.
-    pub(crate) fn create<C, T>(&self, context: C) -> Result<T, Failure>
+    pub(crate) fn create<C, T>(&self, context: C) -> Result<Arc<T>, Failure>
     where
         C: Rebootstraps,
         T: FromClientConfigAndContext<C>,
@@ -157,6 +159,7 @@ impl Settings {
             .set_servers(servers.unwrap_or_default());
         self.config
             .create_with_context(context)
+            .map(Arc::new)
             .map_err(|error| self.refused(&error))
     }
 

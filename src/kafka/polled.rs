@@ -52,7 +52,7 @@ impl<C: ProducerContext + Rebootstraps + 'static> Drop for TellsEnd<C> {
 impl<C: ProducerContext + Rebootstraps + 'static> PolledProducer<C> {
     /// Creates the client and starts its thread; connects in the background.
     pub(crate) fn start(settings: &Settings, context: C) -> Result<Self, Failure> {
-        let client = Arc::new(settings.create::<C, BaseProducer<C>>(context)?);
+        let client = settings.create::<C, BaseProducer<C>>(context)?;
         let stop = Arc::new(AtomicBool::new(false));
         let (watched, until) = (TellsEnd(Arc::clone(&client)), Arc::clone(&stop));
         let thread = thread::Builder::new()

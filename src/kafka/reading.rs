@@ -1,6 +1,7 @@
 //! One pass over a topic, to the end it had when the pass began.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::Message;
@@ -51,11 +52,11 @@ pub(crate) fn read_topic(
     for (name, value) in SETTINGS {
         settings.force(name, value);
     }
-    let consumer: BaseConsumer<ClientLog> = settings.create(ClientLog::default())?;
+    let consumer: Arc<BaseConsumer<ClientLog>> = settings.create(ClientLog::default())?;
     // A committed reader would be told ends before open transactions, and miss what a zombie is
     // about to commit.
     settings.force("isolation.level", "read_uncommitted");
-    let ends: BaseConsumer<ClientLog> = settings.create(ClientLog::default())?;
+    let ends: Arc<BaseConsumer<ClientLog>> = settings.create(ClientLog::default())?;
     Reading::new(&consumer, &ends, what, topic)?.finish(take)
 }
 
@@ -66,7 +67,7 @@ pub(crate) fn follow_topic(
     group: &str,
     (what, topic): (&str, &str),
     ends: &EndOffsets,
-) -> Result<BaseConsumer<ClientLog>, Failure> {
+) -> Result<Arc<BaseConsumer<ClientLog>>, Failure> {
     settings.force("group.id", group);
     for (name, value) in SETTINGS {
         settings.force(name, value);
@@ -74,7 +75,7 @@ pub(crate) fn follow_topic(
     settings.force("enable.partition.eof", "false");
     // Nobody waits for an answer.
     settings.force("fetch.wait.max.ms", "500");
-    let consumer: BaseConsumer<ClientLog> = settings.create(ClientLog::default())?;
+    let consumer: Arc<BaseConsumer<ClientLog>> = settings.create(ClientLog::default())?;
     let mut assignment = TopicPartitionList::new();
     let failed = |error: KafkaError| failed(&format!("follow {what} {topic:?}"), &error);
     for (partition, end) in ends {

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,7 @@ const ANSWER: Duration = Duration::from_secs(10);
 
 /// The member.
 pub(super) struct Group {
-    consumer: BaseConsumer<Membership>,
+    consumer: Arc<BaseConsumer<Membership>>,
     topics: topics::Watch,
     stored: RefCell<Stored>,
     /// How long the group may take to answer.
@@ -74,7 +75,8 @@ impl Group {
             ..Membership::default()
         };
         let created = settings.create(membership);
-        let consumer: BaseConsumer<Membership> = created.map_err(|failure| door.judge(failure))?;
+        let consumer: Arc<BaseConsumer<Membership>> =
+            created.map_err(|failure| door.judge(failure))?;
         let group = Self {
             topics: topics::Watch::new(&sink.topics),
             consumer,

@@ -1,6 +1,7 @@
 //! How far a consumer group is behind, without being a member of it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
@@ -19,7 +20,7 @@ const ANSWER: Duration = Duration::from_secs(10);
 
 /// Asks about the group.
 pub(crate) struct Survey {
-    consumer: BaseConsumer<ClientLog>,
+    consumer: Arc<BaseConsumer<ClientLog>>,
 }
 
 /// A partition as the group has left it.
