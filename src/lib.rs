@@ -19,7 +19,10 @@ pub mod fleet;
 pub mod foreign;
 pub mod herder;
 pub mod http;
+mod http_client;
 mod kafka;
+#[doc(hidden)] // public for its fuzz target
+pub mod keystore;
 pub mod lsn;
 pub mod observability;
 pub mod offset;

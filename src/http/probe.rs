@@ -1,75 +1,55 @@
-//! Asking a health page from the command line, for images that have no shell and no `curl`.
+//! A health check from the command line, for images that have no shell and no `curl`.
 
-use std::io::{Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use crate::error::Failure;
+use bytes::Bytes;
+use hyper::{Request, StatusCode};
 
-/// Bounds the attempt to connect, and each read and write.
+use crate::error::Failure;
+use crate::http_client::{HttpClient, HttpOptions};
+
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The first line of the answer is all that matters.
-const STATUS_LINE_MAX: u64 = 256;
-
-/// Asks `url` (`http://host:port/path`) and is content with status 200 only.
+/// Requests `url` (`http://host:port/path`) and succeeds on status 200 only.
 ///
 /// # Errors
-/// `Config`: the URL is not of that form. `Retriable`: nobody answers, or with another status.
+/// `Config`: the URL is not of that form. `Retriable`: no response, or another status.
 pub fn probe(url: &str) -> Result<(), Failure> {
-    let (authority, path) = split(url).ok_or_else(|| {
-        Failure::config(format!(
-            "probe {url}: use a URL like http://127.0.0.1:8083/health/live"
-        ))
-    })?;
-    let unanswered = |error: std::io::Error| {
-        Failure::retriable(format!("probe {url}: no answer")).caused_by(error)
+    let request = Request::get(url).body(Bytes::new()).ok();
+    let request =
+        request.filter(|request| url.starts_with("http://") && request.uri().port().is_some());
+    let outcome = match request {
+        // The caller may be inside a runtime, where no other can be started.
+        Some(request) => std::thread::spawn(|| check(request))
+            .join()
+            .unwrap_or_else(|_| Err(Failure::internal("the request panicked"))),
+        None => Err(Failure::config(
+            "use a URL like http://127.0.0.1:8083/health/live",
+        )),
     };
-    let line = ask(authority, &path).map_err(unanswered)?;
-    match line.split(' ').nth(1) {
-        Some("200") => Ok(()),
-        _ => Err(Failure::retriable(format!(
-            "probe {url}: the answer is \"{}\"",
-            line.trim_end()
-        ))),
+    outcome.map_err(|failure| failure.within(&format!("probe {url}")))
+}
+
+fn check(request: Request<Bytes>) -> Result<(), Failure> {
+    let client = HttpClient::new(HttpOptions {
+        timeout: TIMEOUT,
+        // The URL may be that of /status or /metrics.
+        max_response_bytes: 64 << 20,
+        ..HttpOptions::default()
+    })?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::internal("start the runtime").caused_by(error))?;
+    match runtime.block_on(client.send(request))?.status() {
+        StatusCode::OK => Ok(()),
+        status => Err(Failure::retriable(format!("HTTP status {status}"))),
     }
-}
-
-fn split(url: &str) -> Option<(&str, String)> {
-    let rest = url.strip_prefix("http://")?;
-    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let (host, port) = authority.rsplit_once(':')?;
-    let fits = !host.is_empty()
-        && port.parse::<u16>().is_ok()
-        && url.bytes().all(|byte| byte.is_ascii_graphic());
-    fits.then(|| (authority, format!("/{path}")))
-}
-
-/// The status line of the answer to `GET path`.
-fn ask(authority: &str, path: &str) -> std::io::Result<String> {
-    let mut last = std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
-    for address in authority.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, TIMEOUT) {
-            Ok(stream) => return converse(stream, authority, path),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
-}
-
-fn converse(mut stream: TcpStream, authority: &str, path: &str) -> std::io::Result<String> {
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
-    stream.take(STATUS_LINE_MAX).read_to_end(&mut answer)?;
-    let answer = String::from_utf8_lossy(&answer);
-    Ok(answer.lines().next().unwrap_or_default().to_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
 
     use super::*;

@@ -1,25 +1,17 @@
-//! The way to the collector: OTLP over HTTP, with the TLS that is linked in already.
+//! Exports spans to the collector with OTLP over HTTP.
 
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
-use opentelemetry_http::{HttpClient, HttpError, Request, Response};
+use opentelemetry_http::{HttpError, Request, Response};
 use opentelemetry_otlp::{OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, SpanExporter, WithHttpConfig as _};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::runtime::Runtime;
 
 use super::Environment;
-use crate::error::Failure;
+use crate::http_client::{HttpClient, HttpOptions};
+use crate::keystore::{self, Identity, StoreError};
 
 /// The answer to a batch is a few bytes.
 const ANSWER_BYTES: usize = 65_536;
@@ -58,11 +50,9 @@ impl Collector {
 /// A connection for the thread that sends spans. Cheap to clone.
 #[derive(Debug, Clone)]
 struct Connection {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: HttpClient,
     /// The client needs one; that thread has none.
     runtime: Arc<Runtime>,
-    /// How long an answer may take.
-    patience: Duration,
     trouble: Arc<Mutex<String>>,
 }
 
@@ -72,17 +62,10 @@ impl Connection {
             .enable_all()
             .build()
             .map_err(|error| format!("start the runtime for them: {error}"))?;
-        let patience = environment.of_traces("TIMEOUT");
-        let patience = patience.and_then(|millis| millis.trim().parse().ok());
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls(environment)?)
-            .https_or_http()
-            .enable_http1()
-            .build();
         Ok(Self {
-            client: Client::builder(TokioExecutor::new()).build(connector),
+            client: HttpClient::new(options(environment)?)
+                .map_err(|failure| failure.to_string())?,
             runtime: Arc::new(runtime),
-            patience: patience.map_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, Duration::from_millis),
             trouble: Arc::default(),
         })
     }
@@ -100,30 +83,22 @@ impl Connection {
                 .map_or(text, |(_, host)| host)
                 .to_owned()
         });
-        let answer = self.runtime.block_on(async {
-            tokio::time::timeout(self.patience, async {
-                let answer = self.client.request(request.map(Full::new)).await?;
-                let (head, body) = answer.into_parts();
-                let body = Limited::new(body, ANSWER_BYTES).collect().await?;
-                Ok::<_, HttpError>(Response::from_parts(head, body.to_bytes()))
-            })
-            .await?
-        });
+        let answer = self.runtime.block_on(self.client.send(request));
         let attempt = format!("send spans to {}", address.unwrap_or_default());
         match answer {
             Ok(answer) => {
-                *self.trouble() = format!("{attempt}: the answer is {}", answer.status());
+                *self.trouble() = format!("{attempt}: HTTP status {}", answer.status());
                 Ok(answer)
             }
             Err(error) => {
-                *self.trouble() = Failure::retriable(attempt).caused_by(error).to_string();
-                Err("no answer".into())
+                *self.trouble() = error.within("send spans").to_string();
+                Err("no response".into())
             }
         }
     }
 }
 
-impl HttpClient for Connection {
+impl opentelemetry_http::HttpClient for Connection {
     /// Blocks: the thread that calls it has nothing else to do.
     fn send_bytes<'s, 'f>(
         &'s self,
@@ -137,36 +112,35 @@ impl HttpClient for Connection {
     }
 }
 
-/// TLS with the certificates that the environment names, or the system's roots.
-fn tls(environment: &Environment<'_>) -> Result<ClientConfig, String> {
-    let unreadable = |path: &str| format!("{path} holds no PEM that can be read");
-    let certificates = |path: &str| {
-        CertificateDer::pem_file_iter(Path::new(path))
-            .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-            .map_err(|_| unreadable(path))
+/// The timeout and the certificates of `OTEL_EXPORTER_OTLP_*`.
+fn options(environment: &Environment<'_>) -> Result<HttpOptions, String> {
+    let file = |name: &str| environment.of_traces(name);
+    let identity = match file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")) {
+        Some((chain, key)) => Some(Identity {
+            chain: load(&chain, keystore::certificates)?,
+            key: load(&key, keystore::private_key)?,
+        }),
+        None => None,
     };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(match environment.of_traces("CERTIFICATE") {
-        Some(path) => certificates(&path)?,
-        None if environment
-            .endpoint()
-            .is_some_and(|url| url.starts_with("https")) =>
-        {
-            rustls_native_certs::load_native_certs().certs
-        }
-        None => Vec::new(),
-    });
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| format!("choose TLS versions: {error}"))?
-        .with_root_certificates(roots);
-    let own = environment.of_traces("CLIENT_CERTIFICATE");
-    let Some((certificate, key)) = own.zip(environment.of_traces("CLIENT_KEY")) else {
-        return Ok(config.with_no_client_auth());
-    };
-    let secret = PrivateKeyDer::from_pem_file(&key).map_err(|_| unreadable(&key))?;
-    config
-        .with_client_auth_cert(certificates(&certificate)?, secret)
-        .map_err(|error| format!("use {certificate} with {key}: {error}"))
+    let trust = file("CERTIFICATE").map(|path| load(&path, keystore::certificates));
+    let timeout = environment
+        .of_traces("TIMEOUT")
+        .and_then(|millis| millis.trim().parse().ok());
+    Ok(HttpOptions {
+        trust: trust.transpose()?,
+        identity,
+        timeout: timeout.map_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, Duration::from_millis),
+        max_response_bytes: ANSWER_BYTES,
+        keep_alive: true,
+        ..HttpOptions::default()
+    })
+}
+
+fn load<T>(
+    path: &str,
+    decode: impl Fn(&[u8], Option<&str>) -> Result<T, StoreError>,
+) -> Result<T, String> {
+    let bytes =
+        crate::file::read(path).map_err(|error| format!("{path} cannot be read: {error}"))?;
+    decode(&bytes, None).map_err(|error| format!("{path} {error}"))
 }
