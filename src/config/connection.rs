@@ -166,24 +166,14 @@ fn parse(text: &str) -> Result<Url, String> {
     Ok(url)
 }
 
-/// Percent signs undone.
+/// Percent-decodes `text`. Like libpq, rejects a `%` that starts no escape.
 fn decoded(text: &str) -> Result<String, String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, after @ ..] = rest {
-        rest = after;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let digits = after
-            .get(..2)
-            .and_then(|digits| std::str::from_utf8(digits).ok());
-        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        bytes.push(byte.ok_or("two hexadecimal digits are expected behind each %")?);
-        rest = &after[2..];
+    let bytes: Vec<u8> = percent_encoding::percent_decode_str(text).collect();
+    // Each valid escape shortens the text by two bytes.
+    if bytes.len() + 2 * text.matches('%').count() != text.len() {
+        return Err("two hexadecimal digits are expected after each %".to_owned());
     }
-    String::from_utf8(bytes).map_err(|_| "what stands behind its % is no UTF-8".to_owned())
+    String::from_utf8(bytes).map_err(|_| "its percent-encoded bytes are not UTF-8".to_owned())
 }
 
 fn tls(url: &Url, view: &View<'_>, findings: &mut Findings) -> Tls {

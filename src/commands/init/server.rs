@@ -7,6 +7,7 @@ use super::InitRequest;
 use super::dialogue::Dialogue;
 use crate::config::{Database, Host, Secret, SslMode, database_at};
 use crate::error::Failure;
+use crate::http_client::encode_component;
 use crate::postgres::Session;
 
 /// What the properties that messages name are called on the command line.
@@ -144,17 +145,23 @@ impl InitRequest {
 pub(super) fn address(database: &Database, user: Option<&str>) -> String {
     let mut url = "postgresql://".to_owned();
     if let Some(user) = user {
-        url.push_str(&encoded(user));
+        url.push_str(&encode_component(user));
         url.push('@');
     }
     let place = |host: &Host| match host.name.contains(':') {
         true => host.to_string(),
-        false => format!("{}:{}", encoded(&host.name), host.port),
+        false => format!("{}:{}", encode_component(&host.name), host.port),
     };
     let places: Vec<String> = database.hosts.iter().map(place).collect();
-    let _ = write!(url, "{}/{}", places.join(","), encoded(&database.dbname));
+    let _ = write!(
+        url,
+        "{}/{}",
+        places.join(","),
+        encode_component(&database.dbname)
+    );
     let tls = &database.tls;
-    let text = |path: &Option<PathBuf>| Some(encoded(&path.as_ref()?.display().to_string()));
+    let text =
+        |path: &Option<PathBuf>| Some(encode_component(&path.as_ref()?.display().to_string()));
     let parameters = [
         (
             "sslmode",
@@ -170,19 +177,6 @@ pub(super) fn address(database: &Database, user: Option<&str>) -> String {
     let given: Vec<String> = given.collect();
     if !given.is_empty() {
         let _ = write!(url, "?{}", given.join("&"));
-    }
-    url
-}
-
-/// What a URL cannot hold as it is, behind percent signs.
-fn encoded(text: &str) -> String {
-    let mut url = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            url.push(char::from(byte));
-        } else {
-            let _ = write!(url, "%{byte:02X}");
-        }
     }
     url
 }
