@@ -73,21 +73,12 @@ pub(super) fn https(settings: &Settings, findings: &mut Findings) -> Option<Serv
         let name = format!("listeners.https.ssl.{name}");
         findings.problem(settings.origin_of(&name), &name, text);
     };
-    for name in ["keystore.type", "truststore.type"] {
-        if get(name).is_some_and(|kind| !kind.eq_ignore_ascii_case("PEM")) {
-            problem(
-                name,
-                "only PEM is read; \"openssl pkcs12 -nodes\" makes it of a PKCS12 store",
-            );
-            return None;
-        }
-    }
     let found = (
         store("keystore", "keystore.certificate.chain"),
         store("keystore", "keystore.key"),
     );
     let (Some(certificates), Some(key)) = found else {
-        let text = "is required for https://: a PEM file with the private key and its certificates";
+        let text = "is required for https://: a PEM, JKS or PKCS#12 file with the private key and its certificates";
         problem("keystore.location", text);
         return None;
     };
@@ -103,7 +94,11 @@ pub(super) fn https(settings: &Settings, findings: &mut Findings) -> Option<Serv
             "is required to tell whose certificates clients may have",
         );
     }
+    let passwords = ["keystore.password", "key.password", "truststore.password"]
+        .into_iter()
+        .filter_map(|name| Some((name.to_owned(), Secret::new(get(name)?))));
     Some(ServerTls {
+        passwords: passwords.collect(),
         certificates,
         key,
         roots,

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Extension, Router};
@@ -16,8 +17,10 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::{router, tls};
-use crate::config::{Listener, Login, ServerTls, Worker, Writers};
+use super::peers::Peers;
+use super::router;
+use super::tls::ListenerTls;
+use crate::config::{Listener, Login, Worker, Writers};
 use crate::error::Failure;
 use crate::herder::Herder;
 
@@ -37,10 +40,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 /// The listeners of a process, open and not served yet.
 #[derive(Debug)]
 pub struct Listeners {
-    sockets: Vec<(StdListener, Option<ServerTls>)>,
+    sockets: Vec<(StdListener, Option<Arc<ListenerTls>>)>,
     worker_id: String,
     writers: Writers,
     login: Option<Login>,
+    peers: Peers,
 }
 
 /// Where a request came in.
@@ -59,10 +63,11 @@ impl Listeners {
     /// `Config`: one cannot be bound.
     pub async fn open(worker: &Worker) -> Result<Self, Failure> {
         let mut sockets = Vec::new();
+        let tls = worker.https.as_ref().map(ListenerTls::new).map(Arc::new);
         for listener in &worker.listeners {
-            let https = worker.https.clone().filter(|_| listener.tls);
+            let https = tls.clone().filter(|_| listener.tls);
             if let Some(https) = &https {
-                tls::server_config(https)?;
+                https.server_config()?;
             }
             let bound = bind(listener).await?.into_iter();
             sockets.extend(bound.map(|socket| (socket, https.clone())));
@@ -78,6 +83,9 @@ impl Listeners {
             worker_id: worker_id(worker, first),
             writers: worker.writers,
             login: worker.login.clone(),
+            peers: Peers {
+                tls: tls.filter(|_| advertises_tls(worker)),
+            },
         })
     }
 
@@ -103,7 +111,7 @@ impl Listeners {
         if self.sockets.is_empty() {
             return Ok(());
         }
-        let router = router(herder, self.writers, self.login);
+        let router = router(herder, self.writers, self.login).layer(Extension(self.peers));
         let (started, outcome) = oneshot::channel();
         std::thread::Builder::new()
             .name("walpost-http".to_owned())
@@ -121,6 +129,15 @@ fn address(socket: &StdListener) -> Result<SocketAddr, Failure> {
     socket
         .local_addr()
         .map_err(|error| Failure::internal("read a listener's address").caused_by(error))
+}
+
+/// Whether the port in the worker id belongs to an `https://` listener.
+fn advertises_tls(worker: &Worker) -> bool {
+    let mut listeners = worker.listeners.iter();
+    let advertised = listeners.find(|listener| Some(listener.port) == worker.advertised_port);
+    advertised
+        .or(worker.listeners.first())
+        .is_some_and(|listener| listener.tls)
 }
 
 /// What the worker file advertises, else the first address, else the machine's name.
@@ -223,7 +240,7 @@ fn scheme(tls: bool) -> &'static str {
 
 /// The body of the HTTP thread.
 fn run(
-    sockets: Vec<(StdListener, Option<ServerTls>)>,
+    sockets: Vec<(StdListener, Option<Arc<ListenerTls>>)>,
     router: Router,
     shutdown: &CancellationToken,
     started: oneshot::Sender<io::Result<()>>,
@@ -266,7 +283,7 @@ fn run(
     });
 }
 
-async fn accept(listener: TcpListener, https: Option<ServerTls>, router: Router) {
+async fn accept(listener: TcpListener, https: Option<Arc<ListenerTls>>, router: Router) {
     let mut open: VecDeque<AbortHandle> = VecDeque::new();
     loop {
         match listener.accept().await {
@@ -290,12 +307,12 @@ async fn accept(listener: TcpListener, https: Option<ServerTls>, router: Router)
 }
 
 /// One connection. A client that goes away or dawdles is no concern of ours.
-async fn attend(stream: TcpStream, https: Option<ServerTls>, router: Router) {
+async fn attend(stream: TcpStream, https: Option<Arc<ListenerTls>>, router: Router) {
     let attended = async {
         let Some(https) = https else {
             return converse(stream, router).await;
         };
-        match tls::server_config(&https) {
+        match https.server_config() {
             Ok(config) => match TlsAcceptor::from(config).accept(stream).await {
                 Ok(stream) => converse(stream, router).await,
                 Err(error) => tracing::debug!(%error, "TLS handshake with an HTTP client"),

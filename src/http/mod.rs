@@ -9,6 +9,7 @@ mod connect;
 mod letters;
 mod listeners;
 mod page;
+mod peers;
 mod probe;
 mod tls;
 mod users;

@@ -1,73 +1,112 @@
 //! TLS of `https://` listeners.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 
-use crate::config::{ClientAuth, Pem, ServerTls};
+use crate::config::{ClientAuth, Pem, Secret, ServerTls};
 use crate::error::Failure;
+use crate::http_client::{HttpClient, HttpOptions};
+use crate::keystore::Stores;
 
-/// Reads key and certificates anew each time, so that a renewed certificate counts for the next
-/// connection.
-pub(super) fn server_config(tls: &ServerTls) -> Result<Arc<ServerConfig>, Failure> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Failure::internal("choose TLS versions").caused_by(error))?;
-    let builder = match tls.client_auth {
-        ClientAuth::None => builder.with_no_client_auth(),
-        wanted => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(certificates("truststore", tls.roots.as_ref())?);
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
-            let verifier = match wanted {
-                ClientAuth::Required => verifier,
-                _ => verifier.allow_unauthenticated(),
-            };
-            let verifier = verifier.build().map_err(|error| {
-                unusable("truststore", "holds no usable certificate").caused_by(error)
-            })?;
-            builder.with_client_cert_verifier(verifier)
-        }
-    };
-    let key = read("keystore", Some(&tls.key))?;
-    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| {
-        unusable(
-            "keystore",
-            "holds no PEM private key without a password; decrypt it with \"openssl pkey\"",
-        )
-    })?;
-    let config = builder
-        .with_single_cert(certificates("keystore", Some(&tls.certificates))?, key)
-        .map_err(|error| {
-            unusable("keystore", "its key does not fit its certificate").caused_by(error)
-        })?;
-    Ok(Arc::new(config))
+const PREFIX: &str = "listeners.https.ssl.";
+
+/// The stores of the listeners. A renewed certificate applies to the next connection.
+pub(super) struct ListenerTls {
+    stores: Stores,
+    client_auth: ClientAuth,
+    /// Opening a PKCS#12 store is slow by design, so it is done only when the files change.
+    cache: Mutex<Option<Cached>>,
 }
 
-fn certificates(store: &str, pem: Option<&Pem>) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let found = CertificateDer::pem_slice_iter(&read(store, pem)?).collect::<Result<Vec<_>, _>>();
-    found
-        .ok()
-        .filter(|found| !found.is_empty())
-        .ok_or_else(|| unusable(store, "holds no PEM certificate"))
+struct Cached {
+    files: [Option<Vec<u8>>; 2],
+    config: Arc<ServerConfig>,
 }
 
-fn read(store: &str, pem: Option<&Pem>) -> Result<Vec<u8>, Failure> {
-    match pem {
-        Some(Pem::Text(text)) => Ok(text.reveal().as_bytes().to_vec()),
-        Some(Pem::File(path)) => std::fs::read(path).map_err(|error| {
-            unusable(store, &format!("cannot read {}", path.display())).caused_by(error)
-        }),
-        None => Err(unusable(store, "is missing")),
+impl std::fmt::Debug for ListenerTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.stores.fmt(f)
     }
 }
 
-fn unusable(store: &str, what: &str) -> Failure {
-    Failure::config(format!(
-        "serve https:// (properties listeners.https.ssl.{store}.*): {what}"
-    ))
+impl ListenerTls {
+    pub(super) fn new(tls: &ServerTls) -> Self {
+        let stores = Stores::new(PREFIX, |name| {
+            let material = match name {
+                "keystore.location" | "keystore.key" => &tls.key,
+                "keystore.certificate.chain" => &tls.certificates,
+                "truststore.location" | "truststore.certificates" => tls.roots.as_ref()?,
+                password => return tls.passwords.get(password).map(Secret::reveal),
+            };
+            match (material, name.ends_with(".location")) {
+                (Pem::File(path), true) => path.to_str(),
+                (Pem::Text(text), false) => Some(text.reveal()),
+                _ => None,
+            }
+        });
+        Self {
+            stores,
+            client_auth: tls.client_auth,
+            cache: Mutex::default(),
+        }
+    }
+
+    pub(super) fn server_config(&self) -> Result<Arc<ServerConfig>, Failure> {
+        let files = self.stores.contents();
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = cache.as_ref().filter(|cached| cached.files == files) {
+            return Ok(Arc::clone(&cached.config));
+        }
+        let config = Arc::new(self.load()?);
+        Ok(Arc::clone(&cache.insert(Cached { files, config }).config))
+    }
+
+    /// A client for the other workers, and whether it verifies them against the trust store.
+    pub(super) fn peer_client(&self, options: HttpOptions) -> Result<(HttpClient, bool), Failure> {
+        let trust = self.stores.trust()?;
+        let identity = match self.client_auth {
+            ClientAuth::Required => self.stores.identity()?,
+            ClientAuth::Requested | ClientAuth::None => None,
+        };
+        let verified = trust.is_some();
+        Ok((
+            HttpClient::new(HttpOptions {
+                trust,
+                identity,
+                ..options
+            })?,
+            verified,
+        ))
+    }
+
+    fn load(&self) -> Result<ServerConfig, Failure> {
+        let invalid = |text: &str| Failure::config(format!("{PREFIX}{text}"));
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| Failure::internal("choose TLS versions").caused_by(error))?;
+        let builder = match self.client_auth {
+            ClientAuth::None => builder.with_no_client_auth(),
+            wanted => {
+                let mut roots = RootCertStore::empty();
+                roots.add_parsable_certificates(self.stores.trust()?.unwrap_or_default());
+                let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
+                let verifier = match wanted {
+                    ClientAuth::Required => verifier,
+                    _ => verifier.allow_unauthenticated(),
+                };
+                let verifier = verifier.build().map_err(|error| {
+                    invalid("truststore.*: no usable CA certificate").caused_by(error)
+                })?;
+                builder.with_client_cert_verifier(verifier)
+            }
+        };
+        let identity = self.stores.identity()?;
+        let identity = identity.ok_or_else(|| invalid("keystore.location is required"))?;
+        builder
+            .with_single_cert(identity.chain, identity.key)
+            .map_err(|error| invalid("keystore.*: invalid certificate or key").caused_by(error))
+    }
 }

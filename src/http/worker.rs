@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::access::MayWrite;
 use super::connect::{Answer, Body, Of, Query};
-use super::listeners::Door;
+use super::peers::Peers;
 use super::{bodies, page};
 use crate::config::{Field, Plugin, Validation, plugins};
 use crate::herder::{Herder, Refusal};
@@ -32,11 +32,11 @@ pub(super) fn routes() -> Router<Herder> {
 async fn root(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
-    Extension(door): Extension<Door>,
+    Extension(peers): Extension<Peers>,
     headers: HeaderMap,
 ) -> Response {
     if page::is_wanted(&headers) {
-        return page::whole(&herder, may, door, &headers).await;
+        return page::whole(&herder, may, peers, &headers).await;
     }
     let answer = Json(json!({
         "version": VERSION,

@@ -39,6 +39,7 @@ mod outage;
 mod ownership;
 mod package;
 mod page;
+mod peers;
 mod poison;
 mod recipes;
 mod reconcile;

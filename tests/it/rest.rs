@@ -221,7 +221,12 @@ fn a_distributed_worker_takes_changes_and_gives_up_connectors() {
 }
 
 /// Sends a request over TLS, with a password or without; gives the whole answer.
-fn ask_safely(authority: &Authority, port: u16, request: &str, login: Option<&str>) -> String {
+pub(crate) fn ask_safely(
+    authority: &Authority,
+    port: u16,
+    request: &str,
+    login: Option<&str>,
+) -> String {
     let mut command = plain("openssl");
     command
         .args(["s_client", "-quiet", "-verify_return_error", "-CAfile"])

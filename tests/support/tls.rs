@@ -75,6 +75,21 @@ impl Authority {
         }
     }
 
+    /// The path of a new PKCS#12 store with `identity`; `options` are those of `openssl pkcs12`.
+    pub(crate) fn pkcs12(&self, identity: &Identity, password: &str, options: &str) -> String {
+        let store = self
+            .folder
+            .join(super::random::name("store"))
+            .display()
+            .to_string();
+        self.openssl(&format!(
+            "pkcs12 -export {options} -in {} -inkey {} -certfile ca.crt -passout pass:{password} -out {store}",
+            identity.certificate.display(),
+            identity.key.display()
+        ));
+        store
+    }
+
     /// Runs `openssl` in the authority's folder.
     pub(crate) fn openssl(&self, arguments: &str) {
         let output = plain("openssl")

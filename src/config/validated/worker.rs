@@ -118,7 +118,7 @@ pub struct Login {
     pub users: Option<PathBuf>,
 }
 
-/// The server's side of TLS, in PEM.
+/// The server's side of TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerTls {
     /// The certificate and those up to the root.
@@ -127,6 +127,8 @@ pub struct ServerTls {
     pub key: Pem,
     /// Whose certificates clients may have.
     pub roots: Option<Pem>,
+    /// `keystore.password`, `key.password` and `truststore.password`, by these names.
+    pub passwords: BTreeMap<String, Secret>,
     /// `ssl.client.auth`.
     pub client_auth: ClientAuth,
 }
@@ -134,7 +136,7 @@ pub struct ServerTls {
 /// Keys or certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pem {
-    /// In a file.
+    /// In a file: PEM, JKS or PKCS#12.
     File(PathBuf),
     /// In the property itself.
     Text(Secret),

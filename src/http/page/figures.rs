@@ -2,22 +2,10 @@
 //! has the connector.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
-use axum::http::{HeaderValue, Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
 use serde::Deserialize;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use crate::observability::{Direction, Observability, Status};
-
-/// How long another process may take. The page comes again in two seconds.
-const PATIENCE: Duration = Duration::from_secs(1);
-
-/// More than a process says of thousands of connectors.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Deserialize)]
 struct Answer {
@@ -119,35 +107,7 @@ pub(super) fn own(observability: &Observability) -> Vec<Figures> {
     read.map(|answer| answer.connectors).unwrap_or_default()
 }
 
-/// Of all connectors of the process at `address`, in the name of whoever asks us.
-pub(super) async fn of_other(address: String, login: Option<HeaderValue>) -> Option<Vec<Figures>> {
-    let asked = timeout(PATIENCE, ask(&address, login)).await;
-    match asked.unwrap_or_else(|late| Err(late.into())) {
-        Ok(answer) => Some(answer.connectors),
-        Err(error) => {
-            tracing::debug!(%error, address, "ask another process for its figures");
-            None
-        }
-    }
-}
-
-async fn ask(
-    address: &str,
-    login: Option<HeaderValue>,
-) -> Result<Answer, Box<dyn std::error::Error + Send + Sync>> {
-    let stream = TcpStream::connect(address).await?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // Ends with the answer, or when nobody waits for it any more.
-    tokio::spawn(connection);
-    let mut request = Request::get("/status").header(header::HOST, address);
-    if let Some(login) = login {
-        request = request.header(header::AUTHORIZATION, login);
-    }
-    let answer = sender.send_request(request.body(Body::empty())?).await?;
-    if answer.status() != StatusCode::OK {
-        return Err(format!("the answer is {}", answer.status()).into());
-    }
-    let body = to_bytes(Body::new(answer.into_body()), ANSWER_BYTES_MAX).await?;
-    Ok(serde_json::from_slice(&body)?)
+/// The connectors in another worker's `/status`.
+pub(super) fn parse(status: &[u8]) -> Option<Vec<Figures>> {
+    Some(serde_json::from_slice::<Answer>(status).ok()?.connectors)
 }

@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use super::access::MayWrite;
 use super::connect::{Of, encoded};
 use super::error;
-use super::listeners::Door;
+use super::peers::{PeerError, Peers};
 use crate::herder::{Herder, Kind, Refusal, Status, WaitingLetters};
 use figures::Figures;
 use verdict::Verdict;
@@ -64,11 +64,11 @@ pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
 pub(super) async fn whole(
     herder: &Herder,
     may: MayWrite,
-    door: Door,
+    peers: Peers,
     headers: &HeaderMap,
 ) -> Response {
     shown(&Page {
-        fleet: Fleet::see(herder, may, door, headers).await,
+        fleet: Fleet::see(herder, may, peers, headers).await,
     })
 }
 
@@ -76,10 +76,10 @@ pub(super) async fn whole(
 async fn fleet(
     State(herder): State<Herder>,
     Extension(may): Extension<MayWrite>,
-    Extension(door): Extension<Door>,
+    Extension(peers): Extension<Peers>,
     headers: HeaderMap,
 ) -> Response {
-    shown(&Fleet::see(&herder, may, door, &headers).await)
+    shown(&Fleet::see(&herder, may, peers, &headers).await)
 }
 
 /// The dead letters of a connector that wait, and what to do with them.
@@ -141,15 +141,14 @@ impl Fleet {
     async fn see(
         herder: &Herder,
         MayWrite(may_write): MayWrite,
-        door: Door,
+        peers: Peers,
         headers: &HeaderMap,
     ) -> Self {
-        // What came encrypted does not go on in clear text.
         let login = headers.get(header::AUTHORIZATION).cloned();
-        let login = login.filter(|_| door.scheme == "http");
         let (verdict, rows) = match statuses(herder) {
             Ok(statuses) => {
-                let (seen, away) = tokio::join!(see(herder, statuses, login), herder.kafka_away());
+                let (seen, away) =
+                    tokio::join!(see(herder, statuses, &peers, login), herder.kafka_away());
                 let mut rows: Vec<_> = seen.iter().map(Row::new).collect();
                 rows.sort_by(|one, other| (one.level, &one.name).cmp(&(other.level, &other.name)));
                 let verdict = Verdict::new(&rows, &seen);
@@ -182,18 +181,22 @@ fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
 }
 
 /// Adds to each what the process says that has it.
-async fn see(herder: &Herder, statuses: Vec<Status>, login: Option<HeaderValue>) -> Vec<Seen> {
+async fn see(
+    herder: &Herder,
+    statuses: Vec<Status>,
+    peers: &Peers,
+    login: Option<HeaderValue>,
+) -> Vec<Seen> {
     let own = figures::own(herder.observability());
     let worker = |status: &Status| {
         let task = status.tasks.first().map(|task| &task.standing);
         task.unwrap_or(&status.connector).worker_id.clone()
     };
     let mut asked = JoinSet::new();
-    let mut told = BTreeMap::from([(herder.worker_id().to_owned(), Some(own))]);
+    let mut told = BTreeMap::from([(herder.worker_id().to_owned(), Ok(own))]);
     for worker in statuses.iter().map(worker).collect::<BTreeSet<_>>() {
         if worker != herder.worker_id() {
-            told.insert(worker.clone(), None);
-            asked.spawn(ask(worker, login.clone()));
+            asked.spawn(ask(peers.clone(), worker, login.clone()));
         }
     }
     told.extend(asked.join_all().await);
@@ -211,18 +214,24 @@ async fn see(herder: &Herder, statuses: Vec<Status>, login: Option<HeaderValue>)
         .collect()
 }
 
-type Told = BTreeMap<String, Option<Vec<Figures>>>;
+type PeerFigures = Result<Vec<Figures>, PeerError>;
+type Told = BTreeMap<String, PeerFigures>;
 
-async fn ask(worker: String, login: Option<HeaderValue>) -> (String, Option<Vec<Figures>>) {
-    let told = figures::of_other(worker.clone(), login).await;
-    (worker, told)
+async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> (String, PeerFigures) {
+    let status = peers.status(&worker, login).await;
+    (
+        worker,
+        status.and_then(|body| figures::parse(&body).ok_or(PeerError::Unreachable)),
+    )
 }
 
 /// What `worker` says of connector `name`, or why that is not known.
 fn of(told: &Told, worker: &str, name: &str) -> Result<Figures, String> {
-    let Some(Some(all)) = told.get(worker) else {
-        return Err(format!("Its worker {worker} is unreachable."));
-    };
+    let all = told
+        .get(worker)
+        .unwrap_or(&Err(PeerError::Unreachable))
+        .as_ref();
+    let all = all.map_err(|error| format!("Its worker {worker} {error}."))?;
     let found = all.iter().find(|figures| figures.name == name);
     found
         .cloned()
