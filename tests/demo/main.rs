@@ -41,6 +41,9 @@ fn main() {
     }
     let begun = Instant::now();
     let keep = std::env::var_os("KEEP").is_some_and(|value| !value.is_empty() && value != "0");
+    if cfg!(debug_assertions) {
+        println!("this build is not optimised; `make demo PROFILE=release` shows the real speed");
+    }
     println!("starting Postgres and Kafka …");
     let mut shop = Shop::open();
     let walpost = shop.start_walpost();
