@@ -49,7 +49,7 @@ pub(in super::super) static KAFKA: Family = Family {
         works("connections.max.idle.ms", Kind::Number(-1, i64::MAX), "540000", "Idle connection timeout."),
         works("reconnect.backoff.ms", Kind::Millis(0), "50", "Initial reconnect backoff."),
         works("reconnect.backoff.max.ms", Kind::Millis(0), "250", "Maximum reconnect backoff."),
-        works("socket.connection.setup.timeout.ms", Kind::Millis(1), "10000", "Connection timeout."),
+        works("socket.connection.setup.timeout.ms", Kind::Millis(1), "30000", "Connection timeout."),
         no_effect("socket.connection.setup.timeout.max.ms", Kind::Millis(1), "30000", "Maximum connection timeout.", NO_COUNTERPART),
         works("send.buffer.bytes", Kind::Number(-1, i32::MAX as i64), "-1", "Socket send buffer; -1 leaves it to the system."),
         works("receive.buffer.bytes", Kind::Number(-1, i32::MAX as i64), "-1", "Socket receive buffer; -1 leaves it to the system."),
