@@ -9,7 +9,7 @@ imagePullSecrets: []
 
 # The worker file: properties of Kafka Connect's workers and Kafka's clients, such as
 #   bootstrap.servers: kafka:9092
-# The second listener is for changes by way of `kubectl port-forward`: who comes from outside may only read.
+# The second listener accepts writes through `kubectl port-forward`; the first is read-only.
 worker:
   listeners: http://:8083,http://127.0.0.1:8084
 
@@ -24,7 +24,7 @@ worker:
 # config.storage.topic, status.storage.topic, offset.storage.topic and group.id.
 connectors: {}
 
-# Names of Secrets. Each is a folder /run/secrets/NAME with a file for each of its keys, for placeholders
+# Names of Secrets. Each is a directory /run/secrets/NAME with a file for each of its keys, for placeholders
 # and paths in the properties above. Changed Secrets take effect without a restart.
 secrets: []
 
@@ -40,14 +40,14 @@ resources:
   requests: { cpu: 100m, memory: 128Mi }
   limits: { memory: 512Mi }
 
-# Longer than task.shutdown.graceful.timeout.ms (10 s), so that a stop is a clean one and repeats nothing.
+# Longer than task.shutdown.graceful.timeout.ms (10 s), so that a shutdown causes no duplicates.
 terminationGracePeriodSeconds: 60
 
-# Lets drains go on, one pod after the other, whatever the number of replicas.
+# Allows node drains, one pod at a time, with any number of replicas.
 podDisruptionBudget:
   enabled: true
 
-# Where nothing says which pods to count, it is those of this release.
+# The label selector defaults to this release's pods.
 topologySpreadConstraints:
   - { topologyKey: kubernetes.io/hostname, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway }
   - { topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway }
