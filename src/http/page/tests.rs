@@ -93,7 +93,10 @@ fn a_short_wait_is_a_fact_a_long_one_is_stuck_and_an_error_is_worse() {
     let verdict = Verdict::new(&rows, &seen);
     assert_eq!(verdict.headline, "b is stalled");
     assert_eq!(verdict.summary, "Waiting for Kafka. Look at the brokers.");
-    assert_eq!(verdict.tally, "2 connectors: 1 stalled, 1 healthy. 0 events/s.");
+    assert_eq!(
+        verdict.tally,
+        "2 connectors: 1 stalled, 1 healthy. 0 events/s."
+    );
 }
 
 #[test]
