@@ -62,6 +62,7 @@ impl Connection {
                 Err(failure) => attempts.failed(failure)?,
             }
         };
+        attempts.succeeded();
         let settings = super::session_settings(connection.server_major);
         connection
             .query("fix the session's settings", Doing::Anything, &settings)

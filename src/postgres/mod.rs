@@ -9,6 +9,7 @@
 mod buffer;
 mod connection;
 mod cursor;
+mod fallback;
 mod prepared;
 pub mod protocol;
 pub mod row;

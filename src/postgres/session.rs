@@ -73,6 +73,7 @@ impl Session {
                 Err(failure) => attempts.failed(failure)?,
             }
         };
+        attempts.succeeded();
         for statement in &db.initial_statements {
             session
                 .run("run a statement of database.initial.statements", statement)

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,10 +13,9 @@ use postgres_protocol::message::frontend;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
-use super::tls;
+use super::fallback;
+use super::tls::{self, TlsStream};
 use crate::config::{Database, Host, SessionTarget, SslMode};
 use crate::error::{Class, Failure};
 
@@ -40,7 +38,7 @@ pub(super) enum Stream {
     /// Unix socket.
     Unix(UnixStream),
     /// TLS over TCP.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream>),
 }
 
 impl Stream {
@@ -92,6 +90,10 @@ pub(super) struct Attempts<'a> {
     current: Option<(Host, SessionTarget)>,
     /// Ways to encrypt that are left for it.
     ways: VecDeque<Encryption>,
+    /// Why its previous way failed.
+    rejected: Option<Failure>,
+    /// The stream handed out last is TCP without TLS.
+    plain: bool,
     unreachable: Option<Failure>,
 }
 
@@ -110,6 +112,8 @@ impl<'a> Attempts<'a> {
             servers: rounds.iter().flat_map(each).collect(),
             current: None,
             ways: VecDeque::new(),
+            rejected: None,
+            plain: false,
             unreachable: None,
         }
     }
@@ -121,6 +125,10 @@ impl<'a> Attempts<'a> {
                 let host = host.clone();
                 match within(self.db, &host, open_stream(self.db, &host, encryption)).await {
                     Ok((stream, end_point)) => {
+                        self.plain = matches!(stream, Stream::Tcp(_));
+                        if self.plain && encryption == Encryption::IfOffered {
+                            self.ways.clear();
+                        }
                         return Ok(Opened {
                             stream,
                             host,
@@ -157,14 +165,28 @@ impl<'a> Attempts<'a> {
     /// reached, or is not what was asked for, is passed over; a refusal can only be changed by
     /// encrypting or not.
     pub(super) fn failed(&mut self, failure: Failure) -> Result<(), Failure> {
+        let earlier = self.rejected.take();
         match failure.class() {
             Class::Retriable => {
                 self.ways.clear();
                 self.pass_over(failure);
                 Ok(())
             }
-            Class::Config if !self.ways.is_empty() => Ok(()),
-            _ => Err(failure),
+            Class::Config if !self.ways.is_empty() => {
+                self.rejected = Some(failure);
+                Ok(())
+            }
+            _ => Err(fallback::cause(earlier, failure)),
+        }
+    }
+
+    /// Authentication succeeded over the stream handed out last.
+    pub(super) fn succeeded(self) {
+        if let Some((host, _)) = &self.current
+            && self.plain
+            && self.db.tls.mode == SslMode::Prefer
+        {
+            fallback::log(host, self.rejected.as_ref());
         }
     }
 
@@ -295,7 +317,7 @@ async fn open_stream(
     // there is named even when the server would refuse.
     let prepared = match encryption {
         Encryption::Never | Encryption::IfOffered => None,
-        Encryption::Always => Some(tls::client_config(&db.tls)?),
+        Encryption::Always => Some(tls::Client::new(&db.tls)?),
     };
     let mut tcp = connect(address, db.tcp_keepalive).await.map_err(reach)?;
     if encryption == Encryption::Never {
@@ -310,21 +332,12 @@ async fn open_stream(
         ))
         .about_access());
     }
-    let config = match prepared {
-        Some(config) => config,
-        None => tls::client_config(&db.tls)?,
+    let client = match prepared {
+        Some(client) => client,
+        None => tls::Client::new(&db.tls)?,
     };
-    let connector = TlsConnector::from(Arc::new(config));
-    let stream = connector
-        .connect(tls::server_name(&host.name)?, tcp)
-        .await
-        .map_err(|error| tls::handshake_failure(&host.name, error))?;
-    let end_point = stream
-        .get_ref()
-        .1
-        .peer_certificates()
-        .and_then(|chain| chain.first())
-        .and_then(|certificate| tls::server_end_point(certificate));
+    let stream = client.connect(&host.name, tcp).await?;
+    let end_point = tls::server_end_point(&stream);
     Ok((Stream::Tls(Box::new(stream)), end_point))
 }
 
@@ -389,7 +402,7 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
             Stream::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Tls(stream) => tls::pinned(stream).poll_read(context, buffer),
         }
     }
 }
@@ -403,7 +416,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
             Stream::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+            Stream::Tls(stream) => tls::pinned(stream).poll_write(context, bytes),
         }
     }
 
@@ -411,7 +424,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_flush(context),
             Stream::Unix(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
+            Stream::Tls(stream) => tls::pinned(stream).poll_flush(context),
         }
     }
 
@@ -419,7 +432,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
             Stream::Unix(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Tls(stream) => tls::pinned(stream).poll_shutdown(context),
         }
     }
 }

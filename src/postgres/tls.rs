@@ -1,109 +1,232 @@
 //! TLS to Postgres: the meaning of `database.sslmode`, and the channel binding of a certificate.
+//!
+//! It uses OpenSSL, as libpq does, so that certificates that work with `psql` work here. A web PKI
+//! verifier rejects many of them: X.509 version 1, a host name in the common name only.
 
+use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::pin::Pin;
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
+use openssl::error::ErrorStack;
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::pkey::PKey;
+use openssl::ssl::{self, Ssl, SslContext, SslContextBuilder, SslVerifyMode};
+use openssl::x509::verify::X509VerifyFlags;
+use openssl::x509::{X509, X509Ref, X509VerifyResult};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-};
-use sha2::{Digest, Sha256, Sha384, Sha512};
-use x509_cert::der::Decode;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::io::BufReader;
+use tokio::net::TcpStream;
+use tokio_openssl::SslStream;
 
 use crate::config::{SslMode, Tls};
 use crate::error::Failure;
 
-/// Builds the client side for one connection. Files are read anew each time, so that a renewed
-/// certificate is picked up by the next connection.
-pub(super) fn client_config(tls: &Tls) -> Result<ClientConfig, Failure> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier = Arc::new(Verifier::new(tls, &provider)?);
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Failure::internal("choose TLS versions").caused_by(error))?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier);
-    let Some(cert) = &tls.cert else {
-        return Ok(builder.with_no_client_auth());
-    };
+/// A walsender writes one TLS record per row; unbuffered, each would cost two system calls.
+const READ_BUFFER: usize = 64 << 10;
+
+pub(super) type TlsStream = SslStream<BufReader<TcpStream>>;
+
+/// The client side of one connection. Files are read each time, so the next connection picks up a
+/// renewed certificate.
+pub(super) struct Client {
+    context: SslContext,
+    mode: SslMode,
+}
+
+impl Client {
+    pub(super) fn new(tls: &Tls) -> Result<Self, Failure> {
+        let mut builder = SslContext::builder(ssl::SslMethod::tls_client()).map_err(setup)?;
+        let oldest = Some(ssl::SslVersion::TLS1_2);
+        builder.set_min_proto_version(oldest).map_err(setup)?;
+        // An asynchronous writer may retry with another buffer.
+        builder.set_mode(
+            ssl::SslMode::ACCEPT_MOVING_WRITE_BUFFER | ssl::SslMode::ENABLE_PARTIAL_WRITE,
+        );
+        if verifies(tls.mode) {
+            trust(&mut builder, &roots(tls)?)?;
+        }
+        present_certificate(&mut builder, tls)?;
+        Ok(Self {
+            context: builder.build(),
+            mode: tls.mode,
+        })
+    }
+
+    /// Performs the handshake and verifies as much as the mode asks for.
+    pub(super) async fn connect(&self, host: &str, tcp: TcpStream) -> Result<TlsStream, Failure> {
+        let mut ssl = Ssl::new(&self.context).map_err(setup)?;
+        if host.parse::<IpAddr>().is_err() {
+            ssl.set_hostname(host).map_err(setup)?;
+        }
+        let tcp = BufReader::with_capacity(READ_BUFFER, tcp);
+        let mut stream = SslStream::new(ssl, tcp).map_err(setup)?;
+        let handshake = std::future::poll_fn(|context| pinned(&mut stream).poll_connect(context));
+        if let Err(error) = handshake.await {
+            return Err(self.handshake_failure(host, stream.ssl().verify_result(), error));
+        }
+        let certificate = stream.ssl().peer_certificate();
+        if self.mode == SslMode::VerifyFull && !certificate.is_some_and(|own| is_for(&own, host)) {
+            return Err(rejected(
+                host,
+                "the server's certificate is for another host name than database.hostname; use that \
+                 name, or verify-ca, which does not compare names",
+            ));
+        }
+        Ok(stream)
+    }
+
+    fn handshake_failure(
+        &self,
+        host: &str,
+        verdict: X509VerifyResult,
+        error: ssl::Error,
+    ) -> Failure {
+        if verifies(self.mode) && verdict != X509VerifyResult::OK {
+            // X509_V_ERR_* of x509_vfy.h.
+            let advice = match verdict.as_raw() {
+                2 | 18..=21 => {
+                    "the server's certificate is not signed by a root of database.sslrootcert"
+                }
+                10 => "the server's certificate has expired",
+                _ => "the server's certificate is invalid",
+            };
+            return rejected(host, advice).caused_by(verdict);
+        }
+        let reason = error
+            .ssl_error()
+            .and_then(|stack| stack.errors().first()?.reason());
+        match reason {
+            Some(reason) if !reason.contains("unexpected eof") => rejected(
+                host,
+                "no common TLS version or cipher, or the server rejected database.sslcert",
+            )
+            .caused_by(reason),
+            _ => Failure::retriable(format!("TLS handshake with {host}"))
+                .caused_by(error.to_string()),
+        }
+    }
+}
+
+/// The stream, ready to be polled. OpenSSL's error queue belongs to the thread, and an entry that
+/// librdkafka left there would turn "no data yet" into a fatal error.
+pub(super) fn pinned(stream: &mut TlsStream) -> Pin<&mut TlsStream> {
+    drop(ErrorStack::get());
+    Pin::new(stream)
+}
+
+fn verifies(mode: SslMode) -> bool {
+    matches!(mode, SslMode::VerifyCa | SslMode::VerifyFull)
+}
+
+fn setup(error: ErrorStack) -> Failure {
+    Failure::internal("set up TLS").caused_by(error)
+}
+
+fn rejected(host: &str, advice: &str) -> Failure {
+    Failure::config(format!("TLS handshake with {host}: {advice}")).about_access()
+}
+
+/// Every certificate of the file is a trust anchor, as in JDBC: also an intermediate, or the
+/// server's own.
+fn trust(builder: &mut SslContextBuilder, roots: &[CertificateDer<'_>]) -> Result<(), Failure> {
+    let roots: Vec<X509> = roots
+        .iter()
+        .filter_map(|der| X509::from_der(der).ok())
+        .collect();
+    if roots.is_empty() {
+        return Err(
+            Failure::config("database.sslrootcert contains no usable CA certificate")
+                .about_access(),
+        );
+    }
+    let store = builder.cert_store_mut();
+    store
+        .set_flags(X509VerifyFlags::PARTIAL_CHAIN)
+        .map_err(setup)?;
+    for root in &roots {
+        store.add_cert(root.clone()).map_err(setup)?;
+    }
+    builder.set_verify_callback(SslVerifyMode::PEER, move |valid, context| {
+        let own = context.chain().and_then(|chain| chain.get(0));
+        valid || own.is_some_and(|own| roots.iter().any(|root| **root == *own))
+    });
+    Ok(())
+}
+
+fn present_certificate(builder: &mut SslContextBuilder, tls: &Tls) -> Result<(), Failure> {
+    let Some(cert) = &tls.cert else { return Ok(()) };
     let key = tls.key.as_ref().ok_or_else(|| {
-        Failure::config("database.sslcert needs database.sslkey beside it").about_access()
+        Failure::config("database.sslcert requires database.sslkey").about_access()
     })?;
-    builder
-        .with_client_auth_cert(certificates("database.sslcert", cert)?, private_key(key)?)
+    for (index, der) in certificates("database.sslcert", cert)?.iter().enumerate() {
+        X509::from_der(der)
+            .and_then(|certificate| match index {
+                0 => builder.set_certificate(&certificate),
+                _ => builder.add_extra_chain_cert(certificate),
+            })
+            .map_err(|error| {
+                file_failure("database.sslcert", cert, "is not a usable certificate")
+                    .caused_by(error)
+            })?;
+    }
+    PKey::private_key_from_der(private_key(key)?.secret_der())
+        .and_then(|key| builder.set_private_key(&key))
+        .and_then(|()| builder.check_private_key())
         .map_err(|error| {
-            file_failure("database.sslkey", key, "does not fit the certificate").caused_by(error)
+            file_failure("database.sslkey", key, "does not match the certificate").caused_by(error)
         })
 }
 
-/// The name to verify, or a configuration failure.
-pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, Failure> {
-    ServerName::try_from(host.to_owned()).map_err(|error| {
-        Failure::config(format!(
-            "database.hostname {host:?} is not a name that a certificate can carry"
-        ))
-        .caused_by(error)
-    })
+/// libpq's rule: any subject alternative name may match, and the common name counts only if there
+/// is no alternative name of the host's kind (DNS name or IP address).
+fn is_for(certificate: &X509Ref, host: &str) -> bool {
+    let address = host.parse().ok().map(|address| match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    });
+    let mut has_own_kind = false;
+    for name in certificate.subject_alt_names().iter().flatten() {
+        if name.dnsname().is_some_and(|name| name_matches(name, host))
+            || (address.is_some() && name.ipaddress() == address.as_deref())
+        {
+            return true;
+        }
+        has_own_kind |= match address {
+            Some(_) => name.ipaddress().is_some(),
+            None => name.dnsname().is_some(),
+        };
+    }
+    let common = certificate
+        .subject_name()
+        .entries_by_nid(Nid::COMMONNAME)
+        .next();
+    let common = common.and_then(|entry| std::str::from_utf8(entry.data().as_slice()).ok());
+    !has_own_kind && common.is_some_and(|name| name_matches(name, host))
+}
+
+/// A leading `*` stands for exactly one label.
+fn name_matches(pattern: &str, host: &str) -> bool {
+    let host = host.trim_end_matches('.');
+    match (pattern.strip_prefix("*."), host.split_once('.')) {
+        (Some(suffix), Some((_, rest))) => suffix.eq_ignore_ascii_case(rest),
+        _ => pattern.eq_ignore_ascii_case(host),
+    }
 }
 
 /// `tls-server-end-point` of RFC 5929: the certificate hashed with its signature's own digest,
 /// where MD5 and SHA-1 count as SHA-256. `None` when the signature has no single digest (Ed25519,
 /// RSA-PSS with parameters); then there is no binding.
-pub(super) fn server_end_point(certificate: &[u8]) -> Option<Vec<u8>> {
-    let parsed = x509_cert::Certificate::from_der(certificate).ok()?;
-    let sha256 = || Some(Sha256::digest(certificate).to_vec());
-    match parsed.signature_algorithm().oid.to_string().as_str() {
-        // md5, sha1, sha256 with RSA; sha1, sha256 with ECDSA; sha256 with DSA.
-        "1.2.840.113549.1.1.4"
-        | "1.2.840.113549.1.1.5"
-        | "1.2.840.113549.1.1.11"
-        | "1.2.840.10045.4.1"
-        | "1.2.840.10045.4.3.2"
-        | "2.16.840.1.101.3.4.3.2" => sha256(),
-        "1.2.840.113549.1.1.12" | "1.2.840.10045.4.3.3" => {
-            Some(Sha384::digest(certificate).to_vec())
-        }
-        "1.2.840.113549.1.1.13" | "1.2.840.10045.4.3.4" => {
-            Some(Sha512::digest(certificate).to_vec())
-        }
-        _ => None,
-    }
-}
-
-/// What a failed handshake means. A rustls error arrives wrapped in an I/O error.
-pub(super) fn handshake_failure(host: &str, error: std::io::Error) -> Failure {
-    let cause = error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    let advice = match cause {
-        Some(rustls::Error::InvalidCertificate(reason)) => match reason {
-            CertificateError::UnknownIssuer => {
-                "the server's certificate is not signed by a root of database.sslrootcert"
-            }
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "the server's certificate is for another host name than database.hostname \
-                 (names are taken from subjectAltName)"
-            }
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "the server's certificate has expired"
-            }
-            _ => "the server's certificate was refused",
-        },
-        Some(rustls::Error::AlertReceived(_)) => {
-            "the server refused the connection; check database.sslcert and database.sslkey"
-        }
-        Some(_) => "no common TLS version or cipher, or the peer does not speak TLS",
-        None => {
-            return Failure::retriable(format!("TLS handshake with {host}")).caused_by(error);
-        }
+pub(super) fn server_end_point(stream: &TlsStream) -> Option<Vec<u8>> {
+    let certificate = stream.ssl().peer_certificate()?;
+    let signature = certificate.signature_algorithm().object().nid();
+    let digest = match signature.signature_algorithms()?.digest {
+        Nid::UNDEF => return None,
+        Nid::MD5 | Nid::SHA1 => MessageDigest::sha256(),
+        other => MessageDigest::from_nid(other)?,
     };
-    Failure::config(format!("TLS handshake with {host}: {advice}"))
-        .about_access()
-        .caused_by(error)
+    Some(certificate.digest(digest).ok()?.to_vec())
 }
 
 fn file_failure(property: &str, path: &Path, what: &str) -> Failure {
@@ -147,108 +270,4 @@ fn roots(tls: &Tls) -> Result<Vec<CertificateDer<'static>>, Failure> {
         ));
     }
     Ok(system)
-}
-
-/// Verifies as much as the mode asks for; the handshake's signature always.
-#[derive(Debug)]
-struct Verifier {
-    mode: SslMode,
-    provider: Arc<CryptoProvider>,
-    /// `None` for modes that do not look at the chain.
-    chain: Option<Arc<WebPkiServerVerifier>>,
-    /// The roots themselves: a self-signed server certificate is its own root.
-    roots: Vec<CertificateDer<'static>>,
-}
-
-impl Verifier {
-    fn new(tls: &Tls, provider: &Arc<CryptoProvider>) -> Result<Self, Failure> {
-        let mut verifier = Self {
-            mode: tls.mode,
-            provider: Arc::clone(provider),
-            chain: None,
-            roots: Vec::new(),
-        };
-        if !matches!(tls.mode, SslMode::VerifyCa | SslMode::VerifyFull) {
-            return Ok(verifier);
-        }
-        verifier.roots = roots(tls)?;
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(verifier.roots.iter().cloned());
-        let chain =
-            WebPkiServerVerifier::builder_with_provider(Arc::new(store), Arc::clone(provider))
-                .build()
-                .map_err(|error| {
-                    Failure::config("database.sslrootcert holds no usable root certificate")
-                        .about_access()
-                        .caused_by(error)
-                })?;
-        verifier.chain = Some(chain);
-        Ok(verifier)
-    }
-
-    fn check_pinned(
-        &self,
-        certificate: &CertificateDer<'_>,
-        name: &ServerName<'_>,
-    ) -> Result<(), rustls::Error> {
-        if self.mode == SslMode::VerifyFull {
-            let parsed = rustls::server::ParsedCertificate::try_from(certificate)?;
-            rustls::client::verify_server_name(&parsed, name)?;
-        }
-        Ok(())
-    }
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let Some(chain) = &self.chain else {
-            return Ok(ServerCertVerified::assertion());
-        };
-        if self.roots.iter().any(|root| root == end_entity) {
-            self.check_pinned(end_entity, server_name)?;
-            return Ok(ServerCertVerified::assertion());
-        }
-        let verdict =
-            chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        match verdict {
-            // The name is looked at last, so the chain was found good.
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if self.mode == SslMode::VerifyCa => Ok(ServerCertVerified::assertion()),
-            other => other,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, cert, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, cert, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
-    }
 }

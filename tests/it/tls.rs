@@ -89,6 +89,63 @@ fn postgres_client_certificates_let_in_and_their_absence_does_not() {
     refused(&scene, &bare, &["certificate"]);
 }
 
+#[test]
+fn postgres_version_1_certificates_and_common_names_work_in_every_mode() {
+    let authority = Authority::new();
+    let server = authority.sign_without_extensions("localhost");
+    let client = authority.sign_without_extensions("postgres");
+    let rules = "hostssl all all all cert\nhostnossl all all all scram-sha-256";
+    let postgres = secured_postgres(&authority, &server, rules);
+    let mut scene = Scene::on("tls", postgres, Kafka::shared());
+    let mut connector = scene
+        .connector()
+        .set("database.hostname", "localhost")
+        .set("database.sslrootcert", &text(&authority.certificate()))
+        .set("database.sslcert", &text(&client.certificate))
+        .set("database.sslkey", &text(&client.key));
+    for mode in ["prefer", "require", "verify-ca", "verify-full"] {
+        connector = connector.set("database.sslmode", mode);
+        streams(&mut scene, &connector);
+    }
+    let by_address = connector.clone().set("database.hostname", "127.0.0.1");
+    refused(&scene, &by_address, &["another host name"]);
+    let wrong_key = connector.clone().set("database.sslkey", &text(&server.key));
+    refused(&scene, &wrong_key, &["database.sslkey", "does not match"]);
+    let stranger = text(&Authority::new().certificate());
+    refused(
+        &scene,
+        &connector.set("database.sslrootcert", &stranger),
+        &["not signed by a root"],
+    );
+
+    // Without a client certificate only the unencrypted connection is admitted.
+    let mut walpost = scene.start().allowing("plain text");
+    walpost.wait_complaint(&["falls back to plain text", "certificate"]);
+}
+
+#[test]
+fn postgres_reports_a_wrong_password_and_not_the_rejected_fallback() {
+    let authority = Authority::new();
+    let server = authority.sign("localhost", "db.example");
+    let postgres = secured_postgres(&authority, &server, "hostssl all all all scram-sha-256");
+    let scene = Scene::on("tls", postgres, Kafka::shared());
+    for mode in ["prefer", "allow"] {
+        let wrong = scene.connector().set("database.password", "wrong");
+        refused(
+            &scene,
+            &wrong.set("database.sslmode", mode),
+            &["password authentication failed"],
+        );
+    }
+    // An alternative name overrides the common name.
+    let verified = scene
+        .connector()
+        .set("database.hostname", "localhost")
+        .set("database.sslmode", "verify-full")
+        .set("database.sslrootcert", &text(&authority.certificate()));
+    refused(&scene, &verified, &["another host name"]);
+}
+
 /// The channel is bound by the digest that the certificate's own signature uses.
 #[test]
 fn scram_with_channel_binding_works_with_every_signature() {

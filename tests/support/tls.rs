@@ -90,6 +90,17 @@ impl Authority {
         store
     }
 
+    /// An identity without a subject alternative name: X.509 version 1 with OpenSSL before 3.2.
+    pub(crate) fn sign_without_extensions(&self, common_name: &str) -> Identity {
+        let identity = self.sign(common_name, common_name);
+        self.openssl(&format!(
+            "x509 -req -in {} -CA ca.crt -CAkey ca.key -days 2 -out {}",
+            identity.key.with_extension("csr").display(),
+            identity.certificate.display()
+        ));
+        identity
+    }
+
     /// Runs `openssl` in the authority's folder.
     pub(crate) fn openssl(&self, arguments: &str) {
         let output = plain("openssl")

@@ -1,0 +1,45 @@
+//! What to report when `sslmode=prefer` or `allow` tries a server both with and without TLS.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
+use crate::config::Host;
+use crate::error::Failure;
+
+/// The error to report when both tries failed. `pg_hba.conf` usually admits only one of them, and
+/// that one has the real cause, such as a wrong password.
+pub(super) fn cause(first: Option<Failure>, second: Failure) -> Failure {
+    let Some(first) = first else { return second };
+    let (one, other) = (first.to_string(), second.to_string());
+    let not_admitted =
+        |text: &str| text.contains("no pg_hba.conf entry") || text.contains("pg_hba.conf rejects");
+    if one == other || not_admitted(&other) {
+        first
+    } else if not_admitted(&one) {
+        second
+    } else {
+        second.within(&format!("{one}; second try"))
+    }
+}
+
+/// Logs that a connection is unencrypted, once per server and reason.
+pub(super) fn log(host: &Host, tls_failure: Option<&Failure>) {
+    static LOGGED: Mutex<BTreeSet<(String, Option<String>)>> = Mutex::new(BTreeSet::new());
+    let error = tls_failure.map(ToString::to_string);
+    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    if !logged.insert((host.to_string(), error.clone())) {
+        return;
+    }
+    match error {
+        Some(error) => tracing::warn!(
+            %host,
+            error,
+            "the TLS connection failed; sslmode=prefer falls back to plain text (unencrypted), \
+             which sslmode=require prevents"
+        ),
+        None => tracing::info!(
+            %host,
+            "the server does not offer TLS; sslmode=prefer falls back to plain text (unencrypted)"
+        ),
+    }
+}
