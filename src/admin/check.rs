@@ -1,7 +1,7 @@
 //! `walpost check`: try all that `run` needs, change nothing, say what is wrong and what to do.
 
 use crate::config::{
-    Config, Connector, DeadLetters, SinkConnector, SourceConnector, Versions, Worker,
+    Config, Connector, DeadLetters, SinkConnector, SnapshotMode, SourceConnector, Versions, Worker,
 };
 use crate::deadletter::Log;
 use crate::error::Failure;
@@ -175,6 +175,11 @@ pub(crate) async fn look(
     }
     if kafka_answers {
         report("start-up", decision(worker, connector, &session).await);
+    } else if connector.snapshot.mode != SnapshotMode::NoData
+        && let Ok(None) = session.slot(&connector.slot.name).await
+        && let Err(failure) = session.check_snapshot(connector, &server).await
+    {
+        report("start-up", Err(failure));
     }
 }
 
@@ -219,20 +224,25 @@ async fn decision(
         Some(mut store) => store.load().await?,
         None => None,
     };
-    let server = session.identify().await?;
+    // After the offset, which a running connector moves ahead of any earlier WAL position.
+    let server = &session.identify().await?;
     let slot = session.slot(&connector.slot.name).await?;
     if server.in_recovery {
-        publish::not_promoted(&server, slot.as_ref(), stored.as_ref())?;
+        publish::not_promoted(server, slot.as_ref(), stored.as_ref())?;
     }
     let slot = slot.map(publish::slot_facts);
-    let mut facts = publish::server_facts(&server);
-    facts.past_timelines = publish::past_timelines(connector, &server, stored.as_ref()).await?;
-    match decide(
+    let mut facts = publish::server_facts(server);
+    facts.past_timelines = publish::past_timelines(connector, server, stored.as_ref()).await?;
+    let decision = decide(
         stored.as_ref(),
         slot.as_ref(),
         &facts,
         &Policy::of(connector),
-    ) {
+    );
+    if let Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } = decision {
+        session.check_snapshot(connector, server).await?;
+    }
+    match decision {
         Decision::Stop(failure) => Err(failure),
         Decision::Create { snapshot: true } => {
             Ok("would create the slot, publish the existing rows, then stream".to_owned())

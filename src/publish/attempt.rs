@@ -150,6 +150,12 @@ impl<'c> Attempt<'c> {
         with_snapshot: bool,
     ) -> Result<Option<RunningStream<'c>>, Failure> {
         let connector = self.context.connector.clone();
+        if with_snapshot {
+            ready
+                .session
+                .check_snapshot(&connector, &ready.server)
+                .await?;
+        }
         if slot == SlotFate::Replace {
             ready.session.drop_slot(&connector.slot.name).await?;
         }

@@ -17,7 +17,9 @@ use crate::error::Failure;
 use crate::lsn::ResumePoint;
 use crate::postgres::protocol::{parse_data_row, parse_row_description};
 use crate::postgres::row::{Span, Tuple};
-use crate::postgres::{Connection, Doing, Purpose, Session, identifier, qualified, unexpected_tag};
+use crate::postgres::{
+    Connection, Doing, Purpose, ServerIdentity, Session, identifier, qualified, unexpected_tag,
+};
 
 /// The rows of all outbox tables at one moment.
 pub struct SnapshotReader {
@@ -106,7 +108,8 @@ impl SnapshotReader {
                 .query(attempt, Doing::ImportingSnapshot, &import)
                 .await?;
         }
-        let waiting = tables_to_read(db, connector, connection.server_major()).await?;
+        let session = Session::connect(db, "snapshot catalog").await?;
+        let waiting = tables_to_read(&session, connector, connection.server_major()).await?;
         let progress = SnapshotProgress {
             tables_total: waiting.len(),
             estimated_rows: estimate(&waiting),
@@ -153,8 +156,12 @@ impl SnapshotReader {
             return Ok(false);
         };
         self.progress.table = Some(next.state.label());
+        // With `off`, a policy that would filter the query is an error instead. That covers a policy
+        // added since the check, and other tables that an overridden statement reads.
+        let row_security = next.state.row_security;
+        let sql = format!("SET LOCAL row_security = {row_security}; {}", next.sql);
         self.state = State::Asked(Box::new(next.state));
-        self.connection.send_query(&next.sql).await?;
+        self.connection.send_query(&sql).await?;
         Ok(true)
     }
 
@@ -277,14 +284,46 @@ impl fmt::Debug for SnapshotReader {
     }
 }
 
+impl Session {
+    /// Checks that a snapshot would see every row.
+    pub(crate) async fn check_snapshot(
+        &self,
+        connector: &SourceConnector,
+        server: &ServerIdentity,
+    ) -> Result<(), Failure> {
+        tables_to_read(self, connector, server.version / 10_000)
+            .await
+            .map(drop)
+    }
+}
+
+fn reject_row_security(tables: &[TableState], user: &str) -> Result<(), Failure> {
+    let filtered = |table: &&TableState| table.row_security && !table.policies_allow_all;
+    let Some(first) = tables.iter().find(filtered) else {
+        return Ok(());
+    };
+    let labels: Vec<String> = tables
+        .iter()
+        .filter(filtered)
+        .map(TableState::label)
+        .collect();
+    let user = identifier(user);
+    Err(Failure::config(format!(
+        "row-level security may hide rows of {} from role {user}; run ALTER ROLE {user} BYPASSRLS, \
+         or, if no restrictive policy applies, CREATE POLICY walpost ON {} FOR SELECT TO {user} \
+         USING (true); streaming is not affected, so snapshot.mode=no_data needs neither",
+        labels.join(", "),
+        qualified(&first.schema, &first.table)
+    )))
+}
+
 /// The tables under the names that the stream will use: of a partitioned table the root if the
 /// publication publishes by root, else its leaves.
 async fn tables_to_read(
-    db: &Database,
+    session: &Session,
     connector: &SourceConnector,
     server_major: u32,
 ) -> Result<Vec<TableToRead>, Failure> {
-    let session = Session::connect(db, "snapshot catalog").await?;
     let publication = session.publication(&connector.publication.name).await?;
     let via_root = publication.map_or(connector.publication.via_partition_root, |p| p.via_root);
     let published = session.published(&connector.publication.name).await?;
@@ -309,6 +348,7 @@ async fn tables_to_read(
             found.extend(session.table(leaf).await?);
         }
     }
+    reject_row_security(&found, &connector.database.user)?;
     Ok(found
         .into_iter()
         .map(|mut state| {

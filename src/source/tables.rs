@@ -18,6 +18,10 @@ pub(super) struct TableState {
     pub(super) identity: String,
     pub(super) may_select: bool,
     pub(super) owned: bool,
+    /// Row-level security applies to our role.
+    pub(super) row_security: bool,
+    /// Its policies let our role read every row.
+    pub(super) policies_allow_all: bool,
     /// The planner's estimate; negative when it has none.
     pub(super) rows: f64,
     pub(super) columns: Vec<ColumnState>,
@@ -92,6 +96,12 @@ const TABLE: &str = "SELECT jsonb_build_object('oid', c.oid::bigint, 'schema', n
     'table', c.relname, 'partitioned', c.relkind = 'p', 'identity', c.relreplident, \
     'may_select', has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT'), \
     'owned', pg_has_role(c.relowner, 'USAGE'), \
+    'row_security', row_security_active(c.oid), \
+    'policies_allow_all', (SELECT (bool_or(polpermissive AND qual = 'true') \
+    AND bool_and(polpermissive OR qual = 'true')) IS TRUE \
+    FROM (SELECT polpermissive, pg_get_expr(polqual, polrelid) AS qual FROM pg_policy \
+    WHERE polrelid = c.oid AND polcmd IN ('r', '*') AND EXISTS (SELECT FROM unnest(polroles) r \
+    WHERE CASE r WHEN 0 THEN true ELSE pg_has_role(r, 'USAGE') END)) p), \
     'rows', coalesce((SELECT sum(l.reltuples) FROM pg_partition_tree(c.oid) t \
     JOIN pg_class l ON l.oid = t.relid WHERE t.isleaf), c.reltuples), \
     'columns', coalesce((SELECT jsonb_agg(jsonb_build_object('name', a.attname, \

@@ -33,6 +33,7 @@ mod kit;
 mod kubernetes;
 mod limits;
 mod manual;
+mod managed_postgres;
 mod monitoring;
 mod offsets;
 mod outage;

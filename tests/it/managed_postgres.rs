@@ -1,0 +1,69 @@
+//! Postgres as it is run in production. Managed services are imitated on a stock server.
+
+use std::time::Duration;
+
+use crate::support::command::{Finished, run_files};
+use crate::support::{Connector, Scene, Walpost};
+
+const QUIET: Duration = Duration::from_millis(200);
+
+/// The scene's connector with a role that can only replicate and read the outbox.
+pub(crate) fn unprivileged(scene: &mut Scene) -> Connector {
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "create role {name} login replication password 'planted-role';
+         grant select on outbox, other to {name};
+         create publication {name} for table outbox"
+    ));
+    scene
+        .connector()
+        .set("database.user", &name)
+        .set("database.password", "planted-role")
+        .set("publication.autocreate.mode", "disabled")
+}
+
+fn check(scene: &Scene, connector: &Connector) -> Finished {
+    run_files(&["check"], &scene.worker(), &[connector])
+}
+
+#[test]
+fn row_level_security_stops_a_snapshot_but_not_a_stream() {
+    let mut scene = Scene::new("rls");
+    let connector = unprivileged(&mut scene);
+    scene.events("order", "k", 1, 5);
+    let named = ["row-level security", "public.outbox", "BYPASSRLS"];
+    for change in [
+        "alter table outbox enable row level security",
+        "create policy others on outbox to postgres using (true)",
+        "create policy every on outbox using (true);
+         create policy few on outbox as restrictive using (aggregateid = 'x')",
+    ] {
+        scene.sql(change);
+        check(&scene, &connector).expect(2).says(&named);
+    }
+    Walpost::start(&scene.worker(), &[&connector]).expect_exit(2, &named);
+    assert_eq!(scene.confirmed(), None, "no slot is left behind");
+
+    scene.sql("drop policy few on outbox");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    walpost.stop();
+    scene.sql("drop policy every on outbox");
+    scene.event("k", 6);
+    check(&scene, &connector).expect(0);
+    let _walpost = walpost.again();
+    scene.tail("order").exactly(6, QUIET);
+}
+
+#[test]
+fn row_level_security_on_a_table_of_an_overridden_statement_stops_the_snapshot() {
+    let mut scene = Scene::new("rls");
+    let connector = unprivileged(&mut scene)
+        .set("snapshot.select.statement.overrides", "public.outbox")
+        .set(
+            "snapshot.select.statement.overrides.public.outbox",
+            "select o.* from outbox o join other on note = aggregateid",
+        );
+    scene.sql("alter table other enable row level security");
+    Walpost::start(&scene.worker(), &[&connector]).expect_exit(2, &["row-level security", "other"]);
+}
