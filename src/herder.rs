@@ -7,6 +7,7 @@ mod answers;
 mod brokers;
 mod letters;
 mod offsets;
+mod slots;
 mod topics;
 mod validation;
 
@@ -218,7 +219,7 @@ impl Herder {
             Kept::Files(_) => Err(Refusal::of_files()),
             Kept::Topics(topics) => {
                 self.admit(&config).await?;
-                let created = topics.configure(config, Some(target)).await;
+                let created = topics.configure(self, config, Some(target)).await;
                 created.map(|(info, _)| info)
             }
         }
@@ -236,7 +237,7 @@ impl Herder {
                     config.unmask(&stored.properties);
                 }
                 self.admit(&config).await?;
-                topics.configure(config, None).await
+                topics.configure(self, config, None).await
             }
         }
     }

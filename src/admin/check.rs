@@ -10,7 +10,7 @@ use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, Producer};
 use crate::publish::{self, ownership};
 use crate::sink;
-use crate::source::{Preflight, Replication};
+use crate::source::{Preflight, Replication, SlotHolder, UNIDENTIFIED_HOLDER};
 
 /// One line of the report.
 #[derive(Debug)]
@@ -253,9 +253,13 @@ async fn decision(
             at.lsn()
         )),
         Decision::Resume { at, .. } => Ok(format!("would resume from {}", at.lsn())),
-        Decision::Wait { holder } => Ok(format!(
-            "would wait as standby: the slot is in use by {holder}"
-        )),
+        Decision::Wait { holder } => {
+            let waits = format!("would wait as standby: the slot is in use by {holder}");
+            Ok(match session.verify_holder(connector).await? {
+                SlotHolder::Unidentified => format!("{waits}; warning: {UNIDENTIFIED_HOLDER}"),
+                SlotHolder::None | SlotHolder::SameConnector => waits,
+            })
+        }
         Decision::SnapshotAgain { reason, .. } => {
             Ok(format!("would start the snapshot again: {reason}"))
         }

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Mutex;
 
-use super::{Info, Kind, Refusal, Standing, State, Status, Target, TaskStanding};
+use super::{Herder, Info, Kind, Refusal, Standing, State, Status, Target, TaskStanding};
 use crate::cluster::{Cluster, Entry, Known, StatusRecord, Verdict};
 use crate::config::Properties;
 
@@ -82,6 +82,7 @@ impl Topics {
     /// Writes a valid configuration; says whether the connector is new.
     pub(super) async fn configure(
         &self,
+        herder: &Herder,
         config: Properties,
         initial: Option<Target>,
     ) -> Result<(Info, bool), Refusal> {
@@ -91,6 +92,9 @@ impl Topics {
         let before = cluster.entry(&name);
         if before.is_some() && initial.is_some() {
             return Err(Refusal::Exists(format!("Connector {name} already exists")));
+        }
+        if let Some(problem) = herder.slot_conflict(&config).await {
+            return Err(Refusal::of_problems(&[problem]));
         }
         let initial = initial.filter(|target| *target != Target::Running);
         let written = config.clone();

@@ -44,7 +44,8 @@ impl Herder {
         if let Ok(stored) = self.info(config.name()) {
             config.unmask(&stored.config);
         }
-        let problems = self.problems(&config).await;
+        let mut problems = self.problems(&config).await;
+        problems.extend(self.slot_conflict(&config).await);
         Ok(Validation::new(&config, &problems))
     }
 

@@ -131,7 +131,7 @@ impl<'c> Attempt<'c> {
         self.look_at_stop(&mut ready, at).await?;
         let mut replication = match ready.replication.take() {
             Some(made) => made,
-            None => Replication::connect(&connector.database).await?,
+            None => Replication::connect_for(connector).await?,
         };
         replication.expect(&ready.server).await?;
         let (transfer, again) = (&mut ready.transfer, ReadFrom::Stream(at.lsn(), partial));
@@ -237,7 +237,7 @@ impl<'c> Attempt<'c> {
     /// Connects for the stream, to the server on which the decision was made: behind a proxy even
     /// one address can lead to two.
     async fn replication(&self, server: &ServerIdentity) -> Result<Replication, Failure> {
-        let mut replication = Replication::connect(&self.context.connector.database).await?;
+        let mut replication = Replication::connect_for(&self.context.connector).await?;
         replication.expect(server).await?;
         Ok(replication)
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::attempt::open_producer;
 use super::supervisor::Context;
@@ -13,7 +13,7 @@ use crate::error::Failure;
 use crate::observability::{Awaited, State, Trouble};
 use crate::postgres::Session;
 use crate::producer::Producer;
-use crate::source::SetupLock;
+use crate::source::{SetupLock, SlotHolder, UNIDENTIFIED_HOLDER};
 
 /// How often whoever waits looks whether the slot is free.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -33,17 +33,34 @@ impl<'c> Turn<'c> {
     }
 
     /// Another process streams from the slot.
-    pub(super) fn stand_by(&mut self, holder: String) {
+    pub(super) async fn stand_by(
+        &mut self,
+        session: &Session,
+        holder: String,
+    ) -> Result<(), Failure> {
         if self.told.as_ref() == Some(&holder) {
-            return;
+            return Ok(());
         }
-        let slot = &self.context.connector.slot.name;
+        let connector = &self.context.connector;
+        let slot = &connector.slot.name;
+        let mut found = session.verify_holder(connector).await?;
+        if found == SlotHolder::Unidentified {
+            // A walsender that exits releases its locks just before its slot.
+            sleep(INTERVAL).await;
+            found = session.verify_holder(connector).await?;
+        }
+        match found {
+            SlotHolder::None => return Ok(()),
+            SlotHolder::SameConnector => {}
+            SlotHolder::Unidentified => warn!(slot, %holder, "{UNIDENTIFIED_HOLDER}"),
+        }
         info!(slot, %holder, "waiting as standby while the slot is taken");
         self.context.monitor.stands_by(true);
         self.context.telemetry.state(State::Standby {
             holder: holder.clone(),
         });
         self.told = Some(holder);
+        Ok(())
     }
 
     /// Nobody streams from the slot, and another instance has the lock of its set-up: no standby,

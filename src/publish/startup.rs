@@ -70,7 +70,7 @@ pub(super) async fn prepare(context: &mut Context) -> Result<Option<(Ready, Deci
                     continue;
                 }
                 (Decision::Stop(failure), _) => return Err(failure),
-                (Decision::Wait { holder }, _) => turn.stand_by(holder),
+                (Decision::Wait { holder }, _) => turn.stand_by(&session, holder).await?,
                 (Decision::Create { .. } | Decision::SnapshotAgain { .. }, _)
                     if claim.lock.is_none() =>
                 {
@@ -174,7 +174,7 @@ async fn look(
         }
         Some(_) => {
             let connecting = async {
-                let made = Replication::connect(&connector.database).await;
+                let made = Replication::connect_for(connector).await;
                 context.telemetry.awaits(Awaited::Offsets);
                 // Why it failed is heard when it is tried again, if it is needed at all.
                 Ok(made.ok())

@@ -4,6 +4,7 @@
 //! topic, a Kafka client, a position that was not stored first.
 
 mod catalog;
+mod holder;
 #[cfg(test)]
 mod live;
 mod lock;
@@ -22,6 +23,7 @@ mod stream;
 mod tables;
 mod transaction;
 
+pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub use lock::SetupLock;
 pub use outboxes::{OutboxColumns, OutboxTable};
 pub use ownership::Inventory;

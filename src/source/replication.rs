@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::stream::Source;
-use crate::config::{Database, Slot, TableFilter};
+use crate::config::{Database, Slot, SourceConnector, TableFilter};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{Ownership, Partial};
 use crate::postgres::{
-    Connection, Doing, Purpose, ServerIdentity, TextRow, identifier, unexpected_tag,
+    Connection, Doing, Purpose, ServerIdentity, TextRow, identifier, is_refusal, unexpected_tag,
 };
 
 /// The longest `wal_sender_timeout` of a stream: a host that vanishes without a word must not keep
@@ -96,6 +96,24 @@ impl Replication {
             connection: Connection::open(db, Purpose::Replication).await?,
             database: db.clone(),
         })
+    }
+
+    /// Connects on behalf of a connector, which its standbys can then recognise as the slot's holder.
+    pub(crate) async fn connect_for(connector: &SourceConnector) -> Result<Replication, Failure> {
+        let mut replication = Self::connect(&connector.database).await?;
+        let (attempt, sql) = (
+            "take the connector's advisory lock",
+            super::holder::lock_statement(connector),
+        );
+        match replication
+            .connection
+            .query(attempt, Doing::Anything, &sql)
+            .await
+        {
+            Err(failure) if !is_refusal(&failure) => Err(failure),
+            // Streaming does not depend on the lock; without it, standbys warn.
+            _ => Ok(replication),
+        }
     }
 
     /// Creates the slot and exports the snapshot that fits it. Waits until every transaction that

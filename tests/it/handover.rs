@@ -73,6 +73,7 @@ impl Page {
         let files = files.map(|path| path.display().to_string());
         let arguments = std::iter::once("-w".to_owned()).chain(files);
         Walpost::start_files(arguments.collect(), &[])
+            .allowing("cannot verify that the slot's holder")
     }
 }
 

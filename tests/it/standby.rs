@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use crate::rest::send;
 use crate::support::cleanup::Signal;
+use crate::support::command::run_files;
 use crate::support::kafka::Options;
 use crate::support::process::Walpost;
 use crate::support::relay::{Relay, Weather};
@@ -117,4 +119,63 @@ fn of_two_that_start_at_once_the_slower_one_becomes_the_standby() {
     faster.stop();
     scene.event("k", 2);
     scene.tail("order").exactly(2, Duration::from_millis(200));
+}
+
+#[test]
+fn a_different_connector_does_not_stand_by_for_the_slot() {
+    let mut scene = Scene::new("standby");
+    let other = crate::managed_postgres::unprivileged(&mut scene).named("other");
+    let _active = scene.start();
+    scene.event("k", 1);
+    scene.tail("order").at_least(1);
+    let said = ["in use by another connector", "slot.name"];
+    run_files(&["check"], &scene.worker(), &[&other])
+        .expect(2)
+        .says(&said);
+    Walpost::start(&scene.worker(), &[&other]).expect_exit(2, &said);
+}
+
+#[test]
+fn an_unidentified_slot_holder_is_a_warning() {
+    let mut scene = Scene::new("standby");
+    let name = scene.name.clone();
+    // A temporary slot is active for as long as its session lives.
+    scene.sql(&format!(
+        "select pg_create_logical_replication_slot('{name}', 'pgoutput', true)"
+    ));
+    let mut standby = scene.spawn().allowing("cannot verify");
+    standby.wait_complaint(&["cannot verify that the slot's holder"]);
+    standby.wait_ready();
+}
+
+#[test]
+fn the_rest_api_rejects_a_second_connector_on_a_slot() {
+    let scene = Scene::new("standby");
+    let mut walpost = Walpost::start(&crate::takeover::distributed(&scene), &[]);
+    wait::until("the topics are read", wait::SOON, || {
+        walpost.get("/connectors").status == 200
+    });
+    let first = scene.connector();
+    assert_eq!(
+        send(&mut walpost, "POST", "/connectors", &first.json()).status,
+        201
+    );
+    let second = first.named("second").set("database.hostname", "localhost");
+    let flat: std::collections::BTreeMap<_, _> =
+        second.properties().chain([("name", "second")]).collect();
+    let flat = serde_json::to_string(&flat).unwrap();
+    for (method, path, body, status) in [
+        ("POST", "/connectors", &second.json(), 400),
+        ("PUT", "/connectors/second/config", &flat, 400),
+        (
+            "PUT",
+            "/connector-plugins/PostgresConnector/config/validate",
+            &flat,
+            200,
+        ),
+    ] {
+        let answer = send(&mut walpost, method, path, body);
+        assert_eq!(answer.status, status, "{}", answer.body);
+        assert!(answer.body.contains("already used by connector"), "{path}");
+    }
 }

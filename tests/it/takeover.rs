@@ -336,6 +336,7 @@ fn there_and_back(exactly_once: bool, kills: bool) {
     if kills {
         // The group remembers a dead worker for a while.
         walpost.allow("Connect workers run in this cluster");
+        walpost.allow("cannot verify that the slot's holder");
     }
     walpost.wait_log("resuming from the stored position");
     flows();
@@ -380,7 +381,8 @@ fn there_and_back(exactly_once: bool, kills: bool) {
         }
         let mut walpost = before
             .start(&[file])
-            .allowing("Connect workers run in this cluster");
+            .allowing("Connect workers run in this cluster")
+            .allowing("cannot verify that the slot's holder");
         flows();
         match kills[1] {
             true => walpost.kill(),

@@ -1,0 +1,47 @@
+//! Keeps two connectors off one replication slot: each would confirm it past the other's events.
+
+use std::collections::HashSet;
+
+use super::Herder;
+use crate::config::{Connector, Database, Host, Problem, Properties};
+
+impl Herder {
+    /// The problem with `config` if another connector, running or not, has its slot.
+    pub(super) async fn slot_conflict(&self, config: &Properties) -> Option<Problem> {
+        let Ok((_, Connector::Source(new))) = self.resolve(config).await else {
+            return None;
+        };
+        let slot = &new.slot.name;
+        let names = self.names().unwrap_or_default();
+        for name in names.iter().filter(|name| *name != config.name()) {
+            let Ok(info) = self.info(name) else { continue };
+            // Resolving may call a secret store, so rule out most connectors by their text.
+            let written = info.config.0.get("slot.name");
+            if written.is_none_or(|written| written.trim() == slot || written.contains("${"))
+                && let Ok((_, Connector::Source(other))) = self.resolve(&info.config).await
+                && other.slot.name == *slot
+                && !servers(&new.database).is_disjoint(&servers(&other.database))
+            {
+                return Some(Problem {
+                    origin: config.name().to_owned(),
+                    property: Some("slot.name".to_owned()),
+                    text: format!(
+                        "slot {slot:?} is already used by connector {name:?} on the same server; \
+                         give each connector its own slot"
+                    ),
+                });
+            }
+        }
+        None
+    }
+}
+
+/// Names are not resolved, since one load balancer often fronts many servers. A server under two
+/// names is caught later, when the second connector verifies the slot's holder.
+fn servers(database: &Database) -> HashSet<(String, u16)> {
+    let server = |host: &Host| match host.name.as_str() {
+        "127.0.0.1" | "::1" => ("localhost".to_owned(), host.port),
+        name => (name.trim_end_matches('.').to_lowercase(), host.port),
+    };
+    database.hosts.iter().map(server).collect()
+}
