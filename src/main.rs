@@ -217,6 +217,7 @@ fn report(findings: &[Finding]) -> Result<u8, Failure> {
     let mut text = String::new();
     for finding in findings {
         let (mark, outcome) = match &finding.outcome {
+            Ok(outcome) if outcome.starts_with("warning: ") => ("WARN", outcome.clone()),
             Ok(outcome) => ("ok", outcome.clone()),
             Err(failure) => {
                 code = if code == 0 {

@@ -10,7 +10,7 @@ use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, Producer};
 use crate::publish::{self, ownership};
 use crate::sink;
-use crate::source::{Preflight, Replication, SlotHolder, UNIDENTIFIED_HOLDER};
+use crate::source::{Preflight, Replication, SYNCHRONOUS_STANDBY, SlotHolder, UNIDENTIFIED_HOLDER};
 
 /// One line of the report.
 #[derive(Debug)]
@@ -148,6 +148,12 @@ pub(crate) async fn look(
         "replication",
         replication.map(|_| "a replication connection opens".to_owned()),
     );
+    if let Ok(true) = session.would_be_synchronous_standby().await {
+        report(
+            "synchronous replication",
+            Ok(format!("warning: {SYNCHRONOUS_STANDBY}")),
+        );
+    }
     let following = match kafka_answers {
         true => ownership::look(&session, worker, connector).await.ok(),
         false => None,

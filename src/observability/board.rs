@@ -124,6 +124,7 @@ pub(super) struct Board {
     blocked: Option<Blocked>,
     /// Outbox tables that the file has under a former name.
     pub(super) renamed_tables: usize,
+    pub(super) synchronous_standby: bool,
     /// The last comparison, of whoever compares.
     pub(super) reconciled: Option<Reconciled>,
     /// A sink's.
@@ -168,6 +169,7 @@ impl Board {
             troubles: BTreeMap::new(),
             blocked: None,
             renamed_tables: 0,
+            synchronous_standby: false,
             reconciled: None,
             backlog: None,
             history: History::new(now),

@@ -274,6 +274,12 @@ impl Series<'_> {
             return;
         };
         self.gauge(
+            "walpost_synchronous_standby",
+            "Whether synchronous_standby_names matches the replication connection",
+            None,
+            Some(u64::from(board.synchronous_standby)),
+        );
+        self.gauge(
             "walpost_slot_retained_bytes",
             "WAL retained by the replication slot",
             None,

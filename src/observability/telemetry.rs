@@ -177,6 +177,11 @@ impl Telemetry {
         self.reporter.board().renamed_tables = tables;
     }
 
+    /// Whether `synchronous_standby_names` matches the replication connection.
+    pub(crate) fn synchronous_standby(&self, matches: bool) {
+        self.reporter.board().synchronous_standby = matches;
+    }
+
     /// What a comparison has found, as many of each class (a fixed word, never data).
     pub fn reconciled(&self, findings: Vec<(&'static str, u64)>) {
         self.reporter.board().reconciled = Some(Reconciled {

@@ -18,7 +18,7 @@ use crate::config::SourceConnector;
 use crate::error::{Class, Failure};
 use crate::observability::{SAMPLE_INTERVAL, ServerHealth, Telemetry, Trouble};
 use crate::postgres::Session;
-use crate::source::{ServerSample, SlotState};
+use crate::source::{SYNCHRONOUS_STANDBY, ServerSample, SlotState};
 use retained_wal::{Assessment, RetainedWal};
 
 /// How long a walsender may take to notice that we have let go of the slot.
@@ -95,6 +95,8 @@ pub(super) struct SlotMonitor {
     kept_until: Option<Instant>,
     /// The last thing warned about, so that a lasting condition is said once.
     told: Option<&'static str>,
+    /// At the last sample we counted as a synchronous standby.
+    synchronous: bool,
 }
 
 /// What comes of a slot that was to be dropped.
@@ -126,6 +128,7 @@ impl SlotMonitor {
             session: None,
             kept_until: None,
             told: None,
+            synchronous: false,
         };
         let handle = MonitorHandle {
             watched: sender,
@@ -240,7 +243,13 @@ impl SlotMonitor {
 
     async fn sample(&mut self, connector: &Arc<SourceConnector>) -> Result<ServerSample, Failure> {
         let session = self.session(connector).await?;
-        session.sample(&connector.slot.name).await
+        let (sample, synchronous) = session.monitor_sample(&connector.slot.name).await?;
+        if synchronous && !self.synchronous {
+            warn!("{SYNCHRONOUS_STANDBY}");
+        }
+        self.synchronous = synchronous;
+        self.telemetry.synchronous_standby(synchronous);
+        Ok(sample)
     }
 
     fn assess(

@@ -20,6 +20,7 @@ pub mod row;
 mod slot;
 mod snapshot;
 mod stream;
+mod synchronous;
 mod tables;
 mod transaction;
 
@@ -33,6 +34,7 @@ pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub use slot::{Holder, ServerSample, SlotState};
 pub use snapshot::{SnapshotProgress, SnapshotReader};
 pub use stream::Source;
+pub(crate) use synchronous::SYNCHRONOUS_STANDBY;
 pub use transaction::Unfinished;
 
 /// Prefix of logical messages that only mark a position. No source hands them on.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio_postgres::SimpleQueryRow;
 
+use super::synchronous::MATCHES;
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::postgres::{Session, literal, number};
@@ -148,19 +149,25 @@ impl Session {
     /// # Errors
     /// The query fails.
     pub async fn sample(&self, slot: &str) -> Result<ServerSample, Failure> {
+        Ok(self.monitor_sample(slot).await?.0)
+    }
+
+    /// [`Session::sample`] and [`Session::would_be_synchronous_standby`] in one round trip.
+    pub(crate) async fn monitor_sample(&self, slot: &str) -> Result<(ServerSample, bool), Failure> {
         let attempt = format!("read the server's position and slot \"{slot}\"");
         // The position first: measured later, the slot can only look better than it is.
-        let sql = format!("{POSITION}; {SLOT}{}", literal(slot));
+        let sql = format!("{POSITION}, {MATCHES}; {SLOT}{}", literal(slot));
         let rows = self.rows(&attempt, &sql).await?;
         let Some((position, slot)) = rows.split_first() else {
             return Err(Failure::internal(format!("{attempt}: no answer")));
         };
         let slot = slot.first().map(|row| read(&attempt, row));
-        Ok(ServerSample {
+        let sample = ServerSample {
             wal_position: number(&attempt, position.get(0).unwrap_or_default())?,
             clock_us: position.get(1).and_then(|text| text.parse().ok()),
             slot: slot.transpose()?,
-        })
+        };
+        Ok((sample, position.get(2) == Some("t")))
     }
 
     /// Takes the lock of whoever replays the dead letters of `connector`, for as long as this session

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::support::command::{Finished, run_files};
-use crate::support::{Connector, Scene, Walpost};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 const QUIET: Duration = Duration::from_millis(200);
 
@@ -66,4 +66,37 @@ fn row_level_security_on_a_table_of_an_overridden_statement_stops_the_snapshot()
         );
     scene.sql("alter table other enable row level security");
     Walpost::start(&scene.worker(), &[&connector]).expect_exit(2, &["row-level security", "other"]);
+}
+
+#[test]
+fn counting_as_a_synchronous_standby_is_reported() {
+    let postgres = Postgres::private(&[("synchronous_commit", "local")]);
+    let mut scene = Scene::on("sync", postgres, Kafka::shared());
+    let connector = unprivileged(&mut scene);
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing("synchronous standby");
+    walpost.wait_streaming();
+    for (names, matches) in [
+        ("*", true),
+        ("walpost, \"a*\"", false),
+        ("FIRST 1 (a, \"Walpost Stream\")", true),
+        ("", false),
+        ("ANY 2 (a, *)", true),
+    ] {
+        scene.sql(&format!(
+            "alter system set synchronous_standby_names = '{names}'"
+        ));
+        scene.sql("select pg_reload_conf()");
+        let candidates = "select count(*) from pg_stat_replication where sync_priority > 0";
+        wait::until("the server and the metric agree", wait::SOON, || {
+            scene.number(candidates) == Some(matches.into())
+                && walpost.metrics().get("walpost_synchronous_standby", &[]) == Some(matches.into())
+        });
+    }
+    let said = ["synchronous_standby_names", "list the replicas"];
+    walpost.wait_complaint(&said);
+    check(&scene, &connector)
+        .expect(0)
+        .says(&said)
+        .says(&["WARN"]);
 }
