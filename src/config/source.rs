@@ -65,6 +65,9 @@ pub(super) fn read(
         snapshot: snapshot(settings, findings),
         heartbeat: heartbeat(&view, &topic_prefix),
         status_interval: view.millis("status.update.interval.ms"),
+        wal_sender_timeout: own
+            .optional("slot.wal.sender.timeout.ms")
+            .map(|_| own.millis("slot.wal.sender.timeout.ms")),
         confirm_to_slot: confirms(&view),
         offset_mismatch: offset_mismatch(&view),
         own_offset_topic: framework.optional("offsets.storage.topic"),

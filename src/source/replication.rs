@@ -11,7 +11,7 @@ use crate::postgres::{
     Connection, Doing, Purpose, ServerIdentity, TextRow, identifier, is_refusal, unexpected_tag,
 };
 
-/// The longest `wal_sender_timeout` of a stream: a host that vanishes without a word must not keep
+/// The default cap on `wal_sender_timeout`: a host that vanishes without a word must not keep
 /// the next one out. Lines that go on acknowledging for it do not matter to this clock.
 const VANISHED_AFTER: Duration = Duration::from_secs(15);
 
@@ -25,6 +25,8 @@ const FAILOVER_SINCE: u32 = 17;
 pub struct Replication {
     connection: Connection,
     database: Database,
+    /// Replaces both the server's `wal_sender_timeout` and our cap.
+    sender_timeout: Option<Duration>,
 }
 
 /// A slot just created.
@@ -64,12 +66,12 @@ pub struct StartOptions {
 /// The server's process that streams to us.
 pub(super) struct Walsender {
     pub(super) pid: i32,
-    /// `wal_sender_timeout` as the server has it; `None` when it is off.
+    /// `wal_sender_timeout` before our cap; `None` when it is off.
     pub(super) configured: Option<Duration>,
 }
 
 impl Walsender {
-    /// Its `wal_sender_timeout`.
+    /// The longest that we stay silent.
     pub(super) fn timeout(&self) -> Duration {
         self.configured
             .map_or(VANISHED_AFTER, |configured| configured.min(VANISHED_AFTER))
@@ -95,12 +97,14 @@ impl Replication {
         Ok(Self {
             connection: Connection::open(db, Purpose::Replication).await?,
             database: db.clone(),
+            sender_timeout: None,
         })
     }
 
     /// Connects on behalf of a connector, which its standbys can then recognise as the slot's holder.
     pub(crate) async fn connect_for(connector: &SourceConnector) -> Result<Replication, Failure> {
         let mut replication = Self::connect(&connector.database).await?;
+        replication.sender_timeout = connector.wal_sender_timeout;
         let (attempt, sql) = (
             "take the connector's advisory lock",
             super::holder::lock_statement(connector),
@@ -261,11 +265,16 @@ impl Replication {
     async fn walsender(&mut self) -> Result<Walsender, Failure> {
         const ATTEMPT: &str = "set wal_sender_timeout";
         let most = VANISHED_AFTER.as_millis();
-        let sql = format!(
-            "SELECT setting, set_config(name, CASE WHEN setting::int BETWEEN 1 AND {most} \
-             THEN setting ELSE '{most}' END, false), pg_backend_pid() \
-             FROM pg_settings WHERE name = 'wal_sender_timeout'"
-        );
+        let sql = match self.sender_timeout.map(|timeout| timeout.as_millis()) {
+            Some(wanted) => format!(
+                "SELECT {wanted}, set_config('wal_sender_timeout', '{wanted}', false), pg_backend_pid()"
+            ),
+            None => format!(
+                "SELECT setting, set_config(name, CASE WHEN setting::int BETWEEN 1 AND {most} \
+                 THEN setting ELSE '{most}' END, false), pg_backend_pid() \
+                 FROM pg_settings WHERE name = 'wal_sender_timeout'"
+            ),
+        };
         let rows = self
             .connection
             .query(ATTEMPT, Doing::Anything, &sql)

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::support::cleanup::Signal;
 use crate::support::command::{Finished, run_files};
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
@@ -99,4 +100,21 @@ fn counting_as_a_synchronous_standby_is_reported() {
         .expect(0)
         .says(&said)
         .says(&["WARN"]);
+}
+
+#[test]
+fn a_longer_wal_sender_timeout_survives_a_freeze() {
+    let mut scene = Scene::new("freeze");
+    let name = scene.name.clone();
+    let connector = scene
+        .connector()
+        .set("slot.wal.sender.timeout.ms", "600000");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    walpost.signal(Signal::STOP);
+    let held =
+        format!("select active_pid::bigint from pg_replication_slots where slot_name = '{name}'");
+    wait::throughout("the walsender stays", Duration::from_secs(17), || {
+        scene.number(&held).is_some()
+    });
 }

@@ -32,6 +32,14 @@ pub(in super::super) static OWN: Family = Family {
              with one. A standby needs Postgres 16 and an existing slot and publication.",
         ),
         works(
+            "slot.wal.sender.timeout.ms",
+            Kind::Number(0, i32::MAX as i64),
+            "",
+            "`wal_sender_timeout` of the replication connection; 0 disables it. It is also how long \
+             a standby waits for the slot of a host that has vanished. When absent: the server's \
+             setting, capped at 15 s.",
+        ),
+        works(
             "slot.retained.wal.warn.bytes",
             Kind::Number(0, i64::MAX),
             "0",

@@ -31,6 +31,8 @@ pub struct SourceConnector {
     pub heartbeat: Heartbeat,
     /// `status.update.interval.ms`.
     pub status_interval: Duration,
+    /// `slot.wal.sender.timeout.ms`; zero disables the timeout.
+    pub wal_sender_timeout: Option<Duration>,
     /// `lsn.flush.mode` is not `manual`: tell the slot what was stored.
     pub confirm_to_slot: bool,
     /// `offset.mismatch.strategy`.
