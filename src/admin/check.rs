@@ -137,11 +137,14 @@ pub(crate) async fn look(
         Ok(session) => session,
         Err(failure) => return report("postgres", Err(failure)),
     };
-    let server = match session.identify().await {
-        Ok(server) => server,
-        Err(failure) => return report("postgres", Err(failure)),
-    };
-    report("postgres", Ok(describe(&session, &server)));
+    if let Some(service) = session.service().await {
+        report("service", Ok(service.name.to_owned()));
+        if let Some(risk) = service.slot_risk(&connector.slot.name) {
+            report("service", Ok(format!("warning: {risk}")));
+        }
+    }
+    let server = session.identify_source(&connector.database).await;
+    report("postgres", server.map(|server| describe(&session, &server)));
     let connector = &connector.at(session.host());
     let replication = Replication::connect(&connector.database).await;
     report(
@@ -183,7 +186,7 @@ pub(crate) async fn look(
         report("start-up", decision(worker, connector, &session).await);
     } else if connector.snapshot.mode != SnapshotMode::NoData
         && let Ok(None) = session.slot(&connector.slot.name).await
-        && let Err(failure) = session.check_snapshot(connector, &server).await
+        && let Err(failure) = session.check_snapshot(connector).await
     {
         report("start-up", Err(failure));
     }
@@ -231,7 +234,7 @@ async fn decision(
         None => None,
     };
     // After the offset, which a running connector moves ahead of any earlier WAL position.
-    let server = &session.identify().await?;
+    let server = &session.identify_source(&connector.database).await?;
     let slot = session.slot(&connector.slot.name).await?;
     if server.in_recovery {
         publish::not_promoted(server, slot.as_ref(), stored.as_ref())?;
@@ -246,7 +249,7 @@ async fn decision(
         &Policy::of(connector),
     );
     if let Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } = decision {
-        session.check_snapshot(connector, server).await?;
+        session.check_snapshot(connector).await?;
     }
     match decision {
         Decision::Stop(failure) => Err(failure),

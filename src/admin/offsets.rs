@@ -136,7 +136,7 @@ pub(crate) async fn source_progress(
     let session = Session::connect(&source.database, "offsets").await?;
     Ok(SourceProgress {
         stored: StoredLsn::new(&store, stored),
-        server: session.identify().await?,
+        server: session.identify_source(&source.database).await?,
         slot: session.slot(&source.slot.name).await?,
     })
 }
@@ -185,7 +185,7 @@ async fn free_store(
     verb: &str,
 ) -> Result<OffsetStore, Failure> {
     let session = Session::connect(&connector.database, "offsets").await?;
-    let server = session.identify().await?;
+    let server = session.identify_source(&connector.database).await?;
     if let Some(pid) = session
         .slot(&connector.slot.name)
         .await?

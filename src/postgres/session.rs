@@ -99,10 +99,24 @@ impl Session {
     /// # Errors
     /// The query fails, or answers nonsense.
     pub async fn identify(&self) -> Result<ServerIdentity, Failure> {
+        self.identify_with(CONTROL_DATA).await
+    }
+
+    /// `server_version_num`.
+    pub(crate) async fn version(&self) -> Result<u32, Failure> {
+        const ATTEMPT: &str = "read the server's version";
+        let row = self.row(ATTEMPT, "SHOW server_version_num").await?;
+        number(ATTEMPT, row.get(0).unwrap_or_default())
+    }
+
+    /// The server's identity, given SQL expressions for its system identifier and timeline.
+    pub(crate) async fn identify_with(&self, cluster: &str) -> Result<ServerIdentity, Failure> {
         const ATTEMPT: &str = "identify the server";
-        let row = self.row(ATTEMPT, IDENTIFY).await?;
+        let sql = format!("SELECT {cluster}, {SERVER_STATE}");
+        let rows = self.rows_while(ATTEMPT, Doing::ReadingWal, &sql).await?;
         let field = |index| {
-            row.get(index)
+            rows.first()
+                .and_then(|row| row.get(index))
                 .ok_or_else(|| Failure::internal(format!("{ATTEMPT}: answer {index} is missing")))
         };
         let timeout: u64 = number(ATTEMPT, field(6)?)?;
@@ -141,8 +155,18 @@ impl Session {
         attempt: &str,
         sql: &str,
     ) -> Result<Vec<SimpleQueryRow>, Failure> {
+        self.rows_while(attempt, Doing::Anything, sql).await
+    }
+
+    /// [`Session::rows`], where an SQLSTATE has a special meaning.
+    pub(crate) async fn rows_while(
+        &self,
+        attempt: &str,
+        doing: Doing,
+        sql: &str,
+    ) -> Result<Vec<SimpleQueryRow>, Failure> {
         let answer = within(self.query_timeout, attempt, self.client.simple_query(sql)).await?;
-        let messages = answer.map_err(|error| failure(attempt, &error))?;
+        let messages = answer.map_err(|error| failure_while(attempt, &error, doing))?;
         Ok(messages
             .into_iter()
             .filter_map(|message| match message {
@@ -161,10 +185,11 @@ impl Session {
     }
 }
 
-const IDENTIFY: &str = "SELECT (pg_control_system()).system_identifier, \
+const CONTROL_DATA: &str = "(pg_control_system()).system_identifier, \
     CASE WHEN pg_is_in_recovery() THEN (SELECT timeline_id FROM pg_control_checkpoint()) \
-    ELSE ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int END, \
-    current_setting('server_version_num'), current_database(), \
+    ELSE ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int END";
+
+const SERVER_STATE: &str = "current_setting('server_version_num'), current_database(), \
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, \
     pg_is_in_recovery(), \
     (SELECT setting FROM pg_settings WHERE name = 'wal_sender_timeout')";

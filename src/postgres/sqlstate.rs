@@ -10,6 +10,8 @@ use crate::error::{Class, Failure};
 pub(crate) enum Doing {
     /// Logging in, or an ordinary statement.
     Anything,
+    /// Reading the server's WAL position.
+    ReadingWal,
     /// CREATE_REPLICATION_SLOT.
     CreatingSlot,
     /// SET TRANSACTION SNAPSHOT.
@@ -243,6 +245,21 @@ static RULES: &[Rule] = &[
         "42710",
         Class::Retriable,
         "somebody else has just created the slot",
+    ),
+    // Stock Postgres returns neither code here.
+    during(
+        Doing::ReadingWal,
+        "55000",
+        Class::Config,
+        "WAL functions are unavailable until wal_level is logical; on Aurora, set \
+         rds.logical_replication=1 in the cluster parameter group and reboot the writer",
+    ),
+    during(
+        Doing::ReadingWal,
+        "0A",
+        Class::Retriable,
+        "the server does not support WAL functions, like an Aurora reader; waiting until \
+         database.hostname resolves to the writer",
     ),
     access(
         "08P01",

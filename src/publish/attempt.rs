@@ -151,10 +151,7 @@ impl<'c> Attempt<'c> {
     ) -> Result<Option<RunningStream<'c>>, Failure> {
         let connector = self.context.connector.clone();
         if with_snapshot {
-            ready
-                .session
-                .check_snapshot(&connector, &ready.server)
-                .await?;
+            ready.session.check_snapshot(&connector).await?;
         }
         if slot == SlotFate::Replace {
             ready.session.drop_slot(&connector.slot.name).await?;

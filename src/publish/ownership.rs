@@ -54,7 +54,10 @@ pub(crate) async fn look(
     };
     let stored = store.load().await?;
     let ownership = Ownership::default();
-    store.identify(identity(connector, &session.identify().await?));
+    store.identify(identity(
+        connector,
+        &session.identify_source(&connector.database).await?,
+    ));
     store.recall(ownership.clone(), stored.as_ref());
     let (found, _) = session.inventory(connector, &ownership.all()).await?;
     Ok(connector.following(found.renamed))

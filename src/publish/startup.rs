@@ -62,28 +62,33 @@ pub(super) async fn prepare(context: &mut Context) -> Result<Option<(Ready, Deci
         match claim.lay(context, &session, held).await? {
             Claimed::LookAgain => continue,
             Claimed::Taken => turn.queue(),
-            Claimed::Settled => match look(context, &session, &mut store, slot).await? {
-                // Another instance may have made the slot and stored a position since we looked for it.
-                (Decision::Stop(_), _)
-                    if absent && session.slot(&connector.slot.name).await?.is_some() =>
-                {
-                    continue;
-                }
-                (Decision::Stop(failure), _) => return Err(failure),
-                (Decision::Wait { holder }, _) => turn.stand_by(&session, holder).await?,
-                (Decision::Create { .. } | Decision::SnapshotAgain { .. }, _)
-                    if claim.lock.is_none() =>
-                {
-                    // Until the stream runs the slot itself keeps nobody out: a lock does, so that
-                    // two instances do not both read the existing rows.
-                    claim.lock = session.lock_setup(&connector.slot.name).await?;
-                    if claim.lock.is_some() {
+            Claimed::Settled => {
+                match look(context, &session, &mut store, slot, &preflight.identity).await? {
+                    // Another instance may have made the slot and stored a position since we looked for it.
+                    (Decision::Stop(_), _)
+                        if absent && session.slot(&connector.slot.name).await?.is_some() =>
+                    {
                         continue;
                     }
-                    turn.queue();
+                    (Decision::Stop(failure), _) if absent => {
+                        return Err(with_slot_risk(failure, &session, connector).await);
+                    }
+                    (Decision::Stop(failure), _) => return Err(failure),
+                    (Decision::Wait { holder }, _) => turn.stand_by(&session, holder).await?,
+                    (Decision::Create { .. } | Decision::SnapshotAgain { .. }, _)
+                        if claim.lock.is_none() =>
+                    {
+                        // Until the stream runs the slot itself keeps nobody out: a lock does, so that
+                        // two instances do not both read the existing rows.
+                        claim.lock = session.lock_setup(&connector.slot.name).await?;
+                        if claim.lock.is_some() {
+                            continue;
+                        }
+                        turn.queue();
+                    }
+                    decided => break decided,
                 }
-                decided => break decided,
-            },
+            }
         }
         if pause(context).await {
             return Ok(None);
@@ -115,6 +120,19 @@ pub(super) async fn prepare(context: &mut Context) -> Result<Option<(Ready, Deci
         seat: claim.seat,
     };
     Ok(Some((ready, decision)))
+}
+
+/// Adds the likely reason for a missing slot.
+async fn with_slot_risk(
+    failure: Failure,
+    session: &Session,
+    connector: &SourceConnector,
+) -> Failure {
+    let service = session.service().await;
+    match service.and_then(|service| service.slot_risk(&connector.slot.name)) {
+        Some(risk) => failure.caused_by(format!("possible cause: {risk}")),
+        None => failure,
+    }
 }
 
 /// Checks what is there, and opens the store.
@@ -162,11 +180,12 @@ async fn look(
     session: &Session,
     store: &mut OffsetStore,
     slot: Option<SlotState>,
+    known: &ServerIdentity,
 ) -> Result<(Decision, Seen), Failure> {
     let connector = &context.connector;
     let held = slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
     // Whoever holds the slot also moves the stored position: read it only once it is ours.
-    let (stored, replication) = match &slot {
+    let (stored, mut replication) = match &slot {
         Some(_) if held => (None, None),
         None => {
             context.telemetry.awaits(Awaited::Offsets);
@@ -183,7 +202,12 @@ async fn look(
         }
     };
     context.telemetry.awaits(Awaited::Postgres);
-    let server = session.identify().await?;
+    let server = match &mut replication {
+        Some(replication) => replication.identify(session).await?,
+        // A standby comes here ten times a second, and decides nothing by the WAL position.
+        None if held => known.clone(),
+        None => session.identify_source(&connector.database).await?,
+    };
     // A promotion while we wait starts a new timeline.
     store.identify(identity(connector, &server));
     store.recall(context.ownership.clone(), stored.as_ref());

@@ -5,6 +5,7 @@
 
 mod catalog;
 mod holder;
+mod identity;
 #[cfg(test)]
 mod live;
 mod lock;
@@ -17,6 +18,7 @@ mod publication;
 mod relation;
 mod replication;
 pub mod row;
+mod service;
 mod slot;
 mod snapshot;
 mod stream;

@@ -9,6 +9,7 @@ use columns::{close_to, wanted_columns};
 use super::outboxes::OutboxTable;
 use super::relation::TableName;
 use super::replication::{Foreign, Replication};
+use super::service::UNMANAGED;
 use super::slot::SlotState;
 use super::tables::{PublishedTable, TableState};
 use crate::config::{Autocreate, SnapshotMode, SourceConnector};
@@ -78,7 +79,7 @@ impl Session {
             streaming: true,
             ..Check::new(self, connector)
         };
-        let version = self.identify().await?.version;
+        let version = self.version().await?;
         let (names, tables) = check.tables().await?;
         check.publication(&names, &tables, version / 10_000).await?;
         let texts: Vec<String> = check.problems.iter().map(ToString::to_string).collect();
@@ -150,12 +151,12 @@ impl<'a> Check<'a> {
     }
 
     async fn run(&mut self) -> Result<Found, Failure> {
-        let identity = self.session.identify().await?;
+        // First, because it explains why some services reject the queries that follow.
+        self.server().await?;
+        let identity = self.replication().await?;
         let slot = self.session.slot(&self.connector.slot.name).await?;
-        self.server(&identity).await?;
         self.slot(slot.as_ref()).await?;
         self.has_backlog = slot.is_some();
-        self.replication().await;
         let (names, tables) = self.tables().await?;
         for table in &self.connector.tables.renamed {
             self.notes.push(format!(
@@ -204,10 +205,10 @@ impl<'a> Check<'a> {
         }
     }
 
-    async fn server(&mut self, identity: &ServerIdentity) -> Result<(), Failure> {
+    async fn server(&mut self) -> Result<(), Failure> {
         const ATTEMPT: &str = "read wal_level";
         const OLDEST: u32 = 14;
-        if identity.version / 10_000 < OLDEST {
+        if self.session.version().await? / 10_000 < OLDEST {
             self.notes.push(format!(
                 "the server is older than Postgres {OLDEST}, the oldest version that is tested"
             ));
@@ -218,10 +219,9 @@ impl<'a> Check<'a> {
             .await?;
         let level = row.get(0).unwrap_or_default();
         if level != "logical" {
+            let remedy = self.session.service().await.unwrap_or(&UNMANAGED).enable;
             self.problem(format!(
-                "wal_level is {level}, but logical decoding needs logical; run: \
-                 ALTER SYSTEM SET wal_level = logical, and restart the server (a managed service \
-                 has its own switch, such as rds.logical_replication)"
+                "wal_level is {level}, but logical decoding needs logical; {remedy}"
             ));
         }
         Ok(())
@@ -267,15 +267,28 @@ impl<'a> Check<'a> {
 
     /// Tries the replication connection itself: managed services have roles of their own for it,
     /// and a pooler in between shows here.
-    async fn replication(&mut self) {
-        match Replication::connect(&self.connector.database).await {
-            Ok(replication) => replication.close().await,
-            Err(failure) => self.problems.push(failure.within(&format!(
-                "open a replication connection (the role needs LOGIN and REPLICATION: \
-                 ALTER ROLE {} LOGIN REPLICATION, or GRANT rds_replication and its like; \
-                 max_wal_senders and pg_hba.conf must allow it)",
-                identifier(&self.connector.database.user)
-            ))),
+    async fn replication(&mut self) -> Result<ServerIdentity, Failure> {
+        let database = &self.connector.database;
+        match Replication::connect(database).await {
+            Ok(mut replication) => {
+                let identity = replication.identify(self.session).await;
+                replication.close().await;
+                identity
+            }
+            Err(failure) => {
+                let service = self.session.service().await.unwrap_or(&UNMANAGED);
+                let failure = failure.within(&format!(
+                    "open a replication connection (the role needs LOGIN and REPLICATION: {}; \
+                     max_wal_senders and pg_hba.conf must allow it)",
+                    service.grant(&database.user)
+                ));
+                // Continue where possible, to report the other problems too.
+                let Ok(identity) = self.session.identify().await else {
+                    return Err(failure);
+                };
+                self.problems.push(failure);
+                Ok(identity)
+            }
         }
     }
 

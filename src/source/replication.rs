@@ -23,7 +23,7 @@ const FAILOVER_SINCE: u32 = 17;
 
 /// A replication connection that does not stream yet.
 pub struct Replication {
-    connection: Connection,
+    pub(super) connection: Connection,
     database: Database,
     /// Replaces both the server's `wal_sender_timeout` and our cap.
     sender_timeout: Option<Duration>,
@@ -288,7 +288,7 @@ impl Replication {
     }
 }
 
-fn first(rows: &[TextRow], column: usize) -> Option<&str> {
+pub(super) fn first(rows: &[TextRow], column: usize) -> Option<&str> {
     rows.first()?.get(column)?.as_deref()
 }
 

@@ -9,7 +9,7 @@ use tokio_postgres::SimpleQueryRow;
 use super::synchronous::MATCHES;
 use crate::error::Failure;
 use crate::lsn::Lsn;
-use crate::postgres::{Session, literal, number};
+use crate::postgres::{Doing, Session, literal, number};
 
 /// A slot as the server describes it. What this server's version does not tell is `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -113,7 +113,11 @@ impl Session {
     pub async fn slot(&self, name: &str) -> Result<Option<SlotState>, Failure> {
         let attempt = format!("look up slot \"{name}\"");
         let rows = self
-            .rows(&attempt, &format!("{SLOT}{}", literal(name)))
+            .rows_while(
+                &attempt,
+                Doing::ReadingWal,
+                &format!("{SLOT}{}", literal(name)),
+            )
             .await?;
         let slot = rows.first().map(|row| read(&attempt, row));
         slot.transpose()
@@ -157,7 +161,7 @@ impl Session {
         let attempt = format!("read the server's position and slot \"{slot}\"");
         // The position first: measured later, the slot can only look better than it is.
         let sql = format!("{POSITION}, {MATCHES}; {SLOT}{}", literal(slot));
-        let rows = self.rows(&attempt, &sql).await?;
+        let rows = self.rows_while(&attempt, Doing::ReadingWal, &sql).await?;
         let Some((position, slot)) = rows.split_first() else {
             return Err(Failure::internal(format!("{attempt}: no answer")));
         };

@@ -17,9 +17,7 @@ use crate::error::Failure;
 use crate::lsn::ResumePoint;
 use crate::postgres::protocol::{parse_data_row, parse_row_description};
 use crate::postgres::row::{Span, Tuple};
-use crate::postgres::{
-    Connection, Doing, Purpose, ServerIdentity, Session, identifier, qualified, unexpected_tag,
-};
+use crate::postgres::{Connection, Doing, Purpose, Session, identifier, qualified, unexpected_tag};
 
 /// The rows of all outbox tables at one moment.
 pub struct SnapshotReader {
@@ -286,12 +284,8 @@ impl fmt::Debug for SnapshotReader {
 
 impl Session {
     /// Checks that a snapshot would see every row.
-    pub(crate) async fn check_snapshot(
-        &self,
-        connector: &SourceConnector,
-        server: &ServerIdentity,
-    ) -> Result<(), Failure> {
-        tables_to_read(self, connector, server.version / 10_000)
+    pub(crate) async fn check_snapshot(&self, connector: &SourceConnector) -> Result<(), Failure> {
+        tables_to_read(self, connector, self.version().await? / 10_000)
             .await
             .map(drop)
     }

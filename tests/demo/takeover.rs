@@ -88,7 +88,9 @@ pub(crate) fn run(connectors: usize) {
     java.stop();
 
     headline("walpost, with the same worker file");
-    let mut walpost = Walpost::start(&worker, &[]).allowing("Connect workers run in this cluster").allowing("cannot verify that the slot's holder");
+    let mut walpost = Walpost::start(&worker, &[])
+        .allowing("Connect workers run in this cluster")
+        .allowing("cannot verify that the slot's holder");
     wait::until("every connector streams", LONG, || {
         let status = walpost.get("/status").json();
         let states = status["connectors"].as_array().cloned().unwrap_or_default();

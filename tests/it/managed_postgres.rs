@@ -118,3 +118,88 @@ fn a_longer_wal_sender_timeout_survives_a_freeze() {
         scene.number(&held).is_some()
     });
 }
+
+/// Makes built-in functions fail for new sessions, by shadowing them in the search path.
+fn break_functions(scene: &mut Scene, functions: &[&str], sqlstate: &str) {
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "create schema if not exists vendor; grant usage on schema vendor to public;
+         alter database {name} set search_path = vendor, pg_catalog, public"
+    ));
+    for function in functions {
+        scene.sql(&format!(
+            "create or replace function vendor.{function} language plpgsql
+             as $$ begin raise sqlstate '{sqlstate}'; end $$"
+        ));
+    }
+}
+
+#[test]
+fn the_server_is_identified_without_control_functions() {
+    let mut scene = Scene::new("identity");
+    let connector = unprivileged(&mut scene);
+    scene.sql("revoke all on function pg_control_system, pg_control_checkpoint from public");
+    break_functions(
+        &mut scene,
+        &["pg_walfile_name(pg_lsn) returns text"],
+        "0A000",
+    );
+    check(&scene, &connector).expect(0);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    walpost.stop();
+    run_files(&["offsets", "show"], &scene.worker(), &[&connector]).expect(0);
+    scene.event("k", 1);
+    let _walpost = walpost.again();
+    scene.tail("order").exactly(1, QUIET);
+}
+
+#[test]
+fn aurora_without_logical_replication_is_an_error_and_its_reader_is_retried() {
+    let mut scene = Scene::new("aurora");
+    let position = ["pg_current_wal_lsn() returns pg_lsn"];
+    break_functions(&mut scene, &position, "55000");
+    scene.spawn().expect_exit(2, &["rds.logical_replication"]);
+    break_functions(&mut scene, &position, "0A000");
+    let mut walpost = scene.spawn().allowing("Aurora reader");
+    walpost.wait_complaint(&["Aurora reader"]);
+    scene.sql("drop schema vendor cascade");
+    walpost.wait_streaming();
+}
+
+#[test]
+fn check_gives_the_remedies_of_the_service() {
+    let postgres = Postgres::private(&[("wal_level", "replica")]);
+    let mut scene = Scene::on("service", postgres, Kafka::shared());
+    let connector = unprivileged(&mut scene);
+    scene.sql(&format!("alter role {} noreplication", scene.name));
+    // Each sign takes precedence over those before it.
+    for (sign, said) in [
+        (
+            "set application_name = 'Patroni heartbeat'",
+            ["Patroni", "ignore_slots"],
+        ),
+        ("create role neon_superuser", ["Neon", "console"]),
+        (
+            "create role supabase_admin",
+            ["Supabase", "direct connection"],
+        ),
+        ("create role azure_pg_admin", ["Azure", "pg_failover_slots"]),
+        (
+            "create role cloudsqlsuperuser",
+            ["Cloud SQL", "cloudsql.logical_decoding"],
+        ),
+        (
+            "create role rds_superuser",
+            ["Amazon RDS", "GRANT rds_replication"],
+        ),
+        (
+            "create function aurora_version() returns int return 1",
+            ["Aurora", "cluster parameter group"],
+        ),
+    ] {
+        scene.sql(sign);
+        let report = check(&scene, &connector).expect(2).says(&said);
+        assert!(!report.stdout.contains("ALTER SYSTEM"), "{report:?}");
+    }
+}

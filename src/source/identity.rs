@@ -1,0 +1,53 @@
+//! The identity of a source server, from `IDENTIFY_SYSTEM`. Managed services may lack or restrict
+//! the SQL functions that return the same.
+
+use super::replication::{Replication, first};
+use crate::config::Database;
+use crate::error::Failure;
+use crate::postgres::{Doing, ServerIdentity, Session, number};
+
+const ATTEMPT: &str = "identify the server";
+
+/// Distinguishes servers of one cluster, which share system identifier and timeline.
+const STARTED: &str = "SELECT extract(epoch FROM pg_postmaster_start_time())";
+
+impl Replication {
+    /// Identifies the server, and checks that `session` is connected to the same one.
+    pub(crate) async fn identify(&mut self, session: &Session) -> Result<ServerIdentity, Failure> {
+        let connection = &mut self.connection;
+        let started = connection.query(ATTEMPT, Doing::Anything, STARTED).await?;
+        if first(&started, 0) != session.row(ATTEMPT, STARTED).await?.get(0) {
+            return Err(Failure::retriable(format!(
+                "{ATTEMPT}: two connections to {} reached different servers; list the servers \
+                 themselves in database.hostname, not a load balancer",
+                session.host()
+            )));
+        }
+        let rows = connection
+            .query(ATTEMPT, Doing::ReadingWal, "IDENTIFY_SYSTEM")
+            .await?;
+        let column = |index| first(&rows, index).unwrap_or_default();
+        let (system_id, timeline): (u64, u32) =
+            (number(ATTEMPT, column(0))?, number(ATTEMPT, column(1))?);
+        session
+            .identify_with(&format!("{system_id}, {timeline}"))
+            .await
+    }
+}
+
+impl Session {
+    /// Identifies the server over a replication connection. If none can be opened, SQL functions
+    /// answer, so that commands which need no stream still work.
+    pub(crate) async fn identify_source(&self, db: &Database) -> Result<ServerIdentity, Failure> {
+        let mut db = db.clone();
+        db.hosts = vec![self.host().clone()];
+        match Replication::connect(&db).await {
+            Ok(mut replication) => {
+                let identity = replication.identify(self).await;
+                replication.close().await;
+                identity
+            }
+            Err(failure) => self.identify().await.map_err(|_| failure),
+        }
+    }
+}

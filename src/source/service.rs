@@ -1,0 +1,139 @@
+//! Recognises a managed service or cluster manager, in order to give its own remedies.
+
+use crate::postgres::{Session, identifier};
+
+/// How Postgres is run.
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub(crate) name: &'static str,
+    /// Roles, settings, functions or application names, any of which identifies it.
+    signs: &'static [&'static str],
+    /// How to get `wal_level = logical`.
+    pub(super) enable: &'static str,
+    /// How `{role}` gets the replication privilege.
+    grant: &'static str,
+    /// When it loses `{slot}`, and how to prevent that.
+    slot_risk: Option<&'static str>,
+}
+
+const ALTER_ROLE: &str = "run ALTER ROLE {role} LOGIN REPLICATION";
+const GRANT_RDS: &str = "run GRANT rds_replication TO {role}";
+
+pub(super) static UNMANAGED: Service = Service {
+    name: "Postgres",
+    signs: &[],
+    enable: "run: ALTER SYSTEM SET wal_level = logical, and restart the server (a managed service \
+             has its own setting, such as rds.logical_replication)",
+    grant: ALTER_ROLE,
+    slot_risk: None,
+};
+
+/// The first match wins: Aurora also has the signs of RDS.
+static SERVICES: [Service; 7] = [
+    Service {
+        name: "Amazon Aurora",
+        signs: &["aurora_version"],
+        enable: "set rds.logical_replication=1 in the DB cluster parameter group and reboot the writer",
+        grant: GRANT_RDS,
+        slot_risk: None,
+    },
+    Service {
+        name: "Amazon RDS",
+        signs: &[
+            "rds_superuser",
+            "rds_replication",
+            "rdsadmin",
+            "rds.logical_replication",
+        ],
+        enable: "set rds.logical_replication=1 in the DB parameter group and reboot the instance",
+        grant: GRANT_RDS,
+        slot_risk: None,
+    },
+    Service {
+        name: "Google Cloud SQL",
+        signs: &[
+            "cloudsqlsuperuser",
+            "cloudsqladmin",
+            "cloudsql.logical_decoding",
+        ],
+        enable: "set the database flag cloudsql.logical_decoding=on and restart the instance",
+        grant: "run ALTER ROLE {role} LOGIN REPLICATION as a member of cloudsqlsuperuser",
+        slot_risk: None,
+    },
+    Service {
+        name: "Azure Database for PostgreSQL",
+        signs: &["azure_pg_admin", "azure.extensions"],
+        enable: "set the server parameter wal_level to logical in Azure and restart the server",
+        grant: ALTER_ROLE,
+        slot_risk: Some(
+            "Azure loses slot {slot} in a failover unless slots are synchronized \
+             (pg_failover_slots), and drops an unused slot when the disk fills up",
+        ),
+    },
+    Service {
+        name: "Supabase",
+        signs: &["supabase_admin"],
+        enable: "set wal_level to logical in the project's Postgres configuration",
+        grant: "use the direct connection (IPv6, or the IPv4 add-on), not the pooler, and run ALTER \
+                ROLE {role} LOGIN REPLICATION; before Postgres 17, use the role postgres",
+        slot_risk: Some(
+            "Supabase invalidates slot {slot} when it retains more than max_slot_wal_keep_size; \
+             size that for your longest outage",
+        ),
+    },
+    Service {
+        name: "Neon",
+        signs: &["neon_superuser", "neon.timeline_id"],
+        enable: "enable logical replication in the Neon project's settings",
+        grant: "create {role} with Neon's console, CLI or API, and use the host name without -pooler",
+        slot_risk: Some(
+            "Neon may drop slot {slot} after about 40 hours without a reader, and a branch restore \
+             removes it; keep the connector running",
+        ),
+    },
+    Service {
+        name: "Patroni",
+        signs: &["Patroni"],
+        enable: "run patronictl edit-config --pg wal_level=logical, then patronictl restart",
+        grant: ALTER_ROLE,
+        slot_risk: Some(
+            "Patroni drops slot {slot} unless its configuration lists it, which walpost cannot \
+             see; with patronictl edit-config, add it under slots (type: logical, plugin: pgoutput, \
+             database), or under ignore_slots, which does not survive a failover",
+        ),
+    },
+];
+
+impl Service {
+    pub(crate) fn grant(&self, role: &str) -> String {
+        self.grant.replace("{role}", &identifier(role))
+    }
+
+    pub(crate) fn slot_risk(&self, slot: &str) -> Option<String> {
+        Some(self.slot_risk?.replace("{slot}", &identifier(slot)))
+    }
+}
+
+impl Session {
+    /// The service that runs the server, if it can be recognised. It only ever selects advice.
+    pub(crate) async fn service(&self) -> Option<&'static Service> {
+        let signs: Vec<&str> = SERVICES
+            .iter()
+            .flat_map(|service| service.signs)
+            .copied()
+            .collect();
+        let sql = format!(
+            "SELECT sign FROM unnest('{{{}}}'::name[]) sign \
+             WHERE EXISTS (SELECT FROM pg_roles WHERE rolname = sign) \
+             OR EXISTS (SELECT FROM pg_proc WHERE proname = sign) \
+             OR EXISTS (SELECT FROM pg_stat_activity WHERE split_part(application_name, ' ', 1) = sign) \
+             OR current_setting(sign, true) IS NOT NULL",
+            signs.join(",")
+        );
+        let rows = self.rows("recognise the service", &sql).await.ok()?;
+        let found = |sign: &&str| rows.iter().any(|row| row.get(0) == Some(*sign));
+        SERVICES
+            .iter()
+            .find(|service| service.signs.iter().any(found))
+    }
+}
