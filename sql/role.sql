@@ -1,8 +1,8 @@
--- The role that walpost connects as, with no right that it does not need.
+-- The role that walpost connects as, with the least privileges it needs.
 --
 -- Requires: outbox.sql or outbox_partitioned.sql.
--- Run as:   superuser, or whoever may grant REPLICATION. On managed Postgres replace the attribute
---           by the vendor's role, for example GRANT rds_replication TO walpost.
+-- Run as:   the owner of the outbox, with CREATEROLE. If that role cannot grant the replication
+--           privilege, a warning names the one statement that is left for an administrator.
 --
 -- Then give it a password, which does not belong into a file:  \password walpost
 -- and let it in (pg_hba.conf). A logical replication connection names its database, so the keyword
@@ -13,8 +13,17 @@
 DO $$
 BEGIN
     IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'walpost') THEN
-        CREATE ROLE walpost LOGIN REPLICATION
-            NOSUPERUSER NOCREATEDB NOCREATEROLE NOBYPASSRLS;
+        CREATE ROLE walpost LOGIN;
+        BEGIN
+            ALTER ROLE walpost REPLICATION;
+        EXCEPTION WHEN insufficient_privilege THEN
+            BEGIN
+                -- Amazon RDS and Aurora have a role instead of the attribute.
+                GRANT rds_replication TO walpost;
+            EXCEPTION WHEN insufficient_privilege OR undefined_object THEN
+                RAISE WARNING 'the role cannot replicate yet; as a superuser, run: ALTER ROLE walpost REPLICATION';
+            END;
+        END;
     END IF;
     -- The database that this file runs in.
     EXECUTE format('GRANT CONNECT ON DATABASE %I TO walpost', current_database());

@@ -374,3 +374,36 @@ fn the_sample_shows_an_order_in_its_read_model() {
     both.signal(cleanup::Signal::TERM);
     assert!(both.wait("walpost", wait::SOON).success());
 }
+
+/// Since Postgres 16 a role can pass on its own REPLICATION attribute; before, only a superuser can.
+#[test]
+fn an_owner_without_superuser_gets_a_dedicated_role_or_a_warning() {
+    for postgres in [Postgres::private(&[]), Postgres::at_least(17, &[])] {
+        let mut scene = Scene::bare("init", postgres, Kafka::shared());
+        scene.sql(&format!(
+            "create role admin login createrole createdb replication password '{}';
+             alter database {} owner to admin",
+            server::PASSWORD,
+            scene.name
+        ));
+        let done = init(&scene, &["--user", "admin", "--install"]).expect(0);
+        let dedicated = scene.postgres.major() >= 16;
+        let written = fs::read_to_string(file(&scene)).unwrap();
+        assert_eq!(written.contains("\"walpost\""), dedicated, "{written}");
+        assert_eq!(done.text().contains("your own credentials"), !dedicated);
+        delivers(
+            &mut scene,
+            "insert into outbox (aggregatetype, aggregateid, type, payload)
+             values ('{type}', '4711', 'T', '1')",
+        );
+
+        let role_sql = |role| crate::sql::file("role.sql").replace("walpost", role);
+        scene.sql("alter role admin noreplication; set role admin");
+        scene.sql(&role_sql("stock"));
+        scene.sql("create role rds_replication");
+        scene.sql(&role_sql("on_rds"));
+        let granted = "select 1::bigint where pg_has_role('on_rds', 'rds_replication', 'MEMBER')
+                       and has_table_privilege('stock', 'outbox', 'SELECT')";
+        assert_eq!(scene.number(granted), Some(1));
+    }
+}

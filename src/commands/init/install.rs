@@ -54,7 +54,7 @@ impl Plan {
         rights: &Rights,
         sample: bool,
     ) -> Self {
-        let role = rights.superuser.then(|| rights.role.clone());
+        let role = rights.can_create_role.then(|| rights.role.clone());
         // A role that owns nothing cannot publish the table by itself.
         let publication = !stream.published && (table.is_none() || role.is_some());
         let schema = table.map_or(&rights.schema, |table| &table.schema);

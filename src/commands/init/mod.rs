@@ -100,9 +100,17 @@ pub async fn init(
     tell_found(dialogue, table.as_ref(), &stream);
     let kafka = request.kafka(dialogue)?;
     let place = request.place(&name, dialogue)?;
-    let rights = survey::rights(&session).await?;
+    let rights = survey::rights(&session, table.as_ref(), &stream).await?;
     let plan = Plan::new(table.as_ref(), &stream, &rights, request.sample);
     let login = install(&session, request, dialogue, &plan, login).await?;
+    if login.database.user != rights.role {
+        dialogue.tell(format!(
+            "warning: no dedicated role was created, so the file uses your own credentials (role \
+             {:?}); for least privilege, have an administrator who can grant REPLICATION run \
+             sql/role.sql (see --print-sql), then change database.user and database.password",
+            login.database.user
+        ));
+    }
     let table = match table {
         Some(table) => table,
         None => {
@@ -277,6 +285,11 @@ async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 
             kafka = late();
         }
         look(&config.worker, source, kafka, &mut |subject, outcome| {
+            if let Ok(text) = &outcome
+                && text.starts_with("warning: ")
+            {
+                dialogue.tell(text);
+            }
             if let Err(failure) = outcome
                 && !(subject == "kafka" && failure.class() == Class::Retriable)
             {

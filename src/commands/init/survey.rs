@@ -5,7 +5,7 @@ use super::InitRequest;
 use super::dialogue::Dialogue;
 use super::install::ROLE;
 use crate::error::Failure;
-use crate::postgres::{Session, literal};
+use crate::postgres::{Session, is_refusal, literal};
 use crate::source::OutboxTable;
 
 /// The default of `publication.name`.
@@ -14,8 +14,8 @@ pub(super) const PUBLICATION: &str = "dbz_publication";
 /// What the role that `init` logs in as may do.
 #[derive(Debug, Clone)]
 pub(super) struct Rights {
-    /// It may do more than a connector needs.
-    pub(super) superuser: bool,
+    /// It can create a role that replicates and reads the outbox.
+    pub(super) can_create_role: bool,
     /// What a new role for the connector may be called: whose password nobody here knows, is taken.
     pub(super) role: String,
     /// Where new tables go.
@@ -33,9 +33,6 @@ pub(super) struct Stream {
     pub(super) published: bool,
 }
 
-const RIGHTS: &str = "SELECT rolsuper, coalesce(current_schema(), 'public') \
-    FROM pg_roles WHERE rolname = current_user";
-
 /// Slots of this database that an outbox may be read from. That of a subscription has the same plugin,
 /// so the name or the reader has to say more.
 const SLOTS: &str = "SELECT s.slot_name FROM pg_replication_slots s \
@@ -45,13 +42,45 @@ const SLOTS: &str = "SELECT s.slot_name FROM pg_replication_slots s \
     AND (s.slot_name ~ 'debezium|dbz|outbox' OR a.application_name ~* 'debezium|walpost') \
     ORDER BY 1";
 
-pub(super) async fn rights(session: &Session) -> Result<Rights, Failure> {
-    let row = session.row("read the rights of the role", RIGHTS).await?;
+pub(super) async fn rights(
+    session: &Session,
+    table: Option<&OutboxTable>,
+    stream: &Stream,
+) -> Result<Rights, Failure> {
+    // The new role needs a grant on the table, and a publication that it cannot create itself.
+    let sql = format!(
+        "SELECT (rolsuper OR rolcreaterole) \
+         AND ({} OR has_database_privilege(current_database(), 'CREATE')) \
+         AND NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass({}) \
+         AND NOT pg_has_role(relowner, 'USAGE')), coalesce(current_schema(), 'public') \
+         FROM pg_roles WHERE rolname = current_user",
+        stream.published,
+        table.map_or_else(|| "NULL".to_owned(), |table| literal(&table.qualified()))
+    );
+    let row = session.row("read the role's privileges", &sql).await?;
+    let role = free(session, ROLE, "rolname FROM pg_roles").await?;
     Ok(Rights {
-        superuser: row.get(0) == Some("t"),
-        role: free(session, ROLE, "rolname FROM pg_roles").await?,
+        can_create_role: row.get(0) == Some("t") && can_grant_replication(session, &role).await?,
+        role,
         schema: row.get(1).unwrap_or_default().to_owned(),
     })
+}
+
+/// Tries it and rolls back: the rules differ between versions, and managed services change them.
+async fn can_grant_replication(session: &Session, role: &str) -> Result<bool, Failure> {
+    const ATTEMPT: &str = "test whether the replication privilege can be granted";
+    for grant in [
+        format!("ALTER ROLE {role} REPLICATION"),
+        format!("GRANT rds_replication TO {role}"),
+    ] {
+        let sql = format!("BEGIN; CREATE ROLE {role}; {grant}; ROLLBACK");
+        match session.run(ATTEMPT, &sql).await {
+            Ok(()) => return Ok(true),
+            Err(failure) if is_refusal(&failure) => session.run(ATTEMPT, "ROLLBACK").await?,
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(false)
 }
 
 /// The outbox that is meant, `None` when there is none yet; and what else looks like one.
