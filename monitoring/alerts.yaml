@@ -89,6 +89,14 @@ groups:
           summary: The slot of {{ $labels.connector }} retains {{ $value | humanize1024 }}B of WAL
           runbook_url: docs/alerts.md#walpostslotretains
 
+      - alert: WalpostSynchronousStandby
+        expr: walpost_synchronous_standby == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Postgres counts {{ $labels.connector }} as a synchronous standby; list only replicas in synchronous_standby_names
+          runbook_url: docs/alerts.md#walpostsynchronousstandby
+
       - alert: WalpostEventsDropped
         # A series begins with its first event, which `increase` does not see.
         expr: |

@@ -3,6 +3,22 @@ rule_files: [alerts.yaml]
 evaluation_interval: 1m
 
 tests:
+  - name: synchronous_standby_names matches walpost
+    interval: 1m
+    input_series:
+      - { series: 'walpost_synchronous_standby{instance="a", connector="shop"}', values: "0x5 1x5" }
+    alert_rule_test:
+      - alertname: WalpostSynchronousStandby
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: WalpostSynchronousStandby
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: critical, instance: a, connector: shop }
+            exp_annotations:
+              summary: Postgres counts shop as a synchronous standby; list only replicas in synchronous_standby_names
+              runbook_url: docs/alerts.md#walpostsynchronousstandby
+
   - name: a source, a sink and a reconciliation that do well say nothing
     interval: 1m
     input_series:
