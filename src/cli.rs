@@ -1,5 +1,6 @@
 //! The command line: what can be typed. It does nothing by itself.
 
+mod dry_run;
 mod init;
 
 use std::path::PathBuf;
@@ -38,6 +39,8 @@ Examples:
   walpost init                                    generate a connector file
   walpost validate orders.json                    validate it offline
   walpost check -w worker.properties orders.json  check it against Postgres and Kafka
+  walpost preview orders.json                     print the records of ten rows
+  walpost shadow --for 10m orders.json            compare with the live connector
   walpost run -w worker.properties orders.json    run it
   walpost offsets show orders.json                show the stored offset
   walpost dlq list orders.json                    list dead-letter records
@@ -144,6 +147,17 @@ pub(crate) enum Command {
     /// name must exist.
     #[command(after_help = EXIT_CODES)]
     Validate(Files),
+    /// Print the records that outbox rows would become.
+    ///
+    /// Reads the table only: it needs no Kafka, slot or replication privilege, and changes nothing.
+    Preview(dry_run::Preview),
+    /// Compare the records that walpost would produce with those of the live connector.
+    ///
+    /// Reads new events from a temporary slot and the live connector's records from Kafka, pairs them by
+    /// event ID, and names the property that removes each difference. Changes nothing. Ctrl-C prints
+    /// the report.
+    #[command(after_help = dry_run::SHADOW_CODES)]
+    Shadow(dry_run::Shadow),
     /// Show, set or reset a connector's offsets.
     Offsets {
         #[command(subcommand)]

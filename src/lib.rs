@@ -13,6 +13,7 @@ pub mod commands;
 pub mod config;
 mod control;
 pub mod deadletter;
+pub mod dry_run;
 pub mod error;
 mod file;
 pub mod fleet;

@@ -14,7 +14,7 @@ use walpost::commands::{self, Finding};
 use walpost::config::{self, Connector, LoadRequest, Loaded, Problem, properties};
 use walpost::error::{Class, Failure};
 use walpost::observability::init_logging;
-use walpost::{cluster, foreign, http, traces, worker};
+use walpost::{cluster, dry_run, foreign, http, traces, worker};
 
 use cli::{Cli, Command, Dlq, Offsets, ReferenceFormat};
 
@@ -86,6 +86,16 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 answer(&block_on(commands::reset_offset(&loaded.config))?)
             }),
         },
+        Command::Preview(options) => with(load(&options.file.request())?, |loaded| {
+            block_on(preview(&loaded.config, &options.request()))
+        }),
+        Command::Shadow(options) => with(load(&options.file.request())?, |loaded| {
+            block_on(async {
+                let stop = CancellationToken::new();
+                stop_on_signals(&stop)?;
+                dry_run::shadow(&loaded.config, &options.request(), &stop, answer).await
+            })
+        }),
         Command::Dlq { action } => dead_letters(action),
         Command::Reconcile {
             which,
@@ -116,6 +126,18 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             })
         }
     }
+}
+
+/// Runs until it is done, a signal arrives, or the reader of its output has gone (`| head`).
+async fn preview(
+    config: &config::Config,
+    request: &dry_run::PreviewRequest,
+) -> Result<(), Failure> {
+    let stop = CancellationToken::new();
+    stop_on_signals(&stop)?;
+    let output = |text: &str| write_result(text, || stop.cancel());
+    let printed = stop.run_until_cancelled(dry_run::preview(config, request, output));
+    printed.await.unwrap_or(Ok(()))
 }
 
 fn dead_letters(action: Dlq) -> Result<u8, Failure> {
@@ -326,11 +348,19 @@ fn summary(connector: &Connector) -> String {
 
 /// Writes a result. A reader that has gone away wants no more of it.
 fn answer(text: &str) -> Result<(), Failure> {
+    write_result(text, || {})
+}
+
+fn write_result(text: &str, on_closed: impl FnOnce()) -> Result<(), Failure> {
     match io::stdout().lock().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::internal("write the result to standard output").caused_by(error))
         }
-        _ => Ok(()),
+        Err(_) => {
+            on_closed();
+            Ok(())
+        }
+        Ok(()) => Ok(()),
     }
 }
 

@@ -31,7 +31,6 @@ use ack::Tracker;
 pub use client::BatchSize;
 use client::Client;
 use firsts::FirstRecords;
-#[cfg(test)]
 pub(crate) use firsts::murmur2;
 use rules::Rules;
 use topics::Topics;

@@ -24,6 +24,7 @@ mod snapshot;
 mod stream;
 mod synchronous;
 mod tables;
+mod temporary;
 mod transaction;
 
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
@@ -37,6 +38,7 @@ pub use slot::{Holder, ServerSample, SlotState};
 pub use snapshot::{SnapshotProgress, SnapshotReader};
 pub use stream::Source;
 pub(crate) use synchronous::SYNCHRONOUS_STANDBY;
+pub(crate) use temporary::TemporaryStream;
 pub use transaction::Unfinished;
 
 /// Prefix of logical messages that only mark a position. No source hands them on.

@@ -26,7 +26,7 @@ pub struct Replication {
     pub(super) connection: Connection,
     database: Database,
     /// Replaces both the server's `wal_sender_timeout` and our cap.
-    sender_timeout: Option<Duration>,
+    pub(super) sender_timeout: Option<Duration>,
 }
 
 /// A slot just created.

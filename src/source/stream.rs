@@ -227,7 +227,7 @@ impl Source {
         self.confirm_at(stored.resume_point()).await
     }
 
-    /// Apart for the tests of this module, which have no store.
+    /// For temporary slots and for tests, which have no store.
     pub(super) async fn confirm_at(&mut self, point: ResumePoint) -> Result<(), Failure> {
         if self.position.confirmed >= Some(point.lsn()) {
             return Ok(());

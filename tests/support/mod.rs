@@ -24,6 +24,7 @@ pub(crate) mod connect;
 pub(crate) mod connector;
 pub(crate) mod consumer;
 pub(crate) mod delay;
+pub(crate) mod dry_run;
 pub(crate) mod http;
 pub(crate) mod image;
 pub(crate) mod kafka;

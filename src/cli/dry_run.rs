@@ -1,0 +1,74 @@
+//! The options of `preview` and `shadow`.
+
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+use walpost::dry_run::{PreviewRequest, ShadowRequest};
+
+use super::{LetterFormat, OneFile};
+
+pub(super) const SHADOW_CODES: &str = "\
+Exit codes:
+  0  events were compared, and all were identical
+  1  internal error: please report it
+  2  configuration error, or a missing permission
+  3  an event is different or missing
+  5  nothing could be compared, or Postgres or Kafka became unreachable";
+
+#[derive(Debug, Args)]
+pub(crate) struct Preview {
+    #[command(flatten)]
+    pub(crate) file: OneFile,
+    /// Number of rows [default: 10, or no limit with --follow].
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    rows: Option<u64>,
+    /// Print new events from a temporary slot. Needs the publication and the replication privilege.
+    #[arg(long)]
+    follow: bool,
+    /// Output format.
+    #[arg(long, default_value = "text")]
+    format: LetterFormat,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Shadow {
+    #[command(flatten)]
+    pub(crate) file: OneFile,
+    /// Compare the events committed during this time, such as `10m` [default: until Ctrl-C].
+    #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    duration: Option<Duration>,
+    /// Compare at most this many events.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    events: Option<u64>,
+    /// How long to wait for the live connector afterwards, before events count as missing.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    grace: Duration,
+    /// Print both records of one event per cause, including keys and values.
+    #[arg(long)]
+    show_values: bool,
+    /// Output format.
+    #[arg(long, default_value = "text")]
+    format: LetterFormat,
+}
+
+impl Preview {
+    pub(crate) fn request(&self) -> PreviewRequest {
+        PreviewRequest {
+            rows: self.rows,
+            follow: self.follow,
+            json: self.format == LetterFormat::Json,
+        }
+    }
+}
+
+impl Shadow {
+    pub(crate) fn request(&self) -> ShadowRequest {
+        ShadowRequest {
+            duration: self.duration,
+            events: self.events,
+            grace: self.grace,
+            show_values: self.show_values,
+            json: self.format == LetterFormat::Json,
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Why two records differ, and the property that removes the difference.
+
+use super::fingerprint::{Encoding, Fingerprint};
+
+const CONTEXT: &str = "__debezium.context.";
+pub(super) const RUN_ID: &str = "__debezium.context.runId";
+const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
+const STRING: &str = "org.apache.kafka.connect.storage.StringConverter";
+
+/// One kind of difference. It never contains a key or a value.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+pub(super) struct Cause {
+    pub(super) cause: String,
+    pub(super) remedy: String,
+}
+
+impl Cause {
+    pub(super) fn new(cause: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            cause: cause.into(),
+            remedy: remedy.into(),
+        }
+    }
+}
+
+/// All differences but the partition's. `router` is the prefix of the Event Router's properties.
+pub(super) fn between(ours: &Fingerprint, live: &Fingerprint, router: &str) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    let (our_layout, live_layout) = (&ours.layout, &live.layout);
+    if our_layout.topic != live_layout.topic {
+        causes.push(Cause::new(
+            format!(
+                "topic: live {:?}, walpost {:?}",
+                live_layout.topic, our_layout.topic
+            ),
+            format!("check {router}route.topic.replacement and {router}route.by.field"),
+        ));
+    }
+    for (part, differs, encodings) in [
+        (
+            "key",
+            ours.key != live.key,
+            (our_layout.key, live_layout.key),
+        ),
+        (
+            "value",
+            ours.value != live.value,
+            (our_layout.value, live_layout.value),
+        ),
+    ] {
+        if differs {
+            causes.push(match has_schema_header(live, part) && !has_schema_header(ours, part) {
+                true => Cause::new(
+                    format!("{part}: live records are Avro with the schema id in a header"),
+                    format!("set {part}.converter to the live connector's AvroConverter, with its registry options"),
+                ),
+                false => of_part(part, encodings, router),
+            });
+        }
+    }
+    of_headers(ours, live, router, &mut causes);
+    causes.sort();
+    causes.dedup();
+    causes
+}
+
+fn has_schema_header(record: &Fingerprint, part: &str) -> bool {
+    headers(record).any(|(name, ..)| is_schema_header(name) && name.contains(part))
+}
+
+fn is_schema_header(name: &str) -> bool {
+    name.starts_with("apicurio.") || matches!(name, "__key_schema_id" | "__value_schema_id")
+}
+
+fn of_part(part: &str, (ours, live): (Encoding, Encoding), router: &str) -> Cause {
+    if ours != live {
+        return Cause::new(
+            format!(
+                "{part}: live records have {}, walpost writes {}",
+                describe(live),
+                describe(ours)
+            ),
+            encoding_remedy(part, ours, live, router),
+        );
+    }
+    let columns = match part {
+        "key" => format!("{router}table.field.event.key"),
+        _ => {
+            format!("{router}table.field.event.payload, {router}table.fields.additional.placement")
+        }
+    };
+    let more = match live {
+        Encoding::AvroFrame => format!(", the registry and id options of {part}.converter"),
+        Encoding::WithSchema { .. } => ", topic.prefix (part of schema names)".to_owned(),
+        _ => format!(", {part}.converter"),
+    };
+    Cause::new(
+        format!("{part}: the content differs"),
+        format!(
+            "check {columns}{more} and the *.handling.mode properties; --show-values prints both records"
+        ),
+    )
+}
+
+fn describe(encoding: Encoding) -> &'static str {
+    match encoding {
+        Encoding::Null => "null",
+        Encoding::AvroFrame => "Avro framing (a zero byte and a schema id)",
+        Encoding::WithSchema { structured: true } => "a JSON object with a schema",
+        Encoding::WithSchema { structured: false } => "a JSON scalar with a schema",
+        Encoding::JsonString => "a quoted JSON string",
+        Encoding::CompactJson => "compact JSON",
+        Encoding::StructText => "Struct{…} text",
+        Encoding::Raw => "plain text or bytes",
+    }
+}
+
+fn encoding_remedy(part: &str, ours: Encoding, live: Encoding, router: &str) -> String {
+    use Encoding::{AvroFrame, CompactJson, JsonString, Null, Raw, StructText, WithSchema};
+    let json = |schemas| {
+        format!("set {part}.converter={JSON} and {part}.converter.schemas.enable={schemas}")
+    };
+    let mut remedy = match (ours, live) {
+        (Null, _) | (_, Null) if part == "value" => {
+            return format!(
+                "set {router}route.tombstone.on.empty.payload={}, or check value.converter",
+                live == Null
+            );
+        }
+        (Null, _) | (_, Null) => {
+            return format!("check {router}table.field.event.key and {part}.converter");
+        }
+        (_, AvroFrame) => {
+            return format!(
+                "set {part}.converter=io.confluent.connect.avro.AvroConverter and \
+                 {part}.converter.schema.registry.url, or Apicurio's equivalents, as in the live worker"
+            );
+        }
+        (_, WithSchema { .. }) => json(true),
+        (_, JsonString | CompactJson) => json(false),
+        (_, Raw | StructText) => format!("set {part}.converter={STRING}"),
+    };
+    let structured = |encoding| {
+        matches!(
+            encoding,
+            WithSchema { structured: true } | CompactJson | StructText
+        )
+    };
+    if part == "value" && structured(ours) != structured(live) {
+        remedy += &format!(
+            ", with {router}table.expand.json.payload={} or the live connector's envelope fields in \
+             {router}table.fields.additional.placement",
+            structured(live)
+        );
+        if live == CompactJson && ours != Raw {
+            remedy += &format!(
+                "; if the column itself holds compact JSON, set only value.converter={STRING}"
+            );
+        }
+    }
+    remedy
+}
+
+fn headers(record: &Fingerprint) -> impl Iterator<Item = (&str, Encoding, u64)> {
+    let all = record.layout.headers.iter().zip(&record.headers);
+    all.map(|((name, encoding), digest)| {
+        (
+            name.as_str(),
+            *encoding,
+            if name == RUN_ID { 0 } else { *digest },
+        )
+    })
+}
+
+fn of_headers(ours: &Fingerprint, live: &Fingerprint, router: &str, causes: &mut Vec<Cause>) {
+    if headers(ours).eq(headers(live)) {
+        return;
+    }
+    let before = causes.len();
+    let placement = format!("{router}table.fields.additional.placement");
+    let has_context = |record| headers(record).any(|(name, ..)| name.starts_with(CONTEXT));
+    for (one, other, is_live) in [(live, ours, true), (ours, live, false)] {
+        let side = if is_live {
+            "live records"
+        } else {
+            "walpost's records"
+        };
+        for header @ (name, encoding, _) in headers(one) {
+            if headers(other).any(|counterpart| counterpart == header) {
+                continue;
+            }
+            causes.push(match headers(other).find(|counterpart| counterpart.0 == name) {
+                _ if is_schema_header(name) => Cause::new(
+                    "headers: the schema registry's headers differ",
+                    "check key.converter, value.converter and their registry options",
+                ),
+                None if name.starts_with(CONTEXT) && !has_context(other) => Cause::new(
+                    format!("headers: only {side} have the context headers ({CONTEXT}*)"),
+                    format!("set extended.headers.enabled={is_live}"),
+                ),
+                None => Cause::new(
+                    format!("headers: only {side} have {name:?}"),
+                    match (name, is_live) {
+                        ("traceparent" | "tracestate" | "baggage", _) => format!("set {router}tracing.propagate={is_live}"),
+                        (_, true) => format!("add COLUMN:header:{name} to {placement}, or an InsertHeader transform"),
+                        (_, false) => format!("remove it from {placement}, or add a DropHeaders transform"),
+                    },
+                ),
+                Some(_) if !is_live => continue,
+                Some((_, our_encoding, _)) if our_encoding != encoding && ![our_encoding, encoding].contains(&Encoding::Null) => {
+                    of_part("header", (our_encoding, encoding), router)
+                }
+                Some(_) => Cause::new(
+                    format!("headers: the value of {name:?} differs"),
+                    match name.starts_with(CONTEXT) {
+                        true => "check topic.prefix".to_owned(),
+                        false => format!("check {placement} and header.converter"),
+                    },
+                ),
+            });
+        }
+    }
+    if causes.len() == before {
+        causes.push(Cause::new(
+            "headers: their order or number differs",
+            format!("check the order of {placement} and of transforms"),
+        ));
+    }
+}

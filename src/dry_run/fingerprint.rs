@@ -1,0 +1,190 @@
+//! What is kept of a record until its counterpart arrives: a randomly keyed digest of every byte
+//! of key, value and headers, and enough about their encoding to explain a difference. Its size
+//! does not depend on the payload's.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
+use std::rc::Rc;
+
+use serde_json::Value;
+
+use super::display;
+use crate::producer::murmur2;
+use crate::record::Record;
+
+/// Layouts come from data, so their cache is bounded.
+const LAYOUTS_MAX: usize = 10_000;
+
+/// Characters of an event id that reports show. Pairing uses all of it.
+const ID_MAX: usize = 128;
+
+/// A fingerprint's share of a B-tree, plus the allocator's overhead.
+const ENTRY_BYTES: usize = 200;
+
+/// The encoding of a key, value or header, judged by its first bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Encoding {
+    Null,
+    /// A zero byte and a schema id.
+    AvroFrame,
+    /// `{"schema":…,"payload":…}`.
+    WithSchema {
+        structured: bool,
+    },
+    JsonString,
+    /// As JsonConverter writes a struct; `jsonb` has a space after each colon.
+    CompactJson,
+    /// `Struct{…}`, as StringConverter writes a struct.
+    StructText,
+    Raw,
+}
+
+impl Encoding {
+    fn of(bytes: Option<&[u8]>) -> Self {
+        let Some(bytes) = bytes else {
+            return Self::Null;
+        };
+        if let Some(kind) = bytes.strip_prefix(br#"{"schema":{"type":""#) {
+            return Self::WithSchema {
+                structured: kind.starts_with(b"struct") || kind.starts_with(b"array"),
+            };
+        }
+        let compact = || {
+            bytes
+                .windows(3)
+                .find(|three| three.starts_with(b"\":"))
+                .is_some_and(|three| !three.ends_with(b" "))
+        };
+        match bytes {
+            [0, _, _, _, _, ..] => Self::AvroFrame,
+            [b'"', .., b'"'] => Self::JsonString,
+            [b'{' | b'[', ..] if compact() => Self::CompactJson,
+            _ if bytes.starts_with(b"Struct{") => Self::StructText,
+            _ => Self::Raw,
+        }
+    }
+}
+
+/// What many records have in common.
+#[derive(Debug)]
+pub(super) struct Layout {
+    pub(super) topic: String,
+    pub(super) key: Encoding,
+    pub(super) value: Encoding,
+    pub(super) headers: Vec<(String, Encoding)>,
+}
+
+/// What decides a record's partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Placement {
+    Partition(i32),
+    KeyHash(u32),
+    Any,
+}
+
+#[derive(Debug)]
+pub(super) struct Fingerprint {
+    /// Digest of the event id.
+    pub(super) identity: u64,
+    pub(super) id: Box<str>,
+    pub(super) layout: Rc<Layout>,
+    pub(super) placement: Placement,
+    pub(super) key: u64,
+    pub(super) value: u64,
+    /// In the order of [`Layout::headers`].
+    pub(super) headers: Box<[u64]>,
+    /// The record as JSON, for `--show-values`.
+    pub(super) content: Option<Box<str>>,
+}
+
+impl Fingerprint {
+    pub(super) fn memory(&self) -> usize {
+        ENTRY_BYTES
+            + self.id.len()
+            + 8 * self.headers.len()
+            + self.content.as_deref().map_or(0, str::len)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Fingerprinter {
+    hasher: RandomState,
+    layouts: HashMap<u64, Rc<Layout>>,
+}
+
+impl Fingerprinter {
+    pub(super) fn digest(&self, of: impl Hash) -> u64 {
+        self.hasher.hash_one(of)
+    }
+
+    pub(super) fn take(&mut self, record: &Record<'_>, keep_content: bool) -> Fingerprint {
+        let (key, value) = (self.digest(&record.key), self.digest(&record.value));
+        let (identity, id) = match event_id(record) {
+            Some(id) => (self.digest(&id), id.chars().take(ID_MAX).collect()),
+            // A transform dropped the header.
+            None => (self.digest((key, value)), "(no id header)".into()),
+        };
+        Fingerprint {
+            identity,
+            id,
+            layout: self.layout(record),
+            placement: match (record.partition, &record.key) {
+                (Some(partition), _) => Placement::Partition(partition),
+                (None, Some(key)) => Placement::KeyHash(murmur2(key) & 0x7fff_ffff),
+                (None, None) => Placement::Any,
+            },
+            key,
+            value,
+            headers: record
+                .headers
+                .iter()
+                .map(|header| self.digest(&header.value))
+                .collect(),
+            content: keep_content.then(|| display::record(record).to_string().into()),
+        }
+    }
+
+    fn layout(&mut self, record: &Record<'_>) -> Rc<Layout> {
+        let (key, value) = (
+            Encoding::of(record.key.as_deref()),
+            Encoding::of(record.value.as_deref()),
+        );
+        let headers = record
+            .headers
+            .iter()
+            .map(|header| (&*header.name, Encoding::of(header.value.as_deref())));
+        let mut hasher = self.hasher.build_hasher();
+        (&record.topic, key, value).hash(&mut hasher);
+        headers.clone().for_each(|header| header.hash(&mut hasher));
+        if self.layouts.len() >= LAYOUTS_MAX {
+            self.layouts.clear();
+        }
+        let layout = self.layouts.entry(hasher.finish()).or_insert_with(|| {
+            Rc::new(Layout {
+                topic: record.topic.to_string(),
+                key,
+                value,
+                headers: headers
+                    .map(|(name, encoding)| (name.to_owned(), encoding))
+                    .collect(),
+            })
+        });
+        Rc::clone(layout)
+    }
+}
+
+/// The `id` header without what JsonConverter adds, so that another `header.converter` shows as a
+/// difference and not as missing events.
+fn event_id(record: &Record<'_>) -> Option<String> {
+    let header = record.headers.iter().find(|header| header.name == "id")?;
+    let bytes = header.value.as_deref()?;
+    let json = || serde_json::from_slice::<Value>(bytes).ok();
+    let unwrapped = match Encoding::of(Some(bytes)) {
+        Encoding::JsonString => json(),
+        Encoding::WithSchema { .. } => json().and_then(|envelope| envelope.get("payload").cloned()),
+        _ => None,
+    };
+    Some(display::text(
+        &unwrapped.unwrap_or_else(|| display::encode(Some(bytes))),
+    ))
+}

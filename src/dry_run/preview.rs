@@ -1,0 +1,147 @@
+//! `walpost preview`: prints the records that rows of the outbox would become.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::display::{self, line, text};
+use super::{Router, Verdict, only_source, poison_reason};
+use crate::config::{Config, SourceConnector};
+use crate::error::Failure;
+use crate::lsn::{Lsn, ResumePoint};
+use crate::source::{SnapshotReader, TemporaryStream};
+
+const DEFAULT_ROWS: u64 = 10;
+
+/// The options of [`preview`].
+#[derive(Debug, Clone, Default)]
+pub struct PreviewRequest {
+    /// How many rows to print; by default 10, or no limit with `follow`.
+    pub rows: Option<u64>,
+    /// Read new events from a temporary slot instead of the table.
+    pub follow: bool,
+    /// Print one JSON object per line.
+    pub json: bool,
+}
+
+/// Passes each row's record to `output`. May be cancelled at any point.
+///
+/// # Errors
+/// Postgres is unreachable, or the outbox cannot be read.
+pub async fn preview(
+    config: &Config,
+    request: &PreviewRequest,
+    output: impl Fn(&str) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let connector = only_source(config, "preview")?;
+    let mut router = Router::connect(connector, "preview").await?;
+    let connector = connector.at(router.session.host());
+    let default = if request.follow {
+        u64::MAX
+    } else {
+        DEFAULT_ROWS
+    };
+    let mut printer = Printer {
+        remaining: request.rows.unwrap_or(default),
+        json: request.json,
+        output: &output,
+    };
+    match request.follow {
+        true => follow(&connector, &mut router, &mut printer).await,
+        false => read_tables(&connector, &mut router, &mut printer).await,
+    }
+}
+
+async fn read_tables(
+    connector: &SourceConnector,
+    router: &mut Router,
+    printer: &mut Printer<'_>,
+) -> Result<(), Failure> {
+    // No record shows its row's LSN, and asking for one needs logical replication on Aurora.
+    let unused = Lsn::new(1).ok_or_else(|| Failure::internal("make an LSN"))?;
+    let at = ResumePoint::slot_start(unused);
+    let mut reader = SnapshotReader::open(&connector.database, connector, None, at).await?;
+    if reader.progress().tables_total == 0 {
+        return Err(Failure::config(format!(
+            "no table of database {:?} matches table.include.list; for logical messages use --follow",
+            connector.database.dbname
+        )));
+    }
+    while printer.remaining > 0 && reader.ask().await? {
+        match reader.next_event()? {
+            Some(event) => {
+                router
+                    .route(event, |verdict| printer.print(&verdict))
+                    .await?
+            }
+            None => reader.fill().await?,
+        }
+    }
+    if reader.progress().rows == 0 {
+        tracing::info!("the outbox is empty; if its rows are deleted at once, use --follow");
+    }
+    reader.close().await;
+    Ok(())
+}
+
+async fn follow(
+    connector: &SourceConnector,
+    router: &mut Router,
+    printer: &mut Printer<'_>,
+) -> Result<(), Failure> {
+    let mut stream = TemporaryStream::open(&router.session, connector, "preview").await?;
+    while printer.remaining > 0 {
+        match stream.next_event()? {
+            Some(event) => {
+                router
+                    .route(event, |verdict| printer.print(&verdict))
+                    .await?
+            }
+            None => stream.fill(Duration::from_millis(500)).await?,
+        }
+    }
+    Ok(())
+}
+
+struct Printer<'a> {
+    remaining: u64,
+    json: bool,
+    output: &'a dyn Fn(&str) -> Result<(), Failure>,
+}
+
+impl Printer<'_> {
+    fn print(&mut self, verdict: &Verdict<'_, '_>) -> Result<(), Failure> {
+        self.remaining -= 1;
+        let object = match verdict {
+            Verdict::Publish(record) => display::record(record),
+            Verdict::Poison(poison) => {
+                json!({ "id": poison.event_id, "table": poison.table, "poison": poison_reason(poison) })
+            }
+            Verdict::Filtered(id) => {
+                json!({ "id": id, "dropped": "by a Filter or a predicate in transforms" })
+            }
+        };
+        (self.output)(&match self.json {
+            true => line(&object.to_string()),
+            false => paragraph(&object),
+        })
+    }
+}
+
+fn paragraph(object: &Value) -> String {
+    let mut paragraph = String::new();
+    for (name, value) in object.as_object().into_iter().flatten() {
+        let shown = match (name.as_str(), value) {
+            ("partition", Value::Null) => continue,
+            (_, Value::Array(headers)) => {
+                let pair = |header: &Value| {
+                    format!("{}={}", text(&header["name"]), text(&header["value"]))
+                };
+                headers.iter().map(pair).collect::<Vec<_>>().join(", ")
+            }
+            _ => text(value),
+        };
+        paragraph += &line(&format!("{name:<11}{shown}"));
+    }
+    paragraph + "\n"
+}

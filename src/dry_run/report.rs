@@ -1,0 +1,142 @@
+//! The result of a shadow run.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::causes::Cause;
+use super::display::line;
+use super::fingerprint::Fingerprint;
+use crate::error::Class;
+
+const SAMPLES: usize = 5;
+
+/// Causes name topics and headers, which come from data.
+const GROUPS_MAX: usize = 100;
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Report {
+    pub(super) identical: u64,
+    pub(super) different: u64,
+    pub(super) missing: u64,
+    pub(super) duplicates: u64,
+    /// Read while the memory limit was reached.
+    pub(super) not_compared: u64,
+    /// Unpaired when the run was cut short.
+    pub(super) pending: u64,
+    /// Filtered, or poison under `errors.tolerance=all`.
+    pub(super) not_published: u64,
+    /// What differs by nature.
+    pub(super) ignored: BTreeSet<&'static str>,
+    #[serde(skip)]
+    groups: BTreeMap<Cause, Group>,
+}
+
+#[derive(Debug, Default)]
+struct Group {
+    events: u64,
+    ids: Vec<String>,
+    /// Our record and the live one.
+    example: Option<[Value; 2]>,
+}
+
+impl Report {
+    /// Adds an event to the group of `cause`; `pair` is our record and the live one.
+    pub(super) fn explain(&mut self, mut cause: Cause, id: &str, pair: Option<[&Fingerprint; 2]>) {
+        if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&cause) {
+            cause = Cause::new("further causes", "fix the others and run again");
+        }
+        let group = self.groups.entry(cause).or_default();
+        group.events += 1;
+        if group.ids.len() < SAMPLES {
+            group.ids.push(id.to_owned());
+        }
+        if group.example.is_none()
+            && let Some([Some(ours), Some(live)]) =
+                pair.map(|pair| pair.map(|one| one.content.as_deref()))
+        {
+            group.example =
+                Some([ours, live].map(|json| serde_json::from_str(json).unwrap_or_default()));
+        }
+    }
+
+    pub(super) fn has_findings(&self) -> bool {
+        self.different + self.missing > 0
+    }
+
+    pub(super) fn exit_code(&self) -> u8 {
+        match (self.has_findings(), self.identical) {
+            (true, _) => Class::Gap.exit_code(),
+            (false, 0) => Class::Retriable.exit_code(),
+            (false, _) => 0,
+        }
+    }
+
+    pub(super) fn json(&self) -> String {
+        let groups = self.groups.iter().map(|(cause, group)| {
+            let mut object = json!(cause);
+            object["events"] = json!(group.events);
+            object["sample_ids"] = json!(group.ids);
+            if let Some([ours, live]) = &group.example {
+                object["example"] = json!({ "walpost": ours, "live": live });
+            }
+            object
+        });
+        let mut report = json!(self);
+        report["differences"] = groups.collect();
+        line(&report.to_string())
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut lines = Vec::new();
+        for (name, count, note) in [
+            ("identical", self.identical, ""),
+            ("different", self.different, ""),
+            ("missing", self.missing, ""),
+            ("duplicates", self.duplicates, ""),
+            (
+                "not compared",
+                self.not_compared,
+                "  (memory limit: the live connector lags too far)",
+            ),
+            (
+                "pending",
+                self.pending,
+                "  (the run ended before their grace time)",
+            ),
+            (
+                "not published",
+                self.not_published,
+                "  (filtered, or tolerated poison)",
+            ),
+        ] {
+            if count > 0 || note.is_empty() {
+                lines.push(format!("{name:<14}{count:>9}{note}"));
+            }
+        }
+        for (Cause { cause, remedy }, group) in &self.groups {
+            lines.extend([
+                String::new(),
+                cause.clone(),
+                format!(
+                    "  events   {}, such as {}",
+                    group.events,
+                    group.ids.join(", ")
+                ),
+                format!("  remedy   {remedy}"),
+            ]);
+            if let Some([ours, live]) = &group.example {
+                lines.extend([format!("  live     {live}"), format!("  walpost  {ours}")]);
+            }
+        }
+        lines.push(String::new());
+        lines.extend(self.ignored.iter().map(|what| format!("ignored: {what}")));
+        if !self.has_findings() && self.identical == 0 {
+            lines.push(
+                "nothing was compared; run again while the application writes events".to_owned(),
+            );
+        }
+        lines.iter().map(|text| line(text)).collect()
+    }
+}
