@@ -180,7 +180,7 @@ fn not_created(plan: &Plan<'_>, group: &TopicGroup, code: Code, admin: &Admin) -
         Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
             Failure::retriable(format!(
                 "{attempt}: {}; grant CREATE on the topic or the cluster to the principal of the \
-                 worker's (or admin.override.*) properties, or create the topic yourself",
+                 worker's own properties, or create the topic yourself",
                 describe(code)
             ))
             .about_rights()
