@@ -252,8 +252,8 @@ impl StoredOffset {
             Some("COMMIT" | "BEGIN") => true,
             // A message outside transactions, at its own position.
             Some("MESSAGE") => xid.is_none() && commit_lsn == processed,
-            // Very old versions do not say. Repeating a transaction is safe, skipping is not.
-            None => true,
+            // Debezium 1.x does not say. Repeating a transaction is safe, skipping is not.
+            None => !is_row_of_version_1(members),
             Some(_) => snapshot == SnapshotState::LastRecord,
         };
         let events = whole(members, "lsn_events_processed")?.filter(|&count| count > 1);
@@ -282,6 +282,14 @@ impl StoredOffset {
             tables,
         })
     }
+}
+
+/// Whether Debezium 1.x stored this after a row. At a commit its two LSNs differ. With transaction
+/// metadata, whose BEGIN shares the LSN of the first row, `transaction_id` is not null.
+fn is_row_of_version_1(members: &Map<String, Value>) -> bool {
+    members.get("transaction_id") == Some(&Value::Null)
+        && members.contains_key("txId")
+        && members.get("lsn") == members.get("lsn_proc")
 }
 
 fn whole(members: &Map<String, Value>, name: &str) -> Result<Option<u64>, String> {
