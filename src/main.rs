@@ -286,7 +286,7 @@ fn with<T: Into<Ended>>(
     match loaded {
         Ok(loaded) => {
             for notice in &loaded.notices {
-                tracing::info!("{notice}");
+                notice.log();
             }
             go_on(loaded).map(|ended| ended.into().0)
         }

@@ -239,6 +239,7 @@ async fn decision(
     if server.in_recovery {
         publish::not_promoted(server, slot.as_ref(), stored.as_ref())?;
     }
+    crate::offset::verify_takeover(connector, stored.as_ref(), slot.is_some())?;
     let slot = slot.map(publish::slot_facts);
     let mut facts = publish::server_facts(server);
     facts.past_timelines = publish::past_timelines(connector, server, stored.as_ref()).await?;

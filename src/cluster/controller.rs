@@ -136,7 +136,7 @@ impl ConnectorController {
             text
         })?;
         for notice in loaded.notices.iter().filter(|_| tell) {
-            tracing::info!("{notice}");
+            notice.log();
         }
         let mut config = loaded.config;
         let connector = config.connectors.pop();

@@ -4,12 +4,10 @@ use crate::config::{POSTGRES_CLASSES, Properties, RECONCILIATION_CLASS, SINK_CLA
 
 /// Our own classes.
 const OWN: [&str; 2] = [SINK_CLASS, RECONCILIATION_CLASS];
-const ROUTER: &str = "EventRouter";
 
 /// Why a connector with these properties does not run here; `None` if it does.
 pub(crate) fn refusal(properties: &Properties) -> Option<String> {
-    let get = |name: &str| properties.0.get(name).map_or("", |value| value.trim());
-    let class = get("connector.class");
+    let class = properties.class().trim();
     if OWN.contains(&class) {
         return None;
     }
@@ -20,12 +18,7 @@ pub(crate) fn refusal(properties: &Properties) -> Option<String> {
             OWN.join(" and ")
         ));
     }
-    let mut transforms = get("transforms").split(',');
-    let routes = transforms.any(|alias| {
-        let class = get(&format!("transforms.{}.type", alias.trim()));
-        class.rsplit('.').next() == Some(ROUTER)
-    });
-    (!routes).then(|| {
+    (!properties.is_supported()).then(|| {
         "it has no Event Router among its transforms, so it publishes raw change events, which \
          walpost does not do"
             .to_owned()

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use super::check::Unknown;
-use super::connector::{is_reconciliation, is_sink};
+use super::connector::{is_debezium, is_reconciliation, is_sink};
 use super::environment::ENVIRONMENT;
 use super::problem::{Findings, Notice, Problem};
 use super::settings::Settings;
+use super::unknown::Unknown;
 use super::validated::{Connector, Worker};
-use super::{check, differences, reconcile, sink, source, worker};
+use super::{check, differences, pitfalls, reconcile, sink, source, worker};
 
 /// From resolved settings to worker and connectors. `layers` are the worker's, the weakest first.
 pub(super) fn assemble(
@@ -28,15 +28,18 @@ pub(super) fn assemble(
         // A variable that merely starts with CONNECT_ may belong to something else.
         let unknown = match layer.origin() {
             ENVIRONMENT => Unknown::Warn,
-            _ => Unknown::of(&[&worker_settings]),
+            _ => Unknown::of(&[&worker_settings], connectors.iter().any(is_debezium)),
         };
         check::worker(layer, unknown, &mut findings);
     }
+    for setting in layers.iter().chain(connectors).flat_map(Settings::iter) {
+        pitfalls::warn(setting, &mut findings);
+    }
     refuse_disagreement(connectors, &mut findings);
     for settings in connectors {
-        let unknown = Unknown::of(&[settings, &worker_settings]);
+        let unknown = Unknown::of(&[settings, &worker_settings], is_debezium(settings));
         check::connector(settings, unknown, &mut findings);
-        differences::tell(settings, &mut findings);
+        differences::tell(settings, &worker_settings, &mut findings);
     }
     for setting in connectors.iter().flat_map(Settings::iter) {
         if check::belongs_to_worker(&setting.name) {
@@ -50,7 +53,7 @@ pub(super) fn assemble(
         .collect();
     refuse_sharing(&connectors, &mut findings);
     if !findings.problems.is_empty() {
-        return Err(findings.problems);
+        return Err(findings.into_problems());
     }
     Ok((worker, connectors, findings.notices))
 }

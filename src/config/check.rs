@@ -9,6 +9,7 @@ use super::properties::{
 };
 use super::settings::{Setting, Settings};
 use super::transforms::Offered;
+use super::unknown::{self, Unknown};
 use super::{converters, transforms, value};
 
 /// What stands before the settings of Kafka producers and consumers in a connector's file.
@@ -31,26 +32,6 @@ const OF_BOTH_ENDS: [&str; 9] = [
     "connection.username",
     "connection.password",
 ];
-
-/// `unknown.properties`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unknown {
-    Refuse,
-    Warn,
-}
-
-impl Unknown {
-    /// What the first of these settings that speaks of it says.
-    pub(super) fn of(settings: &[&Settings]) -> Self {
-        let asked = settings
-            .iter()
-            .find_map(|settings| settings.get("unknown.properties"));
-        match asked {
-            Some(word) if word.trim().eq_ignore_ascii_case("warn") => Unknown::Warn,
-            _ => Unknown::Refuse,
-        }
-    }
-}
 
 /// Where a name belongs.
 pub(super) enum Scope {
@@ -80,7 +61,7 @@ pub(super) fn belongs_to_worker(name: &str) -> bool {
 pub(super) fn connector(settings: &Settings, unknown: Unknown, findings: &mut Findings) {
     for setting in settings.iter() {
         let scope = connector_scope(settings, &setting.name);
-        judge(setting, scope, unknown, findings);
+        judge(settings, setting, scope, unknown, findings);
     }
 }
 
@@ -88,7 +69,7 @@ pub(super) fn connector(settings: &Settings, unknown: Unknown, findings: &mut Fi
 pub(super) fn worker(settings: &Settings, unknown: Unknown, findings: &mut Findings) {
     for setting in settings.iter() {
         let scope = worker_scope(settings, &setting.name);
-        judge(setting, scope, unknown, findings);
+        judge(settings, setting, scope, unknown, findings);
     }
 }
 
@@ -226,14 +207,27 @@ fn converter_scope(settings: &Settings, name: &str) -> Option<Scope> {
     Some(Scope::Families(prefix, vec![&CONVERTER]))
 }
 
-fn judge(setting: &Setting, scope: Scope, unknown: Unknown, findings: &mut Findings) {
+fn judge(
+    settings: &Settings,
+    setting: &Setting,
+    scope: Scope,
+    unknown: Unknown,
+    findings: &mut Findings,
+) {
     let (origin, name) = (setting.origin.as_str(), setting.name.as_str());
     match scope {
         Scope::Nothing => {}
-        Scope::Undeclared(text) => report_unknown(setting, &text, unknown, findings),
+        Scope::Undeclared(text) => unknown.report(settings, setting, &text, findings),
         Scope::Families(prefix, families) => {
             let rest = &name[prefix.len()..];
             match families.iter().find_map(|family| family.find(rest)) {
+                Some(_) if unknown::is_worker_leftover(settings, name) => {
+                    findings.warn(
+                        origin,
+                        name,
+                        "ignored: Connect does not read it from a connector",
+                    );
+                }
                 Some(property) => judge_value(setting, property, origin, findings),
                 None => {
                     let candidates: Vec<String> = families
@@ -246,19 +240,10 @@ fn judge(setting: &Setting, scope: Scope, unknown: Unknown, findings: &mut Findi
                         Some(known) => format!("no such property; did you mean {known}?"),
                         None => "no such property; `walpost config` lists them".to_owned(),
                     };
-                    report_unknown(setting, &text, unknown, findings);
+                    unknown.report(settings, setting, &text, findings);
                 }
             }
         }
-    }
-}
-
-/// The value is never quoted: under a mistyped name it may be a password.
-fn report_unknown(setting: &Setting, text: &str, unknown: Unknown, findings: &mut Findings) {
-    let (origin, name) = (&setting.origin, &setting.name);
-    match unknown {
-        Unknown::Refuse => findings.problem(origin, name, text),
-        Unknown::Warn => findings.notice(origin, name, format!("ignored: {text}")),
     }
 }
 

@@ -1,6 +1,7 @@
 //! What one file describes, and what files of every kind have.
 
 use super::problem::Findings;
+use super::properties::{CONNECTOR, DATABASE, FRAMEWORK, RECONCILE, SINK};
 use super::settings::Settings;
 
 /// Debezium's connector, whose place a source takes, and the short names that Connect has for it.
@@ -16,6 +17,19 @@ pub(crate) const RECONCILIATION_CLASS: &str = "walpost.Reconcile";
 
 /// What makes a file a reconciliation.
 pub(super) const BUSINESS: &str = "reconcile.business";
+
+/// Whether a file with this key is meant to be a connector. Many other files have a `name`.
+pub(super) fn is_connector_property(name: &str) -> bool {
+    let families = [&DATABASE, &CONNECTOR, &FRAMEWORK, &SINK, &RECONCILE];
+    name != "name" && families.iter().any(|family| family.find(name).is_some())
+}
+
+/// Whether the file names Debezium's class, and so was written for Debezium.
+pub(super) fn is_debezium(settings: &Settings) -> bool {
+    settings
+        .get("connector.class")
+        .is_some_and(|class| POSTGRES_CLASSES.contains(&class.trim()))
+}
 
 /// Whether the file compares a source with a read side, whose topics it names too.
 pub(super) fn is_reconciliation(settings: &Settings) -> bool {

@@ -4,18 +4,19 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::assemble::assemble;
 use super::check::belongs_to_worker;
 use super::connector::is_sink;
 use super::environment::{self, ENVIRONMENT};
-use super::files;
 use super::files::Pairs;
 use super::placeholder::Placeholders;
 use super::problem::{Findings, Notice, Problem};
 use super::settings::{Setting, Settings};
 use super::validated::{Connector, Worker};
 use super::written::{Properties, is_secret};
+use super::{files, legacy};
 
 /// Everything one process runs: the worker's settings and one or more connectors.
 #[derive(Debug, Clone)]
@@ -68,6 +69,8 @@ pub struct Definition {
     /// The worker's properties, the weakest first.
     worker: Vec<Written>,
     connectors: Vec<Written>,
+    /// Origins of the connectors that are named after their file.
+    unnamed: Vec<String>,
     /// Connectors come from a Connect cluster's topic: whoever may write them has no say over the
     /// worker.
     clustered: bool,
@@ -96,12 +99,18 @@ impl Definition {
             let pairs = files::worker(path, findings);
             (path.display().to_string(), pairs)
         }));
-        let files = request.connector_files.iter();
-        let connectors = files.map(|path| {
-            let pairs = files::connector(path, findings);
-            (path.display().to_string(), pairs)
-        });
-        let connectors: Vec<Written> = connectors.collect();
+        let (mut connectors, mut unnamed) = (Vec::new(), Vec::new());
+        for path in &request.connector_files {
+            for (origin, mut pairs) in files::connectors(path, &request.environment, findings) {
+                if !pairs.iter().any(|(name, _)| name == "name")
+                    && let Some(stem) = path.file_stem()
+                {
+                    pairs.push(("name".to_owned(), stem.to_string_lossy().into_owned()));
+                    unnamed.push(origin.clone());
+                }
+                connectors.push((origin, pairs));
+            }
+        }
         let clustered = connectors.is_empty();
         if clustered {
             worker.insert(0, as_connect(&worker));
@@ -110,12 +119,13 @@ impl Definition {
             environment: request.environment.clone(),
             worker,
             connectors,
+            unnamed,
             clustered,
         };
         match findings.problems.is_empty() {
             true => Ok(definition),
             // Half a file would only raise problems that are not there.
-            false => Err(std::mem::take(&mut findings.problems)),
+            false => Err(std::mem::take(findings).into_problems()),
         }
     }
 
@@ -136,6 +146,7 @@ impl Definition {
             environment: self.environment.clone(),
             worker: self.worker.iter().cloned().chain(of_worker).collect(),
             connectors: own,
+            unnamed: self.unnamed.clone(),
             clustered: self.clustered,
         }
     }
@@ -150,6 +161,14 @@ impl Definition {
             connectors: vec![(format!("connector {name:?}"), pairs)],
             clustered: true,
             ..self.clone()
+        }
+    }
+
+    fn note_provenance(&self, connector: &mut Connector) {
+        if let Connector::Source(source) = connector {
+            let source = Arc::make_mut(source);
+            source.provenance.named_after_file = self.unnamed.contains(&source.origin);
+            source.provenance.debezium_image = environment::is_debezium_image(&self.environment);
         }
     }
 
@@ -202,6 +221,7 @@ impl Definition {
             require_cluster(&worker, &mut findings);
         }
         for settings in &mut connectors {
+            legacy::upgrade(settings, &worker, self.clustered, &mut findings);
             if self.clustered {
                 leave_out_worker(settings, &mut findings);
                 // Java's workers could not run it without, should they come back.
@@ -209,7 +229,10 @@ impl Definition {
             }
             require(settings, &DATABASE, &mut findings);
         }
-        let (worker, connectors, notices) = assemble(&worker, &connectors, findings)?;
+        let (worker, mut connectors, notices) = assemble(&worker, &connectors, findings)?;
+        connectors
+            .iter_mut()
+            .for_each(|connector| self.note_provenance(connector));
         Ok(Loaded {
             config: Config {
                 worker,
@@ -293,6 +316,13 @@ fn settings(
     for (name, written) in pairs {
         let mut problems = Vec::new();
         let value = placeholders.resolve(written, &mut problems);
+        // Strimzi reads the rack from a file that exists only with rack awareness.
+        if name.ends_with("client.rack")
+            && let Some(text) = problems.first()
+        {
+            findings.notice(origin, name, format!("ignored: {text}"));
+            continue;
+        }
         for text in problems {
             findings.problem(origin, name, text);
         }

@@ -1,10 +1,16 @@
 //! Where an unchanged Debezium file behaves differently here, told when one is read.
 
+use super::connector::is_debezium;
 use super::problem::Findings;
 use super::settings::Settings;
 
 /// Properties whose absence means something else in Debezium.
-const DEFAULTS: [(&str, &str); 3] = [
+const DEFAULTS: [(&str, &str); 4] = [
+    (
+        "plugin.name",
+        "defaults to pgoutput here and to decoderbufs in Debezium; for an existing slot see \
+         docs/migrating-from-debezium.md#decoderbufs-slots",
+    ),
     (
         "extended.headers.enabled",
         "context headers are off here and on in Debezium; `true` brings them back",
@@ -22,12 +28,16 @@ const DEFAULTS: [(&str, &str); 3] = [
 ];
 
 /// Says what changes meaning. Only a file that names Debezium's class was written for Debezium.
-pub(super) fn tell(settings: &Settings, findings: &mut Findings) {
-    if settings
-        .get("connector.class")
-        .is_none_or(|class| class.starts_with("walpost."))
-    {
+pub(super) fn tell(settings: &Settings, worker: &Settings, findings: &mut Findings) {
+    if !is_debezium(settings) {
         return;
+    }
+    for name in ["key.converter", "value.converter"] {
+        if is_unset(name, settings, worker) {
+            let text = "is not set: walpost defaults to StringConverter, but Debezium's container image to \
+                        JsonConverter; set the converter that your consumers expect";
+            findings.warn(settings.origin(), name, text);
+        }
     }
     for (name, text) in DEFAULTS {
         if settings.get(name).is_none() {
@@ -63,4 +73,9 @@ pub(super) fn tell(settings: &Settings, findings: &mut Findings) {
             "the Event Router applies with its defaults; Debezium would publish raw change events",
         );
     }
+}
+
+/// Whether neither the connector nor the worker sets `name`.
+pub(super) fn is_unset(name: &str, connector: &Settings, worker: &Settings) -> bool {
+    connector.get(name).or(worker.get(name)).is_none()
 }

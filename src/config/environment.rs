@@ -43,6 +43,18 @@ pub(super) fn worker_pairs(environment: &[(String, String)]) -> Pairs {
     pairs
 }
 
+/// Whether the worker is configured as Debezium's container image expects.
+pub(super) fn is_debezium_image(environment: &[(String, String)]) -> bool {
+    let telling = [
+        "BOOTSTRAP_SERVERS",
+        "CONFIG_STORAGE_TOPIC",
+        "OFFSET_STORAGE_TOPIC",
+    ];
+    environment
+        .iter()
+        .any(|(name, _)| telling.contains(&name.as_str()))
+}
+
 /// `_` is a dot, `__` an underscore, `___` a hyphen.
 fn property_name(variable: &str) -> String {
     variable

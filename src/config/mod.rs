@@ -19,6 +19,8 @@ mod files;
 mod hosts;
 mod java;
 mod kafka;
+mod legacy;
+mod pitfalls;
 mod placeholder;
 mod plugins;
 mod problem;
@@ -33,6 +35,7 @@ mod source;
 mod statement;
 mod topics;
 mod transforms;
+mod unknown;
 mod validated;
 mod validation;
 mod value;
@@ -82,7 +85,13 @@ pub fn source_from_pairs(
         settings
     };
     let worker = settings("worker", worker.0.clone());
-    let connector = settings(origin, pairs);
+    let mut connector = settings(origin, pairs);
+    legacy::upgrade(
+        &mut connector,
+        std::slice::from_ref(&worker),
+        false,
+        &mut Findings::default(),
+    );
     let (_, mut connectors, _) = assemble::assemble(&[worker], &[connector], Findings::default())?;
     // One set of properties went in, so one connector comes out.
     match connectors.remove(0) {

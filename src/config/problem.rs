@@ -26,6 +26,25 @@ pub struct Notice {
     pub text: String,
 }
 
+/// Starts the text of a notice about a probable mistake.
+const WARNING: &str = "warning: ";
+
+impl Notice {
+    /// Logs it: a probable mistake as a warning, anything else as information.
+    pub fn log(&self) {
+        match self.text.strip_prefix(WARNING).map(str::to_owned) {
+            Some(text) => tracing::warn!(
+                "{}",
+                Notice {
+                    text,
+                    ..self.clone()
+                }
+            ),
+            None => tracing::info!("{self}"),
+        }
+    }
+}
+
 fn write_line(
     f: &mut fmt::Formatter<'_>,
     origin: &str,
@@ -77,6 +96,25 @@ impl Findings {
             property: None,
             text: text.into(),
         });
+    }
+
+    /// Records a probable mistake in `property` that does not prevent a start.
+    pub(super) fn warn(&mut self, origin: &str, property: &str, text: impl fmt::Display) {
+        self.notice(origin, property, format!("{WARNING}{text}"));
+    }
+
+    /// The problems. A warning about the same property is appended, since it usually names the cause.
+    pub(super) fn into_problems(mut self) -> Vec<Problem> {
+        for problem in &mut self.problems {
+            for notice in &self.notices {
+                if (&notice.property, &notice.origin) == (&problem.property, &problem.origin)
+                    && let Some(cause) = notice.text.strip_prefix(WARNING)
+                {
+                    problem.text = format!("{} ({cause})", problem.text);
+                }
+            }
+        }
+        self.problems
     }
 
     /// Records a notice about `property`.

@@ -8,12 +8,13 @@ use super::problem::Findings;
 use super::properties::{CONNECTOR, FRAMEWORK, OWN};
 use super::settings::{Settings, View};
 use super::validated::{
-    Autocreate, ColumnRules, Delivery, Heartbeat, Limits, OffsetMismatch, Pattern, Publication,
-    RecordTime, RetainedWalLimits, Routing, Slot, Snapshot, SnapshotMode, SourceConnector,
-    TableFilter, Transform, TransformKind, Worker,
+    Autocreate, ColumnRules, Delivery, Heartbeat, Limits, OffsetMismatch, Pattern, Provenance,
+    Publication, RecordTime, RetainedWalLimits, Routing, Slot, Snapshot, SnapshotMode,
+    SourceConnector, TableFilter, Transform, TransformKind, Worker,
 };
 use super::{
-    connector, converters, database, errors, exactly_once, kafka, topics, transforms, value, values,
+    connector, converters, database, differences, errors, exactly_once, kafka, topics, transforms,
+    value, values,
 };
 
 /// Options of START_REPLICATION that decide what the stream looks like.
@@ -94,6 +95,14 @@ pub(super) fn read(
             producer,
         },
         errors: errors::read(settings, findings),
+        provenance: Provenance {
+            default_value_converter: differences::is_unset(
+                "value.converter",
+                settings,
+                worker_settings,
+            ),
+            ..Provenance::default()
+        },
         name,
         topic_prefix,
     }
@@ -289,7 +298,7 @@ fn snapshot(settings: &Settings, findings: &mut Findings) -> Snapshot {
     Snapshot {
         mode: match view.choice("snapshot.mode") {
             "initial_only" => SnapshotMode::InitialOnly,
-            "no_data" => SnapshotMode::NoData,
+            "no_data" | "never" => SnapshotMode::NoData,
             "when_needed" => SnapshotMode::WhenNeeded,
             "always" => SnapshotMode::Always,
             _ => SnapshotMode::Initial,

@@ -97,7 +97,9 @@ fn every_example_loads() {
         };
         let worker = match name.as_str() {
             "tls-scram.json" => Some("tls-scram.worker.properties"),
-            "debezium-migration.json" => Some("worker.properties"),
+            "debezium-migration.json" | "strimzi.yaml" | "connect-export.json" => {
+                Some("worker.properties")
+            }
             _ => None,
         };
         let request = LoadRequest {
@@ -245,24 +247,6 @@ fn refused_properties_may_keep_their_default() {
         ("transaction.boundary", "poll"),
         ("errors.deadletterqueue.topic.name", ""),
     ]);
-}
-
-#[test]
-fn old_names_are_refused_with_the_new_one() {
-    let told = refusals(&[
-        ("database.server.name", "x"),
-        ("transforms", "o"),
-        ("transforms.o.type", "EventRouter"),
-        (
-            "transforms.o.table.fields.additional.error.on.missing",
-            "false",
-        ),
-    ]);
-    assert!(told[0].ends_with("did you mean topic.prefix?"), "{told:?}");
-    assert!(
-        told[1].ends_with("transforms.o.table.field.additional.missing?"),
-        "{told:?}"
-    );
 }
 
 #[test]

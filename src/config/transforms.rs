@@ -36,6 +36,11 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
         let type_name = format!("transforms.{alias}.type");
         match Offered::of(settings.get(&type_name).unwrap_or_default()) {
             Ok(offered) => {
+                if !has_router && offered.name() == "ExtractNewRecordState" {
+                    let text = "ExtractNewRecordState is supported only after the Event Router, which \
+                                does not route unwrapped events";
+                    findings.problem(settings.origin(), &type_name, text);
+                }
                 has_router |= offered.name() == "EventRouter";
                 transforms.extend(transform(settings, alias, offered, &predicates, findings));
             }

@@ -6,10 +6,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::check::CLIENT_PREFIXES;
+use super::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 use super::properties::{Kind, families};
 
 /// What stands for a secret; Connect's tools write it, too.
-const MASK: &str = "******";
+pub(super) const MASK: &str = "******";
 
 /// Names and values, placeholders unresolved.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,18 @@ impl Properties {
     /// `connector.class`.
     pub fn class(&self) -> &str {
         self.0.get("connector.class").map_or("", String::as_str)
+    }
+
+    /// Whether it is one of walpost's own classes, or Debezium's Postgres connector with the Event Router.
+    pub(crate) fn is_supported(&self) -> bool {
+        let get = |name: &str| self.0.get(name).map_or("", |value| value.trim());
+        let routes = get("transforms").split(',').any(|alias| {
+            let class = get(&format!("transforms.{}.type", alias.trim()));
+            class.rsplit('.').next() == Some("EventRouter")
+        });
+        let class = self.class().trim();
+        [SINK_CLASS, RECONCILIATION_CLASS].contains(&class)
+            || (routes && POSTGRES_CLASSES.contains(&class))
     }
 
     /// Hides the secrets.

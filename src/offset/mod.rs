@@ -7,6 +7,7 @@ mod gap;
 mod kafka;
 mod ownership;
 mod startup;
+mod takeover;
 mod value;
 
 use std::path::Path;
@@ -17,6 +18,7 @@ use file::FileStore;
 use kafka::KafkaStore;
 pub use ownership::{Own, OwnTables, Ownership};
 pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
+pub(crate) use takeover::verify_takeover;
 use value::Signature;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
 

@@ -1,4 +1,4 @@
-//! What HeaderFrom, ReplaceField and ExtractField do to the members of a struct.
+//! What HeaderFrom, ReplaceField, ExtractField and SetSchemaMetadata do to a struct.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ impl FieldTransform {
             FieldAction::HeaderFrom { .. } => "HeaderFrom",
             FieldAction::ReplaceField { .. } => "ReplaceField",
             FieldAction::ExtractField(_) => "ExtractField",
+            FieldAction::SetSchemaMetadata { .. } => "SetSchemaMetadata",
         }
     }
 
@@ -44,6 +45,15 @@ impl FieldTransform {
             }
             FieldAction::ReplaceField { .. } => *part = of_struct(self.replace(members)?),
             FieldAction::ExtractField(field) => *part = self.member(members, field)?,
+            FieldAction::SetSchemaMetadata { name, version } => {
+                let values = members
+                    .members()
+                    .map(|(_, schema, value)| self.or_default(schema, value));
+                *part = of_struct(Struct {
+                    schema: Arc::new(members.schema.relabeled(name.as_deref(), *version)),
+                    values: values.collect(),
+                });
+            }
         }
         Ok(())
     }
@@ -52,7 +62,17 @@ impl FieldTransform {
     fn apply_to_other(&self, part: &mut Part<'_>) -> Result<(), RowProblem> {
         match (&self.action, &part.value, part.schema.as_deref()) {
             (FieldAction::ReplaceField { .. }, Value::Null, _)
-            | (FieldAction::ExtractField(_), Value::Null, None) => Ok(()),
+            | (
+                FieldAction::ExtractField(_) | FieldAction::SetSchemaMetadata { .. },
+                Value::Null,
+                None,
+            ) => Ok(()),
+            (FieldAction::SetSchemaMetadata { name, version }, Value::Null, Some(schema))
+                if matches!(schema.kind, Kind::Struct(_)) =>
+            {
+                part.schema = Some(Arc::new(schema.relabeled(name.as_deref(), *version)));
+                Ok(())
+            }
             (FieldAction::ExtractField(name), Value::Null, Some(schema))
                 if matches!(schema.kind, Kind::Struct(_)) =>
             {
@@ -137,14 +157,18 @@ impl FieldTransform {
     fn member<'a>(&self, members: &Struct<'a>, name: &str) -> Result<Part<'a>, RowProblem> {
         let found = members.members().find(|(other, _, _)| *other == name);
         let (_, schema, value) = found.ok_or_else(|| self.no_such(name))?;
-        let value = match (value, &schema.default) {
-            (Value::Null, Some(default)) if self.null_to_default => default.clone(),
-            (value, _) => value.clone(),
-        };
+        let value = self.or_default(schema, value);
         Ok(Part {
             schema: Some(Arc::clone(schema)),
             value,
         })
+    }
+
+    fn or_default<'a>(&self, schema: &Schema, value: &Value<'a>) -> Value<'a> {
+        match (value, &schema.default) {
+            (Value::Null, Some(default)) if self.null_to_default => default.clone(),
+            (value, _) => value.clone(),
+        }
     }
 
     fn no_such(&self, name: &str) -> RowProblem {

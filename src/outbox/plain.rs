@@ -62,7 +62,8 @@ impl Plain {
                 Converter::String | Converter::SimpleHeader
             );
         let in_order = !connector.routing.context_headers && options.expand.is_none();
-        if !plain_converters || !in_order || roles.tracing.is_some() {
+        if !plain_converters || !in_order || roles.tracing.is_some() || roles.key_fallback.is_some()
+        {
             return None;
         }
         let column = |at: Option<usize>| at.and_then(|at| table.columns.get(at));

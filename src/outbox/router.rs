@@ -112,6 +112,7 @@ pub(super) struct Roles {
     pub(super) payload: Option<usize>,
     pub(super) id: Option<usize>,
     pub(super) key: Option<usize>,
+    pub(super) key_fallback: Option<usize>,
     pub(super) route_by: Option<usize>,
     pub(super) timestamp: Option<usize>,
     version: Option<usize>,
@@ -130,6 +131,8 @@ impl Roles {
             payload: position(&options.payload),
             id: position(&options.id),
             key: position(&options.key),
+            key_fallback: optional(&options.key_fallback)
+                .filter(|at| Some(*at) != position(&options.key)),
             route_by: position(&options.route_by),
             timestamp: optional(&options.timestamp),
             version: optional(&options.schema_version),
@@ -204,7 +207,10 @@ pub(super) fn route<'a>(
         };
     }
     let key_at = require(roles.key, &options.key, "event key column")?;
-    let key = content.get(key_at)?;
+    let mut key = content.get(key_at)?;
+    if let (Value::Null, Some(at)) = (&key.value, roles.key_fallback) {
+        key.value = content.get(at)?.value;
+    }
     let topic = match routing_value(options, roles, content)? {
         Value::String(text) => state.topics.any(text.as_bytes()),
         _ => Err(RowProblem::column(

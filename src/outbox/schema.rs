@@ -126,13 +126,22 @@ impl Schema {
 
     /// The same with a default.
     pub(super) fn defaulting_to(&self, default: Value<'static>) -> Self {
+        let mut schema = self.relabeled(None, None);
+        schema.default = Some(default);
+        schema
+    }
+
+    /// The same with another name or version, where one is given.
+    pub(super) fn relabeled(&self, name: Option<&str>, version: Option<i32>) -> Self {
         let mut schema = Self::new(self.kind.clone());
         schema.optional = self.optional;
-        schema.name.clone_from(&self.name);
-        schema.version = self.version;
+        schema.name = name
+            .map(|name| name.to_owned().into())
+            .or_else(|| self.name.clone());
+        schema.version = version.or(self.version);
         schema.doc = self.doc;
         schema.parameters.clone_from(&self.parameters);
-        schema.default = Some(default);
+        schema.default.clone_from(&self.default);
         schema
     }
 

@@ -89,7 +89,11 @@ pub(super) fn run<'a>(
         record = match kind {
             TransformKind::Filter => return Ok(Err(Dropped::Filtered)),
             // A second router takes what is no change as it is, but for a tombstone.
-            TransformKind::EventRouter(_) if record.is_tombstone() => {
+            TransformKind::EventRouter(_)
+            | TransformKind::ExtractNewRecordState {
+                drop_tombstones: true,
+                ..
+            } if record.is_tombstone() => {
                 return Ok(Err(Dropped::Filtered));
             }
             TransformKind::EventRouter(options) => route(number, options, record, routers)?,
@@ -187,6 +191,19 @@ fn apply<'a>(kind: &'a TransformKind, record: &mut ChainRecord<'_, 'a>) -> Resul
         (TransformKind::InsertHeader { name, value }, record) => {
             let header = (Cow::Borrowed(name.as_str()), literal(value));
             record.headers_mut().push(header);
+        }
+        (
+            TransformKind::ExtractNewRecordState {
+                operation_headers, ..
+            },
+            record,
+        ) => {
+            if record.is_tombstone() {
+                let names = operation_headers.iter();
+                record
+                    .headers_mut()
+                    .extend(names.map(|name| (name.into(), literal("d"))));
+            }
         }
         (TransformKind::DropHeaders(names), record) => record
             .headers_mut()

@@ -17,7 +17,7 @@ use crate::lsn::{Lsn, ResumePoint};
 use crate::observability::Awaited;
 use crate::offset::{
     Decision, OffsetIdentity, OffsetStore, OwnTables, Policy, ServerFacts, SlotFacts,
-    SnapshotState, StoredOffset, decide,
+    SnapshotState, StoredOffset, decide, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{Foreign, Preflight, Replication, SetupLock, SlotState};
@@ -214,6 +214,7 @@ async fn look(
     if server.in_recovery && !held {
         not_promoted(&server, slot.as_ref(), stored.as_ref())?;
     }
+    verify_takeover(connector, stored.as_ref(), slot.is_some() && !held)?;
     let seen = Seen {
         failover: slot.as_ref().and_then(|slot| slot.failover),
         replication,

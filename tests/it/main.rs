@@ -15,6 +15,7 @@ mod support;
 mod cli;
 mod clients;
 mod cluster;
+mod config_files;
 mod dead_letters;
 mod delivery;
 mod docs;

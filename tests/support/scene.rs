@@ -21,6 +21,8 @@ pub(crate) const OUTBOX: &str = "
     );
     create table other (id bigint generated always as identity primary key, note text);";
 
+pub(crate) const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter";
+
 /// One test's database and names.
 pub(crate) struct Scene {
     pub(crate) name: String,
@@ -94,6 +96,8 @@ impl Scene {
         Worker::new(&[
             ("bootstrap.servers", &self.kafka.bootstrap()),
             ("group.id", &self.name),
+            ("key.converter", STRING_CONVERTER),
+            ("value.converter", STRING_CONVERTER),
             ("listeners", "http://127.0.0.1:0"),
             ("offset.storage.topic", &self.offset_topic()),
             ("offset.storage.partitions", "1"),

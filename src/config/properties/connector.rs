@@ -9,6 +9,8 @@ const NOTIFY: &str = "notifications are not supported; watch /status and /metric
 const SNAPSHOT: &str = "tables are read sequentially in the slot's exported snapshot";
 const SUPERVISOR: &str = "retries use exponential backoff; see errors.max.retries";
 const ROUTED: &str = "the router sets it";
+const PLUGIN: &str = "only pgoutput is supported; set plugin.name=pgoutput, and for an existing slot see \
+    docs/migrating-from-debezium.md#decoderbufs-slots";
 const CUSTOM: &str = "Java classes cannot be loaded";
 
 /// Sinks have these two too.
@@ -54,7 +56,7 @@ pub(in super::super) static CONNECTOR: Family = Family {
         works("topic.delimiter", Kind::TopicPrefix, ".", "Separator in schema names and the heartbeat topic."),
         refused("topic.naming.strategy", Kind::Class, "io.debezium.schema.SchemaTopicNamingStrategy", "Class that names topics.", CUSTOM),
         no_effect("topic.cache.size", ANY, "10000", "Cached topic names.", ROUTED),
-        works("plugin.name", Kind::Choice(&["pgoutput", "decoderbufs"]), "pgoutput", "Output plugin; Debezium's default is decoderbufs.").refusing(&[("decoderbufs", "only pgoutput is supported; set plugin.name=pgoutput")]),
+        works("plugin.name", Kind::Choice(&["pgoutput", "decoderbufs", "wal2json"]), "pgoutput", "Output plugin; Debezium's default is decoderbufs.").refusing(&[("decoderbufs", PLUGIN), ("wal2json", PLUGIN)]),
         works("slot.name", Kind::SlotName, "debezium", "Replication slot."),
         works("slot.drop.on.stop", Kind::Flag, "false", "Drop the slot on clean shutdown. Events written while stopped are lost."),
         works("slot.failover", Kind::Flag, "false", "Create the slot for failover (Postgres 17 and later)."),
@@ -79,7 +81,7 @@ pub(in super::super) static CONNECTOR: Family = Family {
         works("column.propagate.source.type", Kind::Regexes, "", "Columns whose schema includes the database type."),
         refused("datatype.propagate.source.type", Kind::Regexes, "", "Types whose schema includes the database type.", "name the columns in column.propagate.source.type"),
         no_effect("message.key.columns", Kind::Text, "", "Columns of the record key.", "the router's `table.field.event.key` is the key"),
-        works("snapshot.mode", Kind::Choice(&["initial", "initial_only", "no_data", "never", "when_needed", "always", "configuration_based", "custom"]), "initial", "When to publish existing rows. `initial`: on first start. `initial_only`: on first start, without streaming. `no_data`: never. `when_needed`: also when the stored offset is unavailable. `always`: on every process start, in addition to changes since the stored offset.").refusing(&[("never", "it is now called no_data"), ("configuration_based", "choose one of the other modes"), ("custom", CUSTOM)]),
+        works("snapshot.mode", Kind::Choice(&["initial", "initial_only", "no_data", "never", "exported", "when_needed", "always", "configuration_based", "custom"]), "initial", "When to publish existing rows. `initial` (formerly also `exported`): on first start. `initial_only`: on first start, without streaming. `no_data` (formerly `never`): not at all. `when_needed`: also when the stored offset is unavailable. `always`: on every process start, in addition to changes since the stored offset.").refusing(&[("configuration_based", "choose one of the other modes"), ("custom", CUSTOM)]),
         no_effect("snapshot.fetch.size", Kind::Number(1, 1_000_000), "10240", "Rows per fetch.", "rows are streamed in bounded memory"),
         works("snapshot.select.statement.overrides", Kind::List, "", "Tables with a custom snapshot query."),
         works("snapshot.select.statement.overrides.<schema.table…>", Kind::Text, "", "Snapshot query for the table."),
@@ -101,7 +103,7 @@ pub(in super::super) static CONNECTOR: Family = Family {
         works("heartbeat.action.query", Kind::Text, "", "SQL run with each heartbeat."),
         works("topic.heartbeat.prefix", Kind::Text, "__debezium-heartbeat", "Prefix of the heartbeat topic."),
         works("topic.heartbeat.name", Kind::Text, "", "Full name of the heartbeat topic."),
-        no_effect("heartbeat.topics.prefix", Kind::Text, "__debezium-heartbeat", "Old form of `topic.heartbeat.prefix`.", "Debezium no longer reads it either; use topic.heartbeat.prefix"),
+        no_effect("heartbeat.topics.prefix", Kind::Text, "__debezium-heartbeat", "Old form of `topic.heartbeat.prefix`.", "it is read only in Debezium 1.x files; use topic.heartbeat.prefix"),
         works("status.update.interval.ms", Kind::Millis(1), "10000", "Interval of replication status updates."),
         works("lsn.flush.mode", Kind::Choice(&["connector", "manual", "connector_and_driver"]), "connector", "`manual`: never confirm delivered LSNs to the slot."),
         works("flush.lsn.source", Kind::Flag, "true", "Old form of `lsn.flush.mode`: `false` is `manual`."),

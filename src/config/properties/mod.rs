@@ -181,24 +181,10 @@ pub fn families() -> impl Iterator<Item = &'static Family> {
         ])
 }
 
-/// Old or mistaken names and what they are called now.
+/// Mistaken names and what they stand for.
 const RENAMED: &[(&str, &str)] = &[
-    ("database.server.name", "topic.prefix"),
-    ("table.whitelist", "table.include.list"),
-    ("table.blacklist", "table.exclude.list"),
-    ("schema.whitelist", "schema.include.list"),
-    ("schema.blacklist", "schema.exclude.list"),
-    ("column.whitelist", "column.include.list"),
-    ("column.blacklist", "column.exclude.list"),
-    ("toasted.value.placeholder", "unavailable.value.placeholder"),
-    ("sanitize.field.names", "field.name.adjustment.mode"),
     ("slot.drop_on_stop", "slot.drop.on.stop"),
-    (
-        "table.fields.additional.error.on.missing",
-        "table.field.additional.missing",
-    ),
     ("route.topic.field", "route.by.field"),
-    ("table.field.event.payload.id", "table.field.event.key"),
 ];
 
 /// The known name that `unknown` most likely means, out of `candidates`.

@@ -7,7 +7,8 @@ pub(super) const UNKNOWN: Property = works(
     "unknown.properties",
     Kind::Choice(&["refuse", "warn"]),
     "refuse",
-    "Whether an unknown property is rejected, or ignored with a warning.",
+    "Whether an unknown property is rejected, or ignored with a warning. If unset in a file that names \
+     Debezium's class, only probable typos are rejected.",
 );
 
 /// Walpost's own properties.

@@ -21,6 +21,12 @@ pub(in crate::config) static ROUTER: Family = Family {
             "aggregateid",
             "Column whose value becomes the record key.",
         ),
+        works(
+            "table.field.event.payload.id",
+            Kind::Text,
+            "",
+            "Debezium 1.x files only: key column if `table.field.event.key` is unset or its value is NULL.",
+        ),
         no_effect(
             "table.field.event.type",
             Kind::Text,

@@ -1,6 +1,6 @@
 //! Options of the transforms other than the Event Router.
 
-use super::{Family, Kind, Property, works};
+use super::{Family, Kind, Property, no_effect, works};
 
 const PREFIX: &str = "transforms.<alias>.";
 
@@ -20,6 +20,8 @@ pub(super) static ALL: &[&Family] = &[
     &FILTER,
     &REPLACE_FIELD,
     &EXTRACT_FIELD,
+    &SET_SCHEMA_METADATA,
+    &EXTRACT_NEW_RECORD_STATE,
     &TIMESTAMP_ROUTER,
     &DECODE_MESSAGE,
 ];
@@ -123,4 +125,39 @@ pub(in crate::config) static DECODE_MESSAGE: Family = Family {
             router when events are written with `pg_logical_emit_message` instead of a table.",
     prefix: PREFIX,
     properties: &[works("fields.null.include", Kind::Flag, "false", "Keep members of the message that are null.")],
+};
+
+#[rustfmt::skip] // one row per property
+pub(in crate::config) static SET_SCHEMA_METADATA: Family = Family {
+    title: "SetSchemaMetadata",
+    intro: "Options of `org.apache.kafka.connect.transforms.SetSchemaMetadata$Value` and `$Key`, which need a struct: an envelope, or \
+            an expanded payload. A name or a version is required.",
+    prefix: PREFIX,
+    properties: &[
+        works("schema.name", Kind::Text, "", "New name of the schema."),
+        works("schema.version", Kind::Number(i32::MIN as i64, i32::MAX as i64), "", "New version of the schema."),
+        NULL_TO_DEFAULT,
+    ],
+};
+
+const UNWRAPPED: &str = "the Event Router has already unwrapped the change event";
+
+#[rustfmt::skip] // one row per property
+pub(in crate::config) static EXTRACT_NEW_RECORD_STATE: Family = Family {
+    title: "ExtractNewRecordState",
+    intro: "Options of `io.debezium.transforms.ExtractNewRecordState`. It must follow the router, where it affects only records with a \
+            null value: by default it drops them.",
+    prefix: PREFIX,
+    properties: &[
+        works("delete.tombstone.handling.mode", Kind::Choice(&["drop", "tombstone", "rewrite", "rewrite-with-tombstone", "delete-to-tombstone"]), "", "Only `rewrite-with-tombstone` keeps records with a null value."),
+        works("drop.tombstones", Kind::Flag, "true", "Drop records with a null value, if `delete.tombstone.handling.mode` is unset."),
+        works("add.headers", Kind::List, "", "`op` or `op:name` adds a header with the value `d` to records with a null value."),
+        works("add.headers.prefix", Kind::Text, "__", "Prefix of the added headers."),
+        no_effect("delete.handling.mode", Kind::Text, "drop", "Handling of delete events.", UNWRAPPED),
+        no_effect("add.fields", Kind::List, "", "Metadata fields to add.", UNWRAPPED),
+        no_effect("add.fields.prefix", Kind::Text, "__", "Prefix of the added fields.", UNWRAPPED),
+        no_effect("route.by.field", Kind::Text, "", "Column with the topic.", UNWRAPPED),
+        no_effect("drop.fields.<setting…>", Kind::Text, "", "Fields to drop.", UNWRAPPED),
+        no_effect("replace.null.with.default", Kind::Flag, "true", "Use column defaults for NULL.", UNWRAPPED),
+    ],
 };

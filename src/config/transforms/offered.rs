@@ -53,7 +53,7 @@ impl Offered {
 }
 
 /// In the order of the documentation.
-pub(in crate::config) static OFFERED: [Offered; 10] = [
+pub(in crate::config) static OFFERED: [Offered; 12] = [
     Offered {
         class: "io.debezium.transforms.outbox.EventRouter",
         for_key_and_value: false,
@@ -142,6 +142,36 @@ pub(in crate::config) static OFFERED: [Offered; 10] = [
         },
     },
     Offered {
+        class: "org.apache.kafka.connect.transforms.SetSchemaMetadata",
+        for_key_and_value: true,
+        family: &options::SET_SCHEMA_METADATA,
+        read: |view, findings| {
+            let name = view
+                .optional("schema.name")
+                .map(|name| name.trim().to_owned());
+            let version = view
+                .configured("schema.version")
+                .map(|_| view.number("schema.version"));
+            if name.is_none() && version.is_none() {
+                view.problem(
+                    "schema.name",
+                    "is required unless schema.version is set",
+                    findings,
+                );
+            }
+            Some(field_transform(
+                view,
+                FieldAction::SetSchemaMetadata { name, version },
+            ))
+        },
+    },
+    Offered {
+        class: "io.debezium.transforms.ExtractNewRecordState",
+        for_key_and_value: false,
+        family: &options::EXTRACT_NEW_RECORD_STATE,
+        read: |view, _| Some(extract_new_record_state(view)),
+    },
+    Offered {
         class: "org.apache.kafka.connect.transforms.TimestampRouter",
         for_key_and_value: false,
         family: &options::TIMESTAMP_ROUTER,
@@ -174,6 +204,20 @@ fn field_transform(view: &View<'_>, action: FieldAction) -> TransformKind {
         null_to_default: view.flag("replace.null.with.default"),
         action,
     })
+}
+
+fn extract_new_record_state(view: &View<'_>) -> TransformKind {
+    let header = |entry: &String| {
+        let (field, name) = entry.split_once(':').unwrap_or((entry, entry));
+        (field == "op").then(|| view.text("add.headers.prefix") + name)
+    };
+    TransformKind::ExtractNewRecordState {
+        drop_tombstones: match view.choice("delete.tombstone.handling.mode") {
+            "" => view.flag("drop.tombstones"),
+            mode => mode != "rewrite-with-tombstone",
+        },
+        operation_headers: view.list("add.headers").iter().filter_map(header).collect(),
+    }
 }
 
 fn header_from(view: &View<'_>, findings: &mut Findings) -> Option<FieldAction> {
@@ -242,9 +286,8 @@ fn refusal(class: &str) -> String {
             "use InsertHeader, or a column placed with table.fields.additional.placement"
         }
         "MaskField" => "use column.mask.with.<n>.chars",
-        "SetSchemaMetadata" => "schema names are those of Debezium; leave it out",
         "MongoEventRouter" => "use io.debezium.transforms.outbox.EventRouter",
-        "ExtractNewRecordState" | "ByLogicalTableRouter" | "ContentBasedRouter" => {
+        "ByLogicalTableRouter" | "ContentBasedRouter" => {
             "the Event Router already unwraps and routes; leave it out"
         }
         "" => return "a class is required".to_owned(),

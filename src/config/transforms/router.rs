@@ -25,6 +25,7 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
     Some(Router {
         id: view.text("table.field.event.id"),
         key: view.text("table.field.event.key"),
+        key_fallback: view.optional("table.field.event.payload.id"),
         payload: view.text("table.field.event.payload"),
         timestamp: view.optional("table.field.event.timestamp"),
         timestamp_strict: own.flag("event.timestamp.strict"),

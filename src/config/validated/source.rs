@@ -45,6 +45,19 @@ pub struct SourceConnector {
     pub delivery: Delivery,
     /// `errors.*`.
     pub errors: ErrorPolicy,
+    /// What to verify against the stored offset at startup.
+    pub provenance: Provenance,
+}
+
+/// Where settings came from that matter when walpost takes over from Debezium.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Provenance {
+    /// `name` is not set, so the file's name is used.
+    pub named_after_file: bool,
+    /// Neither the connector nor the worker sets `value.converter`.
+    pub default_value_converter: bool,
+    /// The environment has the variables of Debezium's container image.
+    pub debezium_image: bool,
 }
 
 impl SourceConnector {

@@ -62,6 +62,13 @@ pub enum TransformKind {
     Filter,
     /// `HeaderFrom`, `ReplaceField` or `ExtractField`.
     Fields(FieldTransform),
+    /// `ExtractNewRecordState` after the router, where it affects only null values.
+    ExtractNewRecordState {
+        /// Whether records with a null value are dropped.
+        drop_tombstones: bool,
+        /// Headers that mark the kept ones as deletes.
+        operation_headers: Vec<String>,
+    },
     /// `TimestampRouter`.
     TimestampRouter {
         /// `topic.format`.
@@ -105,6 +112,13 @@ pub enum FieldAction {
     },
     /// `ExtractField`: `field`.
     ExtractField(String),
+    /// `SetSchemaMetadata`.
+    SetSchemaMetadata {
+        /// `schema.name`.
+        name: Option<String>,
+        /// `schema.version`.
+        version: Option<i32>,
+    },
 }
 
 /// Options of the Event Router (`transforms.<alias>.*`).
@@ -114,6 +128,8 @@ pub struct Router {
     pub id: String,
     /// `table.field.event.key`.
     pub key: String,
+    /// `table.field.event.payload.id`: the key where the key column is NULL.
+    pub key_fallback: Option<String>,
     /// `table.field.event.payload`.
     pub payload: String,
     /// `table.field.event.timestamp`.

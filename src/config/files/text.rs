@@ -1,0 +1,98 @@
+//! Text encodings and the `.properties` syntax.
+
+use std::borrow::Cow;
+
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use java_properties::PropertiesIter;
+
+use crate::config::problem::Findings;
+
+/// Names and values in the order of the file.
+pub(in crate::config) type Pairs = Vec<(String, String)>;
+
+/// Bounds the time spent on a file that is not a configuration.
+const MAX_PROPERTIES: usize = 5000;
+
+/// Rejects more properties than a connector or a worker can have.
+pub(super) fn limit(properties: usize) -> Result<(), String> {
+    match properties > MAX_PROPERTIES {
+        true => Err(format!(
+            "too many properties: the limit is {MAX_PROPERTIES}"
+        )),
+        false => Ok(()),
+    }
+}
+
+/// The text of a UTF-8 or UTF-16 file. The error holds the file read as Latin-1, as Java reads
+/// `.properties`.
+pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Cow<'_, str>> {
+    let (encoding, mark) = Encoding::for_bom(bytes).unwrap_or(match bytes {
+        [_, 0, _, 0, ..] => (UTF_16LE, 0),
+        [0, _, 0, _, ..] => (UTF_16BE, 0),
+        _ => (UTF_8, 0),
+    });
+    let bytes = &bytes[mark..];
+    encoding
+        .decode_without_bom_handling_and_without_replacement(bytes)
+        .ok_or_else(|| encoding_rs::mem::decode_latin1(bytes))
+}
+
+/// Calls `each` with every entry; an error names the line, where it is known.
+pub(in crate::config) fn properties(
+    bytes: &[u8],
+    each: impl FnMut(String, String),
+) -> Result<(), String> {
+    // Decoded here, since the decoder of the library panics where a file ends within what may be a
+    // byte order mark.
+    let (Ok(text) | Err(text)) = decode(bytes);
+    PropertiesIter::new_with_encoding(text.as_bytes(), UTF_8)
+        .read_into(each)
+        .map_err(|error| match error.line_number() {
+            Some(line) => format!(" (line {line})"),
+            None => String::new(),
+        })
+}
+
+/// Reads a worker or connector file, with warnings for syntax that other formats have.
+pub(super) fn parse(origin: &str, text: &str, findings: &mut Findings) -> Result<Pairs, String> {
+    let ends_entry =
+        |line: &&str| !line.is_empty() && !line.starts_with(['#', '!']) && !line.ends_with('\\');
+    limit(
+        text.split(['\n', '\r'])
+            .map(str::trim)
+            .filter(ends_entry)
+            .count(),
+    )?;
+    let mut entries = Pairs::new();
+    properties(text.as_bytes(), |name, value| entries.push((name, value)))
+        .map_err(|line| format!("is not a valid .properties file{line}"))?;
+    limit(entries.len())?;
+    let mut pairs = Pairs::new();
+    for (name, value) in entries {
+        if pairs.iter().any(|(known, _)| *known == name) {
+            findings.notice(origin, &name, "is set twice; the last value applies");
+            pairs.retain(|(known, _)| *known != name);
+        }
+        if let Some(text) = pitfall(value.trim_end()) {
+            findings.warn(origin, &name, text);
+        }
+        pairs.push((name, value));
+    }
+    Ok(pairs)
+}
+
+fn pitfall(value: &str) -> Option<&'static str> {
+    let quoted = |quote| value.len() > 1 && value.starts_with(quote) && value.ends_with(quote);
+    // `#>` and `#-` are JSON operators in SQL.
+    let comment =
+        |(at, _)| value[..at].ends_with([' ', '\t']) && !value[at + 1..].starts_with(['>', '-']);
+    if quoted('"') || quoted('\'') {
+        Some("the quotes are part of the value in a .properties file; remove them")
+    } else if value.match_indices('#').any(comment) {
+        Some(
+            "a trailing # comment is part of the value in a .properties file; move it to its own line",
+        )
+    } else {
+        None
+    }
+}

@@ -1,0 +1,157 @@
+//! Whether a property that walpost does not know is an error or a warning.
+
+use super::connector::is_debezium;
+use super::converters::CONVERTERS;
+use super::environment::ENVIRONMENT;
+use super::problem::Findings;
+use super::properties::{
+    CONNECTOR, CONVERTER, DATABASE, FRAMEWORK, Family, KAFKA, OWN, PREDICATE, TOPIC_GROUP,
+    TRANSFORM, WORKER,
+};
+use super::settings::{Setting, Settings};
+use super::transforms::Offered;
+use super::{legacy, value};
+
+/// A name this close to a known one is a typo.
+const MAX_EDITS: usize = 2;
+
+/// Debezium passes unknown `database.*` properties to the JDBC driver. These decide where and how
+/// securely it connects, so ignoring them is not safe.
+const DRIVER_SETTINGS: [&str; 11] = [
+    "ssl",
+    "sslhostnameverifier",
+    "sslpasswordcallback",
+    "socketFactory",
+    "authenticationPluginClassName",
+    "channelBinding",
+    "gssEncMode",
+    "kerberosServerName",
+    "targetServerType",
+    "currentSchema",
+    "options",
+];
+
+/// Converter options that often stay behind when a registry's converter is replaced.
+const REGISTRY_OPTIONS: [&str; 4] = [
+    "schema.registry.",
+    "apicurio.registry.",
+    "basic.auth.",
+    "bearer.auth.",
+];
+
+/// `unknown.properties`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unknown {
+    Refuse,
+    /// The default for files written for Debezium, which ignores unknown properties.
+    RefuseTypos,
+    Warn,
+}
+
+impl Unknown {
+    /// The policy of the first of `settings` that sets one.
+    pub(super) fn of(settings: &[&Settings], for_debezium: bool) -> Self {
+        match settings
+            .iter()
+            .find_map(|settings| settings.get("unknown.properties"))
+        {
+            Some(word) if word.trim().eq_ignore_ascii_case("warn") => Unknown::Warn,
+            None if for_debezium => Unknown::RefuseTypos,
+            _ => Unknown::Refuse,
+        }
+    }
+
+    /// Reports an unknown `setting` of `file`. The value is never quoted: it may be a password.
+    pub(super) fn report(
+        self,
+        file: &Settings,
+        setting: &Setting,
+        text: &str,
+        findings: &mut Findings,
+    ) {
+        let (origin, name) = (&setting.origin, &setting.name);
+        let error = match self {
+            Unknown::Warn => None,
+            Unknown::Refuse => (!is_registry_option(name)).then(|| text.to_owned()),
+            Unknown::RefuseTypos => objection(file, name),
+        };
+        match error {
+            Some(text) => findings.problem(origin, name, text),
+            None if origin == ENVIRONMENT => {
+                findings.notice(origin, name, format!("ignored: {text}"))
+            }
+            None => findings.warn(origin, name, format!("ignored: {text}")),
+        }
+    }
+}
+
+/// Old worker properties that look like Debezium's `internal.*` switches.
+pub(super) fn is_worker_leftover(file: &Settings, name: &str) -> bool {
+    is_debezium(file) && name.starts_with("internal.") && WORKER.find(name).is_some()
+}
+
+fn is_registry_option(name: &str) -> bool {
+    name.split_once(".converter.").is_some_and(|(_, option)| {
+        REGISTRY_OPTIONS
+            .iter()
+            .any(|prefix| option.starts_with(prefix))
+    })
+}
+
+/// Why `name` is an error even in a file written for Debezium.
+fn objection(file: &Settings, name: &str) -> Option<String> {
+    if name
+        .strip_prefix("database.")
+        .is_some_and(|setting| DRIVER_SETTINGS.contains(&setting))
+    {
+        return Some(
+            "this JDBC driver setting is not supported; see the database.* properties".to_owned(),
+        );
+    }
+    let length = name.chars().count();
+    let similar = known_names(file).filter(|known| known.len().abs_diff(length) <= MAX_EDITS);
+    let (edits, known) = similar
+        .map(|known| (strsim::osa_distance(name, &known), known))
+        .min()?;
+    (1..=MAX_EDITS)
+        .contains(&edits)
+        .then(|| format!("no such property; did you mean {known}?"))
+}
+
+/// The full names that a source or its worker can set, so that a typo in a prefix is found too.
+fn known_names(file: &Settings) -> impl Iterator<Item = String> {
+    let mut scopes: Vec<(String, &Family)> = Vec::new();
+    let mut add = |prefix: &str, families: &[&'static Family]| {
+        scopes.extend(families.iter().map(|family| (prefix.to_owned(), *family)));
+    };
+    if is_debezium(file) {
+        add("", &[&DATABASE, &CONNECTOR, &FRAMEWORK]);
+        add("producer.override.", &[&KAFKA]);
+        add("topic.creation.default.", &[&TOPIC_GROUP]);
+    }
+    add("", &[&OWN, &WORKER, &KAFKA]);
+    add("producer.", &[&KAFKA]);
+    for converter in CONVERTERS {
+        add(&format!("{converter}."), &[&CONVERTER]);
+        add(
+            &format!("{converter}.delegate.converter.type."),
+            &[&CONVERTER],
+        );
+    }
+    for alias in value::list(file.get("predicates").unwrap_or_default()) {
+        add(&format!("predicates.{alias}."), &[&PREDICATE]);
+    }
+    for alias in value::list(file.get("transforms").unwrap_or_default()) {
+        let prefix = format!("transforms.{alias}.");
+        if let Ok(offered) = Offered::of(file.get(&format!("{prefix}type")).unwrap_or_default()) {
+            add(&prefix, &[&TRANSFORM, offered.family]);
+        }
+    }
+    let current = scopes.into_iter().flat_map(|(prefix, family)| {
+        family
+            .properties
+            .iter()
+            .map(move |property| format!("{prefix}{}", property.name))
+    });
+    current.chain(legacy::names().map(str::to_owned))
+}

@@ -1,0 +1,35 @@
+//! Defaults that the stored offset shows to be wrong when walpost takes over from Debezium.
+
+use tracing::warn;
+
+use super::value::StoredOffset;
+use crate::config::SourceConnector;
+use crate::error::Failure;
+
+/// Compares the connector's defaults with what its predecessor left behind.
+///
+/// # Errors
+/// `Config` when starting would change the format of every record.
+pub(crate) fn verify_takeover(
+    connector: &SourceConnector,
+    stored: Option<&StoredOffset>,
+    slot_exists: bool,
+) -> Result<(), Failure> {
+    let provenance = connector.provenance;
+    if provenance.named_after_file && slot_exists && stored.is_none() {
+        warn!(
+            "slot {:?} exists, but no offset is stored for the name {:?}, which was taken from the file \
+             name; if the connector had another name, set \"name\" to resume from its offset",
+            connector.slot.name, connector.name
+        );
+    }
+    let by_debezium = stored.is_some_and(|stored| stored.identity.is_none());
+    if by_debezium && provenance.debezium_image && provenance.default_value_converter {
+        return Err(Failure::config(
+            "value.converter is not set, and the offset was written by Debezium's container image, which \
+             defaults to JsonConverter; walpost's default, StringConverter, would change every record; set \
+             KEY_CONVERTER and VALUE_CONVERTER to org.apache.kafka.connect.json.JsonConverter",
+        ));
+    }
+    Ok(())
+}
