@@ -232,8 +232,9 @@ impl Problem {
                  walpost that wrote it"
             )),
             Problem::Java => Failure::config(format!(
-                "offset file {path} was written by Kafka Connect; name another file in \
-                 offset.storage.file.filename and set the position with \"walpost offsets set\""
+                "offset file {path} was written by Kafka Connect or Debezium Server; stop that \
+                 process and rename the file, and walpost resumes from the slot without loss; see \
+                 docs/migrating-from-debezium.md#standalone-offset-files"
             )),
             Problem::Foreign => Failure::config(format!(
                 "offset file {path} is not in walpost's format; name another one in \

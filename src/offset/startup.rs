@@ -203,7 +203,8 @@ impl Case<'_> {
             Some("pgoutput") => {}
             Some(other) => {
                 return Err(Failure::config(format!(
-                    "slot {name:?} uses the plugin {other}, not pgoutput; choose another slot.name"
+                    "slot {name:?} uses the plugin {other}, not pgoutput; choose another slot.name, \
+                     as in docs/migrating-from-debezium.md#decoderbufs-slots"
                 )));
             }
             None => {

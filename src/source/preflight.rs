@@ -235,8 +235,9 @@ impl<'a> Check<'a> {
             if slot.plugin.as_deref() != Some("pgoutput") {
                 let plugin = slot.plugin.as_deref().unwrap_or("none, it is physical");
                 self.problem(format!(
-                    "slot \"{name}\" exists with another output plugin ({plugin}); give slot.name \
-                     another value, or drop the slot"
+                    "slot \"{name}\" exists with another output plugin ({plugin}); set another slot.name, \
+                     and to keep its pending events follow \
+                     docs/migrating-from-debezium.md#decoderbufs-slots"
                 ));
             } else if slot.two_phase {
                 self.problem(format!(

@@ -37,6 +37,7 @@ mod managed_postgres;
 mod manual;
 mod monitoring;
 mod offsets;
+mod old_debezium;
 mod outage;
 mod ownership;
 mod package;

@@ -4,6 +4,7 @@
 #   install.sh [PART...]     build tools, Postgres, Java, Kafka, and of further parts those named:
 #
 #       debezium             Debezium, to run on Kafka Connect
+#       old_debezium         Debezium 1.9 and 2.7, Kafka Connect 3.7, and the decoderbufs plugin
 #       pgbouncer            a pooler between walpost and Postgres
 #       faketime             a wall clock that jumps
 #       debian               a Debian that boots beside this one, to install packages in
@@ -151,6 +152,16 @@ kafka() {
 debezium() {
     fetch "Debezium $debezium_version" "$cache/debezium-$debezium_version" \
         "io.debezium:debezium-connector-postgres:$debezium_version"
+}
+
+old_debezium() {
+    local version
+    fetch "Kafka Connect 3.7.2" "$cache/connect-3.7.2" org.apache.kafka:connect-runtime:3.7.2 \
+        org.slf4j:slf4j-simple:1.7.36
+    for version in 1.9.8.Final 2.7.4.Final; do
+        fetch "Debezium $version" "$cache/debezium-$version" "io.debezium:debezium-connector-postgres:$version"
+    done
+    compgen -G '/usr/lib/postgresql/*/lib/decoderbufs.so' >/dev/null || apt_install postgresql-15-decoderbufs
 }
 
 # The tests start their own; the distribution's is not to run.
@@ -337,6 +348,7 @@ kafka
 for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
+        old_debezium) "$part" ;;
         [0-9]*) postgres "$part" ;;
         *) die "no part is called $part; there are debezium, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, and versions of Postgres" ;;
     esac

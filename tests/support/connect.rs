@@ -1,4 +1,4 @@
-//! A real distributed worker of Kafka Connect, with Debezium's connector.
+//! A real worker of Kafka Connect, with Debezium's connector.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -19,14 +19,6 @@ pub(crate) fn worker(scene: &Scene) -> Worker {
     let plugins = services::debezium();
     scene
         .worker()
-        .set(
-            "key.converter",
-            "org.apache.kafka.connect.storage.StringConverter",
-        )
-        .set(
-            "value.converter",
-            "org.apache.kafka.connect.storage.StringConverter",
-        )
         .set("config.storage.topic", &format!("{name}-configs"))
         .set("config.storage.replication.factor", "1")
         .set("status.storage.topic", &format!("{name}-status"))
@@ -50,6 +42,25 @@ impl Connect {
         Self::start_with(worker, &[])
     }
 
+    /// Starts an older Debezium, on a version of Connect that it supports.
+    pub(crate) fn start_old(worker: &Worker, version: &str) -> Self {
+        let [connect, plugins] =
+            ["connect-3.7.2", &format!("debezium-{version}.Final")].map(|name| {
+                let folder = services::cache().join(name);
+                assert!(
+                    folder.join("complete").exists(),
+                    "no {name}: run `tests/services/install.sh old_debezium`"
+                );
+                folder.display().to_string()
+            });
+        // From plugin.path, Debezium 2.7 never starts its task on this standalone worker.
+        let class_path = format!("{connect}/libs/*:{plugins}/libs/*");
+        Self::start_with(
+            &worker.clone().without("plugin.path"),
+            &["-cp", &class_path],
+        )
+    }
+
     /// As [`Connect::start`], with more options for Java.
     pub(crate) fn start_with(worker: &Worker, options: &[&str]) -> Self {
         let folder = cleanup::folder("connect");
@@ -62,7 +73,10 @@ impl Connect {
         let mut command = kafka::java();
         command
             .args(options)
-            .arg("org.apache.kafka.connect.cli.ConnectDistributed")
+            .arg(match worker.get("offset.storage.file.filename") {
+                "" => "org.apache.kafka.connect.cli.ConnectDistributed",
+                _ => "org.apache.kafka.connect.cli.ConnectStandalone",
+            })
             .arg(file)
             .stdin(Stdio::null())
             .stdout(File::create(&log).unwrap())
