@@ -94,7 +94,7 @@ fn refuse_disagreement(connectors: &[Settings], findings: &mut Findings) {
                     &setting.name,
                     format!(
                         "differs from {}; a worker property holds for all connectors of the \
-                         process, so say it once, or run two processes",
+                         process, so set it once, or run two processes",
                         earlier.origin()
                     ),
                 );

@@ -252,7 +252,7 @@ fn judge_value(setting: &Setting, property: &Property, origin: &str, findings: &
     let shown = setting.shown(property);
     if let Status::Refused(because) = property.status {
         if !property.is_harmless(&setting.value) {
-            findings.problem(origin, name, format!("{shown} is refused: {because}"));
+            findings.problem(origin, name, format!("{shown} is not supported: {because}"));
         }
         return;
     }
@@ -265,7 +265,7 @@ fn judge_value(setting: &Setting, property: &Property, origin: &str, findings: &
         .iter()
         .find(|(value, _)| value.eq_ignore_ascii_case(setting.value.trim()));
     if let Some((_, because)) = refused {
-        findings.problem(origin, name, format!("{shown} is refused: {because}"));
+        findings.problem(origin, name, format!("{shown} is not supported: {because}"));
     }
     if let Status::NoEffect(because) = property.status
         && !property.is_harmless(&setting.value)

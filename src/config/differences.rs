@@ -13,17 +13,17 @@ const DEFAULTS: [(&str, &str); 4] = [
     ),
     (
         "extended.headers.enabled",
-        "context headers are off here and on in Debezium; `true` brings them back",
+        "context headers are off here and on in Debezium; `true` restores them",
     ),
     (
         "event.converting.failure.handling.mode",
         "a value that cannot be converted stops the connector here and becomes NULL in Debezium; \
-         `warn` brings that back",
+         `warn` restores that",
     ),
     (
         "offset.mismatch.strategy",
-        "a slot past the stored position stops the connector here and is not noticed in Debezium; \
-         `no_validation` brings that back",
+        "a slot past the stored offset stops the connector here and is not noticed in Debezium; \
+         `no_validation` restores that",
     ),
 ];
 
@@ -52,7 +52,7 @@ pub(super) fn tell(settings: &Settings, worker: &Settings, findings: &mut Findin
             settings.origin(),
             "record.timestamp",
             "the record timestamp is the commit's time here and the clock in Debezium; \
-             `processing` brings that back",
+             `processing` restores that",
         );
     }
     if settings

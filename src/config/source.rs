@@ -116,7 +116,7 @@ fn check_class(settings: &Settings, findings: &mut Findings) {
             settings.origin(),
             "connector.class",
             format!(
-                "{:?} is refused: walpost does what {} does, and nothing else",
+                "{:?} is not supported: the only source class is {}",
                 setting.written, POSTGRES_CLASSES[0]
             ),
         );
@@ -150,7 +150,7 @@ fn refuse_half_said(settings: &Settings, findings: &mut Findings) {
         ("database.sslkey", "database.sslcert"),
     ] {
         if settings.get(name).is_some() && settings.get(other).is_none() {
-            findings.problem(settings.origin(), name, format!("needs {other} beside it"));
+            findings.problem(settings.origin(), name, format!("requires {other}"));
         }
     }
     let manual = view.choice("lsn.flush.mode") == "manual";
@@ -171,7 +171,7 @@ fn refuse_half_said(settings: &Settings, findings: &mut Findings) {
             findings.problem(
                 settings.origin(),
                 "slot.stream.params",
-                format!("may not say {param}: walpost sets it, and reads only what it sets"),
+                format!("must not contain {param}, which walpost sets itself"),
             );
         }
     }
@@ -185,7 +185,9 @@ fn topic_prefix(settings: &Settings, name: &str, findings: &mut Findings) -> Str
         findings.problem(
             settings.origin(),
             "topic.prefix",
-            format!("is required, since the connector's name {name:?} cannot stand in: {expected}"),
+            format!(
+                "is required, since the connector's name {name:?} is not a valid prefix: {expected}"
+            ),
         );
     }
     name.to_owned()

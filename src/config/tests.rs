@@ -192,7 +192,7 @@ fn all_problems_are_told_at_once() {
     let expected = [
         "f: slot.nmae: no such property; did you mean slot.name?",
         "f: database.port: \"0x1\" is not valid",
-        "f: provide.transaction.metadata: \"true\" is refused",
+        "f: provide.transaction.metadata: \"true\" is not supported",
         "f: exactly.once.support: required, but the worker has exactly.once.source.support=disabled",
         "f: table.exclude.list: contradicts table.include.list",
         "f: transforms.r.route.by.feild: no such property; did you mean transforms.r.route.by.field?",
@@ -224,7 +224,7 @@ fn options_of_the_transforms_are_checked_as_connect_checks_them() {
     for text in [
         "f: transforms.d.timestamp.format: \"yyyyTHH\" is not valid",
         "f: transforms.e.field: is required",
-        "f: transforms.e.field.syntax.version: \"V2\" is refused",
+        "f: transforms.e.field.syntax.version: \"V2\" is not supported",
         "f: transforms.r.renames: \"c\" is not of the form old:new",
         "f: transforms.r.renames: \"d:e:f\" is not of the form old:new",
         "f: transforms.r.renames: gives the name \"b\" to two fields",

@@ -151,7 +151,7 @@ pub(super) fn predicate_class(class: &str) -> Result<&str, String> {
         "TopicNameMatches" | "HasHeaderKey" | "RecordIsTombstone" => Ok(name),
         "" => Err("a class is required".to_owned()),
         _ => Err(format!(
-            "the predicate {class} is not offered; use TopicNameMatches, HasHeaderKey or \
+            "the predicate {class} is not supported; use TopicNameMatches, HasHeaderKey or \
              RecordIsTombstone"
         )),
     }

@@ -45,7 +45,7 @@ fn offsets(settings: &Settings, findings: &mut Findings) -> OffsetStorage {
             findings.problem(
                 settings.origin_of("offset.storage.file.filename"),
                 "offset.storage.file.filename",
-                "contradicts offset.storage.topic: positions are kept in one place; remove one of \
+                "contradicts offset.storage.topic: offsets are stored in one place; remove one of \
                  the two",
             );
         }

@@ -295,7 +295,7 @@ fn refusal(class: &str) -> String {
     };
     let offered = OFFERED.iter().map(Offered::name).collect::<Vec<_>>();
     format!(
-        "the transform {class} is not offered ({} are); {instead}",
+        "the transform {class} is not supported ({} are); {instead}",
         offered.join(", ")
     )
 }
