@@ -45,18 +45,33 @@ BEGIN
 END
 $$;
 
--- For outbox_expect, as in cleanup.sql.
+-- The index for outbox_expect, which compares keys as text. For a text column it is the index of
+-- cleanup.sql; see there for large tables. Run this file again after changing the column's type.
 DO $$
+DECLARE
+    home    regnamespace := relnamespace FROM pg_class WHERE oid = to_regclass('outbox');
+    is_text boolean := atttypid IN ('text'::regtype, 'varchar'::regtype) FROM pg_attribute
+                       WHERE attrelid = to_regclass('outbox') AND attname = 'aggregateid';
+    name    text := 'outbox_created_at_aggregateid' || CASE WHEN is_text THEN '' ELSE '_text' END;
 BEGIN
-    IF to_regclass('outbox') IS NOT NULL THEN
-        IF NOT EXISTS (
-            SELECT FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'resend'
-        ) THEN
-            RAISE EXCEPTION 'outbox is of an earlier version; run outbox.sql again first';
-        END IF;
-        CREATE INDEX IF NOT EXISTS outbox_created_at_aggregateid ON outbox (created_at, aggregateid);
-        DROP INDEX IF EXISTS outbox_created_at;
+    IF home IS NULL THEN
+        RETURN;
     END IF;
+    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'resend') THEN
+        RAISE EXCEPTION 'outbox is of an earlier version; run outbox.sql again first';
+    END IF;
+    IF to_regclass(home || '.' || name) IS NULL THEN
+        LOCK outbox IN SHARE UPDATE EXCLUSIVE MODE;
+        SET LOCAL lock_timeout = '500ms';
+        EXECUTE format(
+            'CREATE INDEX %I ON outbox (created_at, %s)',
+            name,
+            CASE WHEN is_text THEN 'aggregateid' ELSE '(aggregateid::text)' END
+        );
+    END IF;
+    -- The planner might prefer this index of an older cleanup.sql.
+    SET LOCAL lock_timeout = '500ms';
+    EXECUTE format('DROP INDEX IF EXISTS %s.outbox_created_at', home);
 END
 $$;
 
@@ -73,6 +88,7 @@ DECLARE
     action   text := coalesce(TG_ARGV[2], 'report');
     key      text;
     padded   text;
+    spelling text;
     key_type oid;
     changed  text;
 BEGIN
@@ -95,14 +111,18 @@ BEGIN
         key := pg_catalog.rtrim(key, ' ');
     END IF;
 
-    -- An event that is sent again tells nothing of this change.
-    IF EXISTS (
-        SELECT FROM outbox
-        WHERE created_at = now() AND aggregateid::text IN (key, padded)
-          AND aggregatetype::text = expected AND resend IS NOT TRUE
-    ) THEN
-        RETURN NULL;
-    END IF;
+    -- One lookup per spelling: before Postgres 17, IN (key, padded) reads all events of the
+    -- transaction. A resent event does not describe this change.
+    FOREACH spelling IN ARRAY ARRAY[key, padded] LOOP
+        CONTINUE WHEN spelling IS NULL;
+        IF EXISTS (
+            SELECT FROM outbox
+            WHERE created_at = now() AND aggregateid::text = spelling
+              AND aggregatetype::text = expected AND resend IS NOT TRUE
+        ) THEN
+            RETURN NULL;
+        END IF;
+    END LOOP;
     IF key = '' AND EXISTS (
         SELECT FROM pg_attribute
         WHERE attrelid = TG_RELID AND attname = TG_ARGV[1] AND attgenerated = 'v'
@@ -151,5 +171,10 @@ BEGIN
         )::regnamespace
     );
     ALTER FUNCTION outbox_expect SET enable_seqscan = off;
+    -- A bitmap scan collects all events of a key where the first is enough.
+    ALTER FUNCTION outbox_expect SET enable_bitmapscan = off;
+    -- Planning for each row would cost more with every partition.
+    ALTER FUNCTION outbox_expect SET plan_cache_mode = force_generic_plan;
+    ALTER FUNCTION outbox_expect SET jit = off;
 END
 $$;
