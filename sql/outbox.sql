@@ -38,14 +38,16 @@ CREATE TABLE IF NOT EXISTS outbox (
     PRIMARY KEY (id)
 );
 
--- A table from before these columns gets them. Its inserts wait behind this for an instant, so it
--- rather gives up after 2 s than wait for somebody's long transaction; then run this file again.
+-- Adds these columns to an older table. Inserts queue behind the lock request, so behind a long
+-- transaction it fails with a lock timeout; run the file again.
 DO $$
 BEGIN
     IF (SELECT count(*) < 3 FROM pg_attribute
         WHERE attrelid = 'outbox'::regclass AND attname IN ('created_at', 'version', 'resend'))
     THEN
-        SET LOCAL lock_timeout = '2s';
+        -- This lock cancels autovacuum and blocks no insert.
+        LOCK outbox IN SHARE UPDATE EXCLUSIVE MODE;
+        SET LOCAL lock_timeout = '500ms';
         ALTER TABLE outbox
             ADD COLUMN IF NOT EXISTS created_at timestamptz NOT NULL DEFAULT now(),
             ADD COLUMN IF NOT EXISTS version bigint,

@@ -26,7 +26,9 @@ BEGIN
     IF (SELECT count(*) < 2 FROM pg_attribute
         WHERE attrelid = 'outbox'::regclass AND attname IN ('version', 'resend'))
     THEN
-        SET LOCAL lock_timeout = '2s';
+        -- This lock cancels autovacuum and blocks no insert.
+        LOCK outbox IN SHARE UPDATE EXCLUSIVE MODE;
+        SET LOCAL lock_timeout = '500ms';
         ALTER TABLE outbox
             ADD COLUMN IF NOT EXISTS version bigint,
             ADD COLUMN IF NOT EXISTS resend boolean;
@@ -44,43 +46,82 @@ CREATE TABLE IF NOT EXISTS outbox_default PARTITION OF outbox DEFAULT;
 --
 --   SELECT outbox_create_partitions(7);
 --
--- A day for which outbox_default already holds rows is left out with a warning: Postgres would
--- have to move them.
+-- A day for which outbox_default already holds rows is skipped with a warning: Postgres would have
+-- to move them.
+--
+-- Run it in a transaction of its own: it locks outbox_default until the commit. Queries queue behind
+-- a lock request, so it makes ten short attempts (50 to 500 ms) and then fails with SQLSTATE 55P03.
 CREATE OR REPLACE FUNCTION outbox_create_partitions(days_ahead integer DEFAULT 7)
 RETURNS integer
 LANGUAGE plpgsql
+SET lock_timeout = '2s'
+SET TimeZone = 'UTC'
 AS $$
 DECLARE
-    first_day date := (now() AT TIME ZONE 'UTC')::date;
-    day       date;
-    name      text;
-    created   integer := 0;
+    missing  date[];
+    occupied date[];
+    day      date;
 BEGIN
     IF days_ahead IS NULL OR days_ahead NOT BETWEEN 0 AND 366 THEN
         RAISE EXCEPTION 'days_ahead must be between 0 and 366, not %', days_ahead
             USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    FOR offset_days IN 0 .. days_ahead LOOP
-        day := first_day + offset_days;
-        name := 'outbox_' || to_char(day, 'YYYYMMDD');
-        CONTINUE WHEN to_regclass(name) IS NOT NULL;
-        IF EXISTS (
-            SELECT FROM outbox_default
-            WHERE created_at >= day::timestamp AT TIME ZONE 'UTC'
-              AND created_at < (day + 1)::timestamp AT TIME ZONE 'UTC'
-        ) THEN
-            RAISE WARNING 'no partition for %: outbox_default already holds rows of that day', day;
-            CONTINUE;
-        END IF;
-        EXECUTE format(
-            'CREATE TABLE %I PARTITION OF outbox FOR VALUES FROM (%L) TO (%L)',
-            name,
-            day::timestamp AT TIME ZONE 'UTC',
-            (day + 1)::timestamp AT TIME ZONE 'UTC'
+    -- Serializes partition maintenance and cancels autovacuum; blocks no insert.
+    LOCK ONLY outbox, outbox_default IN SHARE UPDATE EXCLUSIVE MODE;
+    FOR attempt IN 1 .. 10 LOOP
+        occupied := ARRAY(
+            SELECT DISTINCT created_at::date FROM outbox_default
+            WHERE created_at >= current_date AND created_at < current_date + days_ahead + 1
         );
-        created := created + 1;
+        missing := ARRAY(
+            SELECT current_date + n FROM generate_series(0, days_ahead) AS n
+            WHERE to_regclass('outbox_' || to_char(current_date + n, 'YYYYMMDD')) IS NULL
+              AND current_date + n <> ALL (occupied)
+            ORDER BY n
+        );
+        BEGIN
+            IF missing <> '{}' THEN
+                PERFORM set_config('lock_timeout', (50 * attempt)::text, true);
+                -- An insert that is already routed to outbox_default fails if its day is attached
+                -- meanwhile. Only then must inserts wait.
+                IF missing[1] < clock_timestamp() + interval '1 minute' THEN
+                    LOCK ONLY outbox;
+                END IF;
+                -- With this constraint Postgres scans outbox_default once instead of once per day.
+                EXECUTE (
+                    SELECT format(
+                        'ALTER TABLE outbox_default ADD CONSTRAINT outbox_new_days CHECK (%s)',
+                        string_agg(format('(created_at < %L OR created_at >= %L)', lower(r), upper(r)), ' AND ')
+                    )
+                    FROM unnest((SELECT range_agg(daterange(d, d + 1)) FROM unnest(missing) AS d)) AS r
+                );
+                FOREACH day IN ARRAY missing LOOP
+                    -- Unlike CREATE TABLE ... PARTITION OF, attaching does not block the parent.
+                    EXECUTE format(
+                        'CREATE TABLE %1$I (LIKE outbox INCLUDING DEFAULTS INCLUDING CONSTRAINTS
+                             INCLUDING GENERATED INCLUDING STORAGE INCLUDING COMPRESSION) %2$s;
+                         ALTER TABLE outbox ATTACH PARTITION %1$I FOR VALUES FROM (%3$L) TO (%4$L)',
+                        'outbox_' || to_char(day, 'YYYYMMDD'),
+                        (SELECT format('TABLESPACE %I', spcname)
+                         FROM pg_class c JOIN pg_tablespace t ON t.oid = c.reltablespace
+                         WHERE c.oid = 'outbox'::regclass),
+                        day,
+                        day + 1
+                    );
+                END LOOP;
+                ALTER TABLE outbox_default DROP CONSTRAINT outbox_new_days;
+            END IF;
+            FOREACH day IN ARRAY occupied LOOP
+                RAISE WARNING 'no partition for %: outbox_default already holds rows of that day', day;
+            END LOOP;
+            RETURN cardinality(missing);
+        -- check_violation: the first row of a missing day has just arrived.
+        EXCEPTION WHEN lock_not_available OR check_violation THEN
+            PERFORM pg_sleep(0.2);
+        END;
     END LOOP;
-    RETURN created;
+    RAISE EXCEPTION 'lock timeout: a long transaction is using table outbox; no partition was created'
+        USING ERRCODE = 'lock_not_available', HINT = 'Retry when it has ended; see pg_stat_activity.';
 END
 $$;
 
