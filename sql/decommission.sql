@@ -36,7 +36,7 @@ DROP PUBLICATION IF EXISTS dbz_publication;
 
 -- What remains, when nobody else needs it:
 --
---   DROP TABLE outbox;
+--   DROP TABLE IF EXISTS outbox, walpost_cleanup;
 --   DROP OWNED BY walpost;
 --   DROP ROLE walpost;
 --

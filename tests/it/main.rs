@@ -68,6 +68,7 @@ mod sink_versions;
 mod slot_guard;
 mod snapshot;
 mod sql;
+mod sql_load;
 mod standby;
 mod startup;
 mod takeover;
