@@ -67,6 +67,7 @@ mod sink_refusals;
 mod sink_versions;
 mod slot_guard;
 mod snapshot;
+mod split;
 mod sql;
 mod sql_load;
 mod standby;

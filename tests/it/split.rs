@@ -1,0 +1,135 @@
+//! One outbox over several slots: `sql/split_*.sql` and `connector-configs/split-*.json`.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::sql::file;
+use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
+
+const KEYS: usize = 16;
+
+/// The slot names are fixed, so each test has its own server.
+fn scene(outbox: &str) -> Scene {
+    let mut scene = Scene::bare("split", Postgres::at_least(15, &[]), Kafka::shared());
+    scene.sql(&file(outbox));
+    scene
+}
+
+/// This version of every aggregate.
+fn events(version: usize) -> String {
+    format!(
+        "insert into outbox (aggregatetype, aggregateid, type, payload)
+         select 'order', key, 'T', '{version}' from generate_series(1, {KEYS}) key"
+    )
+}
+
+/// Runs a sample file against the scene's servers.
+fn start_shard(scene: &Scene, shard: u32) -> Walpost {
+    let path = format!(
+        "{}/connector-configs/split-{shard}.json",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    let sample: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    let mut connector = scene.connector().named(sample["name"].as_str().unwrap());
+    for (property, value) in sample["config"].as_object().unwrap() {
+        if !property.starts_with("database.") && property != "bootstrap.servers" {
+            connector = connector.set(property, value.as_str().unwrap());
+        }
+    }
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    walpost
+}
+
+fn expect_each_once_in_order(scene: &Scene, versions: usize, shards: [Walpost; 2]) {
+    let mut tail = scene.tail("order");
+    let mut latest: HashMap<&str, usize> = HashMap::new();
+    for record in tail.exactly(versions * KEYS, Duration::from_millis(300)) {
+        let version = latest.entry(record.key_text()).or_default();
+        *version += 1;
+        assert_eq!(record.value_text(), version.to_string());
+    }
+    for mut shard in shards {
+        wait::until("each shard has published", wait::SOON, || {
+            shard.metrics().sum("walpost_events_total", &[]) > 0.0
+        });
+        shard.stop();
+    }
+}
+
+/// The error of `split_slot.sql`, after a checkpoint has let the slot advance.
+fn split_error(scene: &mut Scene) -> String {
+    scene.sql("checkpoint");
+    let error = scene
+        .client()
+        .batch_execute(&file("split_slot.sql"))
+        .unwrap_err();
+    error.as_db_error().unwrap().message().to_owned()
+}
+
+#[test]
+fn one_slot_is_split_while_the_application_writes() {
+    let mut scene = scene("outbox.sql");
+    let mut old = Walpost::start(
+        &scene.worker(),
+        &[&scene.connector().set("slot.name", "debezium")],
+    );
+    old.wait_streaming();
+    let mut older = scene.connect();
+    older
+        .batch_execute(&format!("begin; {}", events(1)))
+        .unwrap();
+    scene.sql(&file("split_publications.sql"));
+    wait::throughout(
+        "an older transaction prevents the split",
+        Duration::from_secs(1),
+        || split_error(&mut scene).contains("older than the publications"),
+    );
+    older.batch_execute("commit").unwrap();
+
+    let stop = Arc::new(AtomicBool::new(false));
+    let stopped = Arc::clone(&stop);
+    let writer = std::thread::spawn(move || {
+        let mut version = 1;
+        while !stopped.load(Ordering::Relaxed) {
+            version += 1;
+            // A transaction is open at nearly every moment of the handover.
+            older
+                .batch_execute(&format!("{}; select pg_sleep(0.02)", events(version)))
+                .unwrap();
+        }
+        version
+    });
+    wait::until("the slot is ready", wait::SOON, || {
+        split_error(&mut scene).contains("ready to split")
+    });
+    old.stop();
+    wait::until("the slot is split", wait::SOON, || {
+        scene
+            .client()
+            .batch_execute(&file("split_slot.sql"))
+            .is_ok()
+    });
+    let shards = [0, 1].map(|shard| start_shard(&scene, shard));
+    old.again().expect_exit(3, &["debezium"]);
+    for name in ["split_publications.sql", "split_slot.sql"] {
+        scene.sql(&file(name));
+    }
+    stop.store(true, Ordering::Relaxed);
+    expect_each_once_in_order(&scene, writer.join().unwrap(), shards);
+}
+
+#[test]
+fn new_shards_snapshot_only_their_own_rows() {
+    let mut scene = scene("outbox_partitioned.sql");
+    scene.sql(&events(1));
+    scene.sql(&file("split_publications.sql"));
+    let shards = [0, 1].map(|shard| start_shard(&scene, shard));
+    scene.sql(&events(2));
+    scene.sql("delete from outbox");
+    expect_each_once_in_order(&scene, 2, shards);
+}
