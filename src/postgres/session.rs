@@ -55,16 +55,25 @@ impl Session {
     /// # Errors
     /// The server cannot be reached (retriable) or refuses us (configuration, about access).
     pub async fn connect(db: &Database, purpose: &str) -> Result<Session, Failure> {
-        let opened = Self::open(db, purpose).await;
+        let opened = Self::open(db, purpose, true).await;
         opened.map_err(|failure| failure.in_words(db.words()))
     }
 
-    async fn open(db: &Database, purpose: &str) -> Result<Session, Failure> {
+    /// Connects without any session state, which a pooler might pass on to other clients.
+    pub(super) async fn connect_unconfigured(
+        db: &Database,
+        purpose: &str,
+    ) -> Result<Session, Failure> {
+        let opened = Self::open(db, purpose, false).await;
+        opened.map_err(|failure| failure.in_words(db.words()))
+    }
+
+    async fn open(db: &Database, purpose: &str, configure: bool) -> Result<Session, Failure> {
         let mut attempts = Attempts::new(db);
         let session = loop {
             let opened = attempts.next().await?;
             let log_in = async {
-                let session = log_in(db, purpose, opened).await?;
+                let session = log_in(db, purpose, opened, configure).await?;
                 session.serve(attempts.role()).await?;
                 Ok(session)
             };
@@ -74,7 +83,7 @@ impl Session {
             }
         };
         attempts.succeeded();
-        for statement in &db.initial_statements {
+        for statement in db.initial_statements.iter().filter(|_| configure) {
             session
                 .run("run a statement of database.initial.statements", statement)
                 .await?;
@@ -221,7 +230,12 @@ pub(super) async fn within<T>(
     }
 }
 
-async fn log_in(db: &Database, purpose: &str, opened: Opened) -> Result<Session, Failure> {
+async fn log_in(
+    db: &Database,
+    purpose: &str,
+    opened: Opened,
+    configure: bool,
+) -> Result<Session, Failure> {
     let attempt = format!("log in to {} as {:?}", opened.host, db.user);
     let encrypted = matches!(opened.stream, Stream::Tls(_));
     let mut config = tokio_postgres::Config::new();
@@ -254,6 +268,9 @@ async fn log_in(db: &Database, purpose: &str, opened: Opened) -> Result<Session,
         host,
         query_timeout: (!db.query_timeout.is_zero()).then_some(db.query_timeout),
     };
+    if !configure {
+        return Ok(session);
+    }
     let settings = super::session_settings(server_major);
     session.run("fix the session's settings", &settings).await?;
     Ok(session)

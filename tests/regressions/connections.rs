@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::cleanup::{self, Service, Signal};
+use crate::support::cleanup::{self, Signal};
 use crate::support::command::{run_files, run_with};
 use crate::support::kafka::Options;
+use crate::support::pgbouncer::PgBouncer;
 use crate::support::postgres::{self, Shutdown};
 use crate::support::relay::Weather;
-use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, ports, wait};
+use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, wait};
 
 /// The old walsender lives until it notices that its client is gone; the new process died of it,
 /// or hung without a word.
@@ -183,33 +184,8 @@ fn each_want_of_the_server_ends_in_the_statement_that_mends_it() {
 #[test]
 fn a_pooler_in_between_is_recognised_and_the_way_around_it_said() {
     let mut scene = Scene::new("pooler");
-    let folder = cleanup::folder("pgbouncer");
-    let port = ports::free();
-    let file = folder.join("pgbouncer.ini");
-    let users = folder.join("users.txt");
-    let (user, password) = (postgres::USER, postgres::PASSWORD);
-    std::fs::write(&users, format!("\"{user}\" \"{password}\"\n")).unwrap();
-    std::fs::write(
-        &file,
-        format!(
-            "[databases]\n* = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
-             listen_port = {port}\nunix_socket_dir =\nauth_type = scram-sha-256\n\
-             auth_file = {}\npool_mode = session\n\
-             ignore_startup_parameters = extra_float_digits,options\n",
-            scene.postgres.port(),
-            users.display()
-        ),
-    )
-    .unwrap();
-    let mut command = postgres::as_server(std::path::Path::new("/usr/sbin/pgbouncer"));
-    command
-        .arg("-q")
-        .arg(&file)
-        .stderr(std::fs::File::create(folder.join("log")).unwrap());
-    let _pooler = Service::start(&mut command, "KILL");
-    wait::until("the pooler listens", wait::SOON, || {
-        std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
-    });
+    let pooler = PgBouncer::start(&scene.postgres, "pool_mode = session");
+    let port = pooler.port;
     let through = scene.connector().set("database.port", &port.to_string());
     Walpost::start(&scene.worker(), &[&through]).expect_exit(2, &["pooler", "database.hostname"]);
     // The direct address helps.

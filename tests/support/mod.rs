@@ -28,6 +28,7 @@ pub(crate) mod dry_run;
 pub(crate) mod http;
 pub(crate) mod image;
 pub(crate) mod kafka;
+pub(crate) mod pgbouncer;
 pub(crate) mod plain;
 pub(crate) mod ports;
 pub(crate) mod postgres;
