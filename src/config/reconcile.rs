@@ -69,6 +69,9 @@ pub(super) fn read(
             text: String::new(),
         }),
         log,
+        log_retention: Some(view.millis("reconcile.log.retention.ms"))
+            .filter(|time| !time.is_zero()),
+        row_security: view.flag("reconcile.row.security"),
         repair_log: statement(&view, "reconcile.repair.log", findings),
         read,
         window: view.millis("reconcile.window.ms"),

@@ -1,19 +1,33 @@
 //! What a run needs, tried without one.
 
+use super::cutoff::Cutoff;
 use super::database::ComparedDatabase;
 use super::pipeline::Pipeline;
 use super::repair::Repairs;
-use super::{ReconcileRequest, report};
+use super::row_security::with_remedy;
+use super::{ReconcileRequest, databases, pooler_rejected, report};
 use crate::config::{ReadModel, Reconciliation};
 use crate::error::Failure;
+use crate::postgres::transaction_pooler;
 
 /// Tries what a run needs and changes nothing. Each outcome stands by itself.
 pub(crate) async fn check(
     reconciliation: &Reconciliation,
 ) -> Vec<(&'static str, Result<String, Failure>)> {
-    let mut found = vec![("source", source(reconciliation).await)];
+    // A failure to connect is reported below, for its side.
+    for database in databases(reconciliation) {
+        if let Ok(Some(host)) = transaction_pooler(database).await {
+            return vec![("connection", Err(pooler_rejected(database, &host)))];
+        }
+    }
+    let mut found = vec![("source", source(reconciliation).await.map_err(with_remedy))];
     if let Some(read) = &reconciliation.read {
-        found.push(("read model", read_model(read).await));
+        found.push((
+            "read model",
+            read_model(read, reconciliation.row_security)
+                .await
+                .map_err(with_remedy),
+        ));
         found.push(("events", events(reconciliation, read).await));
     }
     let repairs = ReconcileRequest {
@@ -28,22 +42,25 @@ pub(crate) async fn check(
         let prepared = Repairs::prepare(reconciliation, &repairs).await;
         found.push((
             "repairs",
-            prepared.map(|_| "they fit their databases".to_owned()),
+            prepared.map(|_| "the statements are valid".to_owned()),
         ));
     }
     found
 }
 
 async fn source(reconciliation: &Reconciliation) -> Result<String, Failure> {
-    let server =
-        ComparedDatabase::open(&reconciliation.database, reconciliation.at_source()).await?;
-    server.check_rights().await?;
+    let server = ComparedDatabase::open(
+        &reconciliation.database,
+        reconciliation.at_source(),
+        reconciliation.row_security,
+    )
+    .await?;
+    Cutoff::find(reconciliation, &server).await?;
     report::check(server.session()).await
 }
 
-async fn read_model(read: &ReadModel) -> Result<String, Failure> {
-    let server = ComparedDatabase::open(&read.database, vec![&read.query]).await?;
-    server.check_rights().await?;
+async fn read_model(read: &ReadModel, row_security: bool) -> Result<String, Failure> {
+    let server = ComparedDatabase::open(&read.database, vec![&read.query], row_security).await?;
     Ok(format!("{} can be compared", server.session().host()))
 }
 

@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 
-use tokio_postgres::Row;
-use tokio_postgres::types::Type;
+use tokio_postgres::{Row, SimpleQueryRow};
 
+use super::key_type::KeyType;
+use super::row_security::POLICIES_HIDE_NOTHING;
 use super::verdict::VersionedState;
-use crate::config::{Database, Parameter, Query, SqlType, Statement};
+use crate::config::{Database, Parameter, Query, Statement};
 use crate::error::Failure;
 use crate::postgres::{Prepared, Rows, Session};
 
@@ -23,6 +24,7 @@ pub(super) type QueryStates = [Option<VersionedState>; 2];
 /// Sessions that only read, with the queries of one server.
 pub(super) struct ComparedDatabase {
     database: Database,
+    row_security: bool,
     session: Session,
     queries: Vec<DescribedQuery>,
     look: UnionStatement,
@@ -31,22 +33,37 @@ pub(super) struct ComparedDatabase {
 }
 
 impl ComparedDatabase {
-    /// Connects and has the server read the queries.
-    pub(super) async fn open(database: &Database, queries: Vec<&Query>) -> Result<Self, Failure> {
-        let session = reading(database).await?;
+    /// Connects and has the server plan the queries. `row_security` accepts policies that may hide rows.
+    pub(super) async fn open(
+        database: &Database,
+        queries: Vec<&Query>,
+        row_security: bool,
+    ) -> Result<Self, Failure> {
+        let session = reading(database, true).await?;
         refuse_standby(&session).await?;
         let order = key_order(&session).await?;
         let mut described = Vec::new();
         for query in queries {
             described.push(DescribedQuery::of(&session, query).await?);
         }
-        Ok(Self {
+        let mut opened = Self {
             database: database.clone(),
             look: UnionStatement::prepare(&session, &described, &union(&described, None)).await?,
             order,
+            row_security,
             session,
             queries: described,
-        })
+        };
+        let policies = opened.inspect(POLICIES_HIDE_NOTHING).await?;
+        opened.row_security |= policies.iter().any(|row| row.get(0) == Some("t"));
+        if !opened.row_security {
+            opened
+                .session
+                .run("turn row security off", "SET row_security = off")
+                .await?;
+            opened.plan().await?;
+        }
+        Ok(opened)
     }
 
     /// A session that only reads.
@@ -54,8 +71,16 @@ impl ComparedDatabase {
         &self.session
     }
 
-    /// Whether this user may read what the queries read. The server looks at that when it plans them.
-    pub(super) async fn check_rights(&self) -> Result<(), Failure> {
+    /// Runs a catalog query while the relations that the queries read are locked, which identifies them.
+    pub(super) async fn inspect(&self, sql: &str) -> Result<Vec<SimpleQueryRow>, Failure> {
+        let attempt = "inspect the compared tables";
+        self.session.run(attempt, "BEGIN").await?;
+        self.plan().await?;
+        self.session.rows(attempt, &format!("{sql}; COMMIT")).await
+    }
+
+    /// Plans the queries, which checks privileges and locks their tables until the transaction ends.
+    async fn plan(&self) -> Result<(), Failure> {
         let plan = format!("EXPLAIN {}", union(&self.queries, None));
         let plan = UnionStatement::prepare(&self.session, &self.queries, &plan).await?;
         plan.ask(BEGINNING, &[]).await?.next().await.map(drop)
@@ -64,7 +89,7 @@ impl ComparedDatabase {
     /// All keys that changed since `since`, in the order of their bytes. They come on a session of their
     /// own, so that this one can be asked meanwhile.
     pub(super) async fn scan(&self, since: &str) -> Result<KeyScan, Failure> {
-        let session = reading(&self.database).await?;
+        let session = reading(&self.database, self.row_security).await?;
         let sql = union(&self.queries, Some(self.order));
         let statement = UnionStatement::prepare(&session, &self.queries, &sql).await?;
         let mut scan = KeyScan {
@@ -76,12 +101,13 @@ impl ComparedDatabase {
         Ok(scan)
     }
 
-    /// What there is of these keys, whenever they changed. A key of which there is nothing is left out.
+    /// What there is of these keys, as far as it changed since `since`. A key of which there is nothing is left out.
     pub(super) async fn look(
         &self,
+        since: &str,
         keys: &[String],
     ) -> Result<HashMap<String, QueryStates>, Failure> {
-        let mut rows = self.look.ask(BEGINNING, keys).await?;
+        let mut rows = self.look.ask(since, keys).await?;
         let mut found: HashMap<String, QueryStates> = HashMap::new();
         while let Some(row) = rows.next().await? {
             let row = self.look.read(&row)?;
@@ -98,7 +124,7 @@ async fn refuse_standby(session: &Session) -> Result<(), Failure> {
     let row = session.row(attempt, "SELECT pg_is_in_recovery()").await?;
     match row.get(0) {
         Some("t") => Err(Failure::config(format!(
-            "compare what {} has: it is a standby, which may lack what was committed; name its primary",
+            "reconcile on {}: it is a standby and may lack committed rows; connect to its primary",
             session.host()
         ))),
         _ => Ok(()),
@@ -115,10 +141,13 @@ async fn key_order(session: &Session) -> Result<&'static str, Failure> {
     })
 }
 
-async fn reading(database: &Database) -> Result<Session, Failure> {
+async fn reading(database: &Database, row_security: bool) -> Result<Session, Failure> {
     let session = Session::connect(database, "reconcile").await?;
     session
-        .run("keep the session from writing", SETTINGS)
+        .run(
+            "make the session read-only",
+            &format!("{SETTINGS}; SET row_security = {row_security}"),
+        )
         .await?;
     Ok(session)
 }
@@ -296,97 +325,5 @@ impl DescribedQuery {
              part.state::text AS state FROM (\n{}\n) AS part{filter}",
             self.text
         )
-    }
-}
-
-/// The type in which keys are looked up. As text only an index on text can be used.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum KeyType {
-    Text,
-    Uuid,
-    Number,
-}
-
-impl KeyType {
-    const ALL: [Self; 3] = [KeyType::Text, KeyType::Uuid, KeyType::Number];
-
-    fn of_type(column: &Type) -> Self {
-        match *column {
-            Type::UUID => KeyType::Uuid,
-            Type::INT2 | Type::INT4 | Type::INT8 => KeyType::Number,
-            _ => KeyType::Text,
-        }
-    }
-
-    fn of(parameter: Parameter) -> Option<Self> {
-        let mut all = Self::ALL.into_iter();
-        all.find(|kind| kind.parameter() == parameter)
-    }
-
-    fn parameter(self) -> Parameter {
-        let (name, sql_type) = match self {
-            KeyType::Text => ("texts", SqlType::Texts),
-            KeyType::Uuid => ("uuids", SqlType::Uuids),
-            KeyType::Number => ("numbers", SqlType::Bigints),
-        };
-        Parameter { name, sql_type }
-    }
-
-    fn filter(self) -> &'static str {
-        match self {
-            KeyType::Text => " WHERE part.key::text = ANY (:texts)",
-            KeyType::Uuid => " WHERE part.key = ANY (:uuids)",
-            KeyType::Number => " WHERE part.key = ANY (:numbers)",
-        }
-    }
-
-    /// Whether a value of this type can be written so. What another side writes otherwise is another key.
-    fn writes(self, key: &str) -> bool {
-        match self {
-            KeyType::Text => true,
-            KeyType::Uuid => {
-                uuid::Uuid::parse_str(key).is_ok_and(|uuid| uuid.hyphenated().to_string() == key)
-            }
-            KeyType::Number => key
-                .parse::<i64>()
-                .is_ok_and(|number| number.to_string() == key),
-        }
-    }
-
-    /// The keys of this type as an array of the server's.
-    fn array(self, keys: &[String]) -> String {
-        let mut array = String::from("{");
-        for key in keys.iter().filter(|key| self.writes(key)) {
-            if array.len() > 1 {
-                array.push(',');
-            }
-            array.push('"');
-            for c in key.chars() {
-                if matches!(c, '"' | '\\') {
-                    array.push('\\');
-                }
-                array.push(c);
-            }
-            array.push('"');
-        }
-        array.push('}');
-        array
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_looked_up_in_their_own_type_where_that_writes_them_so() {
-        let keys =
-            ["7", "07", "a\"b\\c", "0192f0c1-5a3b-7e10-9d2f-3f1f6f1c7a01"].map(str::to_owned);
-        assert_eq!(KeyType::Number.array(&keys), r#"{"7"}"#);
-        assert_eq!(
-            KeyType::Uuid.array(&keys),
-            r#"{"0192f0c1-5a3b-7e10-9d2f-3f1f6f1c7a01"}"#
-        );
-        assert_eq!(KeyType::Text.array(&keys[1..3]), r#"{"07","a\"b\\c"}"#);
     }
 }

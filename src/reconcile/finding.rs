@@ -31,6 +31,13 @@ pub struct RunTotals {
     pub differences: u64,
     /// Keys of which nothing can be said yet.
     pub in_flight: u64,
+    /// Keys without an event that last changed before the outbox cleanup's cutoff.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub unknown: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// One object of JSON.
@@ -84,7 +91,11 @@ impl fmt::Display for RunTotals {
             self.differences,
             many(self.differences),
             self.in_flight
-        )
+        )?;
+        match self.unknown {
+            0 => Ok(()),
+            unknown => write!(f, ", {unknown} unknown (older than the outbox cleanup)"),
+        }
     }
 }
 
@@ -174,6 +185,7 @@ mod tests {
             keys: 1,
             differences: 1,
             in_flight: 0,
+            unknown: 0,
         };
         assert_eq!(totals.to_string(), "1 key, 1 difference, 0 in flight");
     }

@@ -2,7 +2,8 @@
 //! differs, again after all that is committed by then has reached it.
 
 use super::compare::Suspect;
-use super::database::ComparedDatabase;
+use super::cutoff::Cutoff;
+use super::database::{BEGINNING, ComparedDatabase};
 use super::finding::KeyFinding;
 use super::pipeline::Pipeline;
 use super::verdict::{
@@ -17,6 +18,9 @@ pub(super) struct Judge {
     pub(super) source: ComparedDatabase,
     /// The read model, and the way to it.
     pub(super) read: Option<(ComparedDatabase, Pipeline)>,
+    pub(super) cutoff: Cutoff,
+    /// Keys so far whose events the outbox cleanup may have deleted.
+    pub(super) unknown: u64,
 }
 
 /// A suspect under judgement.
@@ -64,19 +68,34 @@ impl Judge {
 
     /// Looks at those without a class: first at the read model, which can only show what the source has
     /// committed.
-    async fn look(&self, suspects: &mut [OpenSuspect]) -> Result<(), Failure> {
+    async fn look(&mut self, suspects: &mut [OpenSuspect]) -> Result<(), Failure> {
         let open = suspects.iter_mut();
         let mut open: Vec<_> = open.filter(|suspect| suspect.class.is_none()).collect();
         let keys = open.iter().map(|open| open.suspect.key.clone());
         let keys: Vec<String> = keys.collect();
         let mut read = match &self.read {
-            Some((database, _)) => database.look(&keys).await?,
+            Some((database, _)) => database.look(BEGINNING, &keys).await?,
             None => Default::default(),
         };
-        let mut source = self.source.look(&keys).await?;
-        for (open, key) in open.iter_mut().zip(&keys) {
+        let mut source = self.source.look(BEGINNING, &keys).await?;
+        let sides = keys.iter().map(|key| {
             let [read, _] = read.remove(key).unwrap_or_default();
-            open.see(KeySides::new(source.remove(key).unwrap_or_default(), read));
+            KeySides::new(source.remove(key).unwrap_or_default(), read)
+        });
+        let sides: Vec<KeySides> = sides.collect();
+        let missing = KeyVerdict::Different(FindingClass::MissingEvent);
+        let lacking: Vec<_> = (open.iter().zip(&sides))
+            .filter(|(open, sides)| judge(sides, self.scope, open.suspect.recent) == missing)
+            .map(|(open, sides)| (&open.suspect.key, sides))
+            .collect();
+        let expired = self.cutoff.expired(&self.source, &lacking).await?;
+        for (open, mut sides) in open.iter_mut().zip(sides) {
+            if expired.contains(&open.suspect.key) {
+                // Like a key outside the window: the read model is compared with the business row.
+                sides.log = None;
+                self.unknown += u64::from(std::mem::take(&mut open.suspect.recent));
+            }
+            open.see(sides);
         }
         Ok(())
     }

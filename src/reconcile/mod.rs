@@ -7,12 +7,15 @@
 
 mod check;
 mod compare;
+mod cutoff;
 mod database;
 mod finding;
 mod judge;
+mod key_type;
 mod pipeline;
 mod repair;
 mod report;
+mod row_security;
 pub(crate) mod schedule;
 
 mod verdict;
@@ -25,15 +28,18 @@ pub use verdict::FindingClass;
 use std::time::Duration;
 
 use compare::Comparison;
+use cutoff::Cutoff;
 use database::ComparedDatabase;
 use judge::Judge;
 use pipeline::Pipeline;
 use repair::Repairs;
 use report::RunReport;
+use row_security::with_remedy;
 use verdict::ComparedSides;
 
-use crate::config::Reconciliation;
+use crate::config::{Database, Host, Reconciliation};
 use crate::error::Failure;
+use crate::postgres::transaction_pooler;
 
 /// Suspects that are judged together. So many are also what a run remembers, however many there are.
 const BATCH: usize = 5_000;
@@ -75,10 +81,13 @@ pub async fn run(
     request: &ReconcileRequest,
     tell: impl FnMut(&KeyFinding) -> Result<(), Failure>,
 ) -> Result<RunTotals, Failure> {
-    Run::open(reconciliation, request)
-        .await?
-        .compare(tell)
-        .await
+    let run = async {
+        Run::open(reconciliation, request)
+            .await?
+            .compare(tell)
+            .await
+    };
+    run.await.map_err(with_remedy)
 }
 
 /// A run whose sides have answered.
@@ -93,6 +102,11 @@ impl Run {
         reconciliation: &Reconciliation,
         request: &ReconcileRequest,
     ) -> Result<Self, Failure> {
+        for database in databases(reconciliation) {
+            if let Some(host) = transaction_pooler(database).await? {
+                return Err(pooler_rejected(database, &host));
+            }
+        }
         Ok(Self {
             report: RunReport::begin(reconciliation, request.since, request.patient).await?,
             repairs: Repairs::prepare(reconciliation, request).await?,
@@ -131,8 +145,23 @@ impl Run {
             }
         }
         repairs.tell_refusals();
-        report.finish(comparison.keys).await
+        report.finish(comparison.keys, judge.unknown).await
     }
+}
+
+fn databases(reconciliation: &Reconciliation) -> impl Iterator<Item = &Database> {
+    let read = reconciliation.read.as_ref().map(|read| &read.database);
+    std::iter::once(&reconciliation.database).chain(read)
+}
+
+/// A run depends on session state: its lock, prepared statements, read-only mode. A transaction pooler would
+/// pass all of that on to the application's connections, so it is rejected before any other statement.
+fn pooler_rejected(database: &Database, host: &Host) -> Failure {
+    Failure::config(format!(
+        "{host} is a connection pooler in transaction mode (such as PgBouncer), which reconcile does not \
+         support; point database.hostname and its port at Postgres itself or at a pool in session mode"
+    ))
+    .in_words(database.words())
 }
 
 async fn judge(reconciliation: &Reconciliation) -> Result<Judge, Failure> {
@@ -140,17 +169,22 @@ async fn judge(reconciliation: &Reconciliation) -> Result<Judge, Failure> {
         database,
         log,
         read,
+        row_security,
         ..
     } = reconciliation;
+    let source =
+        ComparedDatabase::open(database, reconciliation.at_source(), *row_security).await?;
     Ok(Judge {
         scope: ComparedSides {
             log: log.is_some(),
             read: read.is_some(),
         },
-        source: ComparedDatabase::open(database, reconciliation.at_source()).await?,
+        cutoff: Cutoff::find(reconciliation, &source).await?,
+        unknown: 0,
+        source,
         read: match read {
             Some(read) => Some((
-                ComparedDatabase::open(&read.database, vec![&read.query]).await?,
+                ComparedDatabase::open(&read.database, vec![&read.query], *row_security).await?,
                 Pipeline::open(database, read, reconciliation.wait).await?,
             )),
             None => None,

@@ -60,7 +60,7 @@ impl Pipeline {
         wait: Duration,
     ) -> Result<Self, Failure> {
         let session = Session::connect(source, "reconcile").await?;
-        let attempt = "ask for the session's process";
+        let attempt = "query the backend PID";
         let row = session.row(attempt, ABOUT).await?;
         Ok(Self {
             backend: number(attempt, row.get(0).unwrap_or_default())?,
@@ -100,13 +100,13 @@ impl Pipeline {
     /// disk with it. `None` when a standby keeps the commit waiting, as it may keep others that are published
     /// already and that nobody sees yet.
     async fn mark(&self, other: &Session) -> Result<Option<Lsn>, Failure> {
-        let attempt = "mark a position in the log";
+        let attempt = "write a marker to the WAL";
         let limit = self.next_wait.max(COMMIT);
         let Ok(row) = timeout(limit, self.session.row(attempt, &mark(self.commit))).await else {
             // `statement_timeout` does not reach a commit. Let go, it holds on this server.
             let cancel = format!("SELECT pg_cancel_backend({})", self.backend);
             other
-                .run("let go of a commit that waits for a standby", &cancel)
+                .run("cancel a commit that waits for a standby", &cancel)
                 .await?;
             return Ok(None);
         };
@@ -123,8 +123,8 @@ impl Pipeline {
                  that they are published from, or start its connector"
             ))),
             Some(slot) if slot.is_lost() => Err(Failure::retriable(format!(
-                "follow events to the read model: the server has given slot {name:?} up, so none come \
-                 through it; start its connector, which says what to do"
+                "follow events to the read model: slot {name:?} was invalidated; start its connector, \
+                 which logs the remedy"
             ))),
             Some(slot) => Ok(slot.confirmed),
         }

@@ -82,7 +82,7 @@ impl Repairs {
             if !wrong.is_empty() {
                 repair
                     .session
-                    .run("keep the repairs", &mark("local"))
+                    .run("flush the repairs", &mark("local"))
                     .await?;
             }
         }
@@ -109,7 +109,7 @@ impl RepairStatement {
         };
         let session = Session::connect(database, "reconcile").await?;
         session.run("prepare repairs", AT_ONCE).await?;
-        session.run("be allowed to write", WRITE).await?;
+        session.run("enable writes", WRITE).await?;
         let attempt = format!("run {property}");
         let prepared = session.prepare(&attempt, statement).await?;
         // One that is missing is better known before the run than after it.

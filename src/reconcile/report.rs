@@ -61,9 +61,7 @@ impl RunReport {
         let session = Session::connect(&reconciliation.database, "reconcile").await?;
         // A report need not wait for a standby that is away.
         let local = format!("SET synchronous_commit = local; {WRITE}");
-        session
-            .run("keep the report on this server", &local)
-            .await?;
+        session.run("configure the report session", &local).await?;
         lock(&session, name, patient).await?;
         let has_table = has_table(&session).await?;
         let window = ago(reconciliation.window);
@@ -117,7 +115,8 @@ impl RunReport {
     }
 
     /// Writes the report and removes old ones. The lock ends with the session.
-    pub(super) async fn finish(mut self, keys: u64) -> Result<RunTotals, Failure> {
+    pub(super) async fn finish(mut self, keys: u64, unknown: u64) -> Result<RunTotals, Failure> {
+        self.totals.unknown = unknown;
         self.totals.keys = keys;
         if !self.has_table {
             tracing::info!(
@@ -139,6 +138,7 @@ impl RunReport {
             keys,
             differences,
             in_flight,
+            ..
         } = &self.totals;
         let counts = [keys, differences, in_flight].map(u64::to_string);
         let values = statement.parameters.iter().map(|parameter| {
@@ -154,7 +154,7 @@ impl RunReport {
             })
         });
         let values: Vec<Option<&str>> = values.collect();
-        let prepared = self.session.prepare("keep the report", &statement).await?;
+        let prepared = self.session.prepare("store the report", &statement).await?;
         prepared.run(&values).await.map(drop)
     }
 }
@@ -169,13 +169,19 @@ fn ago(time: Duration) -> String {
 /// missing would cost a whole run.
 async fn has_table(session: &Session) -> Result<bool, Failure> {
     let sql = "SELECT has_table_privilege(report, 'SELECT') AND has_table_privilege(report, 'INSERT') \
-               AND has_table_privilege(report, 'DELETE') FROM to_regclass('reconcile_report') AS report";
-    let row = session.row("look for the table of reports", sql).await?;
+               AND has_table_privilege(report, 'DELETE'), \
+               row_security_active(report) AND NOT EXISTS (SELECT FROM pg_policy WHERE polrelid = report) \
+               FROM to_regclass('reconcile_report') AS report";
+    let row = session.row("look up table reconcile_report", sql).await?;
     match row.get(0) {
         None => Ok(false),
+        Some(_) if row.get(1) == Some("t") => Err(Failure::config(
+            "store reports: table reconcile_report has row-level security and no policy; create one for \
+             database.user",
+        )),
         Some("t") => Ok(true),
         Some(_) => Err(Failure::config(
-            "keep reports: GRANT SELECT, INSERT, DELETE ON reconcile_report to the user of \
+            "store reports: permission denied; GRANT SELECT, INSERT, DELETE ON reconcile_report to the user of \
              database.user",
         )),
     }
@@ -206,7 +212,7 @@ async fn lock(session: &Session, name: &str, patient: bool) -> Result<(), Failur
         }
         if !patient && began.elapsed() > ENDING {
             return Err(Failure::config(format!(
-                "another run of {name:?} is under way; wait for its end"
+                "another run of {name:?} is in progress; wait until it has finished"
             )));
         }
         sleep(PAUSE).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
-use super::{FindingClass, ReconcileRequest, Run, Since};
+use super::{FindingClass, ReconcileRequest, Run, Since, with_remedy};
 use crate::access::{Access, Logins};
 use crate::config::{Config, Connector, Definition, Reconciliation};
 use crate::control::Control;
@@ -56,7 +56,7 @@ pub(crate) async fn run(
         let reconciliation = access.now();
         telemetry.assigned();
         let outcome = tokio::select! {
-            outcome = once(&reconciliation, &telemetry) => outcome,
+            outcome = once(&reconciliation, &telemetry) => outcome.map_err(with_remedy),
             () = stop.cancelled() => break,
         };
         let wait = match outcome {
@@ -124,6 +124,7 @@ async fn once(reconciliation: &Reconciliation, telemetry: &Telemetry) -> Result<
         keys = totals.keys,
         differences = totals.differences,
         in_flight = totals.in_flight,
+        unknown = totals.unknown,
         "compared"
     );
     telemetry.reconciled(findings.to_vec());
@@ -142,8 +143,8 @@ fn bear(
         return Err(failure);
     }
     match attempt {
-        NEWS => warn!(error = %failure, attempt, "cannot compare, will try again"),
-        _ => debug!(error = %failure, attempt, "could not compare"),
+        NEWS => warn!(error = %failure, attempt, "reconciliation failed; retrying"),
+        _ => debug!(error = %failure, attempt, "reconciliation failed"),
     }
     telemetry.retry();
     telemetry.state(State::Retrying {

@@ -47,6 +47,8 @@ mod poison;
 mod preview;
 mod recipes;
 mod reconcile;
+mod reconcile_hidden;
+mod reconcile_pooler;
 mod reconcile_read;
 mod resend;
 mod rest;

@@ -158,7 +158,7 @@ fn the_example_runs() {
     let checked = run_files(&["check"], &scene.worker(), &[&file]).expect(5);
     checked.says(&[
         "reports are kept",
-        "they fit their databases",
+        "the statements are valid",
         "slot \"debezium\" does not exist",
     ]);
     run_files(&["validate"], &scene.worker(), &[&file]).expect(0);

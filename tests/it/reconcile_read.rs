@@ -393,7 +393,7 @@ fn a_run_that_cannot_compare_says_why_and_leaves_no_report() {
         library.scene.number(waiting) > Some(0)
     });
     let second = reconcile(&library.scene, &[], &file).expect(2);
-    second.says(&["another run of", "is under way"]);
+    second.says(&["another run of", "is in progress"]);
     let reader = Reader::start(&library);
     let mut walpost = walpost.again();
     expect(
@@ -429,7 +429,7 @@ fn a_side_on_a_standby_is_refused() {
             .set("database.port", &standby.port().to_string()),
     ] {
         let refused = reconcile(&library.scene, &[], &file).expect(2);
-        refused.says(&["it is a standby", "name its primary"]);
+        refused.says(&["it is a standby", "connect to its primary"]);
     }
 }
 

@@ -22,5 +22,7 @@ pub(in super::super) static RECONCILE: Family = Family {
         works("reconcile.interval.ms", Kind::Millis(1), "300000", "Time between two runs under `walpost run`."),
         works("reconcile.all.interval.ms", Kind::Millis(0), "0", "Interval of full comparisons under `walpost run`, typically a week; 0 disables them. The last one is looked up in `reconcile_report`."),
         works("reconcile.keep.ms", Kind::Millis(1), "2592000000", "How long reports are kept in `reconcile_report`."),
+        works("reconcile.log.retention.ms", Kind::Millis(0), "0", "How long the outbox retains events, if a job other than `sql/cleanup.sql` deletes them. A key without an event that last changed earlier is unknown, not missing. 0 uses only the cutoff that `sql/cleanup.sql` records."),
+        works("reconcile.row.security", Kind::Flag, "false", "Compare only the rows that row-level security policies show to the role. By default, a policy that may hide rows is an error."),
     ],
 };

@@ -18,6 +18,10 @@ pub struct Reconciliation {
     pub business: Query,
     /// `reconcile.log`.
     pub log: Option<Query>,
+    /// `reconcile.log.retention.ms`.
+    pub log_retention: Option<Duration>,
+    /// `reconcile.row.security`.
+    pub row_security: bool,
     /// `reconcile.repair.log`.
     pub repair_log: Option<Statement>,
     /// `reconcile.read` and all that only it needs.

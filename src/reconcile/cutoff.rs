@@ -1,0 +1,129 @@
+//! How far back the log is complete. Before the cutoff, an absent event may have been deleted by the outbox
+//! cleanup, so it proves nothing.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use super::database::ComparedDatabase;
+use super::row_security::POLICIES_HIDE_NOTHING;
+use super::verdict::KeySides;
+use crate::config::{Query, Reconciliation, Statement};
+use crate::error::Failure;
+
+/// For each outbox that the open transaction reads, also through views: the table in which `sql/cleanup.sql`
+/// records its cutoff, and whether any version of that file is installed.
+const CLEANUP_TABLES: &str = "SELECT DISTINCT to_regclass(relnamespace::regnamespace || '.walpost_cleanup'), \
+    EXISTS (SELECT FROM pg_proc WHERE proname = 'outbox_delete_older_than' AND pronamespace = relnamespace) \
+    FROM pg_locks JOIN pg_class ON oid = relation \
+    WHERE pid = pg_backend_pid() AND relname = 'outbox' AND has_schema_privilege(relnamespace, 'USAGE')";
+
+/// An event carries the start time of its transaction, and its business row often a later time from another
+/// clock. Rows just after the cutoff therefore count as before it: 1 % of the retention, at most 5 minutes.
+const WITH_MARGIN: &str = "max(cutoff + least((recorded_at - cutoff) / 100, interval '5 minutes'))";
+
+/// Where the cutoff of a reconciliation comes from.
+#[derive(Default)]
+pub(super) struct Cutoff {
+    /// Queries for `cutoff, recorded_at`; the latest cutoff counts.
+    sources: Vec<String>,
+    /// The business query uses `:since`, so it can tell when a row last changed.
+    rows_are_dated: bool,
+    /// A cleanup is installed that records no cutoff. Reported once.
+    unrecorded: bool,
+}
+
+impl Cutoff {
+    pub(super) async fn find(
+        reconciliation: &Reconciliation,
+        source: &ComparedDatabase,
+    ) -> Result<Self, Failure> {
+        let mut cutoff = Self::default();
+        if reconciliation.log.is_none() {
+            return Ok(cutoff);
+        }
+        for row in source.inspect(CLEANUP_TABLES).await? {
+            match row.get(0) {
+                // The server has quoted the name.
+                Some(table) => cutoff
+                    .sources
+                    .push(format!("SELECT cutoff, recorded_at FROM {table}")),
+                None => cutoff.unrecorded |= row.get(1) == Some("t"),
+            }
+        }
+        if let Some(ms) = reconciliation
+            .log_retention
+            .as_ref()
+            .map(Duration::as_millis)
+        {
+            cutoff.sources.push(format!(
+                "SELECT now() - interval '{ms} milliseconds', now()"
+            ));
+            cutoff.unrecorded = false;
+        }
+        let business = Statement::new(&reconciliation.business.text, &[Query::SINCE]);
+        cutoff.rows_are_dated = !business.map_err(Failure::internal)?.parameters.is_empty();
+        // A missing privilege should fail `check`, not the middle of a run.
+        cutoff.read(source).await?;
+        Ok(cutoff)
+    }
+
+    async fn read(&self, source: &ComparedDatabase) -> Result<Option<String>, Failure> {
+        if self.sources.is_empty() {
+            return Ok(None);
+        }
+        let sources = self.sources.join(" UNION ALL ");
+        let sql = format!(
+            "SET LOCAL row_security = on; SELECT {WITH_MARGIN} FROM ({sources}) AS c (cutoff, recorded_at); \
+             {POLICIES_HIDE_NOTHING}"
+        );
+        let rows = source
+            .session()
+            .rows("read the outbox cleanup's cutoff", &sql)
+            .await?;
+        let answer = |statement: usize| rows.get(statement)?.get(0);
+        if answer(1) == Some("f") {
+            return Err(Failure::config(
+                "row-level security hides the cutoff; run: CREATE POLICY walpost ON walpost_cleanup FOR SELECT USING (true)",
+            ));
+        }
+        Ok(answer(0).map(str::to_owned))
+    }
+
+    /// Of keys that were just seen to lack an event, those whose event the cleanup may have deleted. The cleanup
+    /// records its cutoff before it deletes, so reading it afterwards also covers one that runs right now.
+    pub(super) async fn expired(
+        &mut self,
+        source: &ComparedDatabase,
+        lacking: &[(&String, &KeySides)],
+    ) -> Result<HashSet<String>, Failure> {
+        if lacking.is_empty() {
+            return Ok(HashSet::new());
+        }
+        if std::mem::take(&mut self.unrecorded) {
+            tracing::warn!(
+                "the installed outbox cleanup records no cutoff, so deleted events are reported as \
+                 MISSING_EVENT; run sql/cleanup.sql again or set reconcile.log.retention.ms"
+            );
+        }
+        let Some(cutoff) = self.read(source).await? else {
+            return Ok(HashSet::new());
+        };
+        let keys: Vec<String> = lacking.iter().map(|(key, _)| (*key).clone()).collect();
+        if !self.rows_are_dated {
+            tracing::warn!(
+                keys = keys.len(),
+                "cannot tell missing events from deleted ones; filter reconcile.business by :since"
+            );
+            return Ok(keys.into_iter().collect());
+        }
+        let changed = source.look(&cutoff, &keys).await?;
+        // An event that was written between the two queries came with a new change, which does not date the
+        // state that was seen first.
+        let expired = lacking.iter().filter(|(key, seen)| {
+            !changed.get(*key).is_some_and(|[business, log]| {
+                business.is_some() && (log.is_none() || *log == seen.log)
+            })
+        });
+        Ok(expired.map(|(key, _)| (*key).clone()).collect())
+    }
+}
