@@ -91,13 +91,42 @@ impl ConsumerGroup {
 
     /// First and next offset of each partition.
     fn ends(&self) -> Result<UnreadRanges, Failure> {
-        let failed = |error: KafkaError| failed(&self.attempt, &error);
-        let mut ends = UnreadRanges::new();
-        for place in self.partitions()? {
-            let marks = self.ends.fetch_watermarks(&place.0, place.1, ANSWER);
-            ends.insert(place, marks.map_err(failed)?);
+        let partitions = self.partitions()?;
+        let first = self.offsets(&partitions, Offset::Beginning)?;
+        let end = self.offsets(&partitions, Offset::End)?;
+        Ok(partitions
+            .into_iter()
+            .zip(first.into_iter().zip(end))
+            .collect())
+    }
+
+    /// Resolves a logical offset in each partition, with one request per broker.
+    fn offsets(&self, partitions: &[TopicPartition], at: Offset) -> Result<Vec<i64>, Failure> {
+        if partitions.is_empty() {
+            return Ok(Vec::new());
         }
-        Ok(ends)
+        let failed = |error: KafkaError| failed(&self.attempt, &error);
+        let mut asked = TopicPartitionList::new();
+        for (topic, partition) in partitions {
+            asked
+                .add_partition_offset(topic, *partition, at)
+                .map_err(failed)?;
+        }
+        // The list is filled in place, so it keeps its order.
+        let answered = self.ends.offsets_for_times(asked, ANSWER).map_err(failed)?;
+        let offsets = answered.elements().into_iter().map(|found| {
+            found.error().map_err(failed)?;
+            match found.offset() {
+                Offset::Offset(offset) => Ok(offset),
+                _ => Err(Failure::retriable(format!(
+                    "{}: no leader returned an offset for {}-{}",
+                    self.attempt,
+                    found.topic(),
+                    found.partition()
+                ))),
+            }
+        });
+        offsets.collect()
     }
 
     fn partitions(&self) -> Result<Vec<TopicPartition>, Failure> {
@@ -109,9 +138,12 @@ impl ConsumerGroup {
         let mut places = Vec::new();
         match &self.topics {
             Topics::Named(names) => {
+                // The client can ask for one topic or for all.
+                let only = names.first().filter(|_| names.len() == 1);
+                let metadata = all(only.map(String::as_str))?;
                 for name in names {
                     let before = places.len();
-                    add(&mut places, &all(Some(name))?, &|found| found == name);
+                    add(&mut places, &metadata, &|found| found == name);
                     if places.len() == before {
                         // It may come with its first event.
                         return Err(Failure::retriable(format!(
