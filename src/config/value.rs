@@ -74,7 +74,7 @@ impl Kind {
             Kind::Placements => placements(text).map(drop),
             Kind::Pairs => pairs(text).map(drop),
             Kind::Listeners => listeners(text).map(drop),
-            Kind::Literal => literal(text),
+            Kind::Literal => Ok(()),
         }
     }
 
@@ -100,7 +100,9 @@ impl Kind {
             Kind::Placements => "list of `column:place[:alias]`".to_owned(),
             Kind::Pairs => "`name=value` pairs separated by `;`".to_owned(),
             Kind::Listeners => "list of `http://host:port` and `https://host:port`".to_owned(),
-            Kind::Literal => "text, number, `true`, `false`, `null`, date or time".to_owned(),
+            Kind::Literal => {
+                "text, number, `true`, `false`, `null`, date, time, list or map".to_owned()
+            }
         }
     }
 }
@@ -335,16 +337,6 @@ fn listener(address: &str) -> Result<Listener, String> {
     })
 }
 
-fn literal(text: &str) -> Result<(), String> {
-    if text.trim_start().starts_with(['[', '{']) {
-        return Err(
-            "a text, a number, true, false, null, a date or a time is expected, no list and no map"
-                .to_owned(),
-        );
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -409,16 +401,6 @@ mod tests {
         assert!(listeners("HTTPS://x:1").unwrap()[0].tls);
         assert!(listeners("tcp://x:1").is_err());
         assert!(listeners("x:1").is_err());
-    }
-
-    #[test]
-    fn a_literal_is_one_value() {
-        for one in ["billing", "12:34", "-1.5", "2024-01-01", "a[0]", ""] {
-            assert_eq!(Kind::Literal.check(one), Ok(()), "{one:?}");
-        }
-        for several in ["[1,2]", " {\"a\":1}", "[a"] {
-            assert!(Kind::Literal.check(several).is_err(), "{several:?}");
-        }
     }
 
     #[test]

@@ -1,7 +1,13 @@
-//! The type that Connect guesses for a text from its looks: a number, a truth value, a moment, or
-//! text.
+//! The type that Connect guesses for a text from its looks.
+//!
+//! A number, a truth value, a moment, or something like JSON with any of these inside; whatever
+//! cannot be read as one of them is text.
+
+mod collections;
 
 use std::sync::Arc;
+
+use collections::{aligned, common_schema, finished_map, untyped};
 
 use super::draft::Part;
 use super::java::Decimal;
@@ -9,34 +15,237 @@ use super::schema::{Kind, Schema};
 use super::types::calendar;
 use super::value::Value;
 
-/// InsertHeader's literal; a list or a map was refused with the configuration.
+/// Lists and maps inside one another, at most; deeper ones stay text.
+const DEPTH_MAX: usize = 100;
+
+/// A value and its schema; `None` is null.
+type Guess = Option<(Schema, Value<'static>)>;
+
+/// The text is not what it began like.
+struct Malformed;
+
+/// InsertHeader's literal: Connect guesses its type from its looks.
 pub(super) fn literal(text: &str) -> Part<'static> {
-    let trimmed = text.trim();
-    // Connect cuts off what follows a number: `12:34` is 12.
-    let head = trimmed.split([':', ',', '{', '}', '[', ']', '"']).next();
-    let guess = match trimmed {
-        "null" => {
-            return Part {
-                schema: None,
-                value: Value::Null,
-            };
-        }
-        "true" | "false" => Some((
-            Schema::new(Kind::Boolean),
-            Value::Boolean(trimmed == "true"),
-        )),
-        _ => moment(trimmed).or_else(|| number(head?.trim_end())),
-    };
-    let (schema, value) = guess.unwrap_or_else(|| {
+    let plain = || {
         (
             Schema::new(Kind::String),
             Value::String(text.to_owned().into()),
         )
-    });
-    Part {
-        schema: Some(Arc::new(schema)),
-        value,
+    };
+    let guess = if text.is_empty() {
+        Some(plain())
+    } else {
+        Tokens::of(text)
+            .top()
+            .unwrap_or_else(|Malformed| Some(plain()))
+    };
+    match guess {
+        None => Part {
+            schema: None,
+            value: Value::Null,
+        },
+        Some((schema, value)) => Part {
+            schema: Some(Arc::new(schema)),
+            value,
+        },
     }
+}
+
+/// A text cut at its delimiters, with one token of look-ahead.
+struct Tokens<'t> {
+    text: &'t str,
+    at: usize,
+    peeked: Option<&'t str>,
+}
+
+impl<'t> Tokens<'t> {
+    fn of(text: &'t str) -> Self {
+        Self {
+            text,
+            at: 0,
+            peeked: None,
+        }
+    }
+
+    fn mark(&self) -> usize {
+        self.at - self.peeked.map_or(0, str::len)
+    }
+
+    fn rewind(&mut self, mark: usize) {
+        self.at = mark;
+        self.peeked = None;
+    }
+
+    fn has_next(&self) -> bool {
+        self.peeked.is_some() || self.at < self.text.len()
+    }
+
+    fn next(&mut self) -> &'t str {
+        self.peeked.take().unwrap_or_else(|| self.cut())
+    }
+
+    /// The next token: a delimiter, or all up to one that no backslash precedes.
+    fn cut(&mut self) -> &'t str {
+        let rest = &self.text[self.at..];
+        let mut escaped = false;
+        let end = rest.char_indices().find_map(|(at, character)| {
+            let ends = !escaped && ":,{}[]\"".contains(character);
+            escaped = character == '\\' && !escaped;
+            ends.then_some(at.max(1))
+        });
+        let token = &rest[..end.unwrap_or(rest.len())];
+        self.at += token.len();
+        token
+    }
+
+    /// Takes the next token if it is this one; blank tokens are passed over.
+    fn takes(&mut self, expected: &str) -> bool {
+        if !self.has_next() {
+            return false;
+        }
+        let mut token = self.next();
+        while token.trim().is_empty() && self.at < self.text.len() {
+            token = self.cut();
+        }
+        let found = token.trim() == expected;
+        if !found {
+            self.peeked = Some(token);
+        }
+        found
+    }
+
+    /// Takes a word, which at the top must be the last.
+    fn takes_word(&mut self, word: &str, depth: usize) -> bool {
+        let mark = self.mark();
+        if self.takes(word) && (depth > 0 || !self.has_next()) {
+            return true;
+        }
+        self.rewind(mark);
+        false
+    }
+
+    fn top(&mut self) -> Result<Guess, Malformed> {
+        self.value(0)
+    }
+
+    fn value(&mut self, depth: usize) -> Result<Guess, Malformed> {
+        if !self.has_next() {
+            return Ok(None);
+        }
+        if depth > DEPTH_MAX {
+            return Err(Malformed);
+        }
+        if depth > 0 && self.takes("\"") {
+            return Ok(Some(self.quoted()));
+        }
+        if self.takes_word("null", depth) {
+            return Ok(None);
+        }
+        for (word, value) in [("true", true), ("false", false)] {
+            if self.takes_word(word, depth) {
+                return Ok(Some((Schema::new(Kind::Boolean), Value::Boolean(value))));
+            }
+        }
+        if self.takes("[") {
+            return self.list(depth).map(Some);
+        }
+        if self.takes("{") {
+            return self.map(depth).map(Some);
+        }
+        let token = self.next();
+        self.scalar(token).map(Some).ok_or(Malformed)
+    }
+
+    /// Up to the closing quote: a moment, or text with its backslashes.
+    fn quoted(&mut self) -> (Schema, Value<'static>) {
+        let mut content = String::new();
+        while self.has_next() && !self.takes("\"") {
+            content.push_str(self.next());
+        }
+        moment(&content)
+            .unwrap_or_else(|| (Schema::new(Kind::String), Value::String(content.into())))
+    }
+
+    fn list(&mut self, depth: usize) -> Result<(Schema, Value<'static>), Malformed> {
+        let (mut items, mut common) = (Vec::new(), None);
+        while self.has_next() {
+            if self.takes("]") {
+                let Some(item) = common else {
+                    return Ok((untyped(), Value::List(items)));
+                };
+                let items = items.into_iter().map(|value| aligned(&item, value));
+                let items = items.collect::<Result<_, _>>()?;
+                let schema = Schema::new(Kind::Array(Arc::new(item)));
+                return Ok((schema, Value::List(items)));
+            }
+            if self.takes(",") {
+                return Err(Malformed);
+            }
+            let (schema, value) = apart(self.value(depth + 1)?);
+            common = common_schema(common, schema);
+            items.push(value);
+            let mark = self.mark();
+            if self.takes("]") {
+                self.rewind(mark);
+            } else if !self.takes(",") {
+                return Err(Malformed);
+            }
+        }
+        Err(Malformed)
+    }
+
+    fn map(&mut self, depth: usize) -> Result<(Schema, Value<'static>), Malformed> {
+        let mut entries: Vec<(Value<'static>, Value<'static>)> = Vec::new();
+        let (mut keys, mut values) = (None, None);
+        while self.has_next() {
+            if self.takes("}") {
+                return finished_map(entries, keys, values);
+            }
+            if self.takes(",") {
+                return Err(Malformed);
+            }
+            let (key_schema, key) = self.value(depth + 1)?.ok_or(Malformed)?;
+            if !self.takes(":") {
+                return Err(Malformed);
+            }
+            let (schema, value) = apart(self.value(depth + 1)?);
+            match entries.iter_mut().find(|(known, _)| *known == key) {
+                Some(entry) => entry.1 = value,
+                None => entries.push((key, value)),
+            }
+            self.takes(",");
+            keys = common_schema(keys, Some(key_schema));
+            values = common_schema(values, schema);
+        }
+        Err(Malformed)
+    }
+
+    /// A moment or a number. What follows it is cut off.
+    fn scalar(&mut self, token: &str) -> Option<(Schema, Value<'static>)> {
+        let token = token.trim();
+        if token.starts_with(|first: char| first.is_ascii_digit()) {
+            // The colons of a clock have made five tokens of it.
+            let mark = self.mark();
+            let mut whole = token.to_owned();
+            let mut missing = false;
+            for _ in 0..4 {
+                missing |= !self.has_next();
+                whole.push_str(self.next());
+            }
+            if !missing && let Some(found) = moment(&whole) {
+                return Some(found);
+            }
+            self.rewind(mark);
+            if let Some(found) = moment(token) {
+                return Some(found);
+            }
+        }
+        number(token)
+    }
+}
+
+fn apart(guess: Guess) -> (Option<Schema>, Value<'static>) {
+    guess.map_or((None, Value::Null), |(schema, value)| (Some(schema), value))
 }
 
 /// A date, a time or both, of exactly the length that Connect writes them in.
@@ -109,10 +318,11 @@ fn fraction(decimal: Decimal) -> (Kind, Value<'static>) {
         },
     }
 }
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Converter;
+    use crate::outbox::convert;
 
     #[test]
     fn a_literal_has_the_smallest_type_that_holds_it() {
@@ -136,6 +346,33 @@ mod tests {
         ] {
             assert_eq!(literal(text).value, expected, "{text:?}");
         }
+    }
+
+    #[test]
+    fn lists_and_maps_settle_on_one_type_or_stay_text() {
+        let header = |text: &str| {
+            let bytes = convert::convert(&Converter::SimpleHeader, None, literal(text).value);
+            String::from_utf8(bytes.ok().flatten().unwrap().into_owned()).unwrap()
+        };
+        for (text, expected) in [
+            ("[ 1 , 2.5 ]", "[1.0,2.5]"),
+            ("[1,\"a\"]", "[1,\"a\"]"),
+            ("[1, null]", "[1, null]"),
+            ("[\"a\",\"b\",]", "[\"a\",\"b\"]"),
+            ("[,1]", "[,1]"),
+            ("[a,b]", "[a,b]"),
+            ("{ \"a\" : [1] }", "{\"a\":[1]}"),
+            ("{1:2}", "{1:2}"),
+            ("{a:1}", "{a:1}"),
+            ("[\"2020-01-01\"]", "[2020-01-01]"),
+            ("\"x\"", "\"x\""),
+        ] {
+            assert_eq!(header(text), expected, "{text:?}");
+        }
+        assert_eq!(
+            literal(&"[".repeat(100_000)).value,
+            Value::String("[".repeat(100_000).into())
+        );
     }
 
     proptest::proptest! {
