@@ -52,6 +52,7 @@ pub(super) fn assemble(
         .map(|settings| connector(settings, &worker_settings, &worker, &mut findings))
         .collect();
     refuse_sharing(&connectors, &mut findings);
+    super::unused::excuse(&worker, &connectors, &mut findings);
     if !findings.problems.is_empty() {
         return Err(findings.into_problems());
     }

@@ -36,6 +36,7 @@ mod statement;
 mod topics;
 mod transforms;
 mod unknown;
+mod unused;
 mod validated;
 mod validation;
 mod value;
