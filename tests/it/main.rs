@@ -80,3 +80,4 @@ mod topics;
 mod traces;
 mod transcript;
 mod unsendable;
+mod upgrade;

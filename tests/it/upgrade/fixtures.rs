@@ -1,0 +1,179 @@
+//! Saves what a release stored in Kafka and Postgres, and restores it unchanged on new servers.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use rdkafka::ClientConfig;
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::scenario;
+use crate::support::postgres::Shutdown;
+use crate::support::{Postgres, Record, Scene, consumer, wait};
+
+const TABLES: [&str; 5] = [
+    "inbox",
+    "inbox_aggregate",
+    "inbox_waiting",
+    "effect",
+    "reconcile_report",
+];
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    name: String,
+    system_id: i64,
+    tables: BTreeMap<String, Value>,
+    topics: BTreeMap<String, Vec<TextRecord>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct TextRecord {
+    key: Option<String>,
+    value: Option<String>,
+    headers: Vec<(String, Option<String>)>,
+}
+
+impl From<Record> for TextRecord {
+    fn from(record: Record) -> Self {
+        let text = |bytes: Option<Vec<u8>>| bytes.map(|bytes| String::from_utf8(bytes).unwrap());
+        let headers = record.headers.into_iter();
+        Self {
+            key: text(record.key),
+            value: text(record.value),
+            headers: headers.map(|(name, value)| (name, text(value))).collect(),
+        }
+    }
+}
+
+pub(super) fn save(scene: &mut Scene, release: &Path) {
+    let mut stored = Stored {
+        name: scene.name.clone(),
+        system_id: scene
+            .number("select system_identifier from pg_control_system()")
+            .unwrap(),
+        tables: BTreeMap::new(),
+        topics: BTreeMap::new(),
+    };
+    for table in TABLES.iter().filter(|_| scenario::has_sinks(release)) {
+        let rows = scene
+            .client()
+            .query_one(&format!("select json_agg(t)::text from {table} t"), &[]);
+        stored.tables.insert(
+            (*table).to_owned(),
+            serde_json::from_str(rows.unwrap().get(0)).unwrap(),
+        );
+    }
+    for topic in scene.kafka.topics().into_keys() {
+        // The internal topics and the sink's input, not what the sources published.
+        if topic.starts_with(&format!("{}-", scene.name)) || topic == scene.topic("loan") {
+            let records = consumer::read(&scene.kafka.bootstrap(), &[&topic]);
+            stored
+                .topics
+                .insert(topic, records.into_iter().map(TextRecord::from).collect());
+        }
+    }
+    fs::write(
+        release.join("stored.json"),
+        serde_json::to_string_pretty(&stored).unwrap() + "\n",
+    )
+    .unwrap();
+}
+
+pub(super) fn restore(release: &Path) -> Scene {
+    let stored: Stored =
+        serde_json::from_slice(&fs::read(release.join("stored.json")).unwrap()).unwrap();
+    let postgres = Postgres::private(&[]);
+    postgres.stop(Shutdown::Fast);
+    set_system_id(postgres.folder(), stored.system_id);
+    postgres.start();
+    let mut scene = scenario::database(postgres, &stored.name, release);
+    for (table, rows) in &stored.tables {
+        let insert = format!(
+            "insert into {table} select * from json_populate_recordset(null::{table}, $1::text::json)"
+        );
+        scene
+            .client()
+            .execute(&insert, &[&rows.to_string()])
+            .unwrap();
+    }
+    for (topic, records) in &stored.topics {
+        let compacted = ["-offsets", "-configs", "-status"]
+            .iter()
+            .any(|end| topic.ends_with(end));
+        let policy = if compacted { "compact" } else { "delete" };
+        scene
+            .kafka
+            .create_topic(topic, 1, &[("cleanup.policy", policy)]);
+        produce(&scene, topic, records);
+    }
+    scene
+}
+
+/// Appends version 2 of aggregate A to the sink's topic.
+pub(super) fn produce_missing_version(scene: &Scene) {
+    let headers =
+        [("id", "A2"), ("version", "2")].map(|(name, value)| (name.into(), Some(value.into())));
+    let record = TextRecord {
+        key: Some("A".into()),
+        value: Some("{}".into()),
+        headers: headers.into(),
+    };
+    produce(scene, &scene.topic("loan"), &[record]);
+}
+
+fn produce(scene: &Scene, topic: &str, records: &[TextRecord]) {
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", scene.kafka.bootstrap())
+        .set("max.in.flight", "1")
+        .create()
+        .unwrap();
+    for saved in records {
+        let headers = saved
+            .headers
+            .iter()
+            .fold(OwnedHeaders::new(), |headers, (key, value)| {
+                headers.insert(Header {
+                    key,
+                    value: value.as_deref(),
+                })
+            });
+        let mut record = BaseRecord::<str, str>::to(topic).headers(headers);
+        (record.key, record.payload) = (saved.key.as_deref(), saved.value.as_deref());
+        producer.send(record).map_err(|(error, _)| error).unwrap();
+    }
+    producer.flush(wait::SOON).unwrap();
+}
+
+/// An offset is valid only on the cluster that it names, and `initdb` cannot be given an identifier. It is
+/// stored at the start of `pg_control`, before a CRC-32C, and in the header of each WAL segment.
+fn set_system_id(data: &Path, id: i64) {
+    let crc = |bytes: &[u8]| {
+        let shift = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0x82F6_3B78);
+        let sum = bytes
+            .iter()
+            .fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift));
+        (!sum).to_ne_bytes()
+    };
+    let path = data.join("global/pg_control");
+    let mut control = fs::read(&path).unwrap();
+    // The length depends on the version.
+    let end = (8..512)
+        .find(|&end| control[end..end + 4] == crc(&control[..end]))
+        .unwrap();
+    control[..8].copy_from_slice(&id.to_ne_bytes());
+    let sum = crc(&control[..end]);
+    control[end..end + 4].copy_from_slice(&sum);
+    fs::write(path, control).unwrap();
+    let entries = fs::read_dir(data.join("pg_wal"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    for segment in entries.filter(|path| path.is_file()) {
+        let segment = fs::File::options().write(true).open(segment).unwrap();
+        segment.write_all_at(&id.to_ne_bytes(), 24).unwrap();
+    }
+}

@@ -1,0 +1,222 @@
+//! A deployment that uses every store and endpoint. `release` is a directory with the `sql/` to install.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::reconcile::reconciliation;
+use crate::sink::{EFFECT, VIEW, Writer};
+use crate::support::command::run_files;
+use crate::support::connector::write_files;
+use crate::support::{
+    Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup, http, random, wait,
+};
+use crate::takeover::distributed;
+
+/// The files of `sql/` that define tables and functions, beside the outbox itself.
+pub(super) const KIT: [&str; 5] = [
+    "cleanup.sql",
+    "guards.sql",
+    "inbox.sql",
+    "message.sql",
+    "reconcile.sql",
+];
+
+/// Sinks, reconcile and cluster mode came together with the inbox.
+pub(super) fn has_sinks(release: &Path) -> bool {
+    release.join("sql/inbox.sql").exists()
+}
+
+pub(super) fn install(scene: &mut Scene, release: &Path, outbox: &str) {
+    scene.sql(&fs::read_to_string(release.join("sql").join(outbox)).unwrap());
+    for file in KIT.map(|name| release.join("sql").join(name)) {
+        if file.exists() {
+            scene.sql(&fs::read_to_string(file).unwrap());
+        }
+    }
+}
+
+/// A database of this name, since stored offsets name theirs.
+pub(super) fn database(postgres: Arc<Postgres>, name: &str, release: &Path) -> Scene {
+    let mut scene = Scene::bare("upgrade", postgres, Kafka::shared());
+    scene.sql(&format!("create database {name}"));
+    name.clone_into(&mut scene.name);
+    scene.reconnect();
+    install(&mut scene, release, "outbox.sql");
+    scene.sql("alter table outbox alter type set default 'T'");
+    scene.sql(VIEW);
+    scene.sql(&format!("create publication {name} for table outbox"));
+    scene
+}
+
+/// Recorded offsets lie in the WAL segment that starts here, far beyond the LSN of a new server.
+pub(super) const RECORDED_LSN: i64 = 0x800_0000;
+
+pub(super) fn advance_wal(scene: &mut Scene, lsn: i64) {
+    while scene.position() < lsn {
+        scene.sql("select txid_current(), pg_switch_wal()");
+    }
+}
+
+fn with_dlq(connector: Connector) -> Connector {
+    let topic = format!("{}-dlq", connector.name);
+    connector
+        .set("errors.tolerance", "all")
+        .set("errors.deadletterqueue.topic.name", &topic)
+}
+
+pub(super) fn source(scene: &Scene) -> Connector {
+    with_dlq(scene.connector()).set("errors.deadletterqueue.order", "aggregate")
+}
+
+/// Another source of the same outbox, which publishes to the topic of aggregate type `store`.
+pub(super) fn other_source(scene: &Scene, store: &str) -> Connector {
+    let name = format!("{}_{store}", scene.name);
+    let connector = scene.connector().named(&name).set("slot.name", &name);
+    connector.router("route.topic.replacement", &scene.topic(store))
+}
+
+pub(super) fn sink(scene: &Scene) -> Connector {
+    with_dlq(crate::sink::sink(scene, EFFECT)).set("apply.versions", "delta")
+}
+
+/// Finds one difference. Only its first run ever compares all keys.
+pub(super) fn reconciler(scene: &Scene) -> Connector {
+    const CENTURY: &str = "3153600000000";
+    reconciliation(scene, "SELECT 'k' AS key, 1 AS version, 'A' AS state")
+        .named(&format!("{}-reconcile", scene.name))
+        .set(
+            "reconcile.log",
+            "SELECT 'k' AS key, 1 AS version, 'B' AS state",
+        )
+        .set("reconcile.all.interval.ms", CENTURY)
+        .set("reconcile.keep.ms", CENTURY)
+}
+
+/// A worker in cluster mode. The server's port differs from run to run, so it stays out of the config topic.
+pub(super) fn cluster_worker(scene: &Scene) -> Walpost {
+    let worker: Worker = distributed(scene)
+        .set("status.storage.partitions", "1")
+        .set("config.providers", "env")
+        .set(
+            "config.providers.env.class",
+            "org.apache.kafka.common.config.provider.EnvVarConfigProvider",
+        );
+    let port = scene.postgres.port().to_string();
+    let mut walpost = Walpost::start_files(write_files(&worker, &[]), &[("DB_PORT", &port)]);
+    wait::until("the config topic is read", wait::SOON, || {
+        walpost.get("/connectors").status == 200
+    });
+    walpost
+}
+
+pub(super) fn request(walpost: &mut Walpost, method: &str, path: &str, body: &str) -> http::Answer {
+    let json = [("Content-Type", "application/json")];
+    http::send(walpost.port(), method, path, &json, body).unwrap()
+}
+
+#[track_caller]
+pub(super) fn wait_body(walpost: &mut Walpost, path: &str, text: &str) {
+    wait::until(&format!("{path} has {text}"), wait::SOON, || {
+        walpost.get(path).body.contains(text)
+    });
+}
+
+pub(super) struct Deployment {
+    pub(super) scene: Scene,
+    pub(super) walpost: Walpost,
+    /// Each connector with its kind.
+    pub(super) connectors: Vec<(&'static str, Connector)>,
+}
+
+impl Deployment {
+    /// Leaves in the source's DLQ: event 2 (invalid topic name), 3 (blocked behind it) and 4 (discarded). In the sink,
+    /// U1 and A1 are applied, A3 waits for A2, and B1 is in the DLQ.
+    pub(super) fn run(release: &Path) -> Self {
+        let mut scene = database(Postgres::private(&[]), &random::name("release"), release);
+        advance_wal(&mut scene, RECORDED_LSN);
+        let misrouted = source(&scene).router("route.by.field", "type");
+        let mut connectors = vec![("source", misrouted.clone())];
+        if has_sinks(release) {
+            scene.sql("alter table effect add check (status <> 'LOST')");
+            let writer = Writer::new(&scene, 1);
+            for (id, version, status) in [
+                ("U1", 0, "OK"),
+                ("A1", 1, "OK"),
+                ("A3", 3, "OK"),
+                ("B1", 1, "LOST"),
+            ] {
+                writer.send(
+                    id,
+                    &id[..1],
+                    version,
+                    &format!(r#"{{"status": "{status}"}}"#),
+                );
+            }
+            writer.flush();
+            connectors.extend([("sink", sink(&scene)), ("reconcile", reconciler(&scene))]);
+        }
+        let files: Vec<&Connector> = connectors.iter().map(|(_, file)| file).collect();
+        let mut walpost = Walpost::start(&scene.worker(), &files).allowing("dead-letter");
+        walpost.wait_ready();
+        walpost.wait_streaming();
+        for (key, n, kind) in [("a", 1, "T"), ("a", 2, "?"), ("a", 3, "T"), ("b", 4, "?")] {
+            scene.sql(&format!(
+                "insert into outbox (aggregatetype, aggregateid, type, payload)
+                 values ('order', '{key}', '{kind}', jsonb_build_object('n', {n}))"
+            ));
+        }
+        let position = scene.position();
+        scene.wait_confirmed(position);
+        run_files(
+            &["dlq", "discard", "--aggregate", "b"],
+            &scene.worker(),
+            &[&misrouted],
+        )
+        .expect(0);
+        if has_sinks(release) {
+            wait_body(
+                &mut walpost,
+                &format!("/connectors/{}/dead-letters", sink(&scene).name),
+                "B1",
+            );
+            wait_body(&mut walpost, "/metrics", "MISMATCH_WRITE");
+        }
+        Self {
+            scene,
+            walpost,
+            connectors,
+        }
+    }
+}
+
+/// Writes an offsets file into `release`, and leaves a paused connector in the config topic.
+pub(super) fn run_other_stores(scene: &mut Scene, release: &Path) {
+    let file = cleanup::folder("offsets").join("offsets");
+    let mut walpost = Walpost::start(
+        &scene.worker().positions_in(&file),
+        &[&other_source(scene, "file")],
+    );
+    walpost.wait_streaming();
+    scene.event("c", 5);
+    scene.tail("file").at_least(5);
+    walpost.stop();
+    fs::copy(file, release.join("offsets")).unwrap();
+    if has_sinks(release) {
+        let mut walpost = cluster_worker(scene);
+        let connector = other_source(scene, "cluster").set("database.port", "${env:DB_PORT}");
+        let created = request(&mut walpost, "POST", "/connectors", &connector.json());
+        assert_eq!(created.status, 201, "{created:?}");
+        let path = format!("/connectors/{}", connector.name);
+        scene.tail("cluster").at_least(5);
+        walpost.wait_streaming();
+        wait_body(
+            &mut walpost,
+            &format!("{path}/topics"),
+            &scene.topic("cluster"),
+        );
+        request(&mut walpost, "PUT", &format!("{path}/pause"), "");
+        wait_body(&mut walpost, &format!("{path}/status"), "PAUSED");
+        walpost.stop();
+    }
+}

@@ -1,0 +1,133 @@
+//! This build resumes from everything that a release stored.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::scenario::{self, RECORDED_LSN, other_source, request, wait_body};
+use super::{fixtures, releases, root, surface};
+use crate::support::command::run_files;
+use crate::support::{Scene, Walpost, cleanup, wait};
+
+#[test]
+fn stored_state_of_every_release_is_resumed() {
+    for release in releases() {
+        let mut scene = fixtures::restore(&release);
+        for store in ["", "_file", "_cluster"] {
+            let slot = format!("{}{store}", scene.name);
+            scene.sql(&format!(
+                "select pg_create_logical_replication_slot('{slot}', 'pgoutput')"
+            ));
+        }
+        // The slots hold event 10, but the stored offsets are past it.
+        scene.event("c", 10);
+        assert!(scene.position() < RECORDED_LSN);
+        scenario::advance_wal(&mut scene, RECORDED_LSN + 0x100_0000);
+        scene.event("a", 11);
+        scene.event("b", 12);
+        offsets_topic_and_dlq(&scene);
+        offsets_file(&scene, &release);
+        if scenario::has_sinks(&release) {
+            config_and_status_topics(&scene);
+            inbox_and_reports(&mut scene);
+        }
+    }
+}
+
+#[track_caller]
+fn expect_events(scene: &Scene, aggregate: &str, expected: &[i64]) {
+    let mut tail = scene.tail(aggregate);
+    let records = tail.exactly(expected.len(), Duration::from_millis(200));
+    let numbers: Vec<_> = records
+        .iter()
+        .filter_map(|record| record.json()["n"].as_i64())
+        .collect();
+    assert_eq!(numbers, expected);
+}
+
+fn offsets_topic_and_dlq(scene: &Scene) {
+    let source = scenario::source(scene);
+    let mut walpost = Walpost::start(&scene.worker(), &[&source]).allowing("dead-letter");
+    // Aggregate a is still blocked; b was released by the discard.
+    expect_events(scene, "order", &[12]);
+    walpost.stop();
+    run_files(&["dlq", "replay", "--all"], &scene.worker(), &[&source]).expect(0);
+    expect_events(scene, "order", &[12, 2, 3, 11]);
+}
+
+fn offsets_file(scene: &Scene, release: &Path) {
+    let file = cleanup::folder("offsets").join("offsets");
+    std::fs::copy(release.join("offsets"), &file).unwrap();
+    let mut walpost = Walpost::start(
+        &scene.worker().positions_in(&file),
+        &[&other_source(scene, "file")],
+    );
+    expect_events(scene, "file", &[11, 12]);
+    walpost.stop();
+}
+
+fn config_and_status_topics(scene: &Scene) {
+    let mut walpost = scenario::cluster_worker(scene);
+    let path = format!("/connectors/{}_cluster", scene.name);
+    wait_body(&mut walpost, &format!("{path}/status"), "PAUSED");
+    wait_body(
+        &mut walpost,
+        &format!("{path}/topics"),
+        &scene.topic("cluster"),
+    );
+    assert!(scene.records("cluster").is_empty());
+    request(&mut walpost, "PUT", &format!("{path}/resume"), "");
+    expect_events(scene, "cluster", &[11, 12]);
+    walpost.stop();
+}
+
+/// The consumer group has no offsets, so only the release's inbox rows prevent duplicates.
+fn inbox_and_reports(scene: &mut Scene) {
+    let sink = scenario::sink(scene);
+    run_files(&["dlq", "replay", "--all"], &scene.worker(), &[&sink]).expect(0);
+    assert_eq!(
+        scene.number("select count(*) from effect where event_id = 'B1'"),
+        Some(1)
+    );
+    // That ran on the release's SQL; the rest runs after an update.
+    scenario::install(scene, root(), "outbox.sql");
+    fixtures::produce_missing_version(scene);
+    let reports = "select count(*) from reconcile_report";
+    let recorded = scene.number(reports);
+    let mut walpost = Walpost::start(&scene.worker(), &[&sink, &scenario::reconciler(scene)]);
+    crate::sink::expect_effects(scene, 5);
+    wait::until("a report is added", wait::SOON, || {
+        scene.number(reports) > recorded
+    });
+    assert_eq!(
+        scene.number(&format!("{reports} where since = '-infinity'")),
+        Some(1)
+    );
+    walpost.stop();
+}
+
+#[test]
+fn the_sql_of_every_release_is_updated_in_place() {
+    for outbox in ["outbox.sql", "outbox_partitioned.sql"] {
+        let mut fresh = crate::resend::scene(&[]);
+        scenario::install(&mut fresh, root(), outbox);
+        let fresh = surface::sql(&mut fresh);
+        for release in releases() {
+            let mut scene = crate::resend::scene(&[]);
+            scenario::install(&mut scene, &release, outbox);
+            let before = surface::sql(&mut scene);
+            assert!(before.is_subset(&fresh), "{:?}", before.difference(&fresh));
+            scene.sql(
+                "insert into outbox (aggregatetype, aggregateid, type, created_at)
+                 values ('order', 'old', 'T', now() - interval '9 days'), ('order', 'new', 'T', now())",
+            );
+            scenario::install(&mut scene, root(), outbox);
+            assert_eq!(surface::sql(&mut scene), fresh);
+            assert_eq!(scene.number("select count(*) from outbox"), Some(2));
+            scene.sql("call outbox_delete_older_than('3 days')");
+            assert_eq!(
+                scene.number("select count(outbox_resend(id)) from outbox"),
+                Some(1)
+            );
+        }
+    }
+}

@@ -1,0 +1,155 @@
+-- Guards for tables of your own: against illegal transitions, and changes without their event.
+--
+-- Requires: nothing for the first of them, outbox.sql or outbox_partitioned.sql for the second.
+-- Run as:   the owner of the outbox, if there is one. This file only installs; the triggers are yours to create.
+--
+-- 1. Transitions. The arguments are the column and what may follow what; everything else is refused
+--    with SQLSTATE WP002. To stay in a state is always allowed, and a state that nothing follows is
+--    terminal.
+--
+--      CREATE TRIGGER loan_states BEFORE UPDATE OF status ON loan FOR EACH ROW
+--        EXECUTE FUNCTION state_guard('status', 'CREATED>APPROVED', 'CREATED>CANCELLED',
+--                                     'APPROVED>RETURNED');
+--
+-- 2. A change without its event, found when its transaction commits. The arguments are the event's
+--    aggregate type, the column with the aggregate's id, and what to do:
+--
+--      CREATE CONSTRAINT TRIGGER orders_expect AFTER INSERT OR UPDATE OF status OR DELETE ON orders
+--        DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION outbox_expect('order', 'id');
+--
+--    report (the default) adds an event of aggregate type missing-event to the transaction, with the
+--    same key and {"table": "orders", "operation": "INSERT"}; one for each aggregate. refuse fails
+--    the commit with SQLSTATE WP003. Either needs the event's row to be there until the commit, with
+--    created_at left to its default. Each changed row costs the writer a look into the outbox:
+--    disable the trigger for bulk loads.
+
+-- The row is the one that is about to change, under its lock: of two writers at once the second is
+-- held to what the first one left.
+CREATE OR REPLACE FUNCTION state_guard()
+RETURNS trigger
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    before text;
+    after  text;
+BEGIN
+    EXECUTE format('SELECT ($1).%1$I::text, ($2).%1$I::text', TG_ARGV[0])
+        INTO before, after USING OLD, NEW;
+    IF before IS DISTINCT FROM after
+       AND (format('%s>%s', before, after) = ANY (TG_ARGV[1:])) IS NOT TRUE
+    THEN
+        RAISE EXCEPTION '%.% cannot go from "%" to "%"', TG_TABLE_NAME, TG_ARGV[0], before, after
+            USING ERRCODE = 'WP002', TABLE = TG_TABLE_NAME, CONSTRAINT = TG_NAME;
+    END IF;
+    RETURN NEW;
+END
+$$;
+
+-- For outbox_expect, as in cleanup.sql.
+DO $$
+BEGIN
+    IF to_regclass('outbox') IS NOT NULL THEN
+        IF NOT EXISTS (
+            SELECT FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'resend'
+        ) THEN
+            RAISE EXCEPTION 'outbox is of an earlier version; run outbox.sql again first';
+        END IF;
+        CREATE INDEX IF NOT EXISTS outbox_created_at_aggregateid ON outbox (created_at, aggregateid);
+        DROP INDEX IF EXISTS outbox_created_at;
+    END IF;
+END
+$$;
+
+-- It runs with its owner's rights, since whoever forgets the event may know nothing of the outbox. So
+-- nothing in it may lead to somebody else's function: no cast of the key, whose type may be theirs,
+-- and no name that a better match in an open schema could take.
+CREATE OR REPLACE FUNCTION outbox_expect()
+RETURNS trigger
+LANGUAGE plpgsql
+SECURITY DEFINER
+AS $$
+DECLARE
+    expected text := TG_ARGV[0];
+    action   text := coalesce(TG_ARGV[2], 'report');
+    key      text;
+    padded   text;
+    key_type oid;
+    changed  text;
+BEGIN
+    IF action NOT IN ('report', 'refuse') THEN
+        RAISE EXCEPTION 'argument 3 of outbox_expect must be report or refuse, not "%"', action
+            USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    IF TG_OP = 'DELETE' THEN
+        NEW := OLD;
+    ELSIF TG_OP = 'UPDATE' AND OLD OPERATOR(pg_catalog.*=) NEW THEN
+        RETURN NULL;
+    END IF;
+    EXECUTE pg_catalog.format(
+        'SELECT pg_catalog.format(''%%s'', ($1).%1$I), pg_catalog.pg_typeof(($1).%1$I)',
+        TG_ARGV[1]
+    ) INTO key, key_type USING NEW;
+    -- Blanks that only fill a char(n) may be lost on the way into the event.
+    IF key_type = 'character'::regtype::oid THEN
+        padded := key;
+        key := pg_catalog.rtrim(key, ' ');
+    END IF;
+
+    -- An event that is sent again tells nothing of this change.
+    IF EXISTS (
+        SELECT FROM outbox
+        WHERE created_at = now() AND aggregateid::text IN (key, padded)
+          AND aggregatetype::text = expected AND resend IS NOT TRUE
+    ) THEN
+        RETURN NULL;
+    END IF;
+    IF key = '' AND EXISTS (
+        SELECT FROM pg_attribute
+        WHERE attrelid = TG_RELID AND attname = TG_ARGV[1] AND attgenerated = 'v'
+    ) THEN
+        RAISE EXCEPTION 'argument 2 of outbox_expect, column "%" of "%", is generated when it is read, which a trigger does not see',
+                TG_ARGV[1], TG_TABLE_NAME
+            USING ERRCODE = 'invalid_parameter_value', HINT = 'Make it STORED.';
+    END IF;
+    IF action = 'refuse' THEN
+        RAISE EXCEPTION '% on "%" without an event of aggregate type "%"',
+                TG_OP, TG_TABLE_NAME, expected
+            USING ERRCODE = 'WP003', TABLE = TG_TABLE_NAME, CONSTRAINT = TG_NAME,
+                  HINT = 'Insert the event into the outbox in the same transaction.';
+    END IF;
+    IF NOT EXISTS (
+        SELECT FROM outbox
+        WHERE created_at = now() AND aggregateid::text = key
+          AND aggregatetype::text = 'missing-event' AND type::text = expected
+    ) THEN
+        -- A partition goes by the name of its table.
+        SELECT relname INTO changed FROM pg_class
+        WHERE oid = coalesce(pg_catalog.pg_partition_root(TG_RELID)::oid, TG_RELID);
+        -- Literals fit columns of any type.
+        EXECUTE pg_catalog.format(
+            'INSERT INTO outbox (id, aggregatetype, aggregateid, type, payload) VALUES (%L, %L, %L, %L, %L)',
+            gen_random_uuid(), 'missing-event', key, expected,
+            pg_catalog.jsonb_build_object('table', changed, 'operation', TG_OP)
+        );
+    END IF;
+    RETURN NULL;
+END
+$$;
+
+-- Only whom the outbox's owner trusts may bind it to a table: GRANT EXECUTE to other tables' owners.
+REVOKE EXECUTE ON FUNCTION outbox_expect FROM PUBLIC;
+
+-- It finds the outbox whatever search_path the writer has, and keeps to the index although a session
+-- that began with an empty table has its plans made for that.
+DO $$
+BEGIN
+    EXECUTE format(
+        'ALTER FUNCTION outbox_expect SET search_path = %s, pg_temp',
+        coalesce(
+            (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('outbox')),
+            quote_ident(current_schema())::regnamespace
+        )::regnamespace
+    );
+    ALTER FUNCTION outbox_expect SET enable_seqscan = off;
+END
+$$;

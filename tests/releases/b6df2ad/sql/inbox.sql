@@ -1,0 +1,415 @@
+-- The inbox: each event takes effect once in each consumer, in the order of its aggregate's
+-- versions.
+--
+-- Requires: nothing. It belongs into the consumer's database, beside what the consumer writes.
+-- Run as:   the owner of the consumer's tables. A consumer that is another role needs
+--
+--   GRANT SELECT, INSERT, UPDATE, DELETE ON inbox, inbox_aggregate, inbox_waiting TO billing;
+--
+-- Call inbox_accept inside the transaction that applies the event, apply each row that comes back,
+-- commit, and only then commit the Kafka offset:
+--
+--   BEGIN;
+--   SELECT * FROM inbox_accept('billing', :id, :value, :key, :version);
+--   -- one INSERT, UPDATE, … of yours for each row: none, one, or several
+--   COMMIT;
+--
+-- A rollback takes the inbox back with everything else, so the event comes again. Use READ COMMITTED,
+-- the default; under REPEATABLE READ a session that met another one gets SQLSTATE 40001 and has to
+-- repeat its transaction.
+
+-- Identifiers are compared byte by byte. An update of the operating system's collations can then not
+-- damage the index that keeps an event from taking effect twice.
+CREATE TABLE IF NOT EXISTS inbox (
+    consumer   text        COLLATE "C" NOT NULL,
+    event_id   text        COLLATE "C" NOT NULL,
+    -- SHA-256 of the event, which may not change under its id.
+    digest     bytea,
+    applied_at timestamptz NOT NULL DEFAULT now(),
+    PRIMARY KEY (consumer, event_id)
+);
+
+COMMENT ON TABLE inbox IS 'Events that took effect, or came too late to.';
+
+-- For inbox_delete_older_than.
+CREATE INDEX IF NOT EXISTS inbox_applied_at ON inbox (consumer, applied_at);
+
+CREATE TABLE IF NOT EXISTS inbox_aggregate (
+    consumer  text   COLLATE "C" NOT NULL,
+    aggregate text   COLLATE "C" NOT NULL,
+    -- 0 while only later versions have come.
+    version   bigint NOT NULL,
+    -- The event that brought it there; NULL after a repair.
+    event_id  text   COLLATE "C",
+    PRIMARY KEY (consumer, aggregate)
+);
+
+COMMENT ON TABLE inbox_aggregate IS 'The version that each aggregate has reached in each consumer.';
+
+CREATE TABLE IF NOT EXISTS inbox_waiting (
+    consumer  text        COLLATE "C" NOT NULL,
+    aggregate text        COLLATE "C" NOT NULL,
+    version   bigint      NOT NULL,
+    event_id  text        COLLATE "C" NOT NULL,
+    event     text,
+    since     timestamptz NOT NULL DEFAULT now(),
+    PRIMARY KEY (consumer, aggregate, version)
+);
+
+COMMENT ON TABLE inbox_waiting IS 'Events that came before an earlier version of their aggregate.';
+
+DO $$
+BEGIN
+    IF to_regtype(quote_ident(current_schema()) || '.inbox_event') IS NULL THEN
+        CREATE TYPE inbox_event AS (event_id text, version bigint, event text);
+    END IF;
+END
+$$;
+
+-- Part of inbox_accept: whether the indexes take these identifiers.
+CREATE OR REPLACE FUNCTION inbox_fits(me text, id text, key text)
+RETURNS boolean
+LANGUAGE sql
+IMMUTABLE
+AS $$ SELECT octet_length(me) + greatest(octet_length(id), octet_length(key)) <= 2600 $$;
+
+-- Part of inbox_accept: whether the event is new to the consumer. A known one must be the same.
+CREATE OR REPLACE FUNCTION inbox_record(me text, id text, event text)
+RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    its_digest bytea := sha256(convert_to(event, 'UTF8'));
+    known      bytea;
+BEGIN
+    INSERT INTO inbox (consumer, event_id, digest) VALUES (me, id, its_digest) ON CONFLICT DO NOTHING;
+    IF FOUND THEN
+        RETURN true;
+    END IF;
+    SELECT digest INTO known FROM inbox WHERE consumer = me AND event_id = id;
+    IF NOT FOUND THEN
+        -- Cleaned up in this very moment, or out of sight behind a policy.
+        RAISE EXCEPTION 'event "%" is in the inbox but cannot be seen there', id
+            USING ERRCODE = 'serialization_failure', HINT = 'Repeat the transaction.';
+    ELSIF known IS DISTINCT FROM its_digest THEN
+        RAISE EXCEPTION 'event "%" is known to consumer "%" with other content', id, me
+            USING ERRCODE = 'WP001';
+    END IF;
+    RETURN false;
+END
+$$;
+
+-- Part of inbox_accept: the events that waited for the version that the aggregate has reached.
+CREATE OR REPLACE FUNCTION inbox_release(me text, key text)
+RETURNS SETOF inbox_event
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    reached inbox_aggregate;
+    waiting inbox_waiting;
+    is_new  boolean;
+BEGIN
+    SELECT * INTO reached FROM inbox_aggregate WHERE consumer = me AND aggregate = key;
+    FOR waiting IN
+        SELECT * FROM inbox_waiting WHERE consumer = me AND aggregate = key ORDER BY version
+    LOOP
+        EXIT WHEN waiting.version - 1 > reached.version;
+        IF waiting.version = reached.version AND waiting.event_id <> reached.event_id THEN
+            RAISE EXCEPTION 'events "%" and "%" both claim version %',
+                    reached.event_id, waiting.event_id, waiting.version
+                USING ERRCODE = 'WP001';
+        END IF;
+        DELETE FROM inbox_waiting
+        WHERE consumer = me AND aggregate = key AND version = waiting.version;
+        is_new := inbox_record(me, waiting.event_id, waiting.event);
+        -- A snapshot or a repair may have overtaken it.
+        CONTINUE WHEN waiting.version <= reached.version;
+        IF is_new THEN
+            RETURN NEXT ROW(waiting.event_id, waiting.version, waiting.event)::inbox_event;
+        END IF;
+        reached.version := waiting.version;
+        reached.event_id := waiting.event_id;
+    END LOOP;
+    UPDATE inbox_aggregate SET version = reached.version, event_id = reached.event_id
+    WHERE consumer = me AND aggregate = key;
+END
+$$;
+
+-- Takes an event in and returns the events to apply now, in order:
+--
+--   the event itself    when it is new and has no version, or the next one of its aggregate;
+--                       then all that waited for that one
+--   nothing             when it is known, or no newer than its aggregate
+--   nothing for now     when an earlier version is still missing
+--
+-- SQLSTATE WP001 means that the event's id is known with another event, or that another event has
+-- its version. The event may be any text, as long as it is the same at each delivery. One with
+-- snapshot => true holds the whole aggregate, so the versions before it are not waited for.
+--
+-- Without an event, inbox_accept('billing', NULL, aggregate => '4711') returns what is due.
+CREATE OR REPLACE FUNCTION inbox_accept(
+    consumer  text,
+    event_id  text,
+    event     text    DEFAULT NULL,
+    aggregate text    DEFAULT NULL,
+    version   bigint  DEFAULT NULL,
+    snapshot  boolean DEFAULT false
+)
+RETURNS SETOF inbox_event
+LANGUAGE plpgsql
+AS $$
+#variable_conflict use_column
+DECLARE
+    -- Names that no column has, and the tables' collation, whatever the arguments come with.
+    me      text COLLATE "C" := consumer;
+    id      text COLLATE "C" := event_id;
+    key     text COLLATE "C" := aggregate;
+    content text COLLATE "C" := event;
+    its     bigint := version;
+    reached inbox_aggregate;
+BEGIN
+    IF me IS NULL OR id IS NULL AND (key IS NULL OR content IS NOT NULL OR its IS NOT NULL) THEN
+        RAISE EXCEPTION 'consumer and event_id must not be null'
+            USING ERRCODE = 'invalid_parameter_value',
+                  HINT = 'To ask for what is due, give the aggregate and nothing else.';
+    ELSIF its < 1 OR its IS NOT NULL AND key IS NULL THEN
+        RAISE EXCEPTION 'version must be at least 1 and come with its aggregate'
+            USING ERRCODE = 'invalid_parameter_value';
+    ELSIF NOT inbox_fits(me, id, key) THEN
+        RAISE EXCEPTION 'event_id or aggregate is too long for an index: 2600 bytes with consumer'
+            USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+
+    -- Kafka will be told next that the event is done, so a crash must not undo this transaction.
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+
+    IF id IS NOT NULL AND its IS NULL THEN
+        IF inbox_record(me, id, content) THEN
+            RETURN NEXT ROW(id, its, content)::inbox_event;
+        END IF;
+        RETURN;
+    END IF;
+
+    -- Sessions with events of one aggregate take turns here, before they touch anything else, so
+    -- that no two wait for each other. It is a write, so that REPEATABLE READ notices.
+    INSERT INTO inbox_aggregate AS a (consumer, aggregate, version) VALUES (me, key, 0)
+    ON CONFLICT (consumer, aggregate) DO UPDATE SET version = a.version
+    RETURNING a.* INTO reached;
+
+    IF id IS NOT NULL THEN
+        IF NOT inbox_record(me, id, content) THEN
+            RETURN;
+        ELSIF its <= reached.version THEN
+            IF its = reached.version AND id <> reached.event_id THEN
+                RAISE EXCEPTION 'events "%" and "%" both claim version %', reached.event_id, id, its
+                    USING ERRCODE = 'WP001';
+            END IF;
+            RETURN;
+        ELSIF its - 1 > reached.version AND snapshot IS NOT TRUE THEN
+            -- It waits instead, and has not taken effect yet.
+            DELETE FROM inbox WHERE consumer = me AND event_id = id;
+            INSERT INTO inbox_waiting AS w (consumer, aggregate, version, event_id, event)
+            VALUES (me, key, its, id, content)
+            ON CONFLICT (consumer, aggregate, version) DO UPDATE SET since = w.since
+                WHERE (w.event_id, w.event) IS NOT DISTINCT FROM (id, content);
+            IF NOT FOUND THEN
+                RAISE EXCEPTION 'event "%" claims version %, for which another event waits', id, its
+                    USING ERRCODE = 'WP001';
+            END IF;
+            RETURN;
+        END IF;
+        UPDATE inbox_aggregate SET version = its, event_id = id
+        WHERE consumer = me AND aggregate = key;
+        RETURN NEXT ROW(id, its, content)::inbox_event;
+    END IF;
+    IF EXISTS (SELECT FROM inbox_waiting WHERE consumer = me AND aggregate = key) THEN
+        RETURN QUERY SELECT * FROM inbox_release(me, key);
+    END IF;
+END
+$$;
+
+-- Part of inbox_accept_all: its events as rows.
+CREATE OR REPLACE FUNCTION inbox_events(events jsonb)
+RETURNS TABLE (place bigint, id text, key text, its bigint, event text)
+LANGUAGE sql
+IMMUTABLE
+AS $$
+    SELECT place, e ->> 'id', e ->> 'key', (e ->> 'version')::bigint, (e -> 'event')::text
+    FROM jsonb_array_elements(events) WITH ORDINALITY AS elements (e, place)
+$$;
+
+-- As inbox_accept for one event after the other, but several times faster. The events are an array of
+--
+--   {"id": "E1", "event": {…}, "key": "4711", "version": 1}
+--
+-- the last two where an event has them. Each row to apply says which event of the array it is, counted
+-- from 1, or which one has released it; only one that had waited comes with its text.
+CREATE OR REPLACE FUNCTION inbox_accept_all(consumer text, events jsonb, snapshot boolean DEFAULT false)
+RETURNS TABLE (place bigint, event_id text, version bigint, event text)
+LANGUAGE plpgsql
+AS $$
+#variable_conflict use_column
+DECLARE
+    me        text COLLATE "C" := consumer;
+    -- All are new and the next ones of their aggregates, as far as is known.
+    regular   boolean;
+    versioned boolean;
+BEGIN
+    -- What is wrong with an event is said by inbox_accept.
+    SELECT bool_and((id IS NOT NULL AND (its IS NULL OR its >= 1 AND key IS NOT NULL)
+                     AND inbox_fits(me, id, key)) IS TRUE),
+           bool_or(its IS NOT NULL)
+    INTO regular, versioned
+    FROM inbox_events(events);
+
+    IF regular AND versioned THEN
+        -- Taking turns, as there.
+        INSERT INTO inbox_aggregate AS a (consumer, aggregate, version)
+        SELECT DISTINCT me, key, 0 FROM inbox_events(events) WHERE its IS NOT NULL ORDER BY key
+        ON CONFLICT (consumer, aggregate) DO UPDATE SET version = a.version;
+
+        -- OFFSET has each aggregate looked up by itself. The planner would rather read all of a consumer's,
+        -- where it thinks that there are few.
+        SELECT bool_and(CASE WHEN snapshot THEN its > greatest(version, before) ELSE its - version = number END
+                        AND NOT EXISTS (SELECT FROM inbox_waiting WHERE consumer = me AND aggregate = key OFFSET 0))
+        INTO regular
+        FROM (
+            SELECT key, its, row_number() OVER earlier AS number, lag(its) OVER earlier AS before
+            FROM inbox_events(events) WHERE its IS NOT NULL
+            WINDOW earlier AS (PARTITION BY key ORDER BY place)
+        ) AS asked,
+        LATERAL (SELECT version FROM inbox_aggregate WHERE consumer = me AND aggregate = key OFFSET 0) AS reached;
+    END IF;
+
+    IF regular THEN
+        -- As there, for what Kafka will be told next.
+        IF current_setting('synchronous_commit') = 'off' THEN
+            PERFORM set_config('synchronous_commit', 'on', true);
+        END IF;
+        BEGIN
+            INSERT INTO inbox (consumer, event_id, digest)
+            SELECT me, id, sha256(convert_to(event, 'UTF8')) FROM inbox_events(events);
+            IF versioned THEN
+                INSERT INTO inbox_aggregate (consumer, aggregate, version, event_id)
+                SELECT DISTINCT ON (key) me, key, its, id FROM inbox_events(events)
+                WHERE its IS NOT NULL ORDER BY key, place DESC
+                ON CONFLICT (consumer, aggregate) DO UPDATE
+                SET version = excluded.version, event_id = excluded.event_id;
+            END IF;
+            RETURN QUERY SELECT place, id, its, NULL::text FROM inbox_events(events);
+            RETURN;
+        EXCEPTION WHEN unique_violation THEN
+            -- One is known.
+        END;
+    END IF;
+
+    RETURN QUERY
+    SELECT place, due.event_id, due.version, CASE WHEN due.event_id <> id THEN due.event END
+    FROM inbox_events(events), LATERAL inbox_accept(me, id, event, key, its, snapshot) AS due;
+END
+$$;
+
+-- Sets an aggregate's version after its projection was repaired in the same transaction, if the
+-- aggregate is still at the version that was observed (NULL: nothing was there to observe) and the
+-- new one is not older. Then ask inbox_accept for what is due.
+CREATE OR REPLACE FUNCTION inbox_repair(
+    consumer  text,
+    aggregate text,
+    observed  bigint,
+    version   bigint
+)
+RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+#variable_conflict use_column
+DECLARE
+    me     text COLLATE "C" := consumer;
+    key    text COLLATE "C" := aggregate;
+    mended bigint := version;
+BEGIN
+    IF mended IS NULL OR mended < 1 THEN
+        RAISE EXCEPTION 'version must be at least 1'
+            USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    IF coalesce(observed, 0) = 0 THEN
+        -- An aggregate that never came is at version 0. One that comes in this moment is looked at too.
+        INSERT INTO inbox_aggregate AS reached (consumer, aggregate, version) VALUES (me, key, mended)
+        ON CONFLICT (consumer, aggregate) DO UPDATE SET version = excluded.version, event_id = NULL
+        WHERE (observed IS NULL OR reached.version = observed) AND reached.version <= excluded.version;
+    ELSE
+        UPDATE inbox_aggregate SET version = mended, event_id = NULL
+        WHERE consumer = me AND aggregate = key AND version = observed AND version <= mended;
+    END IF;
+    RETURN FOUND;
+END
+$$;
+
+-- Deletes what a consumer took in longer than max_age ago, batch_size rows at a time, each batch in
+-- its own transaction. An event that is delivered again after that takes effect again, unless it has
+-- a version: the aggregates' versions are kept. So max_age should exceed what Kafka keeps
+-- (retention.ms).
+--
+--   CALL inbox_delete_older_than('billing', interval '8 days');
+--
+-- Not inside a transaction block, since it commits.
+CREATE OR REPLACE PROCEDURE inbox_delete_older_than(
+    consumer   text,
+    max_age    interval,
+    batch_size integer DEFAULT 5000
+)
+LANGUAGE plpgsql
+AS $$
+#variable_conflict use_column
+DECLARE
+    me      text COLLATE "C" := consumer;
+    until   timestamptz := now() - max_age;
+    deleted bigint;
+BEGIN
+    IF me IS NULL THEN
+        RAISE EXCEPTION 'consumer must not be null'
+            USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    IF max_age IS NULL OR max_age < interval '0' THEN
+        RAISE EXCEPTION 'max_age must not be negative'
+            USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    IF batch_size IS NULL OR batch_size < 1 THEN
+        RAISE EXCEPTION 'batch_size must be at least 1'
+            USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    LOOP
+        DELETE FROM inbox
+        WHERE consumer = me AND event_id IN (
+            SELECT event_id FROM inbox
+            WHERE consumer = me AND applied_at < until
+            ORDER BY applied_at
+            LIMIT batch_size
+            FOR UPDATE SKIP LOCKED
+        );
+        GET DIAGNOSTICS deleted = ROW_COUNT;
+        COMMIT;
+        EXIT WHEN deleted < batch_size;
+    END LOOP;
+END
+$$;
+
+-- The functions find their tables whatever search_path the caller has, and keep to the indexes
+-- although a session that began with empty tables has its plans made for those.
+DO $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY ARRAY['inbox_accept', 'inbox_accept_all', 'inbox_repair'] LOOP
+        EXECUTE format('ALTER FUNCTION %I SET search_path = %I, pg_temp', name, current_schema());
+        EXECUTE format('ALTER FUNCTION %I SET enable_seqscan = off', name);
+    END LOOP;
+    -- What commits cannot have a search_path of its own.
+    EXECUTE replace(
+        pg_get_functiondef('inbox_delete_older_than(text, interval, integer)'::regprocedure),
+        'FROM inbox',
+        format('FROM %I.inbox', current_schema())
+    );
+END
+$$;
