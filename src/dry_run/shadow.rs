@@ -11,10 +11,12 @@ use super::topics::Topics;
 use super::{Router, only_source};
 use crate::config::{Config, SourceConnector};
 use crate::error::Failure;
+use crate::lsn::Lsn;
 use crate::source::TemporaryStream;
 
 /// Events or records that one side reads before it is the other's turn.
 const BURST: usize = 2_000;
+const WAL_PAGE: u64 = 8192;
 const IDLE: Duration = Duration::from_millis(10);
 const TICK: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -123,7 +125,7 @@ impl Run<'_> {
         mut router: Router,
     ) -> Result<(), Failure> {
         let opened = Instant::now();
-        let (mut end, mut last_read) = (None, opened);
+        let (mut end, mut last_read) = (None::<Lsn>, opened);
         while !self.has_enough() {
             let before = self.events;
             self.read_slot(&mut stream, &mut router).await?;
@@ -149,8 +151,13 @@ impl Run<'_> {
                     .settle(Some((stream.position(), server)), &mut self.topics);
             }
             match end {
-                // The flushed position can lie inside a WAL record, which the slot does not reach.
-                Some(end) if stream.position() >= end || last_read.elapsed() > QUIET => break,
+                Some(end) if stream.position() >= end => break,
+                // At a page boundary the position can lie inside a WAL record, which the slot does not reach.
+                Some(end)
+                    if end.as_u64().is_multiple_of(WAL_PAGE) && last_read.elapsed() > QUIET =>
+                {
+                    break;
+                }
                 None if self
                     .request
                     .duration
