@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::support::connect::{self, Connect};
-use crate::support::{Record, Scene, Tail, Walpost, cleanup, consumer, usage, wait};
+use crate::support::{Record, Scene, Tail, Walpost, cleanup, command, consumer, usage, wait};
 use crate::{headline, seconds, thousands};
 
 /// For so long each of them is watched.
@@ -85,9 +85,10 @@ pub(crate) fn run(connectors: usize) {
         .for_each(|scene| java.wait_running(&scene.name));
     let theirs = watch(&mut tail, &writers, java.pid(), started.elapsed());
     println!("{theirs}");
+    rehearse(&scenes[0]);
     java.stop();
 
-    headline("walpost, with the same worker file");
+    headline("switch: walpost, with the same worker file");
     let mut walpost = Walpost::start(&worker, &[])
         .allowing("Connect workers run in this cluster")
         .allowing("cannot verify that the slot's holder");
@@ -106,7 +107,7 @@ pub(crate) fn run(connectors: usize) {
     println!("{ours}");
     walpost.stop();
 
-    headline("and back");
+    headline("roll back");
     let started = Instant::now();
     let mut java = Connect::start_with(&worker, &jvm);
     scenes
@@ -173,6 +174,29 @@ pub(crate) fn run(connectors: usize) {
     drop(tail);
     drop(scenes);
     cleanup::finish();
+}
+
+/// The steps before a switch, for one connector, while Debezium runs it.
+fn rehearse(scene: &Scene) {
+    let worker = connect::worker(scene);
+    let file = scene.connector().set("plugin.name", "pgoutput");
+    let fixed = file.clone().set("extended.headers.enabled", "true");
+    let shadow = &["shadow", "--events", "100"][..];
+    for (title, words, connector, code) in [
+        ("validate", &["validate"][..], &file, 0),
+        ("check", &["check"], &file, 0),
+        ("shadow, with Debezium's file", shadow, &file, 3),
+        ("shadow, with that remedy", shadow, &fixed, 0),
+    ] {
+        headline(title);
+        for line in command::run_files(words, &worker, &[connector])
+            .expect(code)
+            .stdout
+            .lines()
+        {
+            println!("  {line}");
+        }
+    }
 }
 
 /// What the process takes while it delivers what is written, once it has caught up.

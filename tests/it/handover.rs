@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::connect::{self, Connect};
 use crate::support::plain::plain;
-use crate::support::{Scene, Walpost, cleanup, command};
+use crate::support::{Scene, Walpost, cleanup, command, wait};
 
 /// The commands of one part of docs/migrating-from-debezium.md, in its order.
 pub(crate) struct Page {
@@ -51,6 +51,10 @@ impl Page {
 
     /// Runs a block as a reader would; gives what it said.
     pub(crate) fn run(&self, word: &str) -> String {
+        self.run_expecting(word, 0)
+    }
+
+    fn run_expecting(&self, word: &str, code: i32) -> String {
         let output = plain("sh")
             .args(["-e", "-c", self.block(word)])
             .current_dir(&self.folder)
@@ -59,7 +63,7 @@ impl Page {
             .unwrap();
         let text = [&output.stdout, &output.stderr].map(|out| String::from_utf8_lossy(out));
         let text = text.concat();
-        assert!(output.status.success(), "{word}: {text}");
+        assert_eq!(output.status.code(), Some(code), "{word}: {text}");
         text
     }
 
@@ -75,6 +79,24 @@ impl Page {
         Walpost::start_files(arguments.collect(), &[])
             .allowing("cannot verify that the slot's holder")
     }
+}
+
+/// Debezium's unchanged file differs in the context headers, as the page says.
+fn shadow(page: &Page, scene: &mut Scene) {
+    std::thread::scope(|threads| {
+        let run = threads.spawn(|| page.run_expecting("walpost shadow", 3));
+        let created = "select count(confirmed_flush_lsn) from pg_replication_slots
+                       where temporary and database = current_database()";
+        wait::until("shadow has its slot", wait::SOON, || {
+            scene.number(created) == Some(1)
+        });
+        scene.events("shadowed", "k", 1, 1000);
+        let report = run.join().unwrap();
+        assert!(
+            report.contains("set extended.headers.enabled=true"),
+            "{report}"
+        );
+    });
 }
 
 #[test]
@@ -112,6 +134,7 @@ fn the_migration_page_is_true() {
         ] {
             assert!(said.contains(text), "{said}");
         }
+        shadow(&page, &mut scene);
         page.run("/stop");
 
         let wanted = insert(&mut scene);
