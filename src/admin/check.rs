@@ -212,13 +212,13 @@ fn describe(session: &Session, server: &ServerIdentity) -> String {
 pub(crate) async fn probe(worker: &Worker, connector: &SourceConnector) -> Result<String, Failure> {
     let options = publish::producer_options(worker, connector, BatchSize::default());
     Producer::open(&options)?.probe().await?;
-    Ok("a broker answers and lets us in".to_owned())
+    Ok("connected to a broker".to_owned())
 }
 
 /// Whether the dead-letter topic is there; nothing is created.
 async fn dead_letters(log: &Log, topics: &DeadLetters) -> Result<String, Failure> {
     Ok(match log.exists().await? {
-        true => format!("topic {:?} is there", topics.topic),
+        true => format!("topic {:?} exists", topics.topic),
         false => format!("would create topic {:?}", topics.topic),
     })
 }
@@ -259,7 +259,7 @@ async fn decision(
         }
         Decision::Create { snapshot: false } => Ok("would create the slot and stream".to_owned()),
         Decision::Adopt { at } => Ok(format!(
-            "would stream from where the slot stands, {}",
+            "would stream from the slot's confirmed LSN, {}",
             at.lsn()
         )),
         Decision::Resume { at, .. } => Ok(format!("would resume from {}", at.lsn())),

@@ -155,7 +155,7 @@ impl Connection {
                 }
                 _ => {
                     return Err(Failure::config(format!(
-                        "{attempt}: the server asks for an authentication method other than \
+                        "{attempt}: the server requires an authentication method other than \
                          SCRAM-SHA-256, MD5 and password"
                     )));
                 }
@@ -340,7 +340,7 @@ fn password<'a>(db: &'a Database, attempt: &str) -> Result<&'a str, Failure> {
         .map(|secret| secret.reveal())
         .ok_or_else(|| {
             Failure::config(format!(
-                "{attempt}: the server asks for a password; set database.password"
+                "{attempt}: the server requires a password; set database.password"
             ))
             .about_access()
         })

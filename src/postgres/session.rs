@@ -222,7 +222,7 @@ pub(super) async fn within<T>(
         None => Ok(answer.await),
         Some(limit) => tokio::time::timeout(limit, answer).await.map_err(|_| {
             Failure::retriable(format!(
-                "{attempt}: no answer within {} ms (database.query.timeout.ms, or socketTimeout in \
+                "{attempt}: timed out after {} ms (database.query.timeout.ms, or socketTimeout in \
                  connection.url)",
                 limit.as_millis()
             ))
@@ -284,7 +284,7 @@ fn login_failure(db: &Database, attempt: &str, error: &tokio_postgres::Error) ->
         return failure(attempt, error);
     }
     let advice = match db.password {
-        None => "the server asks for a password; set database.password",
+        None => "the server requires a password; set database.password",
         Some(_) => "the server's way to authenticate is none of SCRAM-SHA-256, MD5 and password",
     };
     Failure::config(format!("{attempt}: {advice}")).about_access()

@@ -261,7 +261,7 @@ impl Role<'_> {
             return Ok(());
         }
         Err(Failure::retriable(format!(
-            "connect to {}: {is}, and database.target.session.attrs asks for {}",
+            "connect to {}: {is}, and database.target.session.attrs requires {}",
             self.host,
             self.target.word()
         )))
@@ -279,7 +279,7 @@ async fn within<T>(
     match tokio::time::timeout(limit, attempt).await {
         Ok(outcome) => outcome,
         Err(_) => Err(Failure::retriable(format!(
-            "connect to {host}: no answer within {} ms (connection.validation.timeout.ms)",
+            "connect to {host}: timed out after {} ms (connection.validation.timeout.ms)",
             limit.as_millis()
         ))),
     }
@@ -328,7 +328,7 @@ async fn open_stream(
             return Ok((Stream::Tcp(tcp), None));
         }
         return Err(Failure::config(format!(
-            "connect to {host}: database.sslmode asks for TLS, but the server has none"
+            "connect to {host}: database.sslmode requires TLS, but the server has none"
         ))
         .about_access());
     }
@@ -388,7 +388,7 @@ async fn tls_offered(tcp: &mut TcpStream) -> io::Result<bool> {
         b'S' => Ok(true),
         b'N' => Ok(false),
         _ => Err(io::Error::other(
-            "the server answered neither yes nor no to TLS; is it Postgres?",
+            "invalid response to SSL negotiation; is this a Postgres server?",
         )),
     }
 }

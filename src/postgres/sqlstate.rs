@@ -40,7 +40,7 @@ impl ServerError {
         Self {
             code: code.to_owned(),
             message: if quotes_values {
-                "the server refused a value".to_owned()
+                "the server rejected a value".to_owned()
             } else {
                 message.to_owned()
             },
@@ -53,7 +53,7 @@ impl ServerError {
     pub(crate) fn reported_by(mut self, routine: Option<&str>) -> Self {
         if routine == Some("exec_stmt_raise") {
             self.raised = true;
-            "a function refused it".clone_into(&mut self.message);
+            "a function raised an exception".clone_into(&mut self.message);
         }
         self
     }
@@ -244,7 +244,7 @@ static RULES: &[Rule] = &[
         Doing::CreatingSlot,
         "42710",
         Class::Retriable,
-        "somebody else has just created the slot",
+        "another process has just created the slot",
     ),
     // Stock Postgres returns neither code here.
     during(
@@ -273,9 +273,12 @@ static RULES: &[Rule] = &[
         "check database.user, database.sslmode and the server's pg_hba.conf",
     ),
     access("3D000", "check database.dbname"),
-    access("42501", "a right is missing; grant it to database.user"),
+    access(
+        "42501",
+        "permission denied; grant the missing privilege to database.user",
+    ),
     access("0P", "check database.user"),
-    access("0L", "check the rights of database.user"),
+    access("0L", "check the privileges of database.user"),
     rule_of("40", Class::Retriable, ""),
     access(
         "25006",
@@ -286,7 +289,7 @@ static RULES: &[Rule] = &[
         "53400",
         Class::Config,
         "all replication slots are in use; raise \
-         max_replication_slots or drop a slot that nobody needs",
+         max_replication_slots or drop an unused slot",
     ),
     rule_of(
         "53300",
@@ -300,7 +303,7 @@ static RULES: &[Rule] = &[
         Class::Config,
         "a row holds a value that is larger than the server can send: from 500 MB on, as its type is",
     ),
-    rule_of(SLOT_HELD, Class::Retriable, "somebody else holds it"),
+    rule_of(SLOT_HELD, Class::Retriable, "another process holds it"),
     rule_of("55P03", Class::Retriable, ""),
     rule_of("57014", Class::Retriable, "the statement was cancelled"),
     rule_of("57P01", Class::Retriable, "the server is shutting down"),

@@ -86,8 +86,8 @@ impl<'c> Attempt<'c> {
                 info!(
                     slot,
                     lsn = %at.lsn(),
-                    "no stored position: streaming from where the slot stands; rows older than the \
-                     slot are not published again, insert them anew if they are needed"
+                    "no stored offset: streaming from the slot's confirmed LSN; rows older than the \
+                     slot are not published again, insert them again if they are needed"
                 );
                 self.go_on(ready, at, None, false).await
             }
@@ -97,11 +97,11 @@ impl<'c> Attempt<'c> {
                 advance_slot_to,
             } => {
                 if let Some(to) = advance_slot_to {
-                    warn!(lsn = %to, "advancing the slot to the stored position, as offset.mismatch.strategy asks");
+                    warn!(lsn = %to, "advancing the slot to the stored offset, as offset.mismatch.strategy asks");
                     ready.session.advance_slot(slot, to).await?;
                 }
                 let store = ready.store.describe();
-                info!(lsn = %at.lsn(), store, "resuming from the stored position");
+                info!(lsn = %at.lsn(), store, "resuming from the stored offset");
                 self.go_on(ready, at, partial, true).await
             }
             Decision::Stop(failure) => Err(failure),
@@ -125,7 +125,7 @@ impl<'c> Attempt<'c> {
             warn!(
                 statements = report.statements.join("; "),
                 "changed the publication although the slot was there: rows that were written while \
-                 it lacked their table are not sent, insert them anew if they are needed"
+                 it lacked their table are not sent, insert them again if they are needed"
             );
         }
         self.look_at_stop(&mut ready, at).await?;
@@ -225,7 +225,7 @@ impl<'c> Attempt<'c> {
             slot = slot.name,
             lsn = %created.consistent_point.lsn(),
             temporary,
-            "created the slot; it holds back wal until it is read, drop it with \
+            "created the slot; it retains WAL until it is read, drop it with \
              `SELECT pg_drop_replication_slot(...)` when it is no longer needed"
         );
         Ok(Some(created))
@@ -326,7 +326,7 @@ async fn announce(slot: &Slot, at: Lsn, session: &Session) -> Result<(), Failure
         slot = slot.name,
         lsn = %at,
         retained_bytes = state.and_then(|state| state.retained_bytes),
-        "streaming; the slot holds back wal until it is read, so once walpost is retired run: \
+        "streaming; the slot retains WAL until it is read, so once walpost is retired run: \
          SELECT pg_drop_replication_slot('{}')",
         slot.name
     );

@@ -25,8 +25,8 @@ pub(super) async fn follow(
         info!(
             schema,
             table,
-            "table.include.list no longer takes a table that was ours: its rows are passed over, \
-             also those that wait"
+            "table.include.list no longer matches a former outbox table: its rows are skipped, \
+             including those still in the slot"
         );
     }
     for table in &found.renamed {

@@ -328,7 +328,7 @@ fn dropped(name: &str, reason: &str, last: &ServerSample) -> Failure {
     Failure::gap(format!(
         "dropped slot {name:?} as slot.retained.wal.drop.bytes asks, so that the server does not \
          run out of disk: {reason}; {missing}; publish every row of the table again with \
-         snapshot.mode=when_needed, or go on without these rows with \"walpost offsets reset\" and \
+         snapshot.mode=when_needed, or continue without these rows with \"walpost offsets reset\" and \
          snapshot.mode=no_data"
     ))
 }

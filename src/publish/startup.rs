@@ -256,7 +256,7 @@ fn unless_lost(
 fn stays_behind(slot: &str) {
     warn!(
         slot,
-        "slot.failover is set, but the slot was created without it and stays behind in a fail-over; \
+        "slot.failover is set, but the slot was created without it and will not survive a failover; \
          stop the connector and run ALTER_REPLICATION_SLOT {slot} (FAILOVER true) on a replication \
          connection"
     );
@@ -289,11 +289,11 @@ pub(crate) fn not_promoted(
         .and_then(|stored| stored.position)
         .is_some_and(|at| at.lsn() > server.wal_position);
     let lacks = if slot.is_some_and(|slot| slot.synced) {
-        "its copy of the slot serves nobody yet"
+        "its copy of the slot is not usable before promotion"
     } else if slot.is_none() && stored.is_some() {
         "it has no copy of the slot"
     } else if ahead {
-        "it has not replayed the stored position"
+        "it has not replayed the stored offset"
     } else {
         return Ok(());
     };
@@ -344,11 +344,7 @@ pub(super) fn all_at_once(mut failures: Vec<Failure>) -> Failure {
     let texts: Vec<String> = failures.iter().map(ToString::to_string).collect();
     let failure = Failure::new(
         class,
-        format!(
-            "{} things stand in the way: {}",
-            texts.len(),
-            texts.join("; ")
-        ),
+        format!("{} problems: {}", texts.len(), texts.join("; ")),
     );
     match about_access {
         true => failure.about_access(),

@@ -217,7 +217,7 @@ async fn attempts(context: &mut Context) -> Result<(), Failure> {
         } else {
             context.wary = true;
             // Nothing to wait for: smaller batches are all that was needed, a few times at most.
-            info!(error = %failure, "reading again from the stored position, in smaller batches");
+            info!(error = %failure, "reading again from the stored offset, in smaller batches");
             Step::Again
         };
         match step {
@@ -234,7 +234,7 @@ async fn attempts(context: &mut Context) -> Result<(), Failure> {
                 error = %failure,
                 attempt,
                 next_in_ms,
-                "interrupted, will start again from the stored position"
+                "interrupted, will start again from the stored offset"
             );
         } else {
             debug!(error = %failure, attempt, next_in_ms, "interrupted again");
@@ -289,7 +289,7 @@ fn next_step(context: &mut Context, failure: &Failure) -> Step {
             }
             // Known beforehand, it stops the stream right there, with all before it delivered.
             _ if failure.topic().is_some() && !std::mem::replace(&mut context.wary, true) => {
-                info!(error = %failure, "kafka refuses an event, reading again to stop before it");
+                info!(error = %failure, "kafka rejects an event, reading again to stop before it");
                 Step::Again
             }
             _ => stop_behind_the_rest(context, failure),
@@ -333,9 +333,9 @@ fn refuse(context: &mut Context, refused: Refused, failure: &Failure) -> Step {
         return stop_behind_the_rest(context, failure);
     }
     match letters {
-        Some(_) => info!(error = %failure, "kafka refuses an event, reading again to set it aside"),
+        Some(_) => info!(error = %failure, "kafka rejects an event, reading again to set it aside"),
         None => {
-            error!(error = %failure, "kafka refuses an event, skipping it as errors.tolerance=all asks");
+            error!(error = %failure, "kafka rejects an event, skipping it as errors.tolerance=all asks");
             context.telemetry.dropped("poison", 1);
         }
     }
@@ -358,7 +358,7 @@ fn finish_stopping(context: &Context, failure: Failure) -> Result<(), Failure> {
     if failure.class() != Class::Retriable {
         return give_up(context, failure);
     }
-    warn!(error = %failure, "stopped without a last confirmation, the events since the stored position will come again");
+    warn!(error = %failure, "stopped without a last confirmation, the events since the stored offset will be redelivered");
     context.telemetry.state(State::Stopped {
         class: None,
         error: None,

@@ -37,7 +37,7 @@ impl Session {
             SILENCE.as_millis(),
             key(slot)
         );
-        let row = self.row("take the lock of the slot's set-up", &sql).await?;
+        let row = self.row("acquire the slot setup lock", &sql).await?;
         if row.get(0) != Some("t") {
             return Ok(None);
         }
@@ -62,9 +62,7 @@ impl SetupLock {
     /// # Errors
     /// It is lost (retriable).
     pub async fn check(&self) -> Result<(), Failure> {
-        self.session
-            .run("check the lock of the slot's set-up", "")
-            .await
+        self.session.run("check the slot setup lock", "").await
     }
 
     /// Gives it back.
@@ -78,7 +76,7 @@ impl SetupLock {
             key(&self.slot)
         );
         self.session
-            .row("give back the lock of the slot's set-up", &sql)
+            .row("release the slot setup lock", &sql)
             .await
             .map(drop)
     }

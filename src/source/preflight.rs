@@ -185,7 +185,7 @@ impl<'a> Check<'a> {
     /// What keeps the publication from delivering, unless the operator wants it so.
     fn undeliverable(&mut self, text: String) {
         if self.connector.publication.tolerate_mismatch {
-            tracing::warn!("{text}; going on, as publication.mismatch.strategy=warn asks");
+            tracing::warn!("{text}; continuing because publication.mismatch.strategy=warn");
             self.notes.push(text);
         } else {
             self.unless_messages(text);
@@ -256,7 +256,7 @@ impl<'a> Check<'a> {
         if used >= most {
             self.problem(format!(
                 "slot \"{name}\" does not exist and cannot be created: all {most} replication \
-                 slots are in use; raise max_replication_slots or drop a slot that nobody needs"
+                 slots are in use; raise max_replication_slots or drop an unused slot"
             ));
         } else {
             self.notes.push(format!(

@@ -154,7 +154,7 @@ impl Source {
             return Ok(());
         }
         Err(Failure::retriable(format!(
-            "{}: the server has not answered for {} s; the connection is taken for dead",
+            "{}: timed out: the server has not answered for {} s",
             self.attempt,
             self.status.patience.as_secs()
         )))

@@ -66,7 +66,7 @@ fn a_failover_slot_is_followed_to_the_promoted_standby() {
     wait_replayed(&mut scene, &standby);
     walpost.allow("");
     scene.postgres.stop(Shutdown::Immediate);
-    walpost.wait_log("database.target.session.attrs asks for primary");
+    walpost.wait_log("database.target.session.attrs requires primary");
     standby.promote();
     let mut there = standby.connect(&name);
     there
@@ -181,7 +181,7 @@ fn the_server_that_will_do_is_found_among_several_and_check_names_it() {
         .set("database.target.session.attrs", "read-write");
     run_files(&["check"], &scene.worker(), &[&connector])
         .expect(5)
-        .says(&["asks for read-write"]);
+        .says(&["requires read-write"]);
 }
 
 /// Another cluster under the same name, with the same database, slot and publication.

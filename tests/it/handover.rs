@@ -140,7 +140,7 @@ fn the_migration_page_is_true() {
         let wanted = insert(&mut scene);
         let mut walpost = page.start(&["worker.properties", &file]);
         walpost.wait_ready();
-        walpost.wait_log("resuming from the stored position");
+        walpost.wait_log("resuming from the stored offset");
         tail.exactly(wanted, Duration::from_millis(500));
         let wanted = insert(&mut scene);
         tail.exactly(wanted, Duration::from_millis(500));

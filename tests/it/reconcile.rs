@@ -261,7 +261,7 @@ fn a_right_that_is_missing_is_told_before_a_run() {
     for (missing, told) in [
         ("outbox", "permission denied for table outbox"),
         ("reconcile_report", "GRANT SELECT, INSERT, DELETE"),
-        ("orders", "run reconcile.repair.log: a right is missing"),
+        ("orders", "run reconcile.repair.log: permission denied"),
     ] {
         check().expect(2).says(&[told]);
         let mut owner = scene.connect();

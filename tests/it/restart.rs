@@ -247,7 +247,7 @@ fn a_second_signal_ends_at_once() {
     scene.kafka.thaw();
 }
 
-/// With no stored position, the slot's own is the best one known: never the end of the WAL.
+/// With no stored offset, the slot's own is the best one known: never the end of the WAL.
 #[test]
 fn a_lost_offset_is_made_good_by_the_slot() {
     let mut scene = Scene::new("restart");
@@ -267,7 +267,7 @@ fn a_lost_offset_is_made_good_by_the_slot() {
     std::fs::remove_file(&file).unwrap();
     let mut walpost = walpost.again();
     walpost.wait_ready();
-    let said = walpost.log().matches("no stored position").count();
+    let said = walpost.log().matches("no stored offset").count();
     assert_eq!(said, 1, "{}", walpost.log());
     let mut tail = scene.tail("order");
     let numbers: Vec<_> = tail

@@ -63,7 +63,7 @@ fn a_slot_without_stored_position_is_adopted_from_where_it_is() {
     scene.event("k", 3);
     scene.tail("order").exactly(2, QUIET);
     assert_eq!(numbers(&scene), [2, 3], "no snapshot over an existing slot");
-    walpost.wait_log("no stored position");
+    walpost.wait_log("no stored offset");
 }
 
 #[test]

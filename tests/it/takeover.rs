@@ -246,7 +246,7 @@ fn a_check_tells_what_would_become_of_each_connector_of_a_cluster() {
     run_files(&["check"], &worker, &[]).expect(0).says(&[
         "cluster: connectors: 1 of 3 would run here",
         &format!("{name}: take-over: would run"),
-        &format!("{name}: start-up: would stream from where the slot stands"),
+        &format!("{name}: start-up: would stream from the slot's confirmed LSN"),
         "file: take-over: would be left alone: connector.class",
         "raw: take-over: would be left alone: it has no Event Router",
         "offset.storage.topic: has no effect in a connector of a cluster",
@@ -338,7 +338,7 @@ fn there_and_back(exactly_once: bool, kills: bool) {
         walpost.allow("Connect workers run in this cluster");
         walpost.allow("cannot verify that the slot's holder");
     }
-    walpost.wait_log("resuming from the stored position");
+    walpost.wait_log("resuming from the stored offset");
     flows();
     topics.wait(&name, "RUNNING", Some("RUNNING"));
     topics.wait(&resting.name, "STOPPED", None);

@@ -14,6 +14,7 @@ fn sigterm_ends_it_inside_a_large_transaction_and_with_a_frozen_database() {
     let mut walpost = scene.start();
     walpost.allow("transaction");
     walpost.allow("come again");
+    walpost.allow("redelivered");
     scene.sql(
         "insert into outbox (aggregatetype, aggregateid, payload)
          select 'order', 'k', jsonb_build_object('n', n) from generate_series(1, 300000) n order by n",

@@ -28,7 +28,7 @@ impl Place {
     /// Refuses files that are there, `others` beside the connector's too, unless told to replace them.
     pub(super) fn new(connector: PathBuf, others: &[&str], force: bool) -> Result<Self, Failure> {
         let secret = std::path::absolute(connector.with_extension("secret"))
-            .map_err(|error| Failure::config("find the current folder").caused_by(error))?;
+            .map_err(|error| Failure::config("find the current directory").caused_by(error))?;
         let place = Self {
             connector,
             secret,
@@ -38,7 +38,7 @@ impl Place {
         files.extend(others.iter().map(|name| place.beside(name)));
         match files.iter().find(|file| file.exists()) {
             Some(file) if !force => Err(Failure::config(format!(
-                "{} is there already; give --output another name, or replace it with --force",
+                "{} already exists; give --output another name, or replace it with --force",
                 file.display()
             ))),
             _ => {
@@ -74,7 +74,7 @@ impl Place {
         let path = self.secret.display().to_string();
         if path.contains([':', '}']) {
             return Err(Failure::config(format!(
-                "{path} cannot be named in a placeholder; choose a folder without : and }}"
+                "{path} cannot be named in a placeholder; choose a directory without : and }}"
             )));
         }
         // As in any .properties file.

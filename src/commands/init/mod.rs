@@ -165,7 +165,7 @@ impl InitRequest {
 
     fn place(&self, name: &str, dialogue: &mut Dialogue) -> Result<Place, Failure> {
         let (question, usual) = match self.sample {
-            true => ("Folder to write", "walpost-sample".to_owned()),
+            true => ("Directory to write", "walpost-sample".to_owned()),
             false => ("File to write", format!("{name}.json")),
         };
         let output = match &self.output {
@@ -200,7 +200,7 @@ fn tell_found(dialogue: &Dialogue, table: Option<&OutboxTable>, stream: &Stream)
     dialogue.tell(format!("found outbox table {}", table.label()));
     if stream.taken_over {
         dialogue.tell(format!(
-            "found slot {}: walpost goes on where its last reader stopped, and waits while there is one. \
+            "found slot {}: walpost resumes where its last reader stopped, and waits while there is one. \
              If you have Debezium's connector file, run that: it also says how events are routed",
             stream.slot
         ));

@@ -185,7 +185,7 @@ fn which(slots: &[String], dialogue: &mut Dialogue) -> Result<Option<String>, Fa
     match dialogue.choose(question, &options)? {
         Some(index) => Ok(slots.get(index).cloned()),
         None => Err(Failure::config(format!(
-            "this outbox may be read from a slot that is there already: {}; say with --slot which one to \
+            "this outbox may be read from an existing slot: {}; say with --slot which one to \
              take over, or give a new one its name",
             slots.join(", ")
         ))),

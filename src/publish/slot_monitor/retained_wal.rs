@@ -136,7 +136,7 @@ impl RetainedWal {
                 ),
                 (None, Some("extended")) => (
                     "extended",
-                    "the slot holds back more wal than max_wal_size; deliver faster or raise it"
+                    "the slot retains more WAL than max_wal_size; deliver faster or raise it"
                         .to_owned(),
                 ),
                 (None, _) => return None,
@@ -175,7 +175,7 @@ fn reached(limit: Option<u64>, retained: u64) -> Option<u64> {
 }
 
 fn beyond(retained: u64, property: &str, limit: u64) -> String {
-    format!("the slot holds back {retained} bytes of wal ({property} is {limit})")
+    format!("the slot retains {retained} bytes of WAL ({property} is {limit})")
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ impl Check<'_> {
         if state.all_tables {
             self.notes.push(format!(
                 "publication \"{}\" is FOR ALL TABLES: every change of the database is sent and \
-                 all but the outbox thrown away",
+                 all but the outbox discarded",
                 settings.name
             ));
         }
@@ -121,7 +121,7 @@ impl Check<'_> {
         if table.identity == "d" && !table.columns.iter().any(|column| column.key) {
             self.notes.push(format!(
                 "{} has no primary key: if its publication publishes updates or deletes, Postgres \
-                 refuses them to the application (give it a key, or publish only inserts)",
+                 rejects those statements (give it a key, or publish only inserts)",
                 table.label()
             ));
         }
@@ -133,7 +133,7 @@ impl Check<'_> {
         let passed_over = leaves.iter().filter(|leaf| !takes(leaf)).count();
         if passed_over > 0 {
             self.notes.push(format!(
-                "rows of {passed_over} partitions of {} are passed over, since the publication \
+                "rows of {passed_over} partitions of {} are skipped, since the publication \
                  sends them under names that table.include.list does not take and \
                  include.partitions is false",
                 table.label()
@@ -157,7 +157,7 @@ impl Check<'_> {
                 self.notes.push(format!("will run: {statement}"));
             } else {
                 self.problem(format!(
-                    "publication \"{}\" is not in step with table.include.list and role {:?} may \
+                    "publication \"{}\" does not match table.include.list and role {:?} may \
                      not alter it (it must own the publication and the tables); run as their \
                      owner: {statement}",
                     self.connector.publication.name, self.connector.database.user
@@ -189,7 +189,7 @@ impl Check<'_> {
             return Ok(());
         }
         let sql = "SELECT has_database_privilege(current_database(), 'CREATE')";
-        let row = self.session.row("read the rights of the role", sql).await?;
+        let row = self.session.row("read the role's privileges", sql).await?;
         let foreign: Vec<String> = tables
             .iter()
             .filter(|table| !table.owned)

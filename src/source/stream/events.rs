@@ -224,8 +224,8 @@ impl Source {
             format!(" (table {}.{})", relation.schema, relation.table)
         });
         format!(
-            "{}: transaction {xid}, committed at {commit}{table}, cannot be read to its end; to go on \
-             without what of it was not delivered run \"walpost offsets set FILE {behind}\"",
+            "{}: transaction {xid}, committed at {commit}{table}, cannot be read to its end; to skip \
+             its undelivered events, run \"walpost offsets set FILE {behind}\"",
             self.attempt
         )
     }
