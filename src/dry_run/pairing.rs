@@ -48,7 +48,8 @@ type EventKey = (u64, u64);
 
 pub(super) struct Pairing {
     pub(super) report: Report,
-    pub(super) last_paired: Instant,
+    /// When an event was last paired, or none was waiting.
+    pub(super) progressed: Instant,
     /// Prefix of the Event Router's properties.
     router: String,
     tolerates_poison: bool,
@@ -72,7 +73,7 @@ impl Pairing {
         let router = transforms.find(|one| matches!(one.kind, TransformKind::EventRouter(_)));
         Self {
             report: Report::default(),
-            last_paired: Instant::now(),
+            progressed: Instant::now(),
             router: format!(
                 "transforms.{}.",
                 router.map_or("outbox", |router| &router.alias)
@@ -112,6 +113,9 @@ impl Pairing {
         match verdict {
             Verdict::Publish(_) if !self.has_room_for_events() => self.report.not_compared += 1,
             Verdict::Publish(record) => {
+                if self.events.is_empty() {
+                    self.progressed = Instant::now();
+                }
                 topics.expect(&record.topic);
                 let keep = self.shows(record) && self.event_bytes < RECORD_BYTES;
                 let event = self.fingerprinter.take(record, keep);
@@ -216,7 +220,7 @@ impl Pairing {
             return;
         };
         self.event_bytes -= ours.memory();
-        self.last_paired = Instant::now();
+        self.progressed = Instant::now();
         self.paired.insert(self.in_topic(live));
         topics.found(&ours.layout.topic);
         let mut causes = causes::between(&ours, live, &self.router);

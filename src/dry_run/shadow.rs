@@ -21,6 +21,9 @@ const IDLE: Duration = Duration::from_millis(10);
 const TICK: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// A live connector that has delivered nothing for this long is not waited for.
+const STALLED: Duration = Duration::from_secs(5);
+
 /// A side that has been silent for this long has nothing more for now.
 const QUIET: Duration = Duration::from_secs(2);
 
@@ -181,7 +184,7 @@ impl Run<'_> {
     /// At the memory limit we keep pace with a live connector that is working: its own slot retains
     /// that WAL anyway. If it stalls, we read on and count what cannot be compared.
     fn waits_for_room(&self) -> bool {
-        !self.pairing.has_room_for_events() && self.pairing.last_paired.elapsed() < QUIET
+        !self.pairing.has_room_for_events() && self.pairing.progressed.elapsed() < STALLED
     }
 
     async fn read_slot(
