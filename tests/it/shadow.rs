@@ -3,8 +3,10 @@
 use serde_json::Value;
 
 use crate::support::cleanup::Signal;
-use crate::support::command::{PAYLOAD_MARKER, no_secret};
+use crate::support::command::{PAYLOAD_MARKER, no_secret, run_files};
 use crate::support::dry_run::DryRun;
+use crate::support::kafka::{Options, Secure};
+use crate::support::tls::Authority;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, usage, wait};
 
 pub(crate) fn shadow(scene: &Scene, connector: &Connector, options: &str) -> DryRun {
@@ -164,4 +166,59 @@ fn a_stalled_live_connector_costs_neither_memory_nor_wal_and_a_kill_leaves_no_sl
         "{report}"
     );
     assert_eq!(scene.confirmed(), untouched);
+}
+
+#[test]
+fn a_read_acl_is_enough_and_an_unreadable_kafka_makes_no_event_missing() {
+    let authority = Authority::new();
+    let users = ["reader", "writer", "stranger"].map(|user| (user, "planted-password"));
+    let secure = Secure {
+        protocol: "SASL_SSL",
+        authority: &authority,
+        client_certificates: false,
+    };
+    let kafka = Kafka::start(&Options {
+        secure: Some(secure),
+        acls: true,
+        users: &users,
+        ..Options::default()
+    });
+    let mut scene = Scene::on("shadow", Postgres::shared(), kafka);
+    let (topic, connector) = (scene.topic("order"), scene.connector());
+    scene.kafka.create_topic(&topic, 1, &[]);
+    for (user, operation) in [("reader", "Read"), ("writer", "Write")] {
+        scene
+            .kafka
+            .allow_users(&[user], &["--operation", operation, "--topic", &topic]);
+    }
+    let mut live = scene.start();
+    let worker = scene
+        .worker()
+        .over_tls("SASL_SSL", &scene.kafka.secure_bootstrap(), &authority);
+    let [reader, writer, stranger] = users.map(|(user, password)| {
+        let command = "shadow --events 2 --grace 5s";
+        DryRun::start(
+            command,
+            &worker.clone().sasl("PLAIN", user, password),
+            &connector,
+        )
+    });
+    scene.event("k", 1);
+    scene.tail("order").at_least(1);
+    scene.event("k", 2);
+    reader.finish().expect(0);
+    for denied in [writer, stranger] {
+        denied.finish().expect(2).says(&["READ ACL", &topic]);
+    }
+    let wrong = worker.sasl("PLAIN", "reader", "wrong");
+    run_files(&["shadow"], &wrong, &[&connector])
+        .expect(2)
+        .says(&["sasl"]);
+
+    live.stop();
+    let run = shadow(&scene, &connector, "--events 1 --grace 1s");
+    scene.kafka.kill_node(0);
+    scene.event("k", 3);
+    let report = run.report(5);
+    assert!(report["missing"] == 0 && report["pending"] == 1, "{report}");
 }
