@@ -240,6 +240,7 @@ impl Run<'_> {
 
     /// Reads what is in Kafka by now, so that our own lag makes no event missing.
     async fn catch_up(&mut self) -> Result<(), Failure> {
+        info!("reading the remaining records");
         self.topics.close_window()?;
         let mut last_read = Instant::now();
         while self.events > 0 && last_read.elapsed() < QUIET {
