@@ -1,4 +1,6 @@
 //! What each of librdkafka's error codes means for the connector: one table.
+//!
+//! A poison record may be skipped, so a code is poison only if the record itself causes it.
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
@@ -66,9 +68,9 @@ pub(crate) fn verdict(code: Code) -> (Class, Option<&'static str>) {
             Poison,
             Some("raise segment.bytes of the topic above the size of the record"),
         ),
-        Code::InvalidRecord | Code::InvalidMessage => (
+        Code::InvalidRecord => (
             Poison,
-            Some("the broker refuses the record; a compacted topic needs a key on every record"),
+            Some("the broker rejects the record; a compacted topic needs a key on every record"),
         ),
         Code::InvalidTimestamp => (
             Poison,
@@ -77,17 +79,30 @@ pub(crate) fn verdict(code: Code) -> (Class, Option<&'static str>) {
                  message.timestamp.after.max.ms of the topic",
             ),
         ),
-        Code::PolicyViolation => (Poison, Some("a policy of the broker refuses the record")),
-        Code::InvalidMessageSize => (Poison, None),
-        Code::UnsupportedFeature | Code::UnsupportedVersion => (
-            Config,
-            Some("the broker is too old for an idempotent producer with headers (needs 0.11)"),
+        // Azure Event Hubs throttles with the first of these.
+        Code::PolicyViolation | Code::ThrottlingQuotaExceeded => (
+            Retriable,
+            Some("the broker is throttling this client or enforcing a policy; check its quotas"),
         ),
+        // MSK Serverless reports every exceeded quota this way.
+        Code::InvalidRequest => (
+            Retriable,
+            Some(
+                "a quota of the service may be exceeded; if it limits the record size, set \
+                 producer.override.max.request.size below that limit",
+            ),
+        ),
+        Code::UnsupportedFeature | Code::UnsupportedVersion | Code::UnsupportedForMessageFormat => {
+            (
+                Config,
+                Some("the broker is too old for an idempotent producer with headers (needs 0.11)"),
+            )
+        }
         Code::UnsupportedCompressionType => (
             Config,
             Some("the broker does not know this compression.type"),
         ),
-        // Whoever names a number of copies knows better, see `Plan::too_few_brokers`.
+        // For a configured replication factor, see `Plan::failure`.
         Code::InvalidReplicationFactor => (
             Retriable,
             Some(
@@ -98,7 +113,7 @@ pub(crate) fn verdict(code: Code) -> (Class, Option<&'static str>) {
         Code::InvalidRequiredAcks | Code::InvalidConfig => (Config, None),
         // Everything that passes by itself or with a fresh producer: transport, time-outs, a login
         // renewed too soon (illegal SASL state), leader changes, too few replicas, lost sequence
-        // state, a fence, purged or sacrificed records.
+        // state, a fence, purged or sacrificed records, a batch corrupted in transit.
         _ => (Retriable, None),
     }
 }
@@ -227,11 +242,13 @@ mod tests {
             (Code::InvalidTopic, Poison),
             (Code::MessageSizeTooLarge, Poison),
             (Code::MessageBatchTooLarge, Poison),
-            (Code::InvalidMessageSize, Poison),
+            (Code::InvalidMessageSize, Retriable),
             (Code::InvalidRecord, Poison),
-            (Code::InvalidMessage, Poison),
+            (Code::InvalidMessage, Retriable),
             (Code::InvalidTimestamp, Poison),
-            (Code::PolicyViolation, Poison),
+            (Code::PolicyViolation, Retriable),
+            (Code::ThrottlingQuotaExceeded, Retriable),
+            (Code::InvalidRequest, Retriable),
         ];
         for (code, class) in table {
             assert_eq!(verdict(code).0, class, "{code:?}");

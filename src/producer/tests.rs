@@ -144,8 +144,8 @@ async fn a_refused_record_is_named_after_the_positions_before_it() {
         ),
         (
             Answer::RD_KAFKA_RESP_ERR_POLICY_VIOLATION,
-            Class::Poison,
-            "policy",
+            Class::Retriable,
+            "throttling",
         ),
     ] {
         let mock = cluster(1);
