@@ -1,5 +1,7 @@
 //! Calls into C that their crates offer no safe form of: all the `unsafe` code of walpost.
 
+mod create_topic;
+
 use std::ffi::{CStr, c_void};
 use std::io::{self, Write as _};
 use std::marker::PhantomData;
@@ -13,6 +15,8 @@ use rdkafka::bindings::{
     rd_kafka_queue_length, rd_kafka_queue_t, rd_kafka_t,
 };
 use rdkafka::client::Client;
+
+pub(crate) use create_topic::{NewTopic, create_topic};
 
 /// Keeps glibc from giving each thread a heap of its own, of which it returns little: every attempt
 /// to connect starts a dozen threads, and memory would rise by tens of kilobytes with each.

@@ -16,7 +16,7 @@ use super::letter::{Letter, LetterId};
 use crate::config::{DeadLetters, KafkaProperties};
 use crate::error::Failure;
 use crate::kafka::{
-    Admin, ClientLog, EndOffsets, Plan, Role, Settings, describe, failed_with, follow_topic,
+    Admin, ClientLog, EndOffsets, NotCreated, Plan, Role, Settings, describe, follow_topic,
     read_topic, rebootstrap_if_lost, unless_retried,
 };
 
@@ -141,13 +141,15 @@ impl Log {
             settings: &settings,
         };
         let mut created = admin.create(&plan).await;
-        if created == Err(Code::InvalidReplicationFactor)
+        if created
+            .as_ref()
+            .is_err_and(|error| error.code == Code::InvalidReplicationFactor)
             && self.topics.replication_factor.is_none()
         {
             plan.replication_factor = -1;
             created = admin.create(&plan).await;
         }
-        created.map_err(|code| not_created(what, &plan, code))?;
+        created.map_err(|error| not_created(what, &plan, &error))?;
         tracing::info!(topic, "created the {what}");
         match admin.find(topic, CREATION).await? {
             Some(_) => Ok(()),
@@ -341,7 +343,8 @@ impl Drop for Tail {
     }
 }
 
-fn not_created(what: &str, plan: &Plan<'_>, code: Code) -> Failure {
+fn not_created(what: &str, plan: &Plan<'_>, error: &NotCreated) -> Failure {
+    let code = error.code;
     let attempt = format!("create {what} {:?}", plan.topic);
     match code {
         Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
@@ -352,9 +355,6 @@ fn not_created(what: &str, plan: &Plan<'_>, code: Code) -> Failure {
                 describe(code)
             ))
         }
-        Code::InvalidReplicationFactor => {
-            plan.too_few_brokers(&attempt, "errors.deadletterqueue.topic.replication.factor")
-        }
-        _ => failed_with(&attempt, code),
+        _ => plan.failure(&attempt, "errors.deadletterqueue.topic", error),
     }
 }

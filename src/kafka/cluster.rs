@@ -1,25 +1,24 @@
 //! Questions to the cluster about topics, and their creation.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use rdkafka::admin::{
-    AdminClient, AdminOptions, ConfigResource, NewTopic, ResourceSpecifier, TopicReplication,
-};
+use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier};
 use rdkafka::client::Client;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::metadata::{Metadata, MetadataBroker};
 use rdkafka::producer::{BaseProducer, Producer as _};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    ClientLog, ClientTrouble, LOOK, Rebootstraps, Role, Settings, code_of, describe, failed_with,
-    rebootstrap_if_lost, verdict,
+    ClientLog, ClientTrouble, LOOK, NotCreated, Plan, Rebootstraps, Role, Settings, code_of,
+    describe, failed_with, rebootstrap_if_lost, verdict,
 };
 use crate::config::KafkaProperties;
 use crate::error::{Class, Failure};
+use crate::foreign::create_topic;
 
 /// How long brokers may be silent before the attempt is given up.
 const REACH: Duration = Duration::from_secs(30);
@@ -167,6 +166,17 @@ fn unanswered(
     Ok(())
 }
 
+/// Runs blocking work on its own thread. Unlike tokio's blocking pool, it does not delay shutdown.
+pub(crate) fn detached<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> oneshot::Receiver<T> {
+    let (sender, result) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("kafka-request".to_owned());
+    // If the thread cannot start, the receiver reports the dropped sender.
+    let _ = thread.spawn(move || drop(sender.send(work())));
+    result
+}
+
 /// A connection for looking up, creating and describing topics.
 pub(crate) struct Admin {
     /// Asks what exists. A producer, since an admin client keeps to itself what it hears of refused
@@ -175,38 +185,6 @@ pub(crate) struct Admin {
     settings: Settings,
     client: OnceLock<Arc<AdminClient<ClientLog>>>,
     trouble: Arc<ClientTrouble>,
-}
-
-/// A topic to create.
-pub(crate) struct Plan<'a> {
-    /// Topic name.
-    pub(crate) topic: &'a str,
-    /// -1 is the broker's default.
-    pub(crate) partitions: i32,
-    /// -1 is the broker's default.
-    pub(crate) replication_factor: i32,
-    /// Topic configuration.
-    pub(crate) settings: &'a BTreeMap<String, String>,
-}
-
-impl Plan<'_> {
-    /// The cluster has too few brokers for it. Some may be about to come, so it is a mistake in the file
-    /// only where `property` says how many copies there are to be, and only until that has worked once.
-    pub(crate) fn too_few_brokers(&self, attempt: &str, property: &str) -> Failure {
-        let code = Code::InvalidReplicationFactor;
-        match self.replication_factor {
-            -1 => failed_with(attempt, code),
-            1 => Failure::retriable(format!(
-                "{attempt}: {}; the cluster has no broker that is fit for work",
-                describe(code)
-            )),
-            copies => Failure::config(format!(
-                "{attempt}: {}; {property}={copies} asks for more brokers than are registered",
-                describe(code)
-            ))
-            .about_access(),
-        }
-    }
 }
 
 impl Admin {
@@ -298,24 +276,25 @@ impl Admin {
             }
             seen
         };
-        find(topic, self.trouble(), patience, look).await
+        let found = find(topic, self.trouble(), patience, look).await;
+        // These names come from the configuration, not from an event.
+        found.map_err(|failure| match failure.class() {
+            Class::Poison => Failure::config(failure.to_string()),
+            _ => failure,
+        })
     }
 
     /// Creates a topic. That it exists by now is no error.
-    pub(crate) async fn create(&self, plan: &Plan<'_>) -> Result<(), Code> {
-        let replication = TopicReplication::Fixed(plan.replication_factor);
-        let mut topic = NewTopic::new(plan.topic, plan.partitions, replication);
-        for (name, value) in plan.settings {
-            topic = topic.set(name, value);
-        }
-        let options = AdminOptions::new()
-            .request_timeout(Some(REACH))
-            .operation_timeout(Some(REACH));
+    pub(crate) async fn create(&self, plan: &Plan<'_>) -> Result<(), NotCreated> {
+        let topic = plan.request().map_err(|_| Code::InvalidConfig)?;
         let client = self.client()?;
-        let results = attend(&client, client.create_topics([&topic], &options)).await?;
-        match results.into_iter().next() {
-            None | Some(Ok(_) | Err((_, Code::TopicAlreadyExists))) => Ok(()),
-            Some(Err((_, code))) => Err(code),
+        let creator = Arc::clone(&client);
+        let result =
+            detached(move || create_topic(creator.inner(), &topic, REACH.as_millis() as i32));
+        let result = async { result.await.map_err(|_| KafkaError::Canceled) };
+        match attend(&client, result).await? {
+            (Code::NoError | Code::TopicAlreadyExists, _) => Ok(()),
+            (code, message) => Err(NotCreated { code, message }),
         }
     }
 

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod context;
+mod creation;
 mod errors;
 mod group;
 mod jaas;
@@ -23,8 +24,9 @@ use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel}
 use rdkafka::error::KafkaError;
 
 use cluster::ANY_TOPIC;
-pub(crate) use cluster::{Admin, Plan, answers, find, look, reach};
+pub(crate) use cluster::{Admin, answers, detached, find, look, reach};
 pub(crate) use context::{ClientLog, ClientTrouble, hear, log};
+pub(crate) use creation::{NotCreated, Plan};
 pub(crate) use errors::{
     code_of, describe, failed, failed_with, marked, of_code, position_refused, verdict,
 };

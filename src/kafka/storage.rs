@@ -6,7 +6,8 @@ use std::time::Duration;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::{
-    Admin, ClientLog, ClientTrouble, Plan, PolledProducer, Role, Settings, describe, failed_with,
+    Admin, ClientLog, ClientTrouble, NotCreated, Plan, PolledProducer, Role, Settings, describe,
+    failed_with,
 };
 use crate::config::{KafkaProperties, StorageTopic};
 use crate::error::Failure;
@@ -40,7 +41,7 @@ impl Storage {
             settings: &settings,
         };
         let created = admin.create(&plan).await;
-        created.map_err(|code| self.not_created(&plan, code))?;
+        created.map_err(|error| self.not_created(&plan, &error))?;
         tracing::info!(topic, "created the {what}");
         match admin.find(topic, CREATION).await? {
             Some(_) => Ok(()),
@@ -76,8 +77,8 @@ impl Storage {
         }
     }
 
-    fn not_created(&self, plan: &Plan<'_>, code: Code) -> Failure {
-        let stem = self.stem;
+    fn not_created(&self, plan: &Plan<'_>, error: &NotCreated) -> Failure {
+        let (stem, code) = (self.stem, error.code);
         let attempt = format!("create {} {:?}", self.what, plan.topic);
         match code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
@@ -86,16 +87,7 @@ impl Storage {
                     describe(code)
                 ))
             }
-            Code::InvalidReplicationFactor => {
-                plan.too_few_brokers(&attempt, &format!("{stem}.storage.replication.factor"))
-            }
-            Code::InvalidPartitions | Code::InvalidConfig => Failure::config(format!(
-                "{attempt}: {}; the cluster does not accept {stem}.storage.partitions={} or another \
-                 {stem}.storage setting",
-                describe(code),
-                plan.partitions
-            )),
-            _ => failed_with(&attempt, code),
+            _ => plan.failure(&attempt, &format!("{stem}.storage"), error),
         }
     }
 }

@@ -11,7 +11,7 @@ use super::client::Client;
 use super::rules::Rules;
 use crate::config::{KafkaProperties, TopicCreation, TopicGroup};
 use crate::error::{Class, Failure};
-use crate::kafka::{Admin, Plan, describe, failed_with, find, look, verdict};
+use crate::kafka::{Admin, NotCreated, Plan, describe, failed_with, find, look, verdict};
 
 /// How long a broker that creates topics by itself may take.
 const AUTO_CREATION: Duration = Duration::from_secs(5);
@@ -168,12 +168,13 @@ impl Topics {
                 tracing::info!(topic, group = group.name, "created the topic");
                 Ok(())
             }
-            Err(code) => Err(not_created(&plan, group, code, admin)),
+            Err(error) => Err(not_created(&plan, group, &error, admin)),
         }
     }
 }
 
-fn not_created(plan: &Plan<'_>, group: &TopicGroup, code: Code, admin: &Admin) -> Failure {
+fn not_created(plan: &Plan<'_>, group: &TopicGroup, error: &NotCreated, admin: &Admin) -> Failure {
+    let code = error.code;
     let by = format!("topic.creation.{}", group.name);
     let attempt = format!("create topic {:?} by {by}", plan.topic);
     match code {
@@ -185,24 +186,13 @@ fn not_created(plan: &Plan<'_>, group: &TopicGroup, code: Code, admin: &Admin) -
             ))
             .about_rights()
         }
-        Code::InvalidReplicationFactor => {
-            plan.too_few_brokers(&attempt, &format!("{by}.replication.factor"))
-        }
-        Code::InvalidPartitions | Code::InvalidConfig => Failure::config(format!(
-            "{attempt}: {}; the cluster does not accept partitions={} or one of the other settings \
-             of the group",
-            describe(code),
-            group.partitions,
-        )),
-        Code::PolicyViolation => Failure::config(format!(
-            "{attempt}: {}; a policy of the cluster forbids it as configured",
-            describe(code)
-        )),
+        // The name comes from the event.
+        Code::InvalidTopic => Failure::poison(plan.failure(&attempt, &by, error).to_string()),
         _ => match (admin.trouble().hopeless(), verdict(code).0) {
             (Some((cause, text)), Class::Retriable) => {
                 failed_with(&format!("{attempt}: connect to Kafka: {text}"), cause)
             }
-            _ => failed_with(&attempt, code),
+            _ => plan.failure(&attempt, &by, error),
         },
     }
 }

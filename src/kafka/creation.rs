@@ -1,0 +1,85 @@
+//! A topic to create, and why the cluster rejects it.
+
+use std::collections::BTreeMap;
+use std::ffi::{CString, NulError};
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use super::{describe, failed_with};
+use crate::error::Failure;
+use crate::foreign::NewTopic;
+
+/// A topic to create.
+pub(crate) struct Plan<'a> {
+    /// Topic name.
+    pub(crate) topic: &'a str,
+    /// -1 is the broker's default.
+    pub(crate) partitions: i32,
+    /// -1 is the broker's default.
+    pub(crate) replication_factor: i32,
+    /// Topic configuration.
+    pub(crate) settings: &'a BTreeMap<String, String>,
+}
+
+/// The error of a CreateTopics request.
+#[derive(Debug)]
+pub(crate) struct NotCreated {
+    pub(crate) code: Code,
+    /// The broker's message, if it sent one. Only this names a policy or a quota.
+    pub(super) message: String,
+}
+
+impl From<Code> for NotCreated {
+    fn from(code: Code) -> Self {
+        let message = String::new();
+        Self { code, message }
+    }
+}
+
+impl Plan<'_> {
+    pub(super) fn request(&self) -> Result<NewTopic, NulError> {
+        let pair = |(name, value): (&String, &String)| {
+            Ok((CString::new(name.as_str())?, CString::new(value.as_str())?))
+        };
+        Ok(NewTopic {
+            name: CString::new(self.topic)?,
+            partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            settings: self.settings.iter().map(pair).collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// The failure of `attempt`. The topic's properties begin with `prefix`.
+    pub(crate) fn failure(&self, attempt: &str, prefix: &str, error: &NotCreated) -> Failure {
+        let attempt = match error.message.as_str() {
+            "" => attempt.to_owned(),
+            message => format!("{attempt} (the broker reports {message:?})"),
+        };
+        let text = format!("{attempt}: {}", describe(error.code));
+        let (partitions, replicas) = (self.partitions, self.replication_factor);
+        let remedy = format!(
+            "check {prefix}.replication.factor={replicas}, the number of partitions ({partitions}) \
+             and the other {prefix}.* properties, or create the topic yourself"
+        );
+        match (error.code, replicas) {
+            (Code::InvalidReplicationFactor, 1) => {
+                Failure::retriable(format!("{text}; the cluster has no active broker"))
+            }
+            // Brokers may be restarting, so this is retried once the connector has worked.
+            (Code::InvalidReplicationFactor, 2..) => Failure::config(format!(
+                "{text}; {prefix}.replication.factor={replicas} asks for more brokers than are registered"
+            ))
+            .about_access(),
+            (Code::InvalidPartitions | Code::InvalidConfig | Code::InvalidTopic, _) => {
+                Failure::config(format!("{text}; {remedy}"))
+            }
+            (Code::PolicyViolation, _) => Failure::config(format!(
+                "{text}; a cluster policy rejects the topic; {remedy}"
+            )),
+            (Code::InvalidRequest, _) => Failure::retriable(format!(
+                "{text}; a partition quota may be exhausted; {remedy}"
+            )),
+            (code, _) => failed_with(&attempt, code),
+        }
+    }
+}
