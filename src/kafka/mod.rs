@@ -81,6 +81,14 @@ pub(super) fn user(java: &KafkaProperties) -> Option<String> {
     login.as_ref().and_then(named).or(own)
 }
 
+/// Java's default, except for Azure Event Hubs, which silently drops connections after 240 s idle.
+fn max_idle_ms(java: &KafkaProperties) -> &'static str {
+    match java.get("bootstrap.servers") {
+        Some(servers) if servers.contains(".servicebus.") => "180000",
+        _ => "540000",
+    }
+}
+
 /// Settings of one client in librdkafka's names.
 pub(crate) struct Settings {
     config: ClientConfig,
@@ -101,7 +109,7 @@ impl Settings {
         out.set("client.id", "client.id", client_id);
         // Java sets SO_KEEPALIVE on every connection.
         out.set("socket.keepalive.enable", "", "true");
-        out.set("connections.max.idle.ms", "", "540000");
+        out.set("connections.max.idle.ms", "", max_idle_ms(java));
         // Java's request.timeout.ms. librdkafka waits twice as long for an answer on a dead line:
         // as long as a stored position may take, which would then fail instead of being sent again.
         out.set("socket.timeout.ms", "", "30000");

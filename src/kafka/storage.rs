@@ -73,6 +73,15 @@ impl Storage {
                 );
                 Ok(())
             }
+            // Some Kafka-compatible services do not implement DescribeConfigs.
+            Err(Code::UnsupportedFeature | Code::UnsupportedVersion | Code::InvalidRequest) => {
+                tracing::warn!(
+                    topic,
+                    "cannot check that the {what} has cleanup.policy=compact: the broker does not \
+                     support DescribeConfigs"
+                );
+                Ok(())
+            }
             Err(code) => Err(failed_with(&format!("describe {what} {topic:?}"), code)),
         }
     }
