@@ -16,8 +16,8 @@ use super::letter::{Letter, LetterId};
 use crate::config::{DeadLetters, KafkaProperties};
 use crate::error::Failure;
 use crate::kafka::{
-    Admin, ClientLog, EndOffsets, NotCreated, Plan, Role, Settings, describe, follow_topic,
-    read_topic, rebootstrap_if_lost, unless_retried,
+    Admin, ClientLog, EndOffsets, IfMissing, NotCreated, Plan, Role, Settings, describe,
+    follow_topic, read_topic, rebootstrap_if_lost, unless_retried,
 };
 
 /// How long a topic just created may take to appear.
@@ -233,37 +233,49 @@ impl Log {
     ) -> Result<News, Failure> {
         let mut settled: HashMap<LetterId, Vec<Action>> = HashMap::new();
         let topic = self.topics.audit_topic();
-        let audited = read_topic(audits, GROUP, (AUDIT, &topic), |message| {
-            if let Some(audit) = self.audit(message.payload())
-                && let Some(letter) = audit.letter
-                && audit.action.settles()
-            {
-                settled.entry(letter).or_default().push(audit.action);
-            }
-        })?;
+        let audited = read_topic(
+            audits,
+            GROUP,
+            (AUDIT, &topic),
+            IfMissing::Empty,
+            |message| {
+                if let Some(audit) = self.audit(message.payload())
+                    && let Some(letter) = audit.letter
+                    && audit.action.settles()
+                {
+                    settled.entry(letter).or_default().push(audit.action);
+                }
+            },
+        )?;
         let mut news = News {
             audited,
             foreign: 0,
         };
         let topic = &self.topics.topic;
-        read_topic(letters, GROUP, (LETTERS, topic), |message| {
-            let (id, letter) = match decode(message) {
-                Ok(letter) => letter,
-                Err(unlike) => {
-                    news.foreign += u64::from(unlike == Unlike::Letter);
-                    return;
-                }
-            };
-            let found = FoundLetter {
-                id,
-                letter,
-                partition: message.partition(),
-                offset: message.offset(),
-                time_ms: message.timestamp().to_millis(),
-                settled: settled.get_mut(&id).and_then(Vec::pop),
-            };
-            take(found);
-        })?;
+        read_topic(
+            letters,
+            GROUP,
+            (LETTERS, topic),
+            IfMissing::Empty,
+            |message| {
+                let (id, letter) = match decode(message) {
+                    Ok(letter) => letter,
+                    Err(unlike) => {
+                        news.foreign += u64::from(unlike == Unlike::Letter);
+                        return;
+                    }
+                };
+                let found = FoundLetter {
+                    id,
+                    letter,
+                    partition: message.partition(),
+                    offset: message.offset(),
+                    time_ms: message.timestamp().to_millis(),
+                    settled: settled.get_mut(&id).and_then(Vec::pop),
+                };
+                take(found);
+            },
+        )?;
         Ok(news)
     }
 

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    ClientLog, ClientTrouble, EndOffsets, PolledProducer, Role, Settings, failed_with,
+    ClientLog, ClientTrouble, EndOffsets, IfMissing, PolledProducer, Role, Settings, failed_with,
     follow_topic, read_topic, rebootstrap_if_lost, unless_retried, writer,
 };
 use crate::config::KafkaProperties;
@@ -103,7 +103,9 @@ impl<C: Content> Mirror<C> {
         let reading = tokio::task::spawn_blocking(move || {
             let mut seen = Seen::default();
             let place = (what, name.as_str());
-            seen.next = read_topic(reader, GROUP, place, |record| seen.take(record))?;
+            seen.next = read_topic(reader, GROUP, place, IfMissing::Fail, |record| {
+                seen.take(record)
+            })?;
             Ok::<_, Failure>(seen)
         });
         let attempt = format!("read {what} {topic:?}");

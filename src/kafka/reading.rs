@@ -10,7 +10,9 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::BorrowedMessage;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
-use super::{ClientLog, Settings, code_of, describe, failed, rebootstrap_if_lost, verdict};
+use super::{
+    ClientLog, Settings, code_of, describe, failed, failed_with, rebootstrap_if_lost, verdict,
+};
 use crate::error::{Class, Failure};
 
 /// How long reading may go without progress. Longer than a producer's transaction may stay open by
@@ -39,6 +41,15 @@ pub(super) const SETTINGS: [(&str, &str); 7] = [
 /// The next offset of each partition.
 pub(crate) type EndOffsets = BTreeMap<i32, i64>;
 
+/// What it means if a broker does not know the topic to read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfMissing {
+    /// It may never have been created.
+    Empty,
+    /// It was seen to exist, so the broker's metadata is stale or the topic was deleted.
+    Fail,
+}
+
 /// Reads what is committed in a topic, in the order of each partition, up to the ends it has now,
 /// which are returned. `what` names the topic in errors; `group` is never joined, partitions are
 /// assigned by hand. Blocks.
@@ -46,18 +57,23 @@ pub(crate) fn read_topic(
     mut settings: Settings,
     group: &str,
     (what, topic): (&str, &str),
+    if_missing: IfMissing,
     take: impl FnMut(&BorrowedMessage<'_>),
 ) -> Result<EndOffsets, Failure> {
-    settings.force("group.id", group);
     for (name, value) in SETTINGS {
         settings.force(name, value);
     }
-    let consumer: Arc<BaseConsumer<ClientLog>> = settings.create(ClientLog::default())?;
     // A committed reader would be told ends before open transactions, and miss what a zombie is
-    // about to commit.
+    // about to commit. Without a group this client needs no connection to a coordinator.
     settings.force("isolation.level", "read_uncommitted");
-    let ends: Arc<BaseConsumer<ClientLog>> = settings.create(ClientLog::default())?;
-    Reading::new(&consumer, &ends, what, topic)?.finish(take)
+    let ends = settings.create::<_, BaseConsumer<ClientLog>>(ClientLog::default())?;
+    let attempt = format!("read {what} {topic:?}");
+    settings.force("isolation.level", "read_committed");
+    settings.force("group.id", group);
+    let consumer = settings.create::<_, BaseConsumer<ClientLog>>(ClientLog::default())?;
+    let partitions = retry_stale(|| partitions(&ends, topic, if_missing));
+    let partitions = partitions.map_err(|code| unreadable(&attempt, code))?;
+    Reading::new(&consumer, &ends, attempt, (topic, &partitions))?.finish(take)
 }
 
 /// A consumer of what is committed in a topic from `ends` on. `what` and `group` as for
@@ -103,28 +119,20 @@ impl<'a> Reading<'a> {
     fn new(
         consumer: &'a BaseConsumer<ClientLog>,
         ends: &BaseConsumer<ClientLog>,
-        what: &str,
-        topic: &str,
+        attempt: String,
+        (topic, partitions): (&str, &[i32]),
     ) -> Result<Self, Failure> {
-        let attempt = format!("read {what} {topic:?}");
+        let list = |at| list_offsets(ends, &attempt, (topic, partitions), at);
+        let (starts, all) = (list(Offset::Beginning)?, list(Offset::End)?);
+        let mut open = all.clone();
+        open.retain(|partition, end| *end > starts[partition]);
+        settled(consumer, &attempt, topic, &open)?;
         let failed = |error: KafkaError| failed(&attempt, &error);
-        let metadata = ends.fetch_metadata(Some(topic), ANSWER).map_err(failed)?;
-        let (mut open, mut all) = (EndOffsets::new(), EndOffsets::new());
         let mut assignment = TopicPartitionList::new();
-        for partition in metadata
-            .topics()
-            .iter()
-            .flat_map(|found| found.partitions())
-        {
-            let (low, high) = watermarks(ends, topic, partition.id()).map_err(failed)?;
-            all.insert(partition.id(), high);
-            if high > low {
-                settled(consumer, &attempt, (topic, partition.id()), high)?;
-                open.insert(partition.id(), high);
-                assignment
-                    .add_partition_offset(topic, partition.id(), Offset::Offset(low))
-                    .map_err(failed)?;
-            }
+        for partition in open.keys() {
+            assignment
+                .add_partition_offset(topic, *partition, Offset::Offset(starts[partition]))
+                .map_err(failed)?;
         }
         consumer.assign(&assignment).map_err(failed)?;
         Ok(Self {
@@ -194,46 +202,104 @@ impl<'a> Reading<'a> {
     }
 }
 
-/// The first offset and the next. A broker that has just become the leader, of a new topic for example, may
-/// not know that yet.
-fn watermarks(
+/// The partitions of a topic. Metadata with a topic-level error lists none, which is not "empty".
+fn partitions(
     consumer: &BaseConsumer<ClientLog>,
     topic: &str,
-    partition: i32,
-) -> Result<(i64, i64), KafkaError> {
-    let began = Instant::now();
-    loop {
-        let answer = consumer.fetch_watermarks(topic, partition, ANSWER);
-        let code = answer.as_ref().err().map(code_of);
-        let soon = matches!(
-            code,
-            Some(Code::NotLeaderForPartition | Code::LeaderNotAvailable)
-        );
-        if !soon || began.elapsed() > ANSWER {
-            return answer;
-        }
-        std::thread::sleep(PAUSE);
+    if_missing: IfMissing,
+) -> Result<Vec<i32>, Code> {
+    let metadata = consumer.fetch_metadata(Some(topic), ANSWER);
+    let metadata = metadata.map_err(|error| code_of(&error))?;
+    let found = metadata.topics().first().ok_or(Code::LeaderNotAvailable)?;
+    match found.error().map(Code::from) {
+        Some(Code::UnknownTopicOrPartition) if if_missing == IfMissing::Empty => Ok(Vec::new()),
+        Some(code) => Err(code),
+        None if found.partitions().is_empty() => Err(Code::LeaderNotAvailable),
+        None => Ok(found.partitions().iter().map(|found| found.id()).collect()),
     }
 }
 
-/// Waits until no transaction is open before `end`. A committed reader is told that a partition ends
+/// The start or end offset of every given partition, with one request per broker.
+fn list_offsets(
+    consumer: &BaseConsumer<ClientLog>,
+    attempt: &str,
+    (topic, partitions): (&str, &[i32]),
+    at: Offset,
+) -> Result<EndOffsets, Failure> {
+    if partitions.is_empty() {
+        return Ok(EndOffsets::new());
+    }
+    let code = |error: KafkaError| code_of(&error);
+    let listed = retry_stale(|| {
+        let mut request = TopicPartitionList::new();
+        for partition in partitions {
+            request
+                .add_partition_offset(topic, *partition, at)
+                .map_err(code)?;
+        }
+        let response = consumer.offsets_for_times(request, ANSWER).map_err(code)?;
+        let mut offsets = EndOffsets::new();
+        for found in response.elements() {
+            found.error().map_err(code)?;
+            let Offset::Offset(offset) = found.offset() else {
+                return Err(Code::LeaderNotAvailable);
+            };
+            offsets.insert(found.partition(), offset);
+        }
+        Ok(offsets)
+    });
+    listed.map_err(|code| unreadable(attempt, code))
+}
+
+/// Retries while a broker's metadata lags behind a new topic or a leader election.
+fn retry_stale<T>(request: impl Fn() -> Result<T, Code>) -> Result<T, Code> {
+    let began = Instant::now();
+    loop {
+        match request() {
+            Err(
+                Code::NotLeaderForPartition
+                | Code::LeaderNotAvailable
+                | Code::OffsetNotAvailable
+                | Code::UnknownPartition
+                | Code::UnknownTopicOrPartition,
+            ) if began.elapsed() < ANSWER => std::thread::sleep(PAUSE),
+            response => return response,
+        }
+    }
+}
+
+fn unreadable(attempt: &str, code: Code) -> Failure {
+    let text = format!("{attempt}: {}", describe(code));
+    match code {
+        Code::TopicAuthorizationFailed => Failure::retriable(format!(
+            "{text}; grant the client's principal READ on the topic"
+        ))
+        .about_rights(),
+        Code::UnknownTopicOrPartition | Code::UnknownPartition => Failure::retriable(text),
+        Code::InvalidTopic => Failure::config(text),
+        _ => failed_with(attempt, code),
+    }
+}
+
+/// Waits until no transaction is open before `ends`. A committed reader is told that a partition ends
 /// where the first open one begins, whatever stands behind it.
 fn settled(
     consumer: &BaseConsumer<ClientLog>,
     attempt: &str,
-    (topic, partition): (&str, i32),
-    end: i64,
+    topic: &str,
+    ends: &EndOffsets,
 ) -> Result<(), Failure> {
     let began = Instant::now();
     let mut told = false;
+    let partitions: Vec<i32> = ends.keys().copied().collect();
     loop {
-        let (_, readable) =
-            watermarks(consumer, topic, partition).map_err(|error| failed(attempt, &error))?;
-        if readable >= end {
+        let stable = list_offsets(consumer, attempt, (topic, &partitions), Offset::End)?;
+        let hidden = |(partition, readable): &(i32, i64)| *readable < ends[partition];
+        let Some((partition, readable)) = stable.into_iter().find(hidden) else {
             return Ok(());
-        }
+        };
         let waiting = format!(
-            "{attempt}: a producer's open transaction hides what stands behind offset {readable} \
+            "{attempt}: a producer's open transaction hides the records from offset {readable} \
              of partition {partition}"
         );
         if began.elapsed() > STALLED {
@@ -254,11 +320,7 @@ pub(crate) fn unless_retried(attempt: &str, error: &KafkaError) -> Result<(), Fa
     let code = code_of(error);
     match verdict(code).0 {
         // Retried by the client too, but in silence.
-        _ if code == Code::TopicAuthorizationFailed => Err(Failure::retriable(format!(
-            "{attempt}: {}; grant the client's principal READ on the topic",
-            describe(code)
-        ))
-        .about_rights()),
+        _ if code == Code::TopicAuthorizationFailed => Err(unreadable(attempt, code)),
         // Retried by the client.
         Class::Retriable => Ok(()),
         // Asked for by whoever reads to the end; the other is about the group, which is never joined.

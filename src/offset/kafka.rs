@@ -12,8 +12,8 @@ use super::value::KeyMatch;
 use crate::config::{KafkaProperties, OffsetStorage, SourceConnector, StorageTopic, Worker};
 use crate::error::Failure;
 use crate::kafka::{
-    Admin, ClientLog, ClientTrouble, PolledProducer, Role, Settings, Storage, position_refused,
-    read_topic, writer,
+    Admin, ClientLog, ClientTrouble, IfMissing, PolledProducer, Role, Settings, Storage,
+    position_refused, read_topic, writer,
 };
 use crate::lsn::ResumePoint;
 use crate::producer::PositionRecord;
@@ -36,6 +36,8 @@ pub(super) struct KafkaStore {
     topic_prefix: String,
     key: Vec<u8>,
     home: Place,
+    /// The connector's own topic has not been created; only the fallback exists.
+    home_is_missing: bool,
     /// The worker's topic, when the connector has its own: read where the own one has nothing.
     fallback: Option<Place>,
     producer: PolledProducer<ClientLog>,
@@ -60,11 +62,13 @@ impl KafkaStore {
         connector: &SourceConnector,
     ) -> Result<Option<Self>, Failure> {
         let (home, _, fallback) = places(worker, connector)?;
-        for place in std::iter::once(&home).chain(&fallback) {
+        for (index, place) in std::iter::once(&home).chain(&fallback).enumerate() {
             let admin = Admin::start(&place.properties, &client_id(&connector.name))?;
             if admin.find(&place.topic, Duration::ZERO).await?.is_some() {
                 let (name, prefix) = (&connector.name, &connector.topic_prefix);
-                return Self::connect(home, fallback, name, prefix).map(Some);
+                let mut store = Self::connect(home, fallback, name, prefix)?;
+                store.home_is_missing = index > 0;
+                return Ok(Some(store));
             }
         }
         Ok(None)
@@ -101,6 +105,7 @@ impl KafkaStore {
             producer: writer(&home.properties, &client_id(connector), &trouble)?,
             trouble,
             home,
+            home_is_missing: false,
             fallback,
         })
     }
@@ -143,6 +148,9 @@ impl KafkaStore {
     }
 
     async fn found_in(&self, place: &Place) -> Result<Found, Failure> {
+        if self.home_is_missing && std::ptr::eq(place, &self.home) {
+            return Ok(Found::default());
+        }
         let settings = Settings::translate(&place.properties, Role::Consumer, &self.client_id())?;
         let topic = place.topic.clone();
         let (connector, prefix) = (self.connector.clone(), self.topic_prefix.clone());
@@ -235,6 +243,7 @@ fn find(settings: Settings, topic: &str, connector: &str, prefix: &str) -> Resul
         settings,
         "walpost-offsets",
         place,
+        IfMissing::Fail,
         |message| match value::match_key(message.key(), connector, prefix) {
             KeyMatch::Ours => found.newest = message.payload().map(<[u8]>::to_vec),
             KeyMatch::Former => {
