@@ -18,8 +18,10 @@ use walpost::{cluster, dry_run, foreign, http, traces, worker};
 
 use cli::{Cli, Command, Dlq, Offsets, ReferenceFormat};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ! {
-    foreign::share_arenas();
     let cli = Cli::parse();
     let logging = init_logging(cli.logging.level(), cli.logging.log_format);
     let ended = logging.and_then(|()| dispatch(cli));
