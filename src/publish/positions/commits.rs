@@ -10,17 +10,17 @@ use crate::offset::Stored;
 
 /// Shortest time from one commit to the next while rows come: what a commit costs is shared by the
 /// rows of this time. After a pause the first row is committed at once.
-const PACE: Duration = Duration::from_millis(50);
+const PACE: Duration = Duration::from_millis(20);
 
-/// The same while so many rows come that throughput counts, not latency.
+/// How long a transaction stays open while so many rows come that throughput counts, not latency.
 const BUSY_PACE: Duration = Duration::from_millis(100);
 
 /// And while they pour in: a commit waits for all that is on its way to Kafka, and all behind it
 /// waits for the commit.
 const POURING_PACE: Duration = Duration::from_millis(200);
 
-/// Records in a transaction from which on it is a busy one: some 10,000 a second.
-const BUSY: u64 = 500;
+/// Records in a transaction from which on it is a busy one.
+const BUSY: u64 = 1_000;
 
 /// Records from which on they pour in: some 50,000 a second.
 const POURING: u64 = 5_000;
@@ -77,14 +77,12 @@ impl Commits {
         let due = match self.boundary {
             _ if self.keep_apart(stored) => began,
             Boundary::Connector => began,
-            Boundary::Poll => {
-                let pace = match self.records {
-                    ..BUSY => PACE,
-                    BUSY..POURING => BUSY_PACE,
-                    _ => POURING_PACE,
-                };
-                earliest(pace).map_or(began, |paced| paced.max(began))
-            }
+            Boundary::Poll => match self.records {
+                ..BUSY => earliest(PACE).map_or(began, |paced| paced.max(began)),
+                // Not counted from the last commit: a slow one would leave no time to read a backlog.
+                BUSY..POURING => began + BUSY_PACE,
+                _ => began + POURING_PACE,
+            },
             Boundary::Interval(interval) => began + interval,
         };
         Some(due.min(began + self.longest))
