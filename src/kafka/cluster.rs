@@ -1,5 +1,6 @@
 //! Questions to the cluster about topics, and their creation.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier};
 use rdkafka::client::Client;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
-use rdkafka::metadata::{Metadata, MetadataBroker};
+use rdkafka::metadata::{Metadata, MetadataBroker, MetadataTopic};
 use rdkafka::producer::{BaseProducer, Producer as _};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -34,10 +35,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 const LONG_PAUSE: Duration = Duration::from_millis(500);
 
 /// What one look at the metadata showed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TopicState {
-    /// The topic is there, with so many partitions.
-    Exists(i32),
+    /// The topic is there, with the leader of each partition.
+    Exists(Vec<i32>),
     /// Just created; not every partition has a leader.
     NotYet,
     /// The cluster does not know it.
@@ -50,16 +51,67 @@ pub(crate) fn look<C: Rebootstraps>(client: &Client<C>, topic: &str) -> Result<T
     let Some(found) = metadata.topics().iter().find(|t| t.name() == topic) else {
         return Ok(TopicState::Missing);
     };
+    state_of(found)
+}
+
+fn state_of(found: &MetadataTopic) -> Result<TopicState, Code> {
     match found.error().map(Code::from) {
         None if found.partitions().is_empty() => Ok(TopicState::NotYet),
         None if found.partitions().iter().any(|p| p.leader() < 0) => Ok(TopicState::NotYet),
-        None => Ok(TopicState::Exists(
-            i32::try_from(found.partitions().len()).unwrap_or(i32::MAX),
-        )),
+        None => {
+            let partitions = found.partitions().iter();
+            let by_id: BTreeMap<_, _> = partitions.map(|p| (p.id(), p.leader())).collect();
+            Ok(TopicState::Exists(by_id.into_values().collect()))
+        }
         Some(Code::UnknownTopicOrPartition | Code::UnknownTopic) => Ok(TopicState::Missing),
         Some(Code::LeaderNotAvailable) => Ok(TopicState::NotYet),
         Some(other) => Err(other),
     }
+}
+
+/// The leader of each partition, by topic.
+pub(crate) type Leaders = BTreeMap<String, Vec<i32>>;
+
+/// Every available topic that the client may describe. Blocks.
+pub(crate) fn list_topics<C: Rebootstraps>(client: &Client<C>) -> Result<Leaders, Code> {
+    let metadata = client
+        .fetch_metadata(None, ANSWER)
+        .map_err(|error| code_of(&error))?;
+    let available = |topic: &MetadataTopic| match state_of(topic) {
+        Ok(TopicState::Exists(leaders)) => Some((topic.name().to_owned(), leaders)),
+        _ => None,
+    };
+    Ok(metadata.topics().iter().filter_map(available).collect())
+}
+
+/// Those of `topics` that are available. Blocks.
+pub(crate) fn leaders_of<C: Rebootstraps>(
+    client: &Client<C>,
+    topics: &[Arc<str>],
+) -> Result<Leaders, Code> {
+    /// rdkafka names one topic per request, and a connection has this many requests in flight.
+    const CONCURRENT: usize = 5;
+    let lookup = |topics: &[Arc<str>]| {
+        let mut found = Leaders::new();
+        for topic in topics {
+            let state = ask(client, topic)?.topics().first().map(state_of);
+            if let Some(Ok(TopicState::Exists(leaders))) = state {
+                found.insert(topic.to_string(), leaders);
+            }
+        }
+        Ok(found)
+    };
+    std::thread::scope(|scope| {
+        let shares = topics.chunks(topics.len().div_ceil(CONCURRENT).max(1));
+        let threads: Vec<_> = shares
+            .map(|share| scope.spawn(move || lookup(share)))
+            .collect();
+        let mut found = Leaders::new();
+        for thread in threads {
+            found.extend(thread.join().unwrap_or(Err(Code::Fail))?);
+        }
+        Ok(found)
+    })
 }
 
 /// Looks until the topic is there, or has been missing for `patience`. `look` blocks, so it runs
@@ -69,7 +121,7 @@ pub(crate) async fn find<L>(
     trouble: &ClientTrouble,
     patience: Duration,
     look: L,
-) -> Result<Option<i32>, Failure>
+) -> Result<Option<Vec<i32>>, Failure>
 where
     L: Fn() -> Result<TopicState, Code> + Clone + Send + 'static,
 {
@@ -82,7 +134,7 @@ where
             })?;
         let waited = began.elapsed();
         match seen {
-            Ok(TopicState::Exists(partitions)) => return Ok(Some(partitions)),
+            Ok(TopicState::Exists(leaders)) => return Ok(Some(leaders)),
             Ok(TopicState::Missing) if waited >= patience => return Ok(None),
             Ok(TopicState::Missing | TopicState::NotYet) if waited < REACH => {}
             Ok(_) => {
@@ -277,6 +329,7 @@ impl Admin {
             seen
         };
         let found = find(topic, self.trouble(), patience, look).await;
+        let found = found.map(|leaders| Some(leaders?.len() as i32));
         // These names come from the configuration, not from an event.
         found.map_err(|failure| match failure.class() {
             Class::Poison => Failure::config(failure.to_string()),

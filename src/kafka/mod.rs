@@ -24,7 +24,9 @@ use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel}
 use rdkafka::error::KafkaError;
 
 use cluster::ANY_TOPIC;
-pub(crate) use cluster::{Admin, answers, detached, find, look, reach};
+pub(crate) use cluster::{
+    Admin, Leaders, answers, detached, find, leaders_of, list_topics, look, reach,
+};
 pub(crate) use context::{ClientLog, ClientTrouble, hear, log};
 pub(crate) use creation::{NotCreated, Plan};
 pub(crate) use errors::{
@@ -148,6 +150,18 @@ impl Settings {
     /// The value of a librdkafka property, when set.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.config.get(name)
+    }
+
+    /// The same as a number.
+    pub(crate) fn number<N: std::str::FromStr>(&self, name: &str) -> Option<N> {
+        self.get(name)?.parse().ok()
+    }
+
+    /// Enables librdkafka's debug lines about connections: at other levels it suppresses repeats.
+    pub(crate) fn log_every_disconnect(&mut self) {
+        let contexts = format!("broker,{}", self.get("debug").unwrap_or_default());
+        self.force("debug", contexts.trim_end_matches(','));
+        self.config.set_log_level(RDKafkaLogLevel::Debug);
     }
 
     /// Logs, once, what does not act as in Java.

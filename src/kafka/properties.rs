@@ -116,6 +116,8 @@ const TABLE: &[(&str, Option<Role>, Rule)] = &[
         Some(Producer),
         Value(ignore_keys),
     ),
+    // Read by the producer itself.
+    ("pool.max.clients", Some(Producer), Silent),
     ("retries", Some(Producer), Silent),
     (
         "transactional.id",
@@ -379,15 +381,15 @@ fn partitioner_class(name: &str, value: &str, out: &mut Translation) {
         }
         _ => out.problem(format!(
             "{name}={value} cannot be used: it is a Java class; remove it to place keys as \
-             Java's default does, or set partitioner to one of librdkafka's"
+             Java's default does"
         )),
     }
 }
 
 fn partitioner(name: &str, value: &str, out: &mut Translation) {
     if value != "murmur2_random" {
-        out.notice(format!(
-            "{name}={value}: keys go to other partitions than Java's producer chooses"
+        return out.problem(format!(
+            "{name}={value} is not supported: keys are partitioned as in Java"
         ));
     }
     out.set("partitioner", name, value);

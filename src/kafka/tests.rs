@@ -121,10 +121,8 @@ fn what_the_property_table_calls_without_effect_has_none() {
 }
 
 #[test]
-fn another_partitioner_is_honoured_and_said() {
-    let settings = translated(&[("partitioner", "consistent_random")]);
-    assert_eq!(settings.get("partitioner"), Some("consistent_random"));
-    assert!(settings.notices[0].contains("other partitions"));
+fn another_partitioner_is_rejected() {
+    assert!(problem(&[("partitioner", "consistent_random")]).contains("not supported"));
     assert!(problem(&[("partitioner.class", "com.acme.Mine")]).contains("com.acme.Mine"));
 }
 

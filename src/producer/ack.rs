@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 
 use crate::config::Limits;
@@ -21,8 +21,8 @@ const SLOT_BITS: u32 = 12;
 const TABLE_BITS: u32 = 8;
 /// What is left of the opaque for the distance between a record's LSN and its batch's first.
 const DELTA_BITS: u32 = usize::BITS - SLOT_BITS - TABLE_BITS - 1;
-/// The record is the first that its partition gets from this producer.
-const FIRST: usize = 1 << DELTA_BITS;
+/// The record is the last of those that were sent to its partition together.
+pub(super) const LAST: usize = 1 << DELTA_BITS;
 const _: () = assert!(
     usize::BITS == 64,
     "the opaque packs four fields into 64 bits"
@@ -48,8 +48,9 @@ pub(super) struct Acks {
     slots: Box<[Slot]>,
     released_records: AtomicU64,
     released_bytes: AtomicU64,
-    firsts: AtomicU64,
-    /// Told whenever a batch or a partition's first record is done, and when the producer fails.
+    /// Topic and partition of each acknowledged [`LAST`] record.
+    batches: Mutex<Vec<(String, i32)>>,
+    /// Told whenever a batch or a [`LAST`] record is done, and when the producer fails.
     pub(super) changed: Notify,
 }
 
@@ -69,19 +70,25 @@ impl Acks {
 
     /// Kafka has the record behind `mark`.
     pub(super) fn acknowledge(&self, mark: usize) {
-        if mark & FIRST != 0 {
-            self.firsts.fetch_add(1, Ordering::Release);
-            self.changed.notify_one();
-        }
         let slot = self.slot(slot_of(mark));
         if slot.remaining.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.finish(slot);
         }
     }
 
-    /// How many records marked as [`first`] are acknowledged.
-    pub(super) fn firsts(&self) -> u64 {
-        self.firsts.load(Ordering::Acquire)
+    /// Kafka has a [`LAST`] record.
+    pub(super) fn acknowledge_batch(&self, topic: &str, partition: i32) {
+        let batch = (topic.to_owned(), partition);
+        self.batches
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(batch);
+        self.changed.notify_one();
+    }
+
+    /// What [`Acks::acknowledge_batch`] was given since the last call.
+    pub(super) fn take_batches(&self) -> Vec<(String, i32)> {
+        std::mem::take(&mut self.batches.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Where the record behind `mark` came from. Valid while its batch is not done.
@@ -110,11 +117,6 @@ impl Acks {
         add(&self.released_bytes, &slot.bytes);
         self.changed.notify_one();
     }
-}
-
-/// Marks a record as the first of its partition.
-pub(super) fn first(mark: usize) -> usize {
-    mark | FIRST
 }
 
 fn slot_of(mark: usize) -> usize {
@@ -181,7 +183,7 @@ impl Tracker {
             slots: (0..SLOTS).map(|_| Slot::default()).collect(),
             released_records: AtomicU64::new(0),
             released_bytes: AtomicU64::new(0),
-            firsts: AtomicU64::new(0),
+            batches: Mutex::default(),
             changed: Notify::new(),
         };
         Self {
@@ -229,7 +231,7 @@ impl Tracker {
         )
     }
 
-    /// The record just marked is librdkafka's now.
+    /// The record just marked is queued now.
     pub(super) fn entered(&mut self, bytes: usize) {
         let Some(open) = &mut self.open else { return };
         open.records += 1;

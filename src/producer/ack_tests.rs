@@ -179,15 +179,15 @@ fn what_is_in_flight_is_told() {
 }
 
 #[test]
-fn the_first_records_of_partitions_are_counted_by_themselves() {
+fn the_last_record_of_a_batch_keeps_its_place_and_is_reported_once() {
     let mut tracker = Tracker::new(limits(1000, 100_000));
     let acks = tracker.acks().clone();
-    let (plain, marked) = (enter(&mut tracker, 10), first(enter(&mut tracker, 9)));
+    enter(&mut tracker, 10);
+    let marked = enter(&mut tracker, 9) | LAST;
     assert_eq!(acks.place(marked).unwrap().origin, origin(9));
-    acks.acknowledge(plain);
-    assert_eq!(acks.firsts(), 0);
-    acks.acknowledge(marked);
-    assert_eq!(acks.firsts(), 1);
+    acks.acknowledge_batch("orders", 3);
+    assert_eq!(acks.take_batches(), [("orders".to_owned(), 3)]);
+    assert_eq!(acks.take_batches(), []);
 }
 
 /// A distance that does not fit the opaque takes a batch of its own, and no other does.

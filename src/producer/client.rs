@@ -1,26 +1,25 @@
-//! The producer: the settings that make the guarantees, and the thread that takes its reports.
+//! One librdkafka producer, with the settings that make the guarantees.
 //!
 //! librdkafka queues what it is given, sends it in order per partition, retries by itself, and says
 //! of each record exactly once what became of it, when polled. A record that is refused takes its
 //! batch with it and ends the producer, so that nothing overtakes it; the next one reads it again.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use rdkafka::ClientContext;
-use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::message::{Header, Headers, Message, OwnedHeaders};
-use rdkafka::producer::{
-    BaseProducer, BaseRecord, DeliveryResult, Producer as _, ProducerContext, PurgeConfig,
-};
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::message::{Header, OwnedHeaders, OwnedMessage, Timestamp};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
+use smallvec::SmallVec;
 
-use super::ack::Acks;
+use super::ack::{Acks, LAST};
+use super::batch_size::BatchSize;
 use super::refusal::Refusal;
+use super::reports::Reports;
 use super::spans::Spans;
 use super::transaction::PositionRecord;
 use crate::error::Failure;
-use crate::kafka::{self, ClientTrouble, PolledProducer, Rebootstrap, Rebootstraps, Settings};
+use crate::kafka::{self, ClientTrouble, PolledProducer, Settings};
 use crate::record::{Origin, Record};
 
 /// How long a batch may wait to fill. At 1,000 records/s this adds under a millisecond to the median
@@ -28,27 +27,11 @@ use crate::record::{Origin, Record};
 /// are in flight, and a longer wait gains nothing.
 const LINGER_MS: &str = "1";
 
-/// Requests on their way to one broker. A second one gains nothing: of an idempotent producer librdkafka
-/// sends one batch at a time per partition, and a broker serves one request of a connection after the
-/// other. With more allowed, a batch that is ready while its partition's last one is unanswered makes
-/// librdkafka's broker thread poll without pause, on a core that Postgres and Kafka could use.
-const IN_FLIGHT: &str = "1";
+/// Requests in flight per connection: the most with which an idempotent producer keeps order.
+const IN_FLIGHT: &str = "5";
 
 /// Records refused for the size of their batch are tried again in batches this much smaller.
 const SHRINK: usize = 8;
-
-/// The largest batch that brokers are known to take. Brokers compare `max.message.bytes` of a topic
-/// with whole batches and do not say by how much one was too large, so it is learned, and kept
-/// across producers: copies share what one has learned.
-#[derive(Debug, Clone, Default)]
-pub struct BatchSize(Arc<AtomicUsize>);
-
-impl BatchSize {
-    /// In bytes; `None` while no batch was too large.
-    pub fn learned(&self) -> Option<usize> {
-        Some(self.0.load(Ordering::Acquire)).filter(|bytes| *bytes > 0)
-    }
-}
 
 /// Settings of the producer over the user's.
 pub(super) fn complete(
@@ -83,120 +66,25 @@ pub(super) fn complete(
     if let Some(learned) = batch_size.learned() {
         settings.force("batch.size", &learned.to_string());
     }
+    settings.log_every_disconnect();
     if create_topics_ourselves {
         settings.force("allow.auto.create.topics", "false");
     }
 }
 
-/// What is heard of the records.
-pub(super) struct Reports {
-    acks: Arc<Acks>,
-    trouble: ClientTrouble,
-    failed: AtomicBool,
-    first: Mutex<Option<Refusal>>,
-    /// Records refused for their size, or for the company they kept.
-    too_large: AtomicUsize,
-    /// Nobody takes reports any more.
-    ended: AtomicBool,
-    rebootstrap: Rebootstrap,
-    /// `None`: traces are off.
-    spans: Option<Spans>,
+/// A record that waits for a client.
+pub(super) struct QueuedRecord {
+    key: Option<SmallVec<[u8; 40]>>,
+    value: Option<Box<[u8]>>,
+    headers: Option<OwnedHeaders>,
+    timestamp_ms: Option<i64>,
+    pub(super) size: usize,
+    pub(super) mark: usize,
+    /// It must not share a request with other records.
+    pub(super) alone: bool,
 }
 
-impl Rebootstraps for Reports {
-    fn rebootstrap(&self) -> &Rebootstrap {
-        &self.rebootstrap
-    }
-
-    fn abandoned(&self) {
-        self.ended.store(true, Ordering::Release);
-        self.fail();
-    }
-}
-
-impl Reports {
-    fn refuse(&self, code: Code, message: &impl Message, mark: usize) {
-        if code == Code::MessageSizeTooLarge {
-            self.too_large.fetch_add(1, Ordering::AcqRel);
-        }
-        let headers = message.headers();
-        let event_id = headers.and_then(|headers| {
-            let id = headers.iter().find(|header| header.key == "id")?;
-            Some(String::from_utf8_lossy(id.value?).into_owned())
-        });
-        let header_bytes = headers.map_or(0, |headers| {
-            headers
-                .iter()
-                .map(|header| header.key.len() + header.value.map_or(0, <[u8]>::len))
-                .sum()
-        });
-        let refusal = Refusal {
-            code,
-            place: self.acks.place(mark),
-            topic: message.topic().to_owned(),
-            event_id,
-            bytes: message.key().map_or(0, <[u8]>::len)
-                + message.payload().map_or(0, <[u8]>::len)
-                + header_bytes,
-        };
-        let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
-        refusal.keep_first(&mut first);
-        drop(first);
-        self.fail();
-    }
-
-    /// Whether anything was refused or the producer died.
-    pub(super) fn has_failed(&self) -> bool {
-        self.failed.load(Ordering::Acquire)
-    }
-
-    fn fail(&self) {
-        self.failed.store(true, Ordering::Release);
-        self.acks.changed.notify_one();
-    }
-}
-
-impl ClientContext for Reports {
-    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        self.trouble.remark(level, facility, message);
-        kafka::log(level, facility, message);
-    }
-
-    fn error(&self, error: KafkaError, reason: &str) {
-        let code = kafka::code_of(&error);
-        self.rebootstrap.hear(code);
-        // The second is a broker's refusal, which the report of the record tells better.
-        if !matches!(code, Code::Fatal | Code::GaplessGuarantee) {
-            kafka::hear(&self.trouble, &error, reason);
-        }
-        // The second is the answer to the request for a producer id, which librdkafka repeats for
-        // ever while the records wait in silence.
-        if matches!(code, Code::Fatal | Code::ClusterAuthorizationFailed) {
-            self.fail();
-        }
-    }
-}
-
-impl ProducerContext for Reports {
-    type DeliveryOpaque = usize;
-
-    fn delivery(&self, result: &DeliveryResult<'_>, mark: usize) {
-        if let Some(spans) = &self.spans {
-            spans.end(result, mark);
-        }
-        match result {
-            Ok(_) => {
-                self.trouble.clear();
-                self.acks.acknowledge(mark);
-            }
-            Err((error, message)) => {
-                self.refuse(kafka::code_of(error), message, mark);
-            }
-        }
-    }
-}
-
-/// The producer. Dropping it purges what it still holds.
+/// One client of the pool.
 pub(super) struct Client {
     polled: PolledProducer<Reports>,
     batch_bytes: usize,
@@ -210,52 +98,68 @@ impl Client {
         acks: Arc<Acks>,
         batch_size: BatchSize,
     ) -> Result<Self, Failure> {
-        let batch_bytes = settings
-            .get("batch.size")
-            .and_then(|bytes| bytes.parse().ok());
-        let reports = Reports {
-            acks,
-            trouble: ClientTrouble::default(),
-            failed: AtomicBool::new(false),
-            first: Mutex::new(None),
-            too_large: AtomicUsize::new(0),
-            ended: AtomicBool::new(false),
-            rebootstrap: Rebootstrap::default(),
-            spans: Spans::new(settings.get("client.id").unwrap_or_default()),
-        };
+        let spans = Spans::new(settings.get("client.id").unwrap_or_default());
         Ok(Self {
-            polled: PolledProducer::start(settings, reports)?,
-            batch_bytes: batch_bytes.unwrap_or(kafka::BATCH_BYTES),
+            polled: PolledProducer::start(settings, Reports::new(acks, spans.map(Arc::new)))?,
+            batch_bytes: settings.number("batch.size").unwrap_or(kafka::BATCH_BYTES),
             batch_size,
         })
     }
 
-    /// Hands one record over; never blocks.
+    /// Another client for the same producer.
+    pub(super) fn sibling(&self, settings: &Settings) -> Result<Self, Failure> {
+        let Reports { acks, spans, .. } = self.reports();
+        Ok(Self {
+            polled: PolledProducer::start(settings, Reports::new(Arc::clone(acks), spans.clone()))?,
+            batch_bytes: self.batch_bytes,
+            batch_size: self.batch_size.clone(),
+        })
+    }
+
+    /// Copies a record for this client or a sibling, and begins its span.
+    pub(super) fn copy(&self, record: &Record<'_>, origin: Origin, mark: usize) -> QueuedRecord {
+        if let Some(spans) = &self.reports().spans {
+            spans.begin(record, origin, mark);
+        }
+        QueuedRecord {
+            key: record.key.as_deref().map(SmallVec::from_slice),
+            value: record.value.as_deref().map(Box::from),
+            headers: headers(record),
+            timestamp_ms: record.timestamp_ms,
+            size: record.size(),
+            mark,
+            alone: false,
+        }
+    }
+
+    /// Hands one record over; never blocks. `false`: it was rejected, and the client has failed.
     pub(super) fn send(
         &self,
-        record: &Record<'_>,
-        origin: Origin,
-        mark: usize,
-    ) -> Result<(), Code> {
-        let mut ours = BaseRecord::<[u8], [u8], usize>::with_opaque_to(&record.topic, mark);
-        ours.partition = record.partition;
+        (topic, partition): (&str, i32),
+        record: QueuedRecord,
+        is_last: bool,
+    ) -> bool {
+        let mark = record.mark | if is_last { LAST } else { 0 };
+        let mut ours = BaseRecord::<[u8], [u8], usize>::with_opaque_to(topic, mark);
+        ours.partition = Some(partition);
         ours.key = record.key.as_deref();
         ours.payload = record.value.as_deref();
         ours.timestamp = record.timestamp_ms;
-        ours.headers = headers(record);
-        let spans = self.reports().spans.as_ref();
-        if let Some(spans) = spans {
-            spans.begin(record, origin, mark);
-        }
-        match self.client().send(ours) {
-            Ok(()) => Ok(()),
-            Err((error, _)) => {
-                if let Some(spans) = spans {
-                    spans.take(mark);
-                }
-                Err(kafka::code_of(&error))
-            }
-        }
+        ours.headers = record.headers;
+        let Err((error, unsent)) = self.client().send(ours) else {
+            return true;
+        };
+        let (value, key) = (unsent.payload.map(Vec::from), unsent.key.map(Vec::from));
+        let (topic, time) = (topic.to_owned(), Timestamp::NotAvailable);
+        let message = OwnedMessage::new(value, key, topic, time, partition, 0, unsent.headers);
+        self.reports()
+            .refuse(kafka::code_of(&error), &message, mark);
+        false
+    }
+
+    /// How many established connections it has lost.
+    pub(super) fn disconnects(&self) -> u64 {
+        self.reports().disconnects.load(Ordering::Relaxed)
     }
 
     /// Hands over the record of a position; never blocks.
@@ -316,8 +220,17 @@ impl Client {
     }
 
     fn first_refusal(&self) -> Option<Refusal> {
-        let first = self.reports().first.lock();
-        first.unwrap_or_else(PoisonError::into_inner).clone()
+        self.reports().refusals().first.clone()
+    }
+
+    /// Orders failed clients: the earliest rejected record, then a client's own error, then purges.
+    pub(super) fn failure_rank(&self) -> (u8, u64) {
+        match self.first_refusal().map(|refusal| refusal.rank()) {
+            Some((false, batch)) => (0, batch),
+            _ if self.fatal().is_some() || self.trouble().hopeless().is_some() => (1, 0),
+            Some((true, batch)) => (2, batch),
+            None => (3, u64::from(!self.has_failed())),
+        }
     }
 
     /// Why it failed: the first refusal in order, a fatal error, or the thread's end.
@@ -342,15 +255,30 @@ impl Client {
         Failure::retriable(format!("produce to Kafka: the producer has ended{aside}"))
     }
 
-    /// Several records refused for their size: which of them is too large, if any, shows only in
-    /// smaller batches. `None` when the record stood alone.
+    /// A batch was rejected as a whole: which record is to blame, if any, shows only in smaller
+    /// batches. `None` when it is this one.
     fn shrink(&self, refusal: &Refusal) -> Option<Failure> {
-        let alone = self.reports().too_large.load(Ordering::Acquire) <= 1
-            || self.batch_bytes <= refusal.bytes;
-        if refusal.code != Code::MessageSizeTooLarge || alone {
-            return None;
+        let refusals = self.reports().refusals();
+        match (refusal.code, refusals.suspects(refusal)) {
+            (Code::MessageSizeTooLarge | Code::MessageBatchTooLarge, Some(_))
+                if self.batch_bytes > refusal.bytes.max(1) =>
+            {
+                Some(self.make_smaller(&refusal.topic, (self.batch_bytes / SHRINK).max(1)))
+            }
+            (Code::InvalidRecord | Code::InvalidTimestamp, Some(suspects)) => {
+                self.batch_size.suspect(suspects);
+                Some(Failure::retriable(format!(
+                    "produce {} records to topic {:?}: {}; the broker does not name the invalid one",
+                    suspects.len(),
+                    refusal.topic,
+                    kafka::describe(refusal.code)
+                )))
+            }
+            _ => {
+                self.batch_size.clear_suspects();
+                None
+            }
         }
-        Some(self.make_smaller(&refusal.topic, (self.batch_bytes / SHRINK).max(1)))
     }
 
     /// Makes batches as small as `topic` wants them, which takes a new producer.
@@ -362,19 +290,12 @@ impl Client {
     }
 
     fn make_smaller(&self, topic: &str, bytes: usize) -> Failure {
-        self.batch_size.0.store(bytes, Ordering::Release);
+        self.batch_size.limit(bytes);
         Failure::retriable(format!(
             "batches of up to {} bytes are larger than max.message.bytes of topic {topic:?}; they \
              hold up to {bytes} bytes from now on",
             self.batch_bytes
         ))
-    }
-}
-
-impl Drop for Client {
-    /// Nothing queued may leave after a new producer has begun from the stored position.
-    fn drop(&mut self) {
-        self.purge();
     }
 }
 

@@ -84,7 +84,8 @@ impl Producer {
         self.tracker
             .entered(position.key.len() + position.value.len());
         self.tracker.seal(None);
-        transactions.commit(&self.client, position.at);
+        transactions.commit(position.at);
+        self.dispatch();
         Ok(())
     }
 
@@ -120,12 +121,16 @@ impl Producer {
             .transactions
             .as_ref()
             .is_some_and(Transactions::is_broken);
-        !broken && !self.client.has_failed()
+        !broken && !self.dispatcher.pool.has_failed()
     }
 
     /// Gives up the open transaction, if there is one: nothing of it becomes visible.
     pub async fn abandon(&mut self) {
         if let Some(transactions) = &mut self.transactions {
+            // Records that are still queued must not reach a later transaction.
+            if self.tracker.in_flight().records > 0 {
+                self.client.fail();
+            }
             transactions.abandon(&self.client).await;
         }
     }

@@ -10,16 +10,24 @@
 //! the caller drops it and begins again from the stored position.
 
 mod ack;
+mod batch_size;
 mod client;
 mod committing;
-mod firsts;
+mod disconnects;
+mod dispatcher;
+mod partitioner;
+mod pool;
 mod preparing;
+mod queue;
 mod refusal;
+mod reports;
 mod rules;
+mod sizing;
 mod spans;
 mod topics;
 mod transaction;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -28,10 +36,11 @@ use tokio::time::Instant;
 
 pub use ack::InFlight;
 use ack::Tracker;
-pub use client::BatchSize;
+pub use batch_size::BatchSize;
+use batch_size::Suspects;
 use client::Client;
-use firsts::FirstRecords;
-pub(crate) use firsts::murmur2;
+use dispatcher::{Dispatcher, Urgency};
+pub(crate) use partitioner::murmur2;
 use rules::Rules;
 use topics::Topics;
 pub use transaction::{Committed, PositionRecord};
@@ -39,7 +48,7 @@ use transaction::{Failed, Transactions};
 
 use crate::config::{Delivery, KafkaProperties};
 use crate::error::Failure;
-use crate::kafka::{self, Role, Settings, failed_with};
+use crate::kafka::{self, Role, Settings};
 use crate::lsn::ResumePoint;
 use crate::record::{Origin, Record};
 
@@ -83,11 +92,13 @@ const LAST_REPORTS: Duration = Duration::from_millis(500);
 
 /// One producer and what it owes.
 pub struct Producer {
-    client: Client,
+    /// The pool's first client, for metadata and transactions.
+    client: Arc<Client>,
+    dispatcher: Dispatcher,
     tracker: Tracker,
     topics: Topics,
     transactions: Option<Transactions>,
-    firsts: FirstRecords,
+    suspects: Suspects,
     /// The client's own limit on one record.
     record_limit: usize,
 }
@@ -113,22 +124,25 @@ impl Producer {
             transaction::complete(&mut settings, options);
         }
         settings.log_notices();
-        let record_limit = settings.get("message.max.bytes");
-        let record_limit = record_limit.and_then(|bytes| bytes.parse().ok());
+        let record_limit = settings.number("message.max.bytes");
         let tracker = Tracker::new(options.delivery.limits);
-        let client = Client::start(
-            &settings,
-            tracker.acks().clone(),
-            options.batch_size.clone(),
-        )?;
         let topics = Topics::new(
             options.delivery.topic_creation.clone(),
             options.admin.clone(),
             options.client_id.clone(),
             Rules::new(&settings),
         );
+        let max_clients = options.delivery.producer.get("pool.max.clients");
+        let max_clients = max_clients.and_then(|count| count.parse().ok());
+        let dispatcher = Dispatcher::start(
+            settings,
+            max_clients.unwrap_or(pool::DEFAULT_CLIENTS),
+            tracker.acks().clone(),
+            options.batch_size.clone(),
+        )?;
         Ok(Self {
-            client,
+            client: Arc::clone(dispatcher.pool.client(0)),
+            dispatcher,
             tracker,
             topics,
             transactions: options
@@ -136,7 +150,7 @@ impl Producer {
                 .exactly_once
                 .as_ref()
                 .map(Transactions::new),
-            firsts: FirstRecords::default(),
+            suspects: options.batch_size.suspects(),
             record_limit: record_limit.unwrap_or(usize::MAX),
         })
     }
@@ -148,17 +162,13 @@ impl Producer {
         self.tracker.has_room() && self.transactions.as_ref().is_none_or(open)
     }
 
-    /// Whether `record` may be enqueued now: not if it is the second for a partition whose first one
-    /// Kafka has not acknowledged. That it may be is progress, see [`Producer::progressed`].
-    pub fn admits(&mut self, record: &Record<'_>) -> bool {
-        #[cfg(feature = "sabotage")]
-        if crate::sabotage::is("overtake") {
-            return true;
-        }
-        self.firsts.admit(record, self.tracker.acks().firsts())
+    /// Always true: the producer itself holds a record back until its partition can take it.
+    pub fn admits(&mut self, _record: &Record<'_>) -> bool {
+        true
     }
 
-    /// Hands a record to Kafka, behind all earlier ones. Never blocks.
+    /// Queues a record behind all earlier ones of its partition. [`Producer::seal`] and
+    /// [`Producer::progressed`] send it. Never blocks.
     ///
     /// # Errors
     /// `Poison` when the record itself cannot be sent; the producer goes on without it. `Internal` when
@@ -178,35 +188,24 @@ impl Producer {
         if let Some(transactions) = &mut self.transactions {
             transactions.begin(&self.client)?;
         }
-        let mut mark = self.tracker.mark(origin);
-        let is_first = self.firsts.is_first(record);
-        if is_first {
-            mark = ack::first(mark);
+        let mut copy = self.client.copy(record, origin, self.tracker.mark(origin));
+        copy.alone = self.suspects.take(record);
+        let size = copy.size;
+        let queued = self.dispatcher.push(record, copy);
+        queued.ok_or_else(|| Failure::internal("enqueue a record for an unknown partition"))?;
+        self.tracker.entered(size);
+        if let Some(transactions) = &mut self.transactions {
+            transactions.entered();
         }
-        match self.client.send(record, origin, mark) {
-            Ok(()) => {
-                self.tracker.entered(record.size());
-                if is_first {
-                    self.firsts.entered(record);
-                }
-                if let Some(transactions) = &mut self.transactions {
-                    transactions.entered();
-                }
-                Ok(())
-            }
-            Err(Code::MessageSizeTooLarge) => Err(self.above_own_limit(record, origin)),
-            // Whatever ended the producer is known once its last reports are in, and then said by
-            // `progressed`. Until then this record counts as one that Kafka owes an answer for.
-            Err(Code::Fatal) if self.transactions.is_none() => {
-                self.tracker.entered(record.size());
-                Ok(())
-            }
-            Err(code) => {
-                let cause = self.cause(code);
-                let text = format!("enqueue a record for topic {:?}", record.topic);
-                Err(cause.unwrap_or_else(|| failed_with(&text, code).at(origin)))
-            }
-        }
+        Ok(())
+    }
+
+    fn dispatch(&mut self) {
+        self.dispatcher.dispatch(match self.tracker.has_room() {
+            _ if self.is_committing() => Urgency::Flush,
+            true => Urgency::Normal,
+            false => Urgency::Full,
+        });
     }
 
     /// Ends the current batch. `end` is the position reached when it and all before it are
@@ -220,6 +219,7 @@ impl Producer {
         }
         self.tracker
             .seal(end.filter(|_| self.transactions.is_none()));
+        self.dispatch();
     }
 
     /// Waits until Kafka has acknowledged something, or has answered a commit. Cancel-safe. While
@@ -229,10 +229,15 @@ impl Producer {
     /// The first refusal in order, after every position before it has been given out; the loss of the
     /// producer; a commit that did not happen, or may not have. The producer is finished.
     pub async fn progressed(&mut self) -> Result<Moved, Failure> {
+        self.dispatch();
+        while self.is_committing() && self.in_flight().records > 0 && !self.client.has_failed() {
+            self.dispatcher.changed().await;
+            self.dispatch();
+        }
         if let Some(transactions) = &mut self.transactions
             && transactions.is_committing()
         {
-            return match transactions.outcome().await {
+            return match transactions.outcome(&self.client).await {
                 Ok(committed) => {
                     self.tracker.advance();
                     Ok(Moved::Committed(committed))
@@ -241,14 +246,14 @@ impl Producer {
                 Err(Failed::Undelivered) => Err(self.give_up().await),
             };
         }
-        let failed = self.client.has_failed();
+        let failed = self.dispatcher.pool.has_failed();
         if let Some(point) = self.tracker.advance() {
             return Ok(Moved::Delivered(Delivered(point)));
         }
         if failed {
             return Err(self.give_up().await);
         }
-        self.tracker.acks().changed.notified().await;
+        self.dispatcher.changed().await;
         Ok(match self.tracker.advance() {
             Some(point) => Moved::Delivered(Delivered(point)),
             None => Moved::Room,
@@ -263,16 +268,18 @@ impl Producer {
     /// Purges, and waits shortly for reports already under way, since one refused record makes
     /// others of its batch fail before or after it.
     async fn give_up(&mut self) -> Failure {
-        self.client.purge();
+        let pool = &self.dispatcher.pool;
+        pool.purge();
         let deadline = Instant::now() + LAST_REPORTS;
-        while self.client.unreported() > 0 && Instant::now() < deadline {
+        while pool.clients().any(|client| client.unreported() > 0) && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let cause = match self.client.has_culprit() {
+        let client = pool.first_failed();
+        let cause = match client.has_culprit() {
             true => None,
             false => self.cause(Code::State),
         };
-        cause.unwrap_or_else(|| self.client.failure())
+        cause.unwrap_or_else(|| client.failure())
     }
 
     /// Whether Kafka has everything, and [`Producer::progressed`] has said so.
@@ -288,7 +295,10 @@ impl Producer {
     /// What the client is struggling with while it retries by itself, and for how long; `None`
     /// when the last word was a delivery.
     pub fn trouble(&self) -> Option<String> {
-        let (text, since) = self.client.trouble().current()?;
+        if let Some(message) = self.dispatcher.diagnosis.message() {
+            return Some(message.to_owned());
+        }
+        let (text, since) = self.dispatcher.trouble()?;
         Some(format!("{text} (for {} s)", since.as_secs()))
     }
 

@@ -25,8 +25,16 @@ impl Producer {
     /// As [`Producer::prepare`]; `Retriable` when the topic wants smaller batches than this producer makes.
     pub async fn prepare_for(&mut self, record: &Record<'_>) -> Result<(), Failure> {
         self.prepare(&record.topic).await?;
+        // The first result may come from a listing that predates the record's partition.
+        if record
+            .partition
+            .is_some_and(|partition| self.topics.outgrown(&record.topic, partition))
+        {
+            self.prepare(&record.topic).await?;
+        }
         if self.topics.rules.lacks(record) {
-            let batch_bytes = self.topics.learn_rules(&record.topic).await?;
+            let rules = self.topics.learn_rules(&record.topic);
+            let batch_bytes = self.dispatcher.during(rules).await?;
             return match batch_bytes {
                 Some(bytes) => self.client.fit(&record.topic, bytes),
                 None => Ok(()),
@@ -41,11 +49,10 @@ impl Producer {
     /// # Errors
     /// `Config` names topic, property and right; `Retriable` when no broker answers in time.
     pub async fn prepare(&mut self, topic: &str) -> Result<(), Failure> {
-        self.topics.prepare(topic, &self.client).await?;
-        if self.transactions.is_none()
-            && let Some(partitions) = self.topics.partitions(topic)
-        {
-            self.firsts.add(topic, partitions);
+        if self.topics.partitions(topic).is_none() {
+            let lookup = self.topics.prepare(topic, &self.client);
+            let leaders = self.dispatcher.during(lookup).await?;
+            self.dispatcher.set_leaders(topic, &leaders);
         }
         Ok(())
     }
@@ -72,23 +79,29 @@ impl Producer {
             return Err(unsendable(
                 record,
                 origin,
-                "the timestamp lies before 1970, which Kafka cannot store",
+                "the timestamp is before 1970, which Kafka cannot store",
             ));
         }
         if let Some(why) = self.topics.rules.refusal(record) {
             return Err(unsendable(record, origin, &why));
         }
-        if record.size() > self.record_limit {
-            return Err(self.above_own_limit(record, origin));
+        let limit = self.record_limit;
+        if wire_size(record) > limit {
+            let why = format!("larger than the client limit max.request.size ({limit} bytes)");
+            return Err(unsendable(record, origin, &why));
         }
         Ok(())
     }
+}
 
-    pub(super) fn above_own_limit(&self, record: &Record<'_>, origin: Origin) -> Failure {
-        let limit = self.record_limit;
-        let why = format!("larger than the client limit max.request.size ({limit} bytes)");
-        unsendable(record, origin, &why)
-    }
+/// The size that librdkafka compares with its limit.
+fn wire_size(record: &Record<'_>) -> usize {
+    const RECORD_OVERHEAD: usize = 36;
+    let varint = |length: usize| (length * 2).max(1).ilog2() as usize / 7 + 1;
+    let lengths = record.headers.iter().map(|header| {
+        varint(header.name.len()) + varint(header.value.as_deref().map_or(0, <[u8]>::len))
+    });
+    RECORD_OVERHEAD + record.size() + lengths.sum::<usize>()
 }
 
 fn unsendable(record: &Record<'_>, origin: Origin, why: &str) -> Failure {

@@ -1,9 +1,12 @@
 //! A record that Kafka refused, and which of several is to blame.
 
+use std::collections::HashMap;
+
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::ack::Place;
-use crate::error::Failure;
+use super::batch_size::fingerprint;
+use crate::error::{Class, Failure};
 use crate::kafka::{describe, marked, of_code, position_refused, verdict};
 use crate::record::TableIndex;
 
@@ -16,6 +19,7 @@ pub(super) fn follows_another(code: Code) -> bool {
             | Code::InvalidDifferentRecord
             | Code::OutOfOrderSequenceNumber
             | Code::Fatal
+            | Code::State
             | Code::GaplessGuarantee
             | Code::BrokerDestroy
     )
@@ -27,15 +31,53 @@ pub(super) struct Refusal {
     pub(super) code: Code,
     pub(super) place: Option<Place>,
     pub(super) topic: String,
+    pub(super) partition: i32,
     /// The record's `id` header.
     pub(super) event_id: Option<String>,
     /// Key, value and headers.
     pub(super) bytes: usize,
 }
 
+/// The records of one client that Kafka rejected.
+#[derive(Debug, Default)]
+pub(super) struct Refusals {
+    /// The one to report.
+    pub(super) first: Option<Refusal>,
+    partitions: HashMap<(String, i32), Blamed>,
+}
+
+#[derive(Debug, Default)]
+struct Blamed {
+    fingerprints: Vec<u32>,
+    /// The broker distinguished them from valid records of their batch.
+    individually: bool,
+}
+
+impl Refusals {
+    pub(super) fn add(&mut self, refusal: Refusal, key: Option<&[u8]>) {
+        let partition = (refusal.topic.clone(), refusal.partition);
+        let blamed = self.partitions.entry(partition).or_default();
+        blamed.individually |= refusal.code == Code::InvalidDifferentRecord;
+        if verdict(refusal.code).0 == Class::Poison {
+            blamed
+                .fingerprints
+                .push(fingerprint(refusal.event_id.as_deref(), key));
+        }
+        refusal.keep_first(&mut self.first);
+    }
+
+    /// If the error of `refusal` may be due to another record of its batch: the fingerprints of all.
+    pub(super) fn suspects(&self, refusal: &Refusal) -> Option<&[u32]> {
+        let blamed = self
+            .partitions
+            .get(&(refusal.topic.clone(), refusal.partition))?;
+        (blamed.fingerprints.len() > 1 && !blamed.individually).then_some(&blamed.fingerprints)
+    }
+}
+
 impl Refusal {
     /// Smaller comes first: a cause before its consequences, then the order of the batches.
-    fn rank(&self) -> (bool, u64) {
+    pub(super) fn rank(&self) -> (bool, u64) {
         let batch = self.place.map_or(u64::MAX, |place| place.batch);
         (self.is_consequence(), batch)
     }
@@ -46,7 +88,7 @@ impl Refusal {
     }
 
     /// Keeps in `first` whichever of the two is to be reported.
-    pub(super) fn keep_first(self, first: &mut Option<Refusal>) {
+    fn keep_first(self, first: &mut Option<Refusal>) {
         if first.as_ref().is_none_or(|held| self.rank() < held.rank()) {
             *first = Some(self);
         }
@@ -107,6 +149,7 @@ mod tests {
                 },
             }),
             topic: "outbox.event.order".to_owned(),
+            partition: 0,
             event_id: Some("4711".to_owned()),
             bytes: 123,
         }

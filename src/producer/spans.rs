@@ -73,7 +73,7 @@ impl Spans {
     }
 
     /// The moment of the commit; with it one record fewer is on its way.
-    pub(super) fn take(&self, mark: usize) -> Option<SystemTime> {
+    fn take(&self, mark: usize) -> Option<SystemTime> {
         match self.commits().entry(mark) {
             Entry::Occupied(mut entry) => {
                 let committed = entry.get_mut();

@@ -176,11 +176,11 @@ async fn a_batch_that_is_too_large_is_tried_again_in_smaller_ones() {
     let mock = cluster(1);
     let options = options(&mock, &[("linger.ms", "100")]);
     for learned in [125_000, 15_625] {
-        let mut producer = Producer::open(&options).unwrap();
-        producer.prepare(TOPIC).await.unwrap();
+        let mut producer = warmed_up(&options).await;
+        // Also for later requests, in case a busy machine splits the batch.
         mock.request_errors(
             Api::Produce,
-            &[Answer::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE],
+            &[Answer::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE; 5],
         );
         for n in 0..10 {
             producer
@@ -192,6 +192,7 @@ async fn a_batch_that_is_too_large_is_tried_again_in_smaller_ones() {
         assert_eq!(failure.class(), Class::Retriable, "{failure}");
         assert_eq!(failure.origin(), None, "no row is to blame");
         assert_eq!(options.batch_size.learned(), Some(learned));
+        mock.clear_request_errors(Api::Produce);
     }
 }
 
@@ -409,43 +410,50 @@ async fn keys_land_where_javas_producer_puts_them() {
         "",
     ];
     assert_eq!(placed(12, &twelve).await, [10, 3, 3, 3, 3, 2, 9]);
-    // What is kept behind a partition's first record goes by the same hash.
-    let hashed = twelve.map(|key| (murmur2(key.as_bytes()) & 0x7fff_ffff) % 12);
-    assert_eq!(hashed, [10, 3, 3, 3, 3, 2, 9]);
+}
+
+/// Delivers a first record, after which those of its partition are batched.
+async fn warmed_up(options: &ProducerOptions) -> Producer {
+    let mut producer = Producer::open(options).unwrap();
+    producer.prepare(TOPIC).await.unwrap();
+    producer
+        .enqueue(&record("k", "0", b"{}"), origin(1))
+        .unwrap();
+    producer.seal(Some(end(2)));
+    next(&mut producer).await.unwrap();
+    producer
 }
 
 #[tokio::test]
 async fn the_second_record_of_a_partition_waits_for_the_first() {
-    let mock = cluster(12);
-    let mut producer = prepared(&mock, &[("linger.ms", "500")]).await;
-    let (one, same, other) = ("order-1", "order-1", "order-2");
-    for key in [one, other] {
-        assert!(producer.admits(&record(key, "a", b"1")), "{key}");
+    let mock = cluster(1);
+    let mut producer = prepared(&mock, &[]).await;
+    mock.request_errors(Api::Produce, &[Answer::RD_KAFKA_RESP_ERR_INVALID_RECORD]);
+    for n in 1..=3 {
         producer
-            .enqueue(&record(key, "a", b"1"), origin(1))
+            .enqueue(&record("k", "1", b"{}"), origin(n))
             .unwrap();
     }
-    assert!(!producer.admits(&record(same, "b", b"2")));
-    tokio::time::timeout(PATIENCE, async {
-        while !producer.admits(&record(same, "b", b"2")) {
-            producer.progressed().await.unwrap();
-        }
-    })
-    .await
-    .expect("both are acknowledged");
-    for n in 0..2 {
-        assert!(producer.admits(&record(same, "b", b"2")));
+    producer.seal(Some(end(9)));
+    assert_eq!(
+        next(&mut producer).await.unwrap_err().origin(),
+        Some(origin(1))
+    );
+}
+
+#[tokio::test]
+async fn every_record_within_the_client_limit_is_delivered() {
+    let mock = cluster(1);
+    let mut producer = prepared(&mock, &[("max.request.size", "2000")]).await;
+    let id = "i".repeat(64);
+    let mut fits = |size| {
         producer
-            .enqueue(&record(same, "b", b"2"), origin(2 + n))
-            .unwrap();
-    }
-    // Without a key there is no order to keep.
-    let mut keyless = record("", "c", b"3");
-    keyless.key = None;
-    for n in 0..2 {
-        assert!(producer.admits(&keyless));
-        producer.enqueue(&keyless, origin(4 + n)).unwrap();
-    }
+            .enqueue(&record("k", &id, &vec![b'x'; size]), origin(1))
+            .is_ok()
+    };
+    assert_eq!((1880..2000).find(|size| !fits(*size)), Some(1895));
+    producer.seal(Some(end(9)));
+    assert_eq!(next(&mut producer).await.unwrap(), end(9));
 }
 
 #[test]

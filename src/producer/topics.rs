@@ -1,6 +1,6 @@
 //! Topics before their first record: found, created, or refused with a name and a remedy.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,10 @@ use super::client::Client;
 use super::rules::Rules;
 use crate::config::{KafkaProperties, TopicCreation, TopicGroup};
 use crate::error::{Class, Failure};
-use crate::kafka::{Admin, NotCreated, Plan, describe, failed_with, find, look, verdict};
+use crate::kafka::{
+    Admin, Leaders, NotCreated, Plan, describe, detached, failed_with, find, list_topics, look,
+    verdict,
+};
 
 /// How long a broker that creates topics by itself may take.
 const AUTO_CREATION: Duration = Duration::from_secs(5);
@@ -19,10 +22,19 @@ const AUTO_CREATION: Duration = Duration::from_secs(5);
 /// For so long a partition that was not there is believed not to be there.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
+/// After this many lookups, which together took this long, one request lists all topics of the
+/// cluster. That response can be large, so connectors with few topics never ask for it.
+const LIST_AFTER: (usize, Duration) = (8, Duration::from_millis(100));
+
+/// How long that listing is used.
+const LISTING_AGE: Duration = Duration::from_secs(10);
+
 /// What is known of the topics of this run.
 pub(super) struct Topics {
     /// Number of partitions, and when they were counted.
-    partitions: HashMap<String, (i32, Instant)>,
+    partitions: BTreeMap<String, (i32, Instant)>,
+    lookup_time: Duration,
+    listing: Option<(Leaders, Instant)>,
     creation: Option<TopicCreation>,
     admin_properties: KafkaProperties,
     client_id: String,
@@ -38,7 +50,9 @@ impl Topics {
         rules: Rules,
     ) -> Self {
         Self {
-            partitions: HashMap::new(),
+            partitions: BTreeMap::new(),
+            lookup_time: Duration::ZERO,
+            listing: None,
             creation,
             admin_properties,
             client_id,
@@ -68,17 +82,51 @@ impl Topics {
     }
 
     /// Finds the topic, or sees to it that it comes to be. The look goes through the producer, so
-    /// that it knows the topic's partitions before the first record arrives.
-    pub(super) async fn prepare(&mut self, topic: &str, producer: &Client) -> Result<(), Failure> {
-        if self.partitions.contains_key(topic) {
-            return Ok(());
+    /// that it knows the topic's partitions before the first record arrives. Returns their leaders.
+    pub(super) async fn prepare(
+        &mut self,
+        topic: &str,
+        producer: &Client,
+    ) -> Result<Vec<i32>, Failure> {
+        let began = Instant::now();
+        let (leaders, at) = match self.listed(topic, producer).await {
+            Some(listed) => listed,
+            None => (self.find_or_create(topic, producer).await?, Instant::now()),
+        };
+        self.lookup_time += began.elapsed();
+        let counted = (leaders.len() as i32, at);
+        self.partitions.insert(topic.to_owned(), counted);
+        Ok(leaders)
+    }
+
+    async fn listed(&mut self, topic: &str, producer: &Client) -> Option<(Vec<i32>, Instant)> {
+        let (lookups, time) = LIST_AFTER;
+        if self.listing.is_none() && self.partitions.len() >= lookups && self.lookup_time >= time {
+            let client = Arc::clone(producer.client());
+            let listed = detached(move || list_topics(client.client()).unwrap_or_default());
+            let mut listed = listed.await.unwrap_or_default();
+            // A second lookup of a topic is for new partitions, and needs fresh metadata.
+            listed.retain(|name, _| !self.partitions.contains_key(name));
+            self.listing = Some((listed, Instant::now()));
         }
+        let (listed, at) = self.listing.as_mut()?;
+        if at.elapsed() > LISTING_AGE {
+            listed.clear();
+        }
+        Some((listed.remove(topic)?, *at))
+    }
+
+    async fn find_or_create(
+        &mut self,
+        topic: &str,
+        producer: &Client,
+    ) -> Result<Vec<i32>, Failure> {
         let patience = match self.creation {
             Some(_) => Duration::ZERO,
             None => AUTO_CREATION,
         };
         let found = match Self::find(topic, producer, patience).await? {
-            Some(partitions) => partitions,
+            Some(leaders) => leaders,
             None => {
                 let Some(group) = self.group(topic)? else {
                     return Err(failed_with(
@@ -96,16 +144,14 @@ impl Topics {
                     })?
             }
         };
-        self.partitions
-            .insert(topic.to_owned(), (found, Instant::now()));
-        Ok(())
+        Ok(found)
     }
 
     async fn find(
         topic: &str,
         producer: &Client,
         patience: Duration,
-    ) -> Result<Option<i32>, Failure> {
+    ) -> Result<Option<Vec<i32>>, Failure> {
         let client = Arc::clone(producer.client());
         let name = topic.to_owned();
         let look = move || look(client.client(), &name);

@@ -14,7 +14,8 @@ use rdkafka::util::Timeout;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::client::{Client, Reports};
+use super::client::Client;
+use super::reports::Reports;
 use crate::config::ExactlyOnce;
 use crate::error::{Class, Failure};
 use crate::kafka::{Settings, answers, code_of, describe, failed_with};
@@ -92,7 +93,8 @@ pub(super) struct Transactions {
 /// A commit on its way.
 struct Commit {
     at: Option<ResumePoint>,
-    outcome: JoinHandle<Result<(), Failed>>,
+    /// `None` while its records are still being delivered.
+    outcome: Option<JoinHandle<Result<(), Failed>>>,
 }
 
 /// Why a commit did not happen.
@@ -191,11 +193,17 @@ impl Transactions {
 
     /// Ends the open transaction; the record of the position is in it already. The answer comes
     /// from [`Transactions::outcome`].
-    pub(super) fn commit(&mut self, producer: &Client, at: Option<ResumePoint>) {
+    pub(super) fn commit(&mut self, at: Option<ResumePoint>) {
+        self.commit = Some(Commit { at, outcome: None });
+    }
+
+    fn spawn_commit(
+        producer: &Client,
+        id: String,
+        timeout: Duration,
+    ) -> JoinHandle<Result<(), Failed>> {
         let client = Arc::clone(producer.client());
-        let id = self.id.clone();
-        let timeout = self.timeout;
-        let outcome = tokio::task::spawn_blocking(move || {
+        tokio::task::spawn_blocking(move || {
             commit(&client).map_err(|error| match error {
                 None => Failed::Undelivered,
                 Some(error) => {
@@ -209,16 +217,17 @@ impl Transactions {
                     }
                 }
             })
-        });
-        self.commit = Some(Commit { at, outcome });
+        })
     }
 
-    /// What came of the commit under way; without one this never ends. Cancel-safe.
-    pub(super) async fn outcome(&mut self) -> Result<Committed, Failed> {
+    /// What came of the commit under way; without one this never ends. To be called only once every
+    /// record is acknowledged or the client has failed. Cancel-safe.
+    pub(super) async fn outcome(&mut self, producer: &Client) -> Result<Committed, Failed> {
         let Some(commit) = &mut self.commit else {
             return std::future::pending().await;
         };
-        let answer = (&mut commit.outcome).await;
+        let spawn = || Self::spawn_commit(producer, self.id.clone(), self.timeout);
+        let answer = commit.outcome.get_or_insert_with(spawn).await;
         let at = commit.at;
         self.commit = None;
         match answer {
@@ -244,6 +253,7 @@ impl Transactions {
     /// under way is left to itself: whether it happened shows when the next producer has begun.
     pub(super) async fn abandon(&mut self, producer: &Client) {
         let client = Arc::clone(producer.client());
+        self.commit.take_if(|commit| commit.outcome.is_none());
         if !std::mem::take(&mut self.is_open)
             || self.is_committing()
             || client.client().fatal_error().is_some()

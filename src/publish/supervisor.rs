@@ -184,7 +184,7 @@ async fn attempts(context: &mut Context) -> Result<(), Failure> {
     loop {
         context.telemetry.state(State::Starting);
         let (began, stored) = (Instant::now(), context.stored.get());
-        let batch_size = context.batch_size.learned();
+        let batch_size = context.batch_size.revision();
         let outcome = Attempt::new(context).run().await;
         context.monitor.streams(None);
         let failure = match outcome {
@@ -212,7 +212,7 @@ async fn attempts(context: &mut Context) -> Result<(), Failure> {
         if context.control.stop.is_cancelled() {
             return finish_stopping(context, failure);
         }
-        let step = if context.batch_size.learned() == batch_size {
+        let step = if context.batch_size.revision() == batch_size {
             next_step(context, &failure)
         } else {
             context.wary = true;

@@ -234,9 +234,6 @@ impl Transfer {
         let Some(topic) = known.filter(|_| !self.producer.is_unsure(&record)) else {
             return Ok(Taken::Hold(record.into_owned()));
         };
-        if !self.producer.admits(&record) {
-            return Ok(Taken::Hold(record.into_owned()));
-        }
         match self.producer.enqueue(&record, origin) {
             Ok(()) => {
                 self.tally.count(topic, &record);

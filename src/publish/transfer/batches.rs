@@ -53,8 +53,8 @@ impl Transfer {
     }
 
     /// Whether there is room for further events, and nothing that they have to wait for.
-    pub(in crate::publish) fn has_room(&mut self) -> bool {
-        self.producer.has_room() && self.paused_until().is_none() && !self.waits()
+    pub(in crate::publish) fn has_room(&self) -> bool {
+        self.producer.has_room() && self.paused_until().is_none()
     }
 
     /// Whether nothing can be produced until Kafka has answered.
@@ -92,12 +92,7 @@ impl Transfer {
                     let facts = events.beside(session.facts(&relation)).await?;
                     self.outbox.bind(&relation, &facts)?;
                 }
-                Needed::Topic => {
-                    self.release(events).await?;
-                    if self.waits() {
-                        break;
-                    }
-                }
+                Needed::Topic => self.release(events).await?,
             }
         }
         Ok(())

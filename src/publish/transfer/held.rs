@@ -1,4 +1,4 @@
-//! The one record that waits: for its topic to be looked up, or for the first of its partition.
+//! The one record that waits for its topic to be looked up.
 
 use super::unpublishable::skip;
 use super::{EventSource, Transfer, end_of, wall_clock_ms};
@@ -9,7 +9,7 @@ use crate::outbox::Item;
 use crate::publish::dead_letters::Unpublishable;
 use crate::record::{Origin, Record};
 
-/// A record whose topic is not known yet, or whose partition is not open yet.
+/// A record whose topic is not known yet.
 pub(super) struct Held {
     record: Record<'static>,
     origin: Origin,
@@ -55,16 +55,8 @@ impl Transfer {
         self.held.is_some()
     }
 
-    /// Whether a record is held until Kafka has acknowledged the first of its partition.
-    pub(super) fn waits(&mut self) -> bool {
-        match &self.held {
-            Some(held) => !self.producer.admits(&held.record),
-            None => false,
-        }
-    }
-
-    /// Looks up (or creates) the topic that the held record waits for, and enqueues the record,
-    /// unless it [waits](Self::waits) for more than that. It may take as long as Kafka is away.
+    /// Looks up (or creates) the topic that the held record waits for, and enqueues the record.
+    /// It may take as long as Kafka is away.
     pub(super) async fn release(&mut self, events: &mut impl EventSource) -> Result<(), Failure> {
         self.tell_telemetry();
         events.beside(self.enqueue_held()).await
@@ -76,9 +68,6 @@ impl Transfer {
         };
         let topic = record.topic.as_ref();
         let prepared = self.producer.prepare_for(record).await;
-        if prepared.is_ok() && !self.producer.admits(record) {
-            return Ok(());
-        }
         let outcome = match prepared {
             Ok(()) => {
                 let index = self.tally.add_topic(topic, self.telemetry.topic(topic));

@@ -1,0 +1,61 @@
+//! Recognizes a broker that closes the connection on a request that is too large for it.
+//!
+//! Such a broker sends no error, and librdkafka retries forever. A bad network looks the same, so the
+//! event is only reported, never treated as poison.
+
+use super::ack::Acks;
+use super::client::Client;
+use super::pool::Pool;
+use super::queue::PartitionQueue;
+
+/// Established connections that were lost while the same batch was in flight.
+const DISCONNECTS: u64 = 5;
+
+/// No service limits requests to less than this.
+const LARGE_BYTES: usize = 16 << 10;
+
+#[derive(Default)]
+pub(super) struct DisconnectDiagnosis {
+    disconnects: u64,
+    message: Option<String>,
+}
+
+impl DisconnectDiagnosis {
+    pub(super) fn message(&self) -> Option<&str> {
+        self.message.as_deref()
+    }
+
+    pub(super) fn update(&mut self, pool: &Pool, queues: &[PartitionQueue], acks: &Acks) {
+        let disconnects = pool.clients().map(Client::disconnects).sum();
+        if std::mem::replace(&mut self.disconnects, disconnects) == disconnects
+            && self.message.is_none()
+        {
+            return;
+        }
+        let suspect = queues
+            .iter()
+            .flat_map(|queue| queue.in_flight().iter().map(move |batch| (queue, batch)))
+            .filter(|(_, batch)| {
+                let lost = pool.client(batch.client).disconnects() - batch.disconnects;
+                batch.bytes >= LARGE_BYTES && lost >= DISCONNECTS
+            })
+            .max_by_key(|(_, batch)| batch.largest);
+        let message = suspect.map(|(queue, batch)| {
+            let (size, mark) = batch.largest;
+            let at = acks.place(mark).map(|place| format!(" at {}", place.origin.lsn));
+            format!(
+                "the broker keeps closing the connection on a large request: {} bytes for partition \
+                 {} of topic {:?}, of which the largest event{} has {size}; it is probably too large, \
+                 so raise the broker's limit or set producer.override.max.request.size below it",
+                batch.bytes,
+                queue.partition,
+                queue.topic,
+                at.unwrap_or_default()
+            )
+        });
+        if let (Some(message), None) = (&message, &self.message) {
+            tracing::warn!("kafka: {message}");
+        }
+        self.message = message;
+    }
+}
