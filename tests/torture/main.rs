@@ -20,6 +20,7 @@ mod check;
 mod effects;
 mod load;
 mod plan;
+mod pool;
 mod records;
 mod round;
 mod settings;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::act::Act;
 use crate::load::{self, Committed};
 use crate::plan::{Link, Plan, Side, Store, generator};
+use crate::pool::{self, PoolLoad};
 use crate::stage::{LOOK, Servers, Stage};
 use crate::support::checker::{Breach, Checker, Findings, Promise};
 use crate::support::{Connector, Tail, Worker, cleanup};
@@ -29,6 +30,7 @@ pub(crate) struct Source {
     began: i64,
     /// What a round has to reach.
     goal: Goal,
+    pool: Option<PoolLoad>,
 }
 
 /// Where everything of a round is confirmed.
@@ -72,17 +74,28 @@ impl Source {
         let scene = &mut stage.scene;
         let partitioned = generator(seed ^ 0x7AB1E, number).bool();
         scene.sql(&load::schema(&scene.name.clone(), partitioned));
+        let pool = PoolLoad::of_act(seed, number);
+        let (partitions, round_trip) = match &pool {
+            Some(pool) => (pool::PARTITIONS, pool.round_trip),
+            None => (3, Duration::ZERO),
+        };
+        servers.kafka_latency.set_round_trip(round_trip);
         let topics = [scene.topic("a"), scene.topic("b")];
         servers
             .kafka
-            .create_topics(&topics.clone().map(|topic| (topic, 3)), &[]);
+            .create_topics(&topics.clone().map(|topic| (topic, partitions)), &[]);
         let offset_file = cleanup::folder("offsets").join("offsets");
         let (worker, connector) = files(servers, &stage, store, promise, &offset_file);
         // Every look at a clock of this kind costs a file: not all acts have it.
         if generator(seed ^ 0xC10C, number).bool() {
             stage.fake_clock();
         }
-        stage.start(1, &worker, &connector, environment);
+        stage.start(
+            1,
+            &worker,
+            &connector,
+            &[environment, &[pool::LOG]].concat(),
+        );
         let direct = servers.kafka.direct_bootstrap();
         let [a, b] = &topics;
         let mut act = Self {
@@ -98,6 +111,7 @@ impl Source {
             stored: 0,
             began: 0,
             goal: Goal::default(),
+            pool,
         };
         act.began = act.confirmed().expect("walpost made the slot");
         act
@@ -141,7 +155,11 @@ impl Source {
 
 impl Act for Source {
     fn name(&self) -> String {
-        format!("{:?}, positions in a {:?}", self.promise, self.store)
+        let pool = self
+            .pool
+            .as_ref()
+            .map_or(String::new(), |pool| format!(", {pool}"));
+        format!("{:?}, positions in a {:?}{pool}", self.promise, self.store)
     }
 
     fn side(&self) -> Side {
@@ -158,7 +176,8 @@ impl Act for Source {
 
     fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
         self.calm = plan.faults.is_empty();
-        let writers = plan.writers.iter().cloned().map(|work| {
+        let spread = self.pool.is_some().then(PoolLoad::writer);
+        let writers = plan.writers.iter().cloned().chain(spread).map(|work| {
             let scene = &self.stage.scene;
             let (server, database) = (Arc::clone(&scene.postgres), scene.name.clone());
             let committed = Arc::clone(&self.committed);
@@ -214,6 +233,12 @@ impl Act for Source {
     }
 
     fn finish(&mut self) {
+        if let Some(pool) = &mut self.pool {
+            if self.calm {
+                PoolLoad::trickle(&mut self.stage);
+            }
+            pool.observe(&self.stage);
+        }
         let position = "select '', (pg_current_wal_insert_lsn() - '0/0')::bigint";
         self.goal.position = self.stage.ask_surely(position)[0].1;
         // Behind everything else, so that its confirmation is that of all before it.
@@ -251,6 +276,7 @@ impl Act for Source {
     }
 
     fn close(mut self: Box<Self>) {
+        println!("torture: passed {}", self.name());
         self.stage.stop();
         let scene = &mut self.stage.scene;
         scene.drop_slot();

@@ -12,7 +12,7 @@ use crate::support::cleanup::Signal;
 use crate::support::clock::Clock;
 use crate::support::kafka::Options;
 use crate::support::relay::Weather;
-use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, Worker};
+use crate::support::{Connector, DelayRelay, Kafka, Postgres, Relay, Scene, Walpost, Worker};
 use crate::support::{cleanup, connector, ports, random};
 
 /// Settings that let faults pass quickly, and make small transactions spill.
@@ -34,12 +34,15 @@ pub(crate) struct Servers {
     pub(crate) kafka: Arc<Kafka>,
     to_postgres: Relay,
     to_kafka: Relay,
+    /// Between that relay and the broker.
+    pub(crate) kafka_latency: DelayRelay,
 }
 
 impl Servers {
     pub(crate) fn start() -> Self {
         let port = ports::free();
-        let to_kafka = Relay::to(port);
+        let kafka_latency = DelayRelay::to(port, Duration::ZERO);
+        let to_kafka = Relay::to(kafka_latency.port());
         let kafka = Kafka::start(&Options {
             behind: Some((port, to_kafka.port())),
             // A broker that was frozen for long is not admitted at first.
@@ -55,6 +58,7 @@ impl Servers {
         Self {
             to_postgres: Relay::to(postgres.port()),
             to_kafka,
+            kafka_latency,
             postgres,
             kafka,
         }
