@@ -8,16 +8,18 @@ use rdkafka::message::{BorrowedMessage, Headers as _, Message as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 use crate::backlog::Backlog;
+use crate::support::wait;
 use crate::workload::KEYS;
 
 /// Reads all partitions of a topic from the beginning, and says where each ends.
-pub(crate) fn reader(bootstrap: &str, topic: &str, setting: (&str, &str)) -> BaseConsumer {
+fn reader(bootstrap: &str, topic: &str) -> BaseConsumer {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
         .set("group.id", "reader")
         .set("enable.auto.commit", "false")
         .set("enable.partition.eof", "true")
-        .set(setting.0, setting.1)
+        .set("fetch.queue.backoff.ms", "10")
+        .set("fetch.wait.max.ms", "10")
         .create()
         .unwrap();
     let mut list = TopicPartitionList::new();
@@ -29,16 +31,52 @@ pub(crate) fn reader(bootstrap: &str, topic: &str, setting: (&str, &str)) -> Bas
     consumer
 }
 
+/// Reads what is written to `topics` from now on.
+pub(crate) fn follower(bootstrap: &str, topics: &[String]) -> BaseConsumer {
+    let consumer: BaseConsumer = ClientConfig::new()
+        .set("bootstrap.servers", bootstrap)
+        .set("group.id", "reader")
+        .set("enable.auto.commit", "false")
+        .set("fetch.wait.max.ms", "100")
+        .create()
+        .unwrap();
+    let mut list = TopicPartitionList::new();
+    for topic in topics {
+        let ends = end_offsets(&consumer, topic, partitions(&consumer, topic));
+        for (partition, end) in (0..).zip(ends) {
+            list.add_partition_offset(topic, partition, Offset::Offset(end))
+                .unwrap();
+        }
+    }
+    consumer.assign(&list).unwrap();
+    consumer
+}
+
+/// The last stable offset of each partition.
+pub(crate) fn end_offsets(consumer: &BaseConsumer, topic: &str, partitions: i32) -> Vec<i64> {
+    wait::value("the leaders list their offsets", wait::SOON, || {
+        let mut list = TopicPartitionList::new();
+        list.add_partition_range(topic, 0, partitions - 1);
+        list.set_all_offsets(Offset::End).unwrap();
+        let ends = consumer.offsets_for_times(list, wait::SOON).ok()?;
+        let ends = ends.elements().into_iter();
+        ends.map(|end| end.offset().to_raw().filter(|end| *end >= 0))
+            .collect()
+    })
+}
+
 /// How many partitions `topic` has.
 pub(crate) fn partitions(consumer: &BaseConsumer, topic: &str) -> i32 {
-    let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(10));
-    i32::try_from(metadata.unwrap().topics()[0].partitions().len()).unwrap()
+    wait::value("the broker knows the topic", wait::SOON, || {
+        let metadata = consumer.fetch_metadata(Some(topic), wait::SOON).ok()?;
+        Some(metadata.topics()[0].partitions().len() as i32).filter(|count| *count > 0)
+    })
 }
 
 /// Each row exactly once, each key in the order of commits, each value made from its own row.
 pub(crate) fn records(backlog: &Backlog<'_>, topic: &str) {
     let bootstrap = backlog.stage.scene.kafka.bootstrap();
-    let consumer = reader(&bootstrap, topic, ("queued.max.messages.kbytes", "32768"));
+    let consumer = reader(&bootstrap, topic);
     let mut seen = 0;
     let mut last = vec![0; usize::try_from(KEYS).unwrap()];
     let mut open = partitions(&consumer, topic);

@@ -1,6 +1,7 @@
 //! The stage of a run: one server of each kind, one database, and a backlog with its slots.
 
-use std::time::Instant;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use postgres::Client;
 
@@ -8,9 +9,11 @@ use crate::options::Options;
 use crate::report;
 use crate::support::connector::write_files;
 use crate::support::kafka::{self, Kafka};
+use crate::support::plain::plain;
 use crate::support::postgres::Postgres;
 use crate::support::process::Walpost;
-use crate::support::{Connector, Scene, Worker, random, wait};
+use crate::support::tls::Authority;
+use crate::support::{Connector, DelayRelay, Scene, Worker, command, random, wait};
 use crate::workload::Workload;
 
 /// The publication of every backlog.
@@ -29,16 +32,41 @@ const SETTINGS: &[(&str, &str)] = &[
 ];
 
 /// What walpost promises to readers of committed records.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Delivery {
+    #[default]
     AtLeastOnce,
     ExactlyOnce,
+}
+
+/// How a contender runs.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Setup {
+    pub(crate) delivery: Delivery,
+    /// To Kafka and to Postgres; 0 bypasses the relays.
+    pub(crate) round_trip_ms: u64,
+    /// TLS and SCRAM to Kafka.
+    pub(crate) secure: bool,
+    /// `BENCH_BASELINE` in place of this build.
+    pub(crate) baseline: bool,
+}
+
+impl From<Delivery> for Setup {
+    fn from(delivery: Delivery) -> Self {
+        Self {
+            delivery,
+            ..Self::default()
+        }
+    }
 }
 
 /// Servers and database.
 pub(crate) struct Stage {
     pub(crate) scene: Scene,
     properties: Vec<(String, String)>,
+    to_postgres: DelayRelay,
+    authority: Authority,
+    baseline: Option<PathBuf>,
 }
 
 /// Rows written and not yet read.
@@ -56,6 +84,12 @@ pub(crate) struct Backlog<'a> {
 impl Stage {
     /// Starts the servers.
     pub(crate) fn open(options: &Options) -> Self {
+        let stage = Self::with_brokers(options, 1);
+        report::servers(stage.scene.postgres.major(), kafka::VERSION);
+        stage
+    }
+
+    pub(crate) fn with_brokers(options: &Options, nodes: usize) -> Self {
         // Over the tests' own, which are enough for some dozens of connectors.
         let seats = (100 + 4 * options.fleet).max(300).to_string();
         let seats = [
@@ -65,13 +99,35 @@ impl Stage {
         ]
         .map(|setting| (setting, seats.as_str()));
         let postgres = Postgres::private(&[SETTINGS, &seats].concat());
-        let kafka = Kafka::start(&kafka::Options::default());
-        let stage = Self {
+        let authority = Authority::new();
+        let kafka = Kafka::start(&kafka::Options {
+            nodes,
+            round_trip: Some(Duration::ZERO),
+            secure: Some(kafka::Secure {
+                protocol: "SASL_SSL",
+                authority: &authority,
+                client_certificates: false,
+            }),
+            ..kafka::Options::default()
+        });
+        Self {
+            to_postgres: DelayRelay::to(postgres.port(), Duration::ZERO),
             scene: Scene::bare("bench", postgres, kafka),
             properties: options.properties.clone(),
-        };
-        report::servers(stage.scene.postgres.major(), kafka::VERSION);
-        stage
+            authority,
+            baseline: options.baseline.clone(),
+        }
+    }
+
+    /// Applies the latency of `setup`, and returns the plain listener that has it.
+    pub(crate) fn bootstrap(&self, setup: Setup) -> String {
+        let round_trip = Duration::from_millis(setup.round_trip_ms);
+        self.to_postgres.set_round_trip(round_trip);
+        self.scene.kafka.set_round_trip(round_trip);
+        match setup.round_trip_ms {
+            0 => self.scene.kafka.bootstrap(),
+            _ => self.scene.kafka.delayed_bootstrap(),
+        }
     }
 
     pub(crate) fn connect(&self) -> Client {
@@ -167,6 +223,31 @@ impl Stage {
         (worker, connector)
     }
 
+    /// [`Stage::files`] with the network of `setup`.
+    pub(crate) fn files_for(
+        &self,
+        workload: &Workload,
+        slot: &str,
+        prefix: &str,
+        setup: Setup,
+    ) -> (Worker, Connector) {
+        let (mut worker, mut connector) = self.files(workload, slot, prefix);
+        worker = worker.set("bootstrap.servers", &self.bootstrap(setup));
+        if setup.round_trip_ms > 0 {
+            connector = connector.set("database.port", &self.to_postgres.port().to_string());
+        }
+        if setup.secure {
+            worker = worker
+                .over_tls(
+                    "SASL_SSL",
+                    &self.scene.kafka.secure_bootstrap(),
+                    &self.authority,
+                )
+                .sasl("SCRAM-SHA-256", kafka::USER, kafka::PASSWORD);
+        }
+        (worker, connector)
+    }
+
     /// What walpost is given for `name`, or else `default`.
     pub(crate) fn property<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
         let given = self.properties.iter().find(|(found, _)| found == name);
@@ -179,10 +260,14 @@ impl Stage {
         workload: &Workload,
         slot: &str,
         prefix: &str,
-        delivery: Delivery,
+        setup: impl Into<Setup>,
     ) -> Walpost {
-        let (worker, connector) = self.files(workload, slot, prefix);
-        let worker = match delivery {
+        let setup = setup.into();
+        self.start(self.files_for(workload, slot, prefix, setup), setup)
+    }
+
+    pub(crate) fn start(&self, (worker, connector): (Worker, Connector), setup: Setup) -> Walpost {
+        let worker = match setup.delivery {
             Delivery::AtLeastOnce => worker,
             Delivery::ExactlyOnce => worker.set("exactly.once.source.support", "enabled"),
         };
@@ -192,7 +277,12 @@ impl Stage {
             .fold(connector, |connector, (name, value)| {
                 connector.set(name, value)
             });
-        Walpost::start_files(write_files(&worker, &[&connector]), &[])
+        let baseline = self.baseline.clone().filter(|_| setup.baseline);
+        let mut command = plain(baseline.unwrap_or_else(command::binary));
+        command
+            .args(["run", "--log-format", "json"])
+            .args(write_files(&worker, &[&connector]));
+        Walpost::watch(command)
             // What differs from Debezium is said at each start.
             .allowing("notice:")
     }

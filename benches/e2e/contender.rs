@@ -6,10 +6,10 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use rdkafka::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::consumer::BaseConsumer;
 
 use crate::audit;
-use crate::backlog::{Backlog, Delivery};
+use crate::backlog::{Backlog, Setup};
 use crate::support::cleanup::{self, Service};
 use crate::support::kafka;
 use crate::support::{Connector, Worker, ports, services, usage};
@@ -35,12 +35,12 @@ pub(crate) struct Run {
 }
 
 /// walpost as in production: offsets in Kafka, the slot confirmed, a clean stop at the end.
-pub(crate) fn walpost(backlog: &Backlog<'_>, slot: &str, delivery: Delivery) -> Run {
+pub(crate) fn walpost(backlog: &Backlog<'_>, slot: &str, setup: impl Into<Setup>) -> Run {
     let (prefix, topic) = backlog.topic("walpost");
     let watch = Watch::new(backlog, &topic);
     let mut walpost = backlog
         .stage
-        .walpost(backlog.workload, slot, &prefix, delivery);
+        .walpost(backlog.workload, slot, &prefix, setup);
     let run = watch.follow(walpost.pid(), walpost.started(), || {
         assert!(walpost.is_running(), "walpost ended:\n{}", walpost.log());
     });
@@ -61,10 +61,7 @@ pub(crate) fn debezium(backlog: &Backlog<'_>, slot: &str) -> Run {
     let started = Instant::now();
     let mut command = kafka::java();
     command
-        .env(
-            "_JAVA_OPTIONS",
-            "-Xmx2g -XX:-UseSerialGC -XX:+UseG1GC -XX:TieredStopAtLevel=4",
-        )
+        .arg("-Xmx2g")
         .arg("org.apache.kafka.connect.cli.ConnectStandalone")
         .args([worker, connector])
         .stdin(Stdio::null())
@@ -109,7 +106,14 @@ fn tuned(
             "value.converter",
             "org.apache.kafka.connect.storage.StringConverter",
         );
-    let connector = connector
+    (
+        worker.write(folder),
+        for_throughput(connector).write(folder),
+    )
+}
+
+pub(crate) fn for_throughput(connector: Connector) -> Connector {
+    connector
         .set("plugin.name", "pgoutput")
         .set("max.batch.size", "8192")
         .set("max.queue.size", "32768")
@@ -117,12 +121,11 @@ fn tuned(
         .set("producer.override.linger.ms", "50")
         .set("producer.override.batch.size", "1048576")
         .set("producer.override.enable.idempotence", "true")
-        .set("producer.override.acks", "all");
-    (worker.write(folder), connector.write(folder))
+        .set("producer.override.acks", "all")
 }
 
 /// Counts the records of a topic while they arrive.
-struct Watch {
+pub(crate) struct Watch {
     consumer: BaseConsumer,
     topic: String,
     partitions: i32,
@@ -131,7 +134,7 @@ struct Watch {
 }
 
 impl Watch {
-    fn new(backlog: &Backlog<'_>, topic: &str) -> Self {
+    pub(crate) fn new(backlog: &Backlog<'_>, topic: &str) -> Self {
         let kafka = &backlog.stage.scene.kafka;
         let consumer = ClientConfig::new()
             .set("bootstrap.servers", kafka.bootstrap())
@@ -151,22 +154,16 @@ impl Watch {
 
     /// Records of open transactions are left out.
     fn count(&self) -> i64 {
-        (0..self.partitions)
-            .map(|partition| {
-                let range =
-                    self.consumer
-                        .fetch_watermarks(&self.topic, partition, Duration::from_secs(10));
-                range.map_or(0, |(low, high)| high - low)
-            })
-            .sum()
+        let ends = audit::end_offsets(&self.consumer, &self.topic, self.partitions);
+        ends.iter().sum()
     }
 
-    fn follow(&self, pid: u32, started: Instant, mut alive: impl FnMut()) -> Run {
+    pub(crate) fn follow(&self, pid: u32, started: Instant, mut alive: impl FnMut()) -> Run {
         let (first_count, first) = self.wait_for(1, Duration::from_millis(3), &mut alive);
         let (cpu, broker_cpu) = (usage::cpu(pid), usage::cpu(self.broker));
         // Offsets also count the marks at the end of transactions, which are few; that each row is
         // one record is audited afterwards.
-        let (_, last) = self.wait_for(self.rows, Duration::from_millis(10), &mut alive);
+        let (_, last) = self.wait_for(self.rows, Duration::from_millis(20), &mut alive);
         let events = (self.rows - first_count) as f64;
         let per_million = |used: Duration| used.as_secs_f64() / events * 1e6;
         Run {

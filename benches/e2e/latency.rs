@@ -5,10 +5,11 @@
 //! process, so there is one clock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use crate::audit::{partitions, reader, row_number};
+use rdkafka::consumer::BaseConsumer;
+
+use crate::audit::{follower, row_number};
 use crate::backlog::{Delivery, Stage};
 use crate::bare::Bare;
 use crate::options::Options;
@@ -24,6 +25,16 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Sorted times.
 pub(crate) struct Latency {
     times: Vec<Duration>,
+    /// Rows per second that the writer achieved.
+    pub(crate) rate: f64,
+}
+
+/// Rows per second, and how many are written before and during the measurement.
+#[derive(Clone, Copy)]
+pub(crate) struct Pace {
+    pub(crate) rate: u64,
+    pub(crate) unmeasured: u64,
+    pub(crate) samples: u64,
 }
 
 impl Latency {
@@ -78,7 +89,12 @@ fn walpost(stage: &Stage, rate: u64, samples: u64, delivery: Delivery) -> Latenc
 /// The same rate without a source.
 fn bare(stage: &Stage, rate: u64, samples: u64) -> Latency {
     let bare = Bare::new(stage, None);
-    bare.during(|| measure(stage, bare.topic(), rate, samples, |n| bare.send(n)))
+    let (_, topic) = stage.topic("bare");
+    bare.during(|| {
+        measure(stage, &topic, rate, samples, |n| {
+            bare.send_to(&topic, None, n)
+        })
+    })
 }
 
 /// Calls `write` at the given rate and takes each row's time to the consumer.
@@ -87,15 +103,35 @@ pub(crate) fn measure(
     topic: &str,
     rate: u64,
     samples: u64,
+    write: impl FnMut(u64) -> Instant,
+) -> Latency {
+    let consumer = follower(&stage.scene.kafka.bootstrap(), &[topic.to_owned()]);
+    follow(
+        &consumer,
+        Pace {
+            rate,
+            unmeasured: 0,
+            samples,
+        },
+        write,
+    )
+}
+
+/// The same with any consumer.
+pub(crate) fn follow(
+    consumer: &BaseConsumer,
+    pace: Pace,
     mut write: impl FnMut(u64) -> Instant,
 ) -> Latency {
-    let total = WARM_UP + samples;
-    let bootstrap = stage.scene.kafka.bootstrap();
+    let Pace {
+        rate,
+        unmeasured,
+        samples,
+    } = pace;
+    let skipped = usize::try_from(WARM_UP + unmeasured).unwrap();
     let arrived = AtomicU64::new(0);
-    let (ready, is_ready) = mpsc::channel();
     std::thread::scope(|scope| {
-        let consuming = scope.spawn(|| consume(&bootstrap, topic, total, ready, &arrived));
-        is_ready.recv_timeout(LIMIT).expect("the consumer is there");
+        let consuming = scope.spawn(|| consume(consumer, WARM_UP + unmeasured + samples, &arrived));
         let mut written: Vec<Instant> = Vec::new();
         for n in 1..=WARM_UP {
             written.push(write(n));
@@ -106,52 +142,35 @@ pub(crate) fn measure(
             std::thread::sleep(Duration::from_millis(10));
         }
         let begun = Instant::now();
-        for n in 0..samples {
+        for n in 0..unmeasured + samples {
             let due = begun + Duration::from_secs_f64(n as f64 / rate as f64);
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
             written.push(write(WARM_UP + n + 1));
         }
+        let rate = samples as f64 / written[skipped].elapsed().as_secs_f64();
         let read = consuming.join().unwrap();
         let mut times: Vec<Duration> = written
             .iter()
             .zip(&read)
-            .skip(usize::try_from(WARM_UP).unwrap())
+            .skip(skipped)
             .map(|(written, read)| *read - *written)
             .collect();
         times.sort();
-        Latency { times }
+        Latency { times, rate }
     })
 }
 
 /// The time at which each row arrived, by its number.
-fn consume(
-    bootstrap: &str,
-    topic: &str,
-    total: u64,
-    ready: mpsc::Sender<()>,
-    arrived: &AtomicU64,
-) -> Vec<Instant> {
-    let consumer = reader(bootstrap, topic, ("fetch.wait.max.ms", "100"));
-    let mut open = partitions(&consumer, topic);
+fn consume(consumer: &BaseConsumer, total: u64, arrived: &AtomicU64) -> Vec<Instant> {
     let mut times: Vec<Option<Instant>> = vec![None; usize::try_from(total).unwrap()];
-    let deadline = Instant::now() + LIMIT + Duration::from_secs(total);
+    let mut last = Instant::now();
     while arrived.load(Ordering::Relaxed) < total {
-        assert!(Instant::now() < deadline, "every row arrives");
-        match consumer.poll(Duration::from_millis(100)) {
-            Some(Ok(message)) => {
-                let now = Instant::now();
-                let at = usize::try_from(row_number(&message) - 1).unwrap();
-                assert!(times[at].replace(now).is_none(), "a row comes once");
-                arrived.fetch_add(1, Ordering::Release);
-            }
-            // All three are at their end: nothing has been written yet.
-            Some(Err(_)) => {
-                open -= 1;
-                if open == 0 {
-                    ready.send(()).unwrap();
-                }
-            }
-            None => {}
+        assert!(last.elapsed() < LIMIT, "every row arrives");
+        if let Some(Ok(message)) = consumer.poll(Duration::from_millis(100)) {
+            last = Instant::now();
+            let at = usize::try_from(row_number(&message) - 1).unwrap();
+            assert!(times[at].replace(last).is_none(), "a row comes once");
+            arrived.fetch_add(1, Ordering::Release);
         }
     }
     times.into_iter().map(Option::unwrap).collect()

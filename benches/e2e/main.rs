@@ -17,6 +17,7 @@ mod audit;
 mod backlog;
 mod bare;
 mod ceiling;
+mod cluster;
 mod contender;
 mod fleet;
 mod guards;
@@ -33,6 +34,10 @@ use options::Options;
 
 fn main() {
     let options = Options::from_environment();
+    if options.only(&["chart"]) {
+        return cluster::draw(&options.output);
+    }
+    support::kafka::PRODUCTION_JVM.store(true, std::sync::atomic::Ordering::Relaxed);
     report::machine();
     if options.part("sink") {
         sink::measure(&options);
@@ -45,7 +50,7 @@ fn main() {
     }
     let stage = backlog::Stage::open(&options);
     if !options.only(&["recovery"]) {
-        bare::warm_up(&stage);
+        bare::warm_up(&stage, options.warm_up);
     }
     if options.part("throughput") {
         throughput::plain(&stage, &options);
@@ -55,6 +60,9 @@ fn main() {
     }
     if options.part("latency") {
         latency::compare(&stage, &options);
+    }
+    if options.part("cluster") {
+        cluster::measure(&stage, &options);
     }
     if options.part("recovery") {
         recovery::compare(&stage, &options);

@@ -1,12 +1,15 @@
 //! What the environment asks for.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// What can be measured.
-const PARTS: [&str; 8] = [
+const PARTS: [&str; 10] = [
     "throughput",
     "formats",
     "latency",
+    "cluster",
+    "chart",
     "recovery",
     "reconcile",
     "sink",
@@ -21,6 +24,14 @@ pub(crate) struct Options {
     pub(crate) rounds: usize,
     pub(crate) debezium: bool,
     pub(crate) latency_time: Duration,
+    /// How long a new JVM is loaded before anything is measured.
+    pub(crate) warm_up: Duration,
+    /// The rows of `cluster` to run; all if empty.
+    pub(crate) cluster_rows: Vec<String>,
+    /// Another walpost binary to compare with.
+    pub(crate) baseline: Option<PathBuf>,
+    /// The JSON file with the results of `cluster`.
+    pub(crate) output: PathBuf,
     /// Connectors of the fleet.
     pub(crate) fleet: usize,
     /// Connector properties for walpost over the benchmark's own.
@@ -29,7 +40,8 @@ pub(crate) struct Options {
 
 impl Options {
     pub(crate) fn from_environment() -> Self {
-        let parts = text("BENCH_PARTS").unwrap_or_else(|| "throughput,formats,latency".to_owned());
+        let parts =
+            text("BENCH_PARTS").unwrap_or_else(|| "throughput,formats,latency,cluster".to_owned());
         let parts: Vec<String> = parts
             .split(',')
             .map(|part| part.trim().to_owned())
@@ -47,6 +59,13 @@ impl Options {
             rounds: usize::try_from(number("BENCH_ROUNDS").unwrap_or(3).max(1)).unwrap(),
             debezium: text("BENCH_DEBEZIUM").is_some_and(|value| value != "0"),
             latency_time: Duration::from_secs(number("BENCH_LATENCY_SECONDS").unwrap_or(10)),
+            warm_up: Duration::from_secs(number("BENCH_WARM_UP_SECONDS").unwrap_or(30)),
+            cluster_rows: text("BENCH_CLUSTER").map_or_else(Vec::new, |rows| {
+                rows.split(',').map(str::to_owned).collect()
+            }),
+            baseline: text("BENCH_BASELINE")
+                .map(|path| std::fs::canonicalize(path).expect("BENCH_BASELINE exists")),
+            output: text("BENCH_OUTPUT").map_or("target/cluster.json".into(), PathBuf::from),
             fleet: usize::try_from(number("BENCH_FLEET").unwrap_or(20).max(1)).unwrap(),
             properties: text("BENCH_PROPERTIES").map_or_else(Vec::new, |list| pairs(&list)),
         }

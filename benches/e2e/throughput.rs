@@ -64,7 +64,7 @@ fn compare(
     report::table(&results, debezium);
 }
 
-fn discard(backlog: &Backlog<'_>, gear: Gear) -> Pass {
+pub(crate) fn discard(backlog: &Backlog<'_>, gear: Gear) -> Pass {
     let scene = &backlog.stage.scene;
     let stream = Stream {
         port: scene.postgres.port(),

@@ -134,3 +134,13 @@ impl Workload {
         )
     }
 }
+
+/// Inserts row `$1` into the table of [`PLAIN`], with a key of its own, for one of `topics` topics.
+pub(crate) fn spread_insert(topics: usize) -> String {
+    format!(
+        "insert into outbox select id, n % {topics}, 'k' || n, type, payload
+         from (values ($1::bigint)) number (n),
+              lateral (select {}) usual (id, aggregatetype, aggregateid, type, payload)",
+        PLAIN.values
+    )
+}

@@ -9,6 +9,7 @@ use std::ffi::CString;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
@@ -367,6 +368,9 @@ impl Node {
     }
 }
 
+/// Set by the benchmarks: JVMs run with G1 and the optimizing compiler, as in production.
+pub(crate) static PRODUCTION_JVM: AtomicBool = AtomicBool::new(false);
+
 /// A Java process with Kafka on its class path, tuned to start fast and stay small.
 pub(crate) fn java() -> Command {
     let folder = cache().join(format!("kafka-{VERSION}"));
@@ -376,15 +380,17 @@ pub(crate) fn java() -> Command {
         folder.display()
     );
     let mut command = plain("java");
+    match PRODUCTION_JVM.load(Ordering::Relaxed) {
+        true => command.args(["-Xms512m", "-Xmx1g", "-XX:+UseG1GC"]),
+        false => command.args([
+            "-Xms64m",
+            "-Xmx512m",
+            "-XX:+UseSerialGC",
+            "-XX:TieredStopAtLevel=1",
+        ]),
+    };
     command
-        .args(["-Xms64m", "-Xmx512m", "-XX:+UseSerialGC", "-Xshare:auto"])
-        .args(["-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"])
-        // Bytecode verification is a large part of the start of each broker.
-        .args([
-            "-XX:+UnlockDiagnosticVMOptions",
-            "-XX:-BytecodeVerificationRemote",
-            "-XX:-PrintWarnings",
-        ])
+        .args(["-Xshare:auto", "-XX:-UsePerfData"])
         .arg("-cp")
         .arg(folder.join("libs").join("*"));
     command

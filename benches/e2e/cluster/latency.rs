@@ -1,0 +1,178 @@
+//! Latency from commit to consumer at a steady rate.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use super::bound;
+use super::debezium::Debezium;
+use super::results::{BARE, BASELINE, DEBEZIUM, Results, WALPOST};
+use crate::audit;
+use crate::backlog::{Delivery, Setup, Stage};
+use crate::latency::{self, Latency, Pace};
+use crate::options::Options;
+use crate::support::{random, usage};
+use crate::workload::PLAIN;
+
+/// Unmeasured time in which a contender connects and reaches its steady state.
+const SETTLE: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy)]
+pub(super) struct Load {
+    pub(super) setup: Setup,
+    pub(super) partitions: usize,
+    pub(super) rate: u64,
+    pub(super) brokers: usize,
+}
+
+impl fmt::Display for Load {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            setup,
+            partitions,
+            rate,
+            brokers,
+        } = self;
+        let (ms, plural) = (setup.round_trip_ms, if *partitions == 1 { "" } else { "s" });
+        write!(
+            f,
+            "{ms} ms round trip, {partitions} partition{plural}, {rate} events/s"
+        )?;
+        match setup.delivery {
+            Delivery::ExactlyOnce => write!(f, ", exactly once"),
+            _ if setup.secure => write!(f, ", TLS and SCRAM"),
+            _ if *brokers > 1 => write!(f, ", {brokers} brokers"),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The topics of one row, which all contenders write to in turn.
+struct Row<'a> {
+    stage: &'a Stage,
+    load: Load,
+    prefix: String,
+    topics: Vec<String>,
+    time: Duration,
+}
+
+pub(super) fn compare(
+    stage: &Stage,
+    options: &Options,
+    debezium: Option<&mut Debezium<'_>>,
+    load: Load,
+    results: &mut Results,
+) {
+    let replicated = (load.brokers > 1).then(|| Stage::with_brokers(options, load.brokers));
+    let stage = replicated.as_ref().unwrap_or(stage);
+    let row = Row::new(stage, load, options.latency_time);
+    // A JVM compiles the paths of each kind of load anew, and new brokers all of theirs.
+    let warm_up = SETTLE.max(options.warm_up / 3);
+    if !load.setup.secure {
+        let warm_up = warm_up * load.brokers as u32;
+        let measure = |send: &mut dyn FnMut(u64)| row.measure(warm_up, send);
+        let latency = bound::with(&stage.bootstrap(load.setup), load, &row.topics, measure);
+        results.add(BARE, &figures(&latency));
+    }
+    if let Some(debezium) = debezium {
+        let slot = stage.create_slot();
+        let (worker, connector) = stage.files_for(&PLAIN, &slot, &row.prefix, load.setup);
+        let files = (worker, connector.set("poll.interval.ms", "5"));
+        let warm_up = match debezium.is_running(load.setup.delivery) {
+            true => warm_up,
+            false => warm_up * 3,
+        };
+        let measured = debezium.run(load.setup.delivery, files, |pid| row.commit(warm_up, pid));
+        results.add(DEBEZIUM, &measured);
+        stage.drop_slot(&slot);
+    }
+    results.add(WALPOST, &row.walpost(false));
+    // With one request in flight, the baseline needs many seconds to visit every partition.
+    if options.baseline.is_some() && load.partitions as u64 * load.setup.round_trip_ms < 1000 {
+        results.add(BASELINE, &row.walpost(true));
+    }
+}
+
+impl<'a> Row<'a> {
+    fn new(stage: &'a Stage, load: Load, time: Duration) -> Self {
+        let prefix = random::name("cluster");
+        let count = load.partitions.min(8);
+        let topics: Vec<String> = (0..count).map(|n| format!("{prefix}.{n}")).collect();
+        for topic in &topics {
+            stage
+                .scene
+                .kafka
+                .create_topic(topic, (load.partitions / count) as i32, &[]);
+        }
+        stage.prepare(&PLAIN);
+        Self {
+            stage,
+            load,
+            prefix,
+            topics,
+            time,
+        }
+    }
+
+    fn walpost(&self, baseline: bool) -> Vec<(&'static str, f64)> {
+        let setup = Setup {
+            baseline,
+            ..self.load.setup
+        };
+        let slot = self.stage.create_slot();
+        let (worker, connector) = self.stage.files_for(&PLAIN, &slot, &self.prefix, setup);
+        // A name of its own, so that it finds no stored offset.
+        let mut walpost = self.stage.start((worker, connector.named(&slot)), setup);
+        walpost.wait_streaming();
+        let measured = self.commit(SETTLE, walpost.pid());
+        walpost.stop();
+        self.stage.drop_slot(&slot);
+        measured
+    }
+
+    /// Commits one row per transaction while process `pid` publishes them.
+    fn commit(&self, warm_up: Duration, pid: u32) -> Vec<(&'static str, f64)> {
+        let mut client = self.stage.connect();
+        // Every contender gets the same ids.
+        client
+            .batch_execute("alter table outbox drop constraint if exists outbox_pkey")
+            .unwrap();
+        let insert = client
+            .prepare(&crate::workload::spread_insert(self.topics.len()))
+            .unwrap();
+        let (began, cpu) = (Instant::now(), usage::cpu(pid));
+        let latency = self.measure(warm_up, &mut |n| {
+            client.execute(&insert, &[&n.cast_signed()]).unwrap();
+        });
+        let busy = (usage::cpu(pid) - cpu).div_duration_f64(began.elapsed());
+        let mut figures = figures(&latency);
+        figures.extend([
+            ("cpu_percent", busy * 100.0),
+            ("peak_mb", usage::peak_memory(pid) as f64 / 1e6),
+        ]);
+        figures
+    }
+
+    fn measure(&self, warm_up: Duration, write: &mut dyn FnMut(u64)) -> Latency {
+        let consumer = audit::follower(&self.stage.bootstrap(self.load.setup), &self.topics);
+        let rate = self.load.rate;
+        let pace = Pace {
+            rate,
+            unmeasured: rate * warm_up.as_secs(),
+            samples: rate * self.time.as_secs(),
+        };
+        latency::follow(&consumer, pace, |n| {
+            let began = Instant::now();
+            write(n);
+            began
+        })
+    }
+}
+
+fn figures(latency: &Latency) -> Vec<(&'static str, f64)> {
+    let ms = |share| latency.at(share).as_secs_f64() * 1e3;
+    vec![
+        ("p50_ms", ms(0.5)),
+        ("p99_ms", ms(0.99)),
+        ("events_per_s", latency.rate),
+    ]
+}

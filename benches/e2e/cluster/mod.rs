@@ -1,0 +1,121 @@
+//! Network latency, many partitions and replication: walpost beside Debezium, an older walpost and bare
+//! librdkafka clients, with the ratios that are targets.
+
+mod bound;
+mod chart;
+mod debezium;
+mod latency;
+mod results;
+mod throughput;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Instant;
+
+use crate::backlog::{Delivery, Setup, Stage};
+use crate::options::Options;
+use crate::report;
+use debezium::Debezium;
+use latency::Load;
+use results::Results;
+
+pub(crate) use chart::draw;
+
+enum Kind {
+    Latency(Load),
+    /// A backlog into 96 partitions at this round trip, against loopback.
+    Backlog(u64),
+    /// A backlog into this many partitions, against the ceiling.
+    Loopback(i32),
+    Idle,
+}
+
+fn rows() -> Vec<(&'static str, Kind)> {
+    use Kind::{Backlog, Idle, Latency, Loopback};
+    let load = |round_trip_ms, partitions, rate| Load {
+        setup: Setup {
+            round_trip_ms,
+            ..Setup::default()
+        },
+        partitions,
+        rate,
+        brokers: 1,
+    };
+    let (mut exactly_once, mut secure, mut replicated) =
+        (load(5, 96, 500), load(5, 96, 500), load(2, 96, 200));
+    exactly_once.setup.delivery = Delivery::ExactlyOnce;
+    secure.setup.secure = true;
+    replicated.brokers = 3;
+    vec![
+        ("loopback-1", Loopback(1)),
+        ("loopback-6", Loopback(6)),
+        ("backlog-5ms", Backlog(5)),
+        ("backlog-30ms", Backlog(30)),
+        ("5ms", Latency(load(5, 96, 500))),
+        ("5ms-3000", Latency(load(5, 96, 3000))),
+        ("0ms", Latency(load(0, 96, 500))),
+        ("30ms", Latency(load(30, 96, 500))),
+        ("1-partition", Latency(load(5, 1, 500))),
+        ("tls", Latency(secure)),
+        ("exactly-once", Latency(exactly_once)),
+        ("idle", Idle),
+        ("3-brokers", Latency(replicated)),
+        ("1000-partitions", Latency(load(5, 1000, 500))),
+    ]
+}
+
+/// Measures the selected rows. One that fails does not cost the results of the others.
+pub(crate) fn measure(stage: &Stage, options: &Options) {
+    let (mut rows, wanted) = (rows(), &options.cluster_rows);
+    let names: Vec<&str> = rows
+        .iter()
+        .map(|(name, _)| *name)
+        .chain(["targets"])
+        .collect();
+    for name in wanted {
+        assert!(
+            names.contains(&name.as_str()),
+            "BENCH_CLUSTER: {name:?} is none of {names:?}"
+        );
+    }
+    rows.retain(|(name, _)| {
+        let selects =
+            |word: &String| word == name || (word == "targets" && results::has_target(name));
+        wanted.is_empty() || wanted.iter().any(selects)
+    });
+    let mut debezium = Debezium::new(stage);
+    let mut failed = Vec::new();
+    for (name, kind) in rows {
+        let began = Instant::now();
+        let debezium = options.debezium.then_some(&mut debezium);
+        let measured = catch_unwind(AssertUnwindSafe(|| {
+            let mut results = Results::new(name, kind.title());
+            report::headline(&format!("{name}: {}", results.title));
+            match kind {
+                Kind::Latency(load) => {
+                    latency::compare(stage, options, debezium, load, &mut results)
+                }
+                Kind::Backlog(ms) => {
+                    throughput::delayed(stage, options, debezium, ms, &mut results)
+                }
+                Kind::Loopback(count) => throughput::loopback(stage, options, count, &mut results),
+                Kind::Idle => throughput::idle(stage, options, &mut results),
+            }
+            results.finish(&options.output);
+        }));
+        println!("({} s)", began.elapsed().as_secs());
+        failed.extend(measured.err().map(|_| name));
+    }
+    draw(&options.output);
+    assert!(failed.is_empty(), "rows failed: {failed:?}");
+}
+
+impl Kind {
+    fn title(&self) -> String {
+        match self {
+            Kind::Latency(load) => load.to_string(),
+            Kind::Backlog(ms) => format!("backlog, {ms} ms round trip, 96 partitions"),
+            Kind::Loopback(count) => format!("backlog, loopback, {count}-partition topic"),
+            Kind::Idle => "an idle connector after a burst".to_owned(),
+        }
+    }
+}
