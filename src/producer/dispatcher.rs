@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::ack::Acks;
+use super::backlog::BacklogDetector;
 use super::batch_size::BatchSize;
 use super::client::{Client, QueuedRecord};
 use super::disconnects::DisconnectDiagnosis;
@@ -60,7 +61,7 @@ struct Broker {
     in_flight: [usize; MAX_CLIENTS],
     /// Partitions with records waiting or in flight.
     busy: u32,
-    /// `busy` at the last dispatch, and its integral over the current sample.
+    /// `busy` at the last dispatch without the lingering ones, and its integral over the current sample.
     was_busy: u32,
     busy_time: Duration,
 }
@@ -72,6 +73,7 @@ fn is_idle(brokers: &[Broker], client: usize) -> bool {
 pub(super) struct Dispatcher {
     pub(super) pool: Pool,
     pub(super) diagnosis: DisconnectDiagnosis,
+    pub(super) backlog: BacklogDetector,
     acks: Arc<Acks>,
     partitioner: Partitioner,
     topics: BTreeMap<Arc<str>, Topic>,
@@ -121,6 +123,7 @@ impl Dispatcher {
             partitioner: Partitioner::new(&settings),
             pool: Pool::new(client, settings, max_clients),
             diagnosis: DisconnectDiagnosis::default(),
+            backlog: BacklogDetector::new(),
             acks,
             topics: BTreeMap::new(),
             queues: Vec::new(),
@@ -212,12 +215,18 @@ impl Dispatcher {
                 }
             }
         }
-        let linger = match urgency {
-            Urgency::Normal => self.linger,
-            Urgency::Full | Urgency::Flush => Duration::ZERO,
-        };
-        for broker in 0..self.brokers.len() {
-            self.serve(broker, linger, now);
+        let elapsed = now - std::mem::replace(&mut self.dispatched_at, now);
+        for index in 0..self.brokers.len() {
+            let linger = match urgency {
+                Urgency::Normal => self
+                    .linger
+                    .max(self.backlog.linger(self.brokers[index].busy, now)),
+                Urgency::Full | Urgency::Flush => Duration::ZERO,
+            };
+            let lingering = self.serve(index, linger, now);
+            let broker = &mut self.brokers[index];
+            broker.busy_time += elapsed * broker.was_busy;
+            broker.was_busy = broker.busy.saturating_sub(lingering);
         }
         self.size_pool(now);
         // More connections do not help while no broker responds.
@@ -245,18 +254,19 @@ impl Dispatcher {
         self.sent_bytes < SENT_BYTES && !self.pool.has_failed()
     }
 
-    /// Sends a broker's ready partitions, oldest first, while its connections have room.
-    fn serve(&mut self, broker: usize, linger: Duration, now: Instant) {
+    /// Sends a broker's ready partitions, oldest first, while its connections have room. Returns how
+    /// many only linger, for which more clients are of no use.
+    fn serve(&mut self, broker: usize, linger: Duration, now: Instant) -> u32 {
         while let Some(&index) = self.brokers[broker].ready.front() {
             let queue = &self.queues[index];
             if queue.is_ready(false) {
                 if queue.since + linger > now {
                     self.wake_at = self.wake_at.min(queue.since + linger);
-                    return;
+                    return self.brokers[broker].ready.len() as u32;
                 }
                 match self.choose_client(index).filter(|_| self.has_budget()) {
                     Some(client) => self.send(index, client),
-                    None if queue.in_flight().is_empty() => return,
+                    None if queue.in_flight().is_empty() => break,
                     // Its acknowledgement schedules it again; others may use another client.
                     None => {}
                 }
@@ -264,6 +274,7 @@ impl Dispatcher {
             self.brokers[broker].ready.pop_front();
             self.queues[index].is_scheduled = false;
         }
+        0
     }
 
     /// The least loaded client that may send the queue's next batch.
@@ -286,10 +297,6 @@ impl Dispatcher {
     }
 
     fn size_pool(&mut self, now: Instant) {
-        let elapsed = now - std::mem::replace(&mut self.dispatched_at, now);
-        for broker in &mut self.brokers {
-            broker.busy_time += elapsed * std::mem::replace(&mut broker.was_busy, broker.busy);
-        }
         if now - self.sampled_at >= SAMPLE {
             let sample = now - std::mem::replace(&mut self.sampled_at, now);
             let brokers = self.brokers.iter_mut();

@@ -10,6 +10,7 @@
 //! the caller drops it and begins again from the stored position.
 
 mod ack;
+mod backlog;
 mod batch_size;
 mod client;
 mod committing;
@@ -193,6 +194,7 @@ impl Producer {
         let size = copy.size;
         let queued = self.dispatcher.push(record, copy);
         queued.ok_or_else(|| Failure::internal("enqueue a record for an unknown partition"))?;
+        self.dispatcher.backlog.count(origin.committed_us);
         self.tracker.entered(size);
         if let Some(transactions) = &mut self.transactions {
             transactions.entered();
