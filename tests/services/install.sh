@@ -5,6 +5,7 @@
 #
 #       debezium             Debezium, to run on Kafka Connect
 #       old_debezium         Debezium 1.9 and 2.7, Kafka Connect 3.7, and the decoderbufs plugin
+#       registry             Apicurio Registry, its Avro converter, and Confluent's Python client
 #       pgbouncer            a pooler between walpost and Postgres
 #       faketime             a wall clock that jumps
 #       debian               a Debian that boots beside this one, to install packages in
@@ -26,6 +27,8 @@ here=$(cd "$(dirname "$0")" && pwd)
 cache=${WALPOST_CACHE:-${XDG_CACHE_HOME:-~/.cache}/walpost}
 kafka_version=4.3.1
 debezium_version=3.6.1.Final
+apicurio_registry_version=2.3.1.Final
+apicurio_converter_version=2.6.13.Final
 axe_version=4.11.1
 compose_go_version=2.16.0
 helm_version=3.17.3.post1
@@ -163,6 +166,28 @@ old_debezium() {
     done
     compgen -G '/usr/lib/postgresql/*/lib/decoderbufs.so' >/dev/null || apt_install postgresql-15-decoderbufs
 }
+
+# -DskipDefault turns off the extra repositories in Apicurio's POM.
+registry() {
+    local folder=$cache/apicurio-registry converter=$cache/apicurio-converter-$apicurio_converter_version
+    driver avro pip3 'confluent-kafka[avro]==2.16.2'
+    MAVEN_OPTS="${MAVEN_OPTS:-} -DskipDefault" fetch "Apicurio's converter" "$converter" \
+        "io.apicurio:apicurio-registry-utils-converter:$apicurio_converter_version"
+    rm -f "$converter"/libs/{connect,kafka-clients}-*.jar
+    [ "$(cat "$folder/complete" 2>/dev/null)" = "$apicurio_registry_version" ] && return
+    say "Maven: Apicurio Registry $apicurio_registry_version into $folder"
+    rm -rf "$folder"
+    mkdir -p "$folder"
+    mvn -q -B -Dstyle.color=never -DskipDefault dependency:copy -DoutputDirectory="$folder" \
+        -Dartifact="io.apicurio:apicurio-registry-app:$apicurio_registry_version:tar.gz:all" ||
+        die "Maven could not fetch Apicurio Registry"
+    tar -xzf "$folder"/*.tar.gz -C "$folder"
+    rm "$folder"/*.tar.gz
+    mv "$folder"/*-runner.jar "$folder/registry.jar"
+    echo "$apicurio_registry_version" >"$folder/complete"
+}
+
+drivers_for_avro() { drivers_for_python "$@"; }
 
 # The tests start their own; the distribution's is not to run.
 pgbouncer() {
@@ -349,7 +374,8 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         old_debezium) "$part" ;;
+        registry) registry ;;
         [0-9]*) postgres "$part" ;;
-        *) die "no part is called $part; there are debezium, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, and versions of Postgres" ;;
+        *) die "no part is called $part; there are debezium, registry, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, and versions of Postgres" ;;
     esac
 done
