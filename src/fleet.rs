@@ -335,6 +335,8 @@ impl Runner {
         };
         let spawned = thread::Builder::new()
             .name(format!("connector {name}"))
+            // Unoptimized builds copy nested futures on the stack. Unused pages cost no memory.
+            .stack_size(8 << 20)
             .spawn(work);
         self.thread = Some(Running { stop, ended });
         if let Err(error) = spawned {
