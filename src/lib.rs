@@ -7,6 +7,7 @@
 
 mod access;
 mod admin;
+pub mod avro;
 mod backoff;
 pub mod cluster;
 pub mod commands;
@@ -33,6 +34,7 @@ pub mod producer;
 pub mod publish;
 pub mod reconcile;
 pub mod record;
+mod registry;
 #[cfg(feature = "sabotage")]
 mod sabotage;
 mod sink;

@@ -34,6 +34,11 @@ pub async fn check(config: &Config) -> Vec<Finding> {
                 outcome,
             });
         };
+        if let Some(converters) = connector.converters() {
+            for outcome in crate::registry::check(converters).await {
+                report("schema registry", outcome);
+            }
+        }
         match connector {
             Connector::Source(source) => {
                 let kafka = probe(&config.worker, source).await;

@@ -4,8 +4,8 @@
 use super::connector::{is_reconciliation, is_sink};
 use super::problem::Findings;
 use super::properties::{
-    CONNECTOR, CONSUMER, CONVERTER, DATABASE, FRAMEWORK, Family, KAFKA, LIBRDKAFKA, OWN, PREDICATE,
-    Property, RECONCILE, SINK, Status, TOPIC_GROUP, TRANSFORM, WORKER, nearest,
+    CONNECTOR, CONSUMER, DATABASE, FRAMEWORK, Family, KAFKA, LIBRDKAFKA, OWN, PREDICATE, Property,
+    RECONCILE, SINK, Status, TOPIC_GROUP, TRANSFORM, WORKER, nearest,
 };
 use super::settings::{Setting, Settings};
 use super::transforms::Offered;
@@ -201,10 +201,8 @@ fn converter_scope(settings: &Settings, name: &str) -> Option<Scope> {
         prefix.push_str(delegate);
     }
     let class = settings.get(prefix.trim_end_matches('.'));
-    if class.is_some_and(|class| converters::of_class(class).is_err()) {
-        return Some(Scope::Nothing);
-    }
-    Some(Scope::Families(prefix, vec![&CONVERTER]))
+    let families = converters::options_of(class);
+    Some(families.map_or(Scope::Nothing, |families| Scope::Families(prefix, families)))
 }
 
 fn judge(

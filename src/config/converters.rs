@@ -1,12 +1,30 @@
 //! The converters of a connector, worker defaults applied as Connect applies them.
 
+mod apicurio;
+mod confluent;
+mod registry;
+
 use super::problem::Findings;
-use super::properties::{CONVERTER, FRAMEWORK};
+use super::properties::{APICURIO_AVRO, AVRO, CONFLUENT_AVRO, CONVERTER, FRAMEWORK, Family};
 use super::settings::Settings;
 use super::validated::{Converter, Converters, JsonConverter};
 
 /// The three converter properties.
 pub(super) const CONVERTERS: [&str; 3] = ["key.converter", "value.converter", "header.converter"];
+
+pub(super) const CONFLUENT: &str = "io.confluent.connect.avro.AvroConverter";
+pub(super) const APICURIO: &str = "io.apicurio.registry.utils.converter.AvroConverter";
+
+/// The options of a converter class; `None` if it is not supported. A file without the class may
+/// hold options for any.
+pub(super) fn options_of(class: Option<&str>) -> Option<Vec<&'static Family>> {
+    match class.map(str::trim) {
+        None => Some(vec![&CONVERTER, &AVRO, &CONFLUENT_AVRO, &APICURIO_AVRO]),
+        Some(CONFLUENT) => Some(vec![&AVRO, &CONFLUENT_AVRO]),
+        Some(APICURIO) => Some(vec![&AVRO, &APICURIO_AVRO]),
+        Some(class) => of_class(class).ok().map(|_| vec![&CONVERTER]),
+    }
+}
 
 /// Reads the three converters.
 pub(super) fn read(connector: &Settings, worker: &Settings, findings: &mut Findings) -> Converters {
@@ -51,7 +69,18 @@ fn build(
     origin: &str,
     findings: &mut Findings,
 ) -> Option<Converter> {
-    let view = settings.view(&format!("{name}."), &CONVERTER);
+    let prefix = format!("{name}.");
+    let avro = |options| Some(Converter::Avro(Box::new(options)));
+    match class.trim() {
+        CONFLUENT | APICURIO if name.starts_with("header.") => {
+            findings.problem(origin, name, "AvroConverter converts only keys and values");
+            return None;
+        }
+        CONFLUENT => return avro(confluent::read(settings, &prefix, findings)),
+        APICURIO => return avro(apicurio::read(settings, &prefix, findings)),
+        _ => {}
+    }
+    let view = settings.view(&prefix, &CONVERTER);
     match of_class(class) {
         Ok(Converter::Json(mut json)) => {
             json.schemas = view.flag("schemas.enable");
@@ -113,18 +142,21 @@ pub(super) fn of_class(class: &str) -> Result<Converter, String> {
 
 fn refusal(class: &str, simple: &str) -> String {
     match simple {
-        "AvroConverter" | "ProtobufConverter" | "JsonSchemaConverter" | "ExtJsonConverter" => {
+        "AvroConverter" => format!("{class} is not supported; use {CONFLUENT} or {APICURIO}"),
+        "ProtobufConverter" | "JsonSchemaConverter" | "ExtJsonConverter" => {
             format!(
-                "{class} needs a schema registry, which is not offered yet; let the application \
+                "{class} is not supported; use AvroConverter, or let the application \
                  write framed bytes into a bytea column and use \
                  io.debezium.converters.BinaryDataConverter"
             )
         }
         "CloudEventsConverter" => {
-            format!("{class} is not offered; it writes tombstones for routed outbox events anyway")
+            format!(
+                "{class} is not supported; it writes tombstones for routed outbox events anyway"
+            )
         }
         _ => format!(
-            "the converter {class} is not offered; use StringConverter, JsonConverter, \
+            "the converter {class} is not supported; use StringConverter, JsonConverter, AvroConverter, \
              ByteArrayConverter, BinaryDataConverter or one of the number converters"
         ),
     }

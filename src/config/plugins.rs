@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
+use super::converters::{APICURIO, CONFLUENT, options_of};
 use super::properties::{CONVERTER, Family, PREDICATE};
 use super::transforms::OFFERED;
 use super::validation::{Field, RECONCILIATIONS, SINKS, SOURCES, form};
@@ -88,6 +89,13 @@ pub fn plugins() -> Vec<Plugin> {
         .map(|(class, kind, families)| Plugin::new(class, kind, families))
         .chain(transforms)
         .chain(all(&PREDICATES, "predicate", &PREDICATE))
+        .chain([APICURIO, CONFLUENT].map(|class| {
+            Plugin::new(
+                class,
+                "converter",
+                &options_of(Some(class)).unwrap_or_default(),
+            )
+        }))
         .chain(all(&CONVERTERS, "converter", &CONVERTER))
         .chain(all(&CONVERTERS, "header_converter", &CONVERTER))
         .chain([Plugin::new(HEADERS, "header_converter", &[&CONVERTER])])

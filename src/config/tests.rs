@@ -198,7 +198,7 @@ fn all_problems_are_told_at_once() {
         "f: transforms.r.route.by.feild: no such property; did you mean transforms.r.route.by.field?",
         "f: transforms.x.type: the transform io.debezium.transforms.Filter",
         "f: transform.y.type: no such property",
-        "f: value.converter: io.confluent.connect.avro.AvroConverter needs a schema registry",
+        "f: value.converter.schema.registry.url: is required",
     ];
     for text in expected {
         assert!(

@@ -1,12 +1,11 @@
 //! Whether a property that walpost does not know is an error or a warning.
 
 use super::connector::is_debezium;
-use super::converters::CONVERTERS;
+use super::converters::{CONVERTERS, options_of};
 use super::environment::ENVIRONMENT;
 use super::problem::Findings;
 use super::properties::{
-    CONNECTOR, CONVERTER, DATABASE, FRAMEWORK, Family, KAFKA, OWN, PREDICATE, TOPIC_GROUP,
-    TRANSFORM, WORKER,
+    CONNECTOR, DATABASE, FRAMEWORK, Family, KAFKA, OWN, PREDICATE, TOPIC_GROUP, TRANSFORM, WORKER,
 };
 use super::settings::{Setting, Settings};
 use super::transforms::Offered;
@@ -132,11 +131,15 @@ fn known_names(file: &Settings) -> impl Iterator<Item = String> {
     add("", &[&OWN, &WORKER, &KAFKA]);
     add("producer.", &[&KAFKA]);
     for converter in CONVERTERS {
-        add(&format!("{converter}."), &[&CONVERTER]);
-        add(
-            &format!("{converter}.delegate.converter.type."),
-            &[&CONVERTER],
-        );
+        for name in [
+            converter.to_owned(),
+            format!("{converter}.delegate.converter.type"),
+        ] {
+            add(
+                &format!("{name}."),
+                &options_of(file.get(&name)).unwrap_or_default(),
+            );
+        }
     }
     for alias in value::list(file.get("predicates").unwrap_or_default()) {
         add(&format!("predicates.{alias}."), &[&PREDICATE]);

@@ -75,6 +75,8 @@ pub(super) fn is_secret(name: &str) -> bool {
         .iter()
         .find_map(|prefix| name.strip_prefix(prefix))
         .unwrap_or(name);
+    let name = name.rsplit(".converter.").next().unwrap_or(name);
+    let name = name.strip_prefix("type.").unwrap_or(name);
     families()
         .filter_map(|family| family.find(name))
         .any(|property| property.kind == Kind::Secret)

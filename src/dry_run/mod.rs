@@ -15,11 +15,14 @@ mod topics;
 pub use preview::{PreviewRequest, preview};
 pub use shadow::{ShadowRequest, shadow};
 
+use std::time::Duration;
+
 use crate::config::{Config, Connector, SourceConnector};
 use crate::error::Failure;
 use crate::outbox::{Dropped, Item, Outbox, Outcome, Poison};
 use crate::postgres::Session;
 use crate::record::{Record, wall_clock_ms};
+use crate::registry::Resolver;
 use crate::source::row::Event;
 
 /// What `run` would do with an event.
@@ -34,13 +37,20 @@ enum Verdict<'a, 'row> {
 struct Router {
     session: Session,
     outbox: Outbox,
+    resolver: Resolver,
 }
 
 impl Router {
-    async fn connect(connector: &SourceConnector, purpose: &str) -> Result<Self, Failure> {
+    /// `patience`: how long the live connector may take to register a new Avro schema.
+    async fn connect(
+        connector: &SourceConnector,
+        purpose: &str,
+        patience: Duration,
+    ) -> Result<Self, Failure> {
         Ok(Self {
             session: Session::connect(&connector.database, purpose).await?,
             outbox: Outbox::new(connector, &uuid::Uuid::new_v4().to_string()),
+            resolver: Resolver::read_only(&connector.routing.converters, patience),
         })
     }
 
@@ -59,7 +69,10 @@ impl Router {
             Event::Change(change) => Item::Change(change),
             Event::Message(message) => Item::Message(message),
         };
-        match self.outbox.record_of(&item, wall_clock_ms()) {
+        let outcome = self
+            .resolver
+            .record_of(&mut self.outbox, &item, wall_clock_ms());
+        match outcome.await? {
             Ok(Outcome::Record(record)) => return take(Verdict::Publish(&record)),
             Err(poison) => return take(Verdict::Poison(poison)),
             Ok(Outcome::Dropped(Dropped::Filtered | Dropped::NotRouted)) => {}

@@ -128,7 +128,8 @@ impl Pairing {
                 self.report.different += 1;
                 let cause = Cause::new(
                     format!("poison, walpost would stop: {}", poison_reason(&poison)),
-                    "for a value that cannot be converted, event.converting.failure.handling.mode=warn \
+                    "for an Avro schema, use the live key.converter.* and value.converter.* options; \
+                     for a value that cannot be converted, event.converting.failure.handling.mode=warn \
                      publishes NULL as Debezium does; errors.tolerance=all continues without the event",
                 );
                 self.report

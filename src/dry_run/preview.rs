@@ -34,7 +34,7 @@ pub async fn preview(
     output: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let connector = only_source(config, "preview")?;
-    let mut router = Router::connect(connector, "preview").await?;
+    let mut router = Router::connect(connector, "preview", std::time::Duration::ZERO).await?;
     let connector = connector.at(router.session.host());
     let default = if request.follow {
         u64::MAX

@@ -54,7 +54,7 @@ pub async fn shadow(
     output: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
     let connector = only_source(config, "shadow")?;
-    let router = Router::connect(connector, "shadow").await?;
+    let router = Router::connect(connector, "shadow", Duration::from_secs(10)).await?;
     let mut run = Run {
         // Before the slot exists, so that no record of the window precedes the start offsets.
         topics: Topics::open(connector)?,

@@ -4,10 +4,12 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::convert::ConversionError;
+use super::convert::avro::{AvroWriters, Pending};
 use super::problem::RowProblem;
 use super::schema::Schema;
 use super::value::Value;
 use super::{convert, topic};
+use crate::avro::Side;
 use crate::config::{Converter, Converters};
 use crate::record::{Header, Record};
 
@@ -34,7 +36,12 @@ pub(super) struct Draft<'a> {
 
 impl<'a> Draft<'a> {
     /// Writes the bytes and checks what Kafka or Connect would refuse.
-    pub(super) fn finish(self, converters: &Converters) -> Result<Record<'a>, RowProblem> {
+    pub(super) fn finish(
+        self,
+        converters: &Converters,
+        avro: &mut AvroWriters,
+        now_ms: i64,
+    ) -> Result<(Record<'a>, Option<Box<Pending>>), RowProblem> {
         let headers = self
             .headers
             .into_iter()
@@ -47,25 +54,32 @@ impl<'a> Draft<'a> {
                 Ok(Header { name, value })
             })
             .collect::<Result<_, RowProblem>>()?;
-        let refused = |what: &'static str| {
-            move |ConversionError(reason)| {
-                RowProblem::new(format!("the {what} cannot be written: {reason}"))
-            }
-        };
-        let key = self.key.write(&converters.key).map_err(refused("key"))?;
-        let value = self
-            .value
-            .write(&converters.value)
-            .map_err(refused("value"))?;
-        topic::check(&self.topic)?;
-        Ok(Record {
+        let mut record = Record {
             topic: Cow::Owned(self.topic),
-            partition: legal_partition(self.partition)?,
-            key,
-            value,
+            partition: None,
+            key: None,
+            value: None,
             headers,
-            timestamp_ms: legal_timestamp(self.timestamp_ms)?,
-        })
+            timestamp_ms: None,
+        };
+        let mut pending = None;
+        let mut write = |side: Side, part: Part<'a>, converter| {
+            let problem = |reason: String| RowProblem::new(convert::unwritable(side, &reason));
+            if avro.handles(side, &part) {
+                return avro
+                    .write(side, part, &mut record, &mut pending, now_ms)
+                    .map_err(problem);
+            }
+            *side.pick(&mut record.key, &mut record.value) =
+                part.write(converter).map_err(|error| problem(error.0))?;
+            Ok(())
+        };
+        write(Side::Key, self.key, &converters.key)?;
+        write(Side::Value, self.value, &converters.value)?;
+        topic::check(&record.topic)?;
+        record.partition = legal_partition(self.partition)?;
+        record.timestamp_ms = legal_timestamp(self.timestamp_ms)?;
+        Ok((record, pending))
     }
 }
 

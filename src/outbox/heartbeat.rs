@@ -3,9 +3,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
-use super::convert::convert;
+use super::convert::avro::{AvroWriters, Pending};
+use super::draft::{Draft, Part};
 use super::schema::{Field, Kind, Schema};
 use super::value::{Struct, Value};
 use crate::config::SourceConnector;
@@ -17,47 +16,44 @@ use crate::record::Record;
 ///
 /// # Errors
 /// `Config` when a converter cannot write a struct.
-pub(super) fn record(connector: &SourceConnector, now_ms: i64) -> Result<Record<'static>, Failure> {
-    let converters = &connector.routing.converters;
-    let refused = |property: &str| {
-        let topic = &connector.heartbeat.topic;
-        Failure::config(format!(
-            "write a heartbeat record for topic {topic:?}: {property} cannot write a struct; use \
-             JsonConverter or StringConverter, or set heartbeat.interval.ms=0"
-        ))
-    };
+pub(super) fn record(
+    connector: &SourceConnector,
+    avro: &mut AvroWriters,
+    now_ms: i64,
+) -> Result<(Record<'static>, Option<Box<Pending>>), Failure> {
     let prefix = Value::String(Cow::Owned(connector.topic_prefix.clone()));
-    let (key_schema, key) = member(
+    let key = member(
         "io.debezium.connector.common.ServerNameKey",
         "serverName",
         Kind::String,
         prefix,
     );
-    let (value_schema, value) = member(
+    let value = member(
         "io.debezium.connector.common.Heartbeat",
         "ts_ms",
         Kind::Int64,
         Value::Int64(now_ms),
     );
-    Ok(Record {
-        topic: Cow::Owned(connector.heartbeat.topic.clone()),
+    let topic = &connector.heartbeat.topic;
+    let draft = Draft {
+        topic: topic.clone(),
         partition: Some(0),
-        key: convert(&converters.key, Some(&key_schema), key)
-            .map_err(|_| refused("key.converter"))?,
-        value: convert(&converters.value, Some(&value_schema), value)
-            .map_err(|_| refused("value.converter"))?,
-        headers: SmallVec::new(),
-        timestamp_ms: None,
+        key,
+        value,
+        headers: Vec::new(),
+        timestamp_ms: -1,
+    };
+    draft.finish(&connector.routing.converters, avro, now_ms).map_err(|problem| {
+        Failure::config(format!(
+            "write a heartbeat record for topic {topic:?}: {}; key.converter and value.converter \
+             must accept structs, or set heartbeat.interval.ms=0",
+            problem.reason
+        ))
     })
 }
 
 /// A struct of one member.
-fn member(
-    name: &'static str,
-    field: &str,
-    kind: Kind,
-    value: Value<'static>,
-) -> (Arc<Schema>, Value<'static>) {
+fn member(name: &'static str, field: &str, kind: Kind, value: Value<'static>) -> Part<'static> {
     let field = Field {
         name: field.into(),
         schema: Arc::new(Schema::new(kind)),
@@ -67,5 +63,8 @@ fn member(
         schema: schema.clone(),
         values: vec![value],
     };
-    (schema, Value::Struct(whole))
+    Part {
+        schema: Some(schema),
+        value: Value::Struct(whole),
+    }
 }

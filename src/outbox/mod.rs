@@ -19,6 +19,7 @@ mod heartbeat;
 mod java;
 mod json;
 mod names;
+mod offline;
 mod plain;
 mod poison;
 mod problem;
@@ -39,9 +40,11 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+pub(crate) use convert::avro::Pending;
 pub use poison::Poison;
 
 use bound::{Admitted, BoundTable};
+use convert::avro::AvroWriters;
 use draft::{DraftHeader, Part};
 use problem::RowProblem;
 use router::RouterState;
@@ -67,6 +70,7 @@ pub struct Outbox {
     tables: Vec<BoundTable>,
     by_oid: HashMap<u32, usize>,
     notices: Notices,
+    avro: AvroWriters,
 }
 
 /// What became of a change.
@@ -79,6 +83,13 @@ pub enum Outcome<'a> {
     /// A record to publish.
     Record(Record<'a>),
     /// Nothing to publish, and why.
+    Dropped(Dropped),
+}
+
+/// An [`Outcome`] whose record may still wait for schema ids.
+#[expect(clippy::large_enum_variant, reason = "as for `Outcome`")]
+pub(crate) enum Conversion<'a> {
+    Record(Record<'a>, Option<Box<Pending>>),
     Dropped(Dropped),
 }
 
@@ -189,8 +200,16 @@ impl Outbox {
     ///
     /// # Errors
     /// `Config` when a converter cannot write it.
-    pub fn heartbeat(&self, now_ms: i64) -> Result<Record<'static>, Failure> {
-        heartbeat::record(&self.connector, now_ms)
+    pub(crate) fn convert_heartbeat(
+        &mut self,
+        now_ms: i64,
+    ) -> Result<(Record<'static>, Option<Box<Pending>>), Failure> {
+        heartbeat::record(&self.connector, &mut self.avro, now_ms)
+    }
+
+    /// Completes records that are [`Pending`].
+    pub(crate) fn avro(&mut self) -> &mut AvroWriters {
+        &mut self.avro
     }
 
     /// For one run of `connector`; `run_id` is a value of the context headers.
@@ -218,6 +237,7 @@ impl Outbox {
             tables: Vec::new(),
             by_oid: HashMap::new(),
             notices: Notices::default(),
+            avro: AvroWriters::new(&connector.routing.converters),
         }
     }
 
@@ -254,14 +274,14 @@ impl Outbox {
     ///
     /// # Errors
     /// It cannot become a record.
-    pub fn record_of<'a>(
+    pub(crate) fn convert<'a>(
         &'a mut self,
         item: &Item<'a>,
         now_ms: i64,
-    ) -> Result<Outcome<'a>, Poison> {
+    ) -> Result<Conversion<'a>, Poison> {
         match item {
-            Item::Change(change) => self.route(change, now_ms),
-            Item::Message(message) => self.message(message, now_ms),
+            Item::Change(change) => self.convert_change(change, now_ms),
+            Item::Message(message) => self.convert_message(message, now_ms),
         }
     }
 
@@ -269,11 +289,11 @@ impl Outbox {
     ///
     /// # Errors
     /// The change cannot become a record.
-    pub fn route<'a>(
+    fn convert_change<'a>(
         &'a mut self,
         change: &Change<'a>,
         now_ms: i64,
-    ) -> Result<Outcome<'a>, Poison> {
+    ) -> Result<Conversion<'a>, Poison> {
         let time_ms = self.record_time(change.commit, now_ms);
         let Outbox {
             connector,
@@ -283,6 +303,7 @@ impl Outbox {
             tables,
             by_oid,
             notices,
+            avro,
         } = self;
         let connector: &'a SourceConnector = connector;
         let tables: &'a [BoundTable] = tables;
@@ -291,7 +312,7 @@ impl Outbox {
         };
         let admitted = match bound.admit(connector, &change.operation) {
             Ok(Admitted::Row(admitted)) => admitted,
-            Ok(Admitted::Dropped(dropped)) => return Ok(Outcome::Dropped(dropped)),
+            Ok(Admitted::Dropped(dropped)) => return Ok(Conversion::Dropped(dropped)),
             Err((problem, tuple)) => return Err(bound.poison(problem, tuple, change.lsn)),
         };
         let tuple = admitted.row.new;
@@ -305,7 +326,10 @@ impl Outbox {
                     "the router of a plain table is missing",
                 )));
             };
-            return slices.route(router).map(Outcome::Record).map_err(poison);
+            return slices
+                .route(router)
+                .map(|record| Conversion::Record(record, None))
+                .map_err(poison);
         }
         let context = context_headers
             .iter()
@@ -328,25 +352,25 @@ impl Outbox {
                 lsn: change.lsn,
             });
         }
-        finish(draft, connector).map_err(poison)
+        finish(draft, connector, avro, now_ms, poison)
     }
 
     /// Routes a logical message. `now_ms` is the wall clock.
     ///
     /// # Errors
     /// The message cannot become a record.
-    pub fn message<'a>(
+    fn convert_message<'a>(
         &'a mut self,
         message: &LogicalMessage<'a>,
         now_ms: i64,
-    ) -> Result<Outcome<'a>, Poison> {
+    ) -> Result<Conversion<'a>, Poison> {
         if !self
             .connector
             .routing
             .message_prefixes
             .takes(message.prefix)
         {
-            return Ok(Outcome::Dropped(Dropped::Prefix));
+            return Ok(Conversion::Dropped(Dropped::Prefix));
         }
         let raw = Raw {
             topic: Cow::Owned(message_topic(&self.connector)),
@@ -355,18 +379,21 @@ impl Outbox {
             time_ms: self.record_time(message.commit, now_ms),
         };
         let Outbox {
-            connector, routers, ..
+            connector,
+            routers,
+            avro,
+            ..
         } = self;
         let connector: &'a SourceConnector = connector;
-        let routed = transform::run(&connector.routing.transforms, routers, raw)
-            .and_then(|draft| finish(draft, connector));
-        routed.map_err(|problem| Poison {
+        let routed = transform::run(&connector.routing.transforms, routers, raw);
+        let poison = |problem: RowProblem| Poison {
             reason: problem.reason,
             event_id: None,
             table: None,
             column: problem.column,
             lsn: message.lsn,
-        })
+        };
+        finish(routed.map_err(poison)?, connector, avro, now_ms, poison)
     }
 
     /// Whom an event is about, read from its columns whether or not it can become a record.
@@ -458,11 +485,22 @@ fn context_header<'a>(name: &'a str, value: &'a str, schema: &Arc<Schema>) -> Dr
     (Cow::Borrowed(name), part)
 }
 
-fn finish<'a>(routed: Routed<'a>, connector: &SourceConnector) -> Result<Outcome<'a>, RowProblem> {
-    match routed {
-        Err(dropped) => Ok(Outcome::Dropped(dropped)),
+fn finish<'a>(
+    routed: Routed<'a>,
+    connector: &SourceConnector,
+    avro: &mut AvroWriters,
+    now_ms: i64,
+    poison: impl Fn(RowProblem) -> Poison,
+) -> Result<Conversion<'a>, Poison> {
+    let (record, mut pending) = match routed {
+        Err(dropped) => return Ok(Conversion::Dropped(dropped)),
         Ok(draft) => draft
-            .finish(&connector.routing.converters)
-            .map(Outcome::Record),
+            .finish(&connector.routing.converters, avro, now_ms)
+            .map_err(&poison)?,
+    };
+    if let Some(pending) = &mut pending {
+        // The row is gone by the time the registry responds.
+        pending.event = Some(poison(RowProblem::new("")));
     }
+    Ok(Conversion::Record(record, pending))
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::access::{self, Files};
-use crate::config::{Config, Connector, Database, KafkaProperties, SourceConnector, Worker};
+use crate::config::{
+    Config, Connector, Converters, Database, KafkaProperties, SourceConnector, Worker,
+};
 
 /// How often a login that does not work is compared with the configured one.
 pub(super) const LOOK: Duration = Duration::from_millis(500);
@@ -15,6 +17,7 @@ pub(super) struct Logins {
     pub(super) database: Database,
     pub(super) producer: KafkaProperties,
     pub(super) client: KafkaProperties,
+    converters: Converters,
     files: Files,
 }
 
@@ -30,6 +33,7 @@ impl Logins {
             database,
             producer,
             client,
+            converters: connector.routing.converters.clone(),
         }
     }
 
@@ -38,6 +42,7 @@ impl Logins {
         Arc::make_mut(worker).client = self.client.clone();
         let connector = Arc::make_mut(connector);
         connector.database = self.database.clone();
+        connector.routing.converters.renew_access(&self.converters);
         connector.delivery.producer = self.producer.clone();
     }
 }

@@ -47,6 +47,9 @@ pub(super) struct Ready {
 /// `None`: a stop was asked for meanwhile.
 pub(super) async fn prepare(context: &mut Context) -> Result<Option<(Ready, Decision)>, Failure> {
     context.renew_access();
+    if !context.has_worked {
+        crate::registry::verify_access(&context.configured.routing.converters).await?;
+    }
     let session = Session::connect(&context.configured.database, "setup").await?;
     // Everything else of the attempt goes to the same server.
     context.connector = Arc::new(context.configured.at(session.host()));

@@ -24,9 +24,10 @@ use crate::error::{Class, Failure};
 use crate::lsn::ResumePoint;
 use crate::observability::Telemetry;
 use crate::offset::OffsetStore;
-use crate::outbox::{Item, Outbox, Outcome};
+use crate::outbox::{Conversion, Item, Outbox, Pending};
 use crate::producer::Producer;
 use crate::record::{Origin, Record, TableIndex, wall_clock_ms};
+use crate::registry::Resolver;
 use crate::source::Unfinished;
 use crate::source::row::{Change, Event, Operation, Relation};
 
@@ -81,6 +82,7 @@ pub(super) struct Transfer {
     producer_ended: bool,
     positions: Positions,
     outbox: Outbox,
+    resolver: Resolver,
     telemetry: Telemetry,
     tally: Tally,
     complaints: Complaints,
@@ -100,8 +102,8 @@ enum Taken {
     Done,
     /// It is the producer's.
     Sent,
-    /// Its topic is not known yet.
-    Hold(Record<'static>),
+    /// Its topic or schema id is not known yet.
+    Hold(Record<'static>, Option<Box<Pending>>),
     /// It cannot be published.
     SetAside(Unpublishable),
 }
@@ -117,6 +119,7 @@ impl Transfer {
             producer_ended: false,
             positions: Positions::new(context, store),
             outbox: Outbox::new(&context.connector, &context.run_id),
+            resolver: Resolver::new(&context.connector.routing.converters),
             telemetry: context.telemetry.clone(),
             tally: Tally::default(),
             complaints: Complaints::default(),
@@ -192,9 +195,9 @@ impl Transfer {
                 self.reached(end)?;
                 Ok(false)
             }
-            Taken::Hold(record) => {
+            Taken::Hold(record, pending) => {
                 self.of_open += u64::from(end.is_none());
-                self.hold(item, record, origin);
+                self.hold(item, record, pending, origin);
                 Ok(true)
             }
             Taken::SetAside(trouble) => {
@@ -213,9 +216,9 @@ impl Transfer {
         follows: bool,
         now_ms: i64,
     ) -> Result<Taken, Failure> {
-        let record = match self.outbox.record_of(item, now_ms) {
-            Ok(Outcome::Record(record)) => record,
-            Ok(Outcome::Dropped(dropped)) => {
+        let (record, pending) = match self.outbox.convert(item, now_ms) {
+            Ok(Conversion::Record(record, pending)) => (record, pending),
+            Ok(Conversion::Dropped(dropped)) => {
                 self.complaints.dropped(&self.telemetry, dropped);
                 return Ok(Taken::Done);
             }
@@ -231,8 +234,9 @@ impl Transfer {
             return Ok(Taken::SetAside(Unpublishable::Refused(reason.clone())));
         }
         let known = self.tally.find(&record.topic);
-        let Some(topic) = known.filter(|_| !self.producer.is_unsure(&record)) else {
-            return Ok(Taken::Hold(record.into_owned()));
+        let Some(topic) = known.filter(|_| pending.is_none() && !self.producer.is_unsure(&record))
+        else {
+            return Ok(Taken::Hold(record.into_owned(), pending));
         };
         match self.producer.enqueue(&record, origin) {
             Ok(()) => {

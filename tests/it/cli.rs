@@ -106,7 +106,11 @@ fn what_cannot_be_kept_is_refused_before_anything_is_opened() {
         &["offset.storage.topic", "offset.storage.file.filename"],
     );
     let converter = good().set("value.converter", "io.confluent.connect.avro.AvroConverter");
-    refuse(&worker(), &[&converter], &["AvroConverter"]);
+    refuse(
+        &worker(),
+        &[&converter],
+        &["value.converter.schema.registry.url"],
+    );
     let unordered = good().set("producer.override.acks", "1");
     refuse(&worker(), &[&unordered], &["acks"]);
 }

@@ -18,10 +18,11 @@ use crate::config::SourceConnector;
 use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
 use crate::error::Failure;
 use crate::lsn::Lsn;
-use crate::outbox::{Outbox, Outcome};
+use crate::outbox::{Item, Outbox, Outcome};
 use crate::postgres::Session;
 use crate::producer::Producer;
 use crate::record::{Origin, Record, TableIndex, wall_clock_ms};
+use crate::registry::Resolver;
 use crate::source::row::{Change, LogicalMessage, Operation, Relation};
 
 /// Letters published before it is noted that they are: what a crash repeats.
@@ -57,6 +58,7 @@ pub(super) struct Replay<'c> {
     log: Log,
     session: Session,
     outbox: Outbox,
+    resolver: Resolver,
     /// Tables as they were last described to the router.
     bound: HashMap<u32, Arc<Relation>>,
     audits: Auditor,
@@ -82,6 +84,7 @@ impl<'c> Replay<'c> {
             log,
             session,
             outbox: Outbox::new(connector, &uuid::Uuid::new_v4().to_string()),
+            resolver: Resolver::new(&connector.routing.converters),
             bound: HashMap::new(),
             audits: Auditor::open(source, by).await?,
             by_aggregate: topics.by_aggregate,
@@ -174,21 +177,18 @@ impl<'c> Replay<'c> {
     async fn publish(&mut self, letter: &Letter) -> Result<Option<Failure>, Failure> {
         self.describe(letter).await?;
         let now = wall_clock_ms();
-        let outcome = match &letter.body {
+        let item = match &letter.body {
             Body::Message {
                 transactional,
                 prefix,
                 content,
-            } => self.outbox.message(
-                &LogicalMessage {
-                    transactional: *transactional,
-                    prefix,
-                    content,
-                    lsn: letter.lsn,
-                    commit: letter.commit,
-                },
-                now,
-            ),
+            } => Item::Message(LogicalMessage {
+                transactional: *transactional,
+                prefix,
+                content,
+                lsn: letter.lsn,
+                commit: letter.commit,
+            }),
             Body::Row { relation, .. } => {
                 let Some(relation) = self.bound.get(&relation.oid) else {
                     return Err(Failure::internal("a dead letter of an undescribed table"));
@@ -199,11 +199,15 @@ impl<'c> Replay<'c> {
                     lsn: letter.lsn,
                     commit: letter.commit,
                 };
-                self.outbox.route(&change, now)
+                Item::Change(change)
             }
         };
         let mut audit = self.audits.of(letter, Action::Replayed);
-        match outcome {
+        match self
+            .resolver
+            .record_of(&mut self.outbox, &item, now)
+            .await?
+        {
             Err(poison) => return Ok(Some(poison.into())),
             Ok(Outcome::Dropped(_)) => {
                 tracing::info!(

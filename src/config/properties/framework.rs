@@ -77,7 +77,7 @@ pub(in super::super) static CONVERTER: Family = Family {
             below `delegate.converter.type.`. Supported classes: Connect's `StringConverter`, \
             `JsonConverter`, `ByteArrayConverter`, `SimpleHeaderConverter` (headers), `BooleanConverter`, \
             `ShortConverter`, `IntegerConverter`, `LongConverter`, `FloatConverter`, \
-            `DoubleConverter`, and Debezium's `BinaryDataConverter`.",
+            `DoubleConverter`, Debezium's `BinaryDataConverter`, and the [Avro converters](#avro-converters).",
     prefix: "<key|value|header>.converter.",
     properties: &[
         works("schemas.enable", Kind::Flag, "true", "`JsonConverter`: wrap each value in its schema."),

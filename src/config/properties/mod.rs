@@ -4,6 +4,7 @@
 //! Validation, error texts, `walpost config` and `docs/configuration.md` are made from it; nothing
 //! else knows what a property is called or worth.
 
+mod avro;
 mod connector;
 mod consumer;
 mod framework;
@@ -153,6 +154,7 @@ fn fits(template: &str, name: &str) -> bool {
     !part.is_empty() && fits(after, name)
 }
 
+pub(super) use avro::{APICURIO_AVRO, AVRO, CONFLUENT_AVRO};
 pub(super) use connector::{CONNECTOR, DATABASE};
 pub(super) use consumer::CONSUMER;
 pub(super) use framework::{CONVERTER, FRAMEWORK, PREDICATE, TOPIC_GROUP, TRANSFORM};
@@ -169,7 +171,14 @@ pub fn families() -> impl Iterator<Item = &'static Family> {
     [&DATABASE, &CONNECTOR, &TRANSFORM, &ROUTER]
         .into_iter()
         .chain(transforms::ALL.iter().copied())
-        .chain([&PREDICATE, &CONVERTER, &FRAMEWORK, &TOPIC_GROUP])
+        .chain([
+            &PREDICATE,
+            &CONVERTER,
+            &AVRO,
+            &CONFLUENT_AVRO,
+            &APICURIO_AVRO,
+        ])
+        .chain([&FRAMEWORK, &TOPIC_GROUP])
         .chain([
             &OWN,
             &SINK,

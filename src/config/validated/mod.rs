@@ -3,6 +3,7 @@
 //! Built only by [`load`](fn@crate::config::load). Nothing stringly typed is left, except the Kafka client
 //! properties, which keep their Java names until `kafka` translates them.
 
+mod avro;
 mod database;
 mod delivery;
 mod hosts;
@@ -14,6 +15,7 @@ mod transforms;
 mod values;
 mod worker;
 
+pub use avro::*;
 pub use database::*;
 pub use delivery::*;
 pub use hosts::*;
@@ -45,6 +47,14 @@ impl Connector {
             Connector::Source(source) => &source.name,
             Connector::Sink(sink) => &sink.name,
             Connector::Reconciliation(reconciliation) => &reconciliation.name,
+        }
+    }
+
+    pub(crate) fn converters(&self) -> Option<&Converters> {
+        match self {
+            Connector::Source(source) => Some(&source.routing.converters),
+            Connector::Sink(sink) => Some(&sink.converters),
+            Connector::Reconciliation(_) => None,
         }
     }
 

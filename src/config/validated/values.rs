@@ -104,7 +104,7 @@ pub enum RecordTime {
 }
 
 /// The three converters.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Converters {
     /// `key.converter`.
     pub key: Converter,
@@ -139,6 +139,35 @@ pub enum Converter {
     Float,
     /// `DoubleConverter`.
     Double,
+    /// Confluent's or Apicurio's `AvroConverter`.
+    Avro(Box<super::AvroConverter>),
+}
+
+impl Converter {
+    /// The Avro converter that this is, or delegates to.
+    pub(crate) fn avro(&self) -> Option<&super::AvroConverter> {
+        match self {
+            Converter::Avro(avro) => Some(avro),
+            Converter::BinaryData(Some(delegate)) => delegate.avro(),
+            _ => None,
+        }
+    }
+
+    fn renew_access(&mut self, current: &Self) {
+        match (self, current.avro()) {
+            (Converter::Avro(avro), Some(current)) => avro.registry = current.registry.clone(),
+            (Converter::BinaryData(Some(delegate)), _) => delegate.renew_access(current),
+            _ => {}
+        }
+    }
+}
+
+impl Converters {
+    /// Takes the registry URLs and credentials of `current`. The record format holds until a restart.
+    pub(crate) fn renew_access(&mut self, current: &Self) {
+        self.key.renew_access(&current.key);
+        self.value.renew_access(&current.value);
+    }
 }
 
 /// Options of `JsonConverter`.

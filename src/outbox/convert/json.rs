@@ -13,8 +13,8 @@ use crate::outbox::schema::{Kind, Schema};
 use crate::outbox::value::Value;
 
 const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
-const DATE: &str = "org.apache.kafka.connect.data.Date";
-const MILLIS_PER_DAY: i64 = 86_400_000;
+pub(super) const DATE: &str = "org.apache.kafka.connect.data.Date";
+pub(super) const MILLIS_PER_DAY: i64 = 86_400_000;
 
 /// The JSON text; `None` for a value that has neither content nor schema.
 pub(super) fn write(
@@ -43,7 +43,7 @@ pub(super) fn write(
 }
 
 /// About as many bytes as the value takes, so that the text need not grow while it is written.
-fn size(value: &Value<'_>) -> usize {
+pub(super) fn size(value: &Value<'_>) -> usize {
     const OTHERS: usize = 24;
     const MEMBER: usize = 4;
     match value {

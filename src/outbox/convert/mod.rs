@@ -2,6 +2,7 @@
 //!
 //! Each writes what Connect's class of that name writes, and refuses what that class refuses.
 
+pub(super) mod avro;
 mod json;
 mod simple;
 mod string;
@@ -12,6 +13,7 @@ pub(super) use json::schema_text;
 
 use super::schema::{Kind, Schema};
 use super::value::Value;
+use crate::avro::Side;
 use crate::config::Converter;
 
 /// Why a converter does not take a value; never quotes the value.
@@ -41,6 +43,11 @@ pub(super) fn convert<'a>(
         Converter::Json(options) => {
             json::write(*options, schema, &value).map(|text| text.map(to_bytes))
         }
+        // Any other key or value needs a schema id, and goes to `avro::AvroWriters`.
+        Converter::Avro(_) if value == Value::Null => Ok(None),
+        Converter::Avro(_) => Err(ConversionError(
+            "AvroConverter converts only keys and values".to_owned(),
+        )),
         Converter::ByteArray => byte_array(schema, value),
         Converter::BinaryData(delegate) => binary_data(delegate.as_deref(), schema, value),
         // Alone of these it looks at the schema, even where there is no value.
@@ -54,6 +61,10 @@ pub(super) fn convert<'a>(
         | Converter::Float
         | Converter::Double => primitive(converter, &value),
     }
+}
+
+pub(super) fn unwritable(side: Side, reason: &str) -> String {
+    format!("the {} cannot be written: {reason}", side.name())
 }
 
 fn to_bytes<'a>(text: String) -> Cow<'a, [u8]> {

@@ -1,17 +1,25 @@
-//! The one record that waits for its topic to be looked up.
+//! The one record that waits for its topic or schema id to be looked up.
+
+use std::time::Duration;
 
 use super::unpublishable::skip;
 use super::{EventSource, Transfer, end_of, wall_clock_ms};
 use crate::deadletter::Letter;
 use crate::error::{Class, Failure};
 use crate::lsn::ResumePoint;
-use crate::outbox::Item;
+use crate::observability::Trouble;
+use crate::outbox::{Item, Pending};
 use crate::publish::dead_letters::Unpublishable;
 use crate::record::{Origin, Record};
 
-/// A record whose topic is not known yet.
+/// A longer wait for the schema registry makes the connector unready.
+const SLOW_REGISTRY: Duration = Duration::from_secs(3);
+
+/// A record whose topic or schema id is not known yet.
 pub(super) struct Held {
     record: Record<'static>,
+    /// What the record still lacks.
+    pending: Option<Box<Pending>>,
     origin: Origin,
     /// Its letter, should it turn out to be poison: the row is gone by then.
     letter: Option<(Letter, String)>,
@@ -21,7 +29,13 @@ pub(super) struct Held {
 
 impl Transfer {
     /// Keeps the record of an event until its topic is known.
-    pub(super) fn hold(&mut self, item: &Item<'_>, record: Record<'static>, origin: Origin) {
+    pub(super) fn hold(
+        &mut self,
+        item: &Item<'_>,
+        record: Record<'static>,
+        pending: Option<Box<Pending>>,
+        origin: Origin,
+    ) {
         let letter = self.dead_letters.as_ref().map(|letters| {
             // The reason is not known yet.
             let trouble = Unpublishable::Refused(String::new());
@@ -30,6 +44,7 @@ impl Transfer {
         });
         self.held = Some(Held {
             record,
+            pending,
             origin,
             letter,
             end: end_of(item),
@@ -40,8 +55,10 @@ impl Transfer {
     /// that we are alive.
     pub(super) fn hold_heartbeat(&mut self) -> Result<(), Failure> {
         if self.held.is_none() {
+            let (record, pending) = self.outbox.convert_heartbeat(wall_clock_ms())?;
             self.held = Some(Held {
-                record: self.outbox.heartbeat(wall_clock_ms())?,
+                record,
+                pending,
                 origin: self.origin_of_own(),
                 letter: None,
                 end: None,
@@ -62,12 +79,42 @@ impl Transfer {
         events.beside(self.enqueue_held()).await
     }
 
+    /// Asks the schema registry for what the held record lacks.
+    async fn complete_held(&mut self) -> Result<(), Failure> {
+        let Some(Held {
+            record,
+            pending: Some(pending),
+            ..
+        }) = &mut self.held
+        else {
+            return Ok(());
+        };
+        let mut completing = std::pin::pin!(self.resolver.complete(
+            &mut self.outbox,
+            record,
+            pending,
+            wall_clock_ms()
+        ));
+        if let Ok(completed) = tokio::time::timeout(SLOW_REGISTRY, &mut completing).await {
+            return Ok(completed??);
+        }
+        self.telemetry.trouble(
+            Trouble::Kafka,
+            Some("waiting for the schema registry".to_owned()),
+        );
+        Ok(completing.await??)
+    }
+
     async fn enqueue_held(&mut self) -> Result<(), Failure> {
+        let completed = self.complete_held().await;
         let Some(Held { record, origin, .. }) = &self.held else {
             return Ok(());
         };
         let topic = record.topic.as_ref();
-        let prepared = self.producer.prepare_for(record).await;
+        let prepared = match completed {
+            Ok(()) => self.producer.prepare_for(record).await,
+            failed => failed,
+        };
         let outcome = match prepared {
             Ok(()) => {
                 let index = self.tally.add_topic(topic, self.telemetry.topic(topic));

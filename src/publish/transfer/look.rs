@@ -66,8 +66,11 @@ impl Transfer {
             }
         };
         let origin = origin(&mut self.tables, &item);
-        Ok(match self.outbox.record_of(&item, wall_clock_ms())? {
-            Outcome::Record(record) => Next::Record(Box::new(record.into_owned()), origin),
+        let outcome = self
+            .resolver
+            .record_of(&mut self.outbox, &item, wall_clock_ms());
+        Ok(match outcome.await?? {
+            Outcome::Record(record) => Next::Record(Box::new(record), origin),
             Outcome::Dropped(_) => Next::Harmless,
         })
     }

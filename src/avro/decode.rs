@@ -1,0 +1,209 @@
+//! Decodes an Avro datum to plain JSON: unions are unwrapped, decimals are numbers, bytes are base64.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use num_bigint::{BigInt, Sign};
+use serde::Serialize;
+
+use super::{Error, Schema, Type};
+
+const MALFORMED: Error = Error("the Avro data does not match its schema");
+const MAX_DEPTH: usize = 256;
+/// Items such as `null` take no input, so a few bytes can describe a huge array.
+const MAX_JSON_BYTES: usize = 64 << 20;
+/// Enough for any `numeric`; printing takes quadratic time.
+const MAX_DECIMAL_BYTES: usize = 64 << 10;
+
+impl Schema {
+    /// The JSON text of a datum that was written with this schema.
+    ///
+    /// # Errors
+    /// The datum is malformed, too deeply nested, or too large.
+    pub fn decode(&self, datum: &[u8]) -> Result<String, Error> {
+        let mut decoder = Decoder {
+            schema: self,
+            input: datum,
+            json: Vec::with_capacity(datum.len() * 2),
+        };
+        decoder.value(self.root(), 0)?;
+        if !decoder.input.is_empty() {
+            return Err(MALFORMED);
+        }
+        String::from_utf8(decoder.json).map_err(|_| MALFORMED)
+    }
+
+    /// As [`Schema::decode`], for Confluent's serializers: they omit the length of top-level bytes.
+    pub(crate) fn decode_confluent(&self, datum: &[u8]) -> Result<String, Error> {
+        match *self.root() {
+            Type::Bytes { size: None, scale } => bytes_json(datum, scale),
+            _ => self.decode(datum),
+        }
+    }
+}
+
+struct Decoder<'a> {
+    schema: &'a Schema,
+    input: &'a [u8],
+    json: Vec<u8>,
+}
+
+impl<'a> Decoder<'a> {
+    fn value(&mut self, kind: &Type, depth: usize) -> Result<(), Error> {
+        if depth > MAX_DEPTH {
+            return Err(Error("the Avro data is nested more than 256 levels deep"));
+        }
+        if self.json.len() > MAX_JSON_BYTES {
+            return Err(Error("the decoded Avro data exceeds 64 MiB"));
+        }
+        let schema = self.schema;
+        match kind {
+            Type::Null => self.print(()),
+            Type::Boolean => match self.array()? {
+                [byte @ (0 | 1)] => self.print(byte == 1),
+                _ => Err(MALFORMED),
+            },
+            Type::Int | Type::Long => self.long().and_then(|number| self.print(number)),
+            Type::Float => self
+                .array()
+                .and_then(|bytes| self.float(f32::from_le_bytes(bytes))),
+            Type::Double => self
+                .array()
+                .and_then(|bytes| self.float(f64::from_le_bytes(bytes))),
+            Type::String => self.string(),
+            Type::Bytes { size, scale } => {
+                let text = bytes_json(self.bytes(*size)?, *scale)?;
+                self.json.extend(text.as_bytes());
+                Ok(())
+            }
+            Type::Enum(symbols) => self.choose(symbols).and_then(|symbol| self.print(symbol)),
+            Type::Union(branches) => {
+                let branch = *self.choose(branches)?;
+                self.value(schema.get(branch), depth + 1)
+            }
+            Type::Array(item) => {
+                self.blocks(*b"[]", |this| this.value(schema.get(*item), depth + 1))
+            }
+            Type::Map(item) => self.blocks(*b"{}", |this| {
+                this.string()?;
+                this.json.push(b':');
+                this.value(schema.get(*item), depth + 1)
+            }),
+            Type::Record(record) => {
+                self.json.push(b'{');
+                for field in &record.fields {
+                    self.print(&field.name)?;
+                    self.json.push(b':');
+                    self.value(schema.get(field.kind), depth + 1)?;
+                    self.json.push(b',');
+                }
+                self.close(b'}');
+                Ok(())
+            }
+        }
+    }
+
+    fn blocks(
+        &mut self,
+        [open, close]: [u8; 2],
+        item: impl Fn(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.json.push(open);
+        loop {
+            let count = self.long()?;
+            if count == 0 {
+                self.close(close);
+                return Ok(());
+            }
+            if count.unsigned_abs() > MAX_JSON_BYTES as u64 {
+                return Err(MALFORMED);
+            }
+            if count < 0 {
+                let _block_bytes = self.long()?;
+            }
+            for _ in 0..count.unsigned_abs() {
+                item(self)?;
+                self.json.push(b',');
+            }
+        }
+    }
+
+    fn close(&mut self, bracket: u8) {
+        self.json.pop_if(|last| *last == b',');
+        self.json.push(bracket);
+    }
+
+    fn print(&mut self, value: impl Serialize) -> Result<(), Error> {
+        serde_json::to_writer(&mut self.json, &value).map_err(|_| MALFORMED)
+    }
+
+    /// JSON has no literals for these; Postgres casts the strings.
+    fn float(&mut self, number: impl Serialize + Into<f64> + Copy) -> Result<(), Error> {
+        match number.into() {
+            f64::INFINITY => self.print("Infinity"),
+            f64::NEG_INFINITY => self.print("-Infinity"),
+            wide if wide.is_nan() => self.print("NaN"),
+            _ => self.print(number),
+        }
+    }
+
+    fn string(&mut self) -> Result<(), Error> {
+        let text = std::str::from_utf8(self.bytes(None)?).map_err(|_| MALFORMED)?;
+        self.print(text)
+    }
+
+    fn choose<'t, T>(&mut self, items: &'t [T]) -> Result<&'t T, Error> {
+        items.get(self.length()?).ok_or(MALFORMED)
+    }
+
+    fn bytes(&mut self, size: Option<usize>) -> Result<&'a [u8], Error> {
+        let size = size.map_or_else(|| self.length(), Ok)?;
+        self.input.split_off(..size).ok_or(MALFORMED)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
+        let (bytes, rest) = self.input.split_first_chunk().ok_or(MALFORMED)?;
+        self.input = rest;
+        Ok(*bytes)
+    }
+
+    fn length(&mut self) -> Result<usize, Error> {
+        self.long()?.try_into().map_err(|_| MALFORMED)
+    }
+
+    fn long(&mut self) -> Result<i64, Error> {
+        let mut zigzag = 0_u64;
+        for shift in (0..64).step_by(7) {
+            let [byte] = self.array()?;
+            zigzag |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
+            }
+        }
+        Err(MALFORMED)
+    }
+}
+
+fn bytes_json(bytes: &[u8], scale: Option<i16>) -> Result<String, Error> {
+    let Some(scale) = scale else {
+        return Ok(format!("\"{}\"", BASE64.encode(bytes)));
+    };
+    if bytes.len() > MAX_DECIMAL_BYTES {
+        return Err(Error("an Avro decimal exceeds 64 KiB"));
+    }
+    let unscaled = BigInt::from_signed_bytes_be(bytes);
+    let places = usize::from(scale.unsigned_abs());
+    Ok(match scale {
+        ..0 => format!("{unscaled}e{places}"),
+        0 => unscaled.to_string(),
+        1.. => {
+            let sign = if unscaled.sign() == Sign::Minus {
+                "-"
+            } else {
+                ""
+            };
+            let digits = format!("{:0>1$}", unscaled.magnitude(), places + 1);
+            let (whole, fraction) = digits.split_at(digits.len() - places);
+            format!("{sign}{whole}.{fraction}")
+        }
+    })
+}

@@ -1,0 +1,50 @@
+//! Avro schemas, the binary encoding, and the framing that links a record to a schema registry. No I/O.
+
+mod decode;
+pub(crate) mod frame;
+mod schema;
+
+pub use schema::Schema;
+pub(crate) use schema::{Record, Type, TypeId};
+
+/// An invalid schema or datum. Never quotes either, since field names can come from payloads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(pub(crate) &'static str);
+
+/// The part of a record that a converter handles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    Key,
+    Value,
+}
+
+impl Side {
+    pub(crate) fn name(self) -> &'static str {
+        self.pick("key", "value")
+    }
+
+    pub(crate) fn pick<T>(self, key: T, value: T) -> T {
+        match self {
+            Side::Key => key,
+            Side::Value => value,
+        }
+    }
+}
+
+/// A Confluent subject, or an Apicurio artifact.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Subject {
+    pub(crate) group: Option<String>,
+    pub(crate) name: String,
+}
+
+/// A schema and its id in the registry.
+#[derive(Debug)]
+pub(crate) struct Registered {
+    pub(crate) id: u64,
+    pub(crate) schema: Schema,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,224 @@
+//! Parses Avro schemas. Types live in one list and refer to each other by index, so they can be recursive.
+
+use std::collections::HashMap;
+
+use serde_json::Value;
+
+use super::Error;
+
+const INVALID: Error = Error("the Avro schema is invalid");
+
+/// A parsed schema.
+#[derive(Debug)]
+pub struct Schema {
+    types: Vec<Type>,
+    root: TypeId,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TypeId(usize);
+
+#[derive(Debug)]
+pub(crate) enum Type {
+    Null,
+    Boolean,
+    Int,
+    Long,
+    Float,
+    Double,
+    String,
+    /// `bytes`, or `fixed` with a size. A scale makes it a decimal.
+    Bytes {
+        size: Option<usize>,
+        scale: Option<i16>,
+    },
+    Enum(Vec<String>),
+    Array(TypeId),
+    Map(TypeId),
+    Union(Vec<TypeId>),
+    Record(Record),
+}
+
+#[derive(Debug)]
+pub(crate) struct Record {
+    /// Name and aliases, without namespaces.
+    pub(crate) names: Vec<String>,
+    pub(crate) fields: Vec<Field>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Field {
+    pub(crate) name: String,
+    pub(crate) aliases: Vec<String>,
+    pub(crate) kind: TypeId,
+    pub(crate) default: Option<Value>,
+}
+
+impl Schema {
+    /// Parses `text`. `references` define the named types that it uses, in any order.
+    ///
+    /// # Errors
+    /// A text is not an Avro schema, or a named type is undefined.
+    pub fn parse(text: &str, references: &[String]) -> Result<Self, Error> {
+        let mut parser = Parser::default();
+        for reference in references {
+            parser.document(reference)?;
+        }
+        let root = parser.document(text)?;
+        let types = parser.types.into_iter().collect::<Option<_>>();
+        let types = types.ok_or(Error("the Avro schema uses an undefined type"))?;
+        Ok(Self { types, root })
+    }
+
+    pub(crate) fn root(&self) -> &Type {
+        self.get(self.root)
+    }
+
+    pub(crate) fn get(&self, id: TypeId) -> &Type {
+        &self.types[id.0]
+    }
+
+    /// A rough measure of its memory, for cache limits.
+    pub(crate) fn weight(&self) -> usize {
+        let members = |kind: &Type| match kind {
+            Type::Record(record) => record
+                .fields
+                .iter()
+                .map(|field| size_of::<Field>() + field.name.len())
+                .sum(),
+            Type::Enum(symbols) => symbols
+                .iter()
+                .map(|symbol| size_of::<String>() + symbol.len())
+                .sum(),
+            _ => 0,
+        };
+        self.types
+            .iter()
+            .map(|kind| size_of::<Type>() + members(kind))
+            .sum()
+    }
+}
+
+#[derive(Default)]
+struct Parser {
+    /// `None`: used, but not defined yet.
+    types: Vec<Option<Type>>,
+    named: HashMap<String, TypeId>,
+}
+
+impl Parser {
+    /// The nesting limit of `serde_json` also bounds the recursion here.
+    fn document(&mut self, text: &str) -> Result<TypeId, Error> {
+        let json = serde_json::from_str(text).map_err(|_| INVALID)?;
+        self.parse(&json, "")
+    }
+
+    fn parse(&mut self, json: &Value, namespace: &str) -> Result<TypeId, Error> {
+        if let Value::Array(branches) = json {
+            if branches.iter().any(Value::is_array) {
+                return Err(INVALID);
+            }
+            let branches = branches.iter().map(|branch| self.parse(branch, namespace));
+            let union = Type::Union(branches.collect::<Result<_, _>>()?);
+            return Ok(self.add(Some(union)));
+        }
+        let kind = match json.as_str().or(json["type"].as_str()).ok_or(INVALID)? {
+            "null" => Type::Null,
+            "boolean" => Type::Boolean,
+            "int" => Type::Int,
+            "long" => Type::Long,
+            "float" => Type::Float,
+            "double" => Type::Double,
+            "string" => Type::String,
+            "bytes" => Type::Bytes {
+                size: None,
+                scale: scale(json),
+            },
+            "array" if json.is_object() => Type::Array(self.parse(&json["items"], namespace)?),
+            "map" if json.is_object() => Type::Map(self.parse(&json["values"], namespace)?),
+            "record" | "error" | "enum" | "fixed" if json.is_object() => {
+                return self.define(json, namespace);
+            }
+            name => return Ok(self.reference(name, namespace)),
+        };
+        Ok(self.add(Some(kind)))
+    }
+
+    fn define(&mut self, json: &Value, enclosing: &str) -> Result<TypeId, Error> {
+        let name = json["name"].as_str().ok_or(INVALID)?;
+        let full = full_name(name, json["namespace"].as_str().unwrap_or(enclosing));
+        let id = self.slot(&full);
+        let (namespace, name) = full.rsplit_once('.').unwrap_or(("", &full));
+        let kind = match json["type"].as_str() {
+            Some("enum") => Type::Enum(strings(&json["symbols"]).ok_or(INVALID)?),
+            Some("fixed") => {
+                let size = json["size"].as_u64().and_then(|size| size.try_into().ok());
+                Type::Bytes {
+                    size: Some(size.ok_or(INVALID)?),
+                    scale: scale(json),
+                }
+            }
+            _ => {
+                let fields = json["fields"].as_array().ok_or(INVALID)?.iter();
+                let aliases = strings(&json["aliases"]).unwrap_or_default();
+                let aliases = aliases.iter().filter_map(|alias| alias.rsplit('.').next());
+                Type::Record(Record {
+                    names: aliases.chain([name]).map(str::to_owned).collect(),
+                    fields: fields
+                        .map(|field| self.field(field, namespace))
+                        .collect::<Result<_, _>>()?,
+                })
+            }
+        };
+        self.types[id.0] = Some(kind);
+        Ok(id)
+    }
+
+    fn field(&mut self, json: &Value, namespace: &str) -> Result<Field, Error> {
+        Ok(Field {
+            name: json["name"].as_str().ok_or(INVALID)?.to_owned(),
+            aliases: strings(&json["aliases"]).unwrap_or_default(),
+            kind: self.parse(&json["type"], namespace)?,
+            default: json.get("default").cloned(),
+        })
+    }
+
+    /// As in Java, a short name can also mean a type without a namespace.
+    fn reference(&mut self, name: &str, namespace: &str) -> TypeId {
+        let full = full_name(name, namespace);
+        let known = self.named.get(&full).or(self.named.get(name)).copied();
+        known.unwrap_or_else(|| self.slot(&full))
+    }
+
+    fn slot(&mut self, full_name: &str) -> TypeId {
+        if let Some(id) = self.named.get(full_name) {
+            return *id;
+        }
+        let id = self.add(None);
+        self.named.insert(full_name.to_owned(), id);
+        id
+    }
+
+    fn add(&mut self, kind: Option<Type>) -> TypeId {
+        self.types.push(kind);
+        TypeId(self.types.len() - 1)
+    }
+}
+
+fn full_name(name: &str, namespace: &str) -> String {
+    if name.contains('.') || namespace.is_empty() {
+        name.trim_start_matches('.').to_owned()
+    } else {
+        format!("{namespace}.{name}")
+    }
+}
+
+fn strings(json: &Value) -> Option<Vec<String>> {
+    let items = json.as_array()?.iter();
+    items.map(|item| item.as_str().map(str::to_owned)).collect()
+}
+
+fn scale(json: &Value) -> Option<i16> {
+    let scale = json["scale"].as_i64().unwrap_or(0).try_into().ok();
+    scale.filter(|_| json["logicalType"] == "decimal")
+}

@@ -1,0 +1,126 @@
+//! Connection options that both Avro converters have, under different names.
+
+use hyper::Uri;
+use hyper::header::{HeaderName, HeaderValue};
+use percent_encoding::percent_decode_str;
+
+use crate::config::problem::Findings;
+use crate::config::settings::{Settings, View};
+use crate::config::{RegistryAuth, Secret};
+use crate::keystore::Stores;
+
+/// The URLs of a required property, and the first credentials in them.
+pub(super) fn urls(
+    view: &View<'_>,
+    name: &str,
+    findings: &mut Findings,
+) -> (Vec<String>, Option<Secret>) {
+    let list = view.list(name);
+    if list.is_empty() {
+        view.problem(name, "is required", findings);
+    }
+    let (urls, credentials): (Vec<_>, Vec<_>) =
+        list.iter().filter_map(|url| split_url(url)).unzip();
+    if urls.len() < list.len() {
+        view.problem(
+            name,
+            "invalid URL; expected http[s]://host[:port][/path]",
+            findings,
+        );
+    }
+    (urls, credentials.into_iter().flatten().next())
+}
+
+fn split_url(text: &str) -> Option<(String, Option<Secret>)> {
+    let url: Uri = text.parse().ok()?;
+    let scheme = url
+        .scheme_str()
+        .filter(|scheme| matches!(*scheme, "http" | "https"))?;
+    let authority = url.authority()?.as_str();
+    let (credentials, address) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let host = url.host().filter(|host| !host.is_empty())?;
+    // An `@` further on means that an unescaped password was taken for the host.
+    let stray = url.path().contains('@') || text.contains(['?', '#']);
+    if stray || (address != host && url.port().is_none()) {
+        return None;
+    }
+    let credentials = percent_decode_str(credentials).decode_utf8().ok()?;
+    Some((
+        format!("{scheme}://{address}{}", url.path().trim_end_matches('/')),
+        (!credentials.is_empty()).then(|| Secret::new(credentials)),
+    ))
+}
+
+pub(super) fn stores(view: &View<'_>, prefix: &str) -> Stores {
+    Stores::new(&view.full(prefix), |name| {
+        view.configured(&format!("{prefix}{name}"))
+    })
+}
+
+pub(super) fn headers(
+    settings: &Settings,
+    prefix: &str,
+    findings: &mut Findings,
+) -> Vec<(String, Secret)> {
+    let mut headers = Vec::new();
+    for (name, setting) in settings.below(prefix) {
+        let value = setting.value.trim();
+        if HeaderName::try_from(name).is_err() || HeaderValue::try_from(value).is_err() {
+            findings.problem(&setting.origin, &setting.name, "invalid HTTP header");
+        }
+        headers.push((name.to_owned(), Secret::new(value)));
+    }
+    headers
+}
+
+/// OAuth with `<prefix>client.id` and `<prefix>client.secret`.
+pub(super) fn oauth(
+    view: &View<'_>,
+    endpoint: String,
+    prefix: &str,
+    scope: &str,
+    findings: &mut Findings,
+) -> RegistryAuth {
+    let mut required = |name| {
+        view.required(&format!("{prefix}{name}"), findings)
+            .unwrap_or_default()
+            .trim()
+            .to_owned()
+    };
+    RegistryAuth::OAuth {
+        endpoint: endpoint.trim().to_owned(),
+        client_id: required("client.id"),
+        client_secret: Secret::new(required("client.secret")),
+        scope: view.optional(&format!("{prefix}{scope}")),
+    }
+}
+
+/// The meaning of a class-valued option. A user's own class of the same name is not the vendor's.
+pub(super) fn class<T: Copy>(
+    view: &View<'_>,
+    name: &str,
+    vendor: &str,
+    supported: &[(&str, T)],
+    findings: &mut Findings,
+) -> Option<T> {
+    let class = view.optional(name)?;
+    let (package, simple) = class
+        .trim()
+        .rsplit_once('.')
+        .unwrap_or((vendor, class.trim()));
+    let found = supported
+        .iter()
+        .find(|(known, _)| *known == simple && package.starts_with(vendor));
+    if found.is_none() {
+        let names: Vec<_> = supported.iter().map(|(known, _)| *known).collect();
+        view.problem(
+            name,
+            format!(
+                "this class is not supported; use one of {}",
+                names.join(", ")
+            ),
+            findings,
+        );
+    }
+    found.map(|(_, meaning)| *meaning)
+}

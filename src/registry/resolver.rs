@@ -1,0 +1,102 @@
+//! Fetches the schema ids that the records of a source wait for.
+
+use std::time::Duration;
+
+use tracing::{debug, warn};
+
+use super::client::Client;
+use crate::config::Converters;
+use crate::error::{Class, Failure};
+use crate::outbox::{Conversion, Item, Outbox, Outcome, Pending, Poison};
+use crate::record::Record;
+
+pub(crate) struct Resolver {
+    key: Option<Box<Client>>,
+    value: Option<Box<Client>>,
+    warned: bool,
+}
+
+impl Resolver {
+    pub(crate) fn new(converters: &Converters) -> Self {
+        Self {
+            key: converters.key.avro().map(Client::new).map(Box::new),
+            value: converters.value.avro().map(Client::new).map(Box::new),
+            warned: false,
+        }
+    }
+
+    /// Looks schemas up, and never registers one. Another connector gets `patience` to do so.
+    pub(crate) fn read_only(converters: &Converters, patience: Duration) -> Self {
+        let client = |options| Box::new(Client::read_only(options, patience));
+        Self {
+            key: converters.key.avro().map(client),
+            value: converters.value.avro().map(client),
+            warned: false,
+        }
+    }
+
+    /// [`Outbox::record_of`] for any converter. The outer error is not the event's fault.
+    pub(crate) async fn record_of(
+        &mut self,
+        outbox: &mut Outbox,
+        item: &Item<'_>,
+        now_ms: i64,
+    ) -> Result<Result<Outcome<'static>, Poison>, Failure> {
+        let (mut record, pending) = match outbox.convert(item, now_ms) {
+            Ok(Conversion::Record(record, pending)) => (record.into_owned(), pending),
+            Ok(Conversion::Dropped(dropped)) => return Ok(Ok(Outcome::Dropped(dropped))),
+            Err(poison) => return Ok(Err(poison)),
+        };
+        let completed = match pending {
+            Some(mut pending) => {
+                self.complete(outbox, &mut record, &mut pending, now_ms)
+                    .await?
+            }
+            None => Ok(()),
+        };
+        Ok(completed.map(|()| Outcome::Record(record)))
+    }
+
+    /// Writes the pending key and value into `record`. Cancel-safe.
+    pub(crate) async fn complete(
+        &mut self,
+        outbox: &mut Outbox,
+        record: &mut Record<'static>,
+        pending: &mut Pending,
+        now_ms: i64,
+    ) -> Result<Result<(), Poison>, Failure> {
+        loop {
+            let request = match outbox.avro().advance(record, pending, now_ms) {
+                Ok(Some(request)) => request,
+                Ok(None) => break,
+                Err(reason) => return pending.verdict(&record.topic, reason).map(Err),
+            };
+            let client = request.side.pick(&mut self.key, &mut self.value).as_mut();
+            let client = client
+                .ok_or_else(|| Failure::internal("a schema request without an Avro converter"))?;
+            let response = match Box::pin(client.for_writing(&request.subject, &request.text)).await
+            {
+                Ok(registered) => {
+                    debug!(
+                        subject = request.subject.name,
+                        id = registered.id,
+                        "resolved an Avro schema"
+                    );
+                    Ok(registered)
+                }
+                Err(failure) if failure.class() == Class::Poison => Err(failure.to_string()),
+                Err(failure) => return Err(failure),
+            };
+            outbox
+                .avro()
+                .resolved(&record.topic, &request, response, now_ms);
+        }
+        if pending.omits_fields() && !std::mem::replace(&mut self.warned, true) {
+            warn!(
+                topic = &*record.topic,
+                "events have fields that the registered schema lacks; those fields are not published"
+            );
+        }
+        Ok(Ok(()))
+    }
+}
