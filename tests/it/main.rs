@@ -12,6 +12,7 @@ mod regressions;
 #[path = "../support/mod.rs"]
 mod support;
 
+mod avro;
 mod cli;
 mod clients;
 mod cluster;

@@ -36,6 +36,7 @@ pub(crate) mod postgres;
 pub(crate) mod process;
 pub(crate) mod prometheus;
 pub(crate) mod random;
+pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod scene;
 pub(crate) mod services;
