@@ -17,6 +17,9 @@
 -- A rollback takes the inbox back with everything else, so the event comes again. Use READ COMMITTED,
 -- the default; under REPEATABLE READ a session that met another one gets SQLSTATE 40001 and has to
 -- repeat its transaction.
+--
+-- A walpost sink also keeps its Kafka offsets in the table inbox, under the consumer name
+-- '__walpost.offsets:<name>'. Deleting those rows makes it read its topics again.
 
 -- Identifiers are compared byte by byte. An update of the operating system's collations can then not
 -- damage the index that keeps an event from taking effect twice.
@@ -31,8 +34,24 @@ CREATE TABLE IF NOT EXISTS inbox (
 
 COMMENT ON TABLE inbox IS 'Events that took effect, or came too late to.';
 
--- For inbox_delete_older_than.
-CREATE INDEX IF NOT EXISTS inbox_applied_at ON inbox (consumer, applied_at);
+-- Both statements would lock the table even with IF NOT EXISTS, and so block consumers behind a long
+-- transaction. If the lock times out, run this file again.
+DO $$
+DECLARE
+    timeout text := current_setting('lock_timeout');
+BEGIN
+    PERFORM set_config('lock_timeout', '2s', true);
+    -- A hash of the record's key, if the consumer passes one. It may not change under an id either.
+    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'inbox'::regclass AND attname = 'key_hash') THEN
+        ALTER TABLE inbox ADD COLUMN key_hash integer;
+    END IF;
+    -- For inbox_delete_older_than.
+    IF to_regclass(quote_ident(current_schema()) || '.inbox_applied_at') IS NULL THEN
+        CREATE INDEX inbox_applied_at ON inbox (consumer, applied_at);
+    END IF;
+    PERFORM set_config('lock_timeout', timeout, true);
+END
+$$;
 
 CREATE TABLE IF NOT EXISTS inbox_aggregate (
     consumer  text   COLLATE "C" NOT NULL,
@@ -218,13 +237,16 @@ BEGIN
                 RAISE EXCEPTION 'event "%" claims version %, for which another event waits', id, its
                     USING ERRCODE = 'WP001';
             END IF;
-            RETURN;
+        ELSE
+            UPDATE inbox_aggregate SET version = its, event_id = id
+            WHERE consumer = me AND aggregate = key;
+            reached.version := its;
+            RETURN NEXT ROW(id, its, content)::inbox_event;
         END IF;
-        UPDATE inbox_aggregate SET version = its, event_id = id
-        WHERE consumer = me AND aggregate = key;
-        RETURN NEXT ROW(id, its, content)::inbox_event;
     END IF;
-    IF EXISTS (SELECT FROM inbox_waiting WHERE consumer = me AND aggregate = key) THEN
+    -- Also after an event that waits: a repair may have made earlier ones due.
+    IF (SELECT version - 1 FROM inbox_waiting WHERE consumer = me AND aggregate = key
+        ORDER BY version LIMIT 1) <= reached.version THEN
         RETURN QUERY SELECT * FROM inbox_release(me, key);
     END IF;
 END
@@ -245,7 +267,8 @@ $$;
 --   {"id": "E1", "event": {…}, "key": "4711", "version": 1}
 --
 -- the last two where an event has them. Each row to apply says which event of the array it is, counted
--- from 1, or which one has released it; only one that had waited comes with its text.
+-- from 1, or which one has released it; only one that had waited comes with its text. An optional
+-- integer "key_hash" distinguishes events with the same id and content: a mismatch raises WP001.
 CREATE OR REPLACE FUNCTION inbox_accept_all(consumer text, events jsonb, snapshot boolean DEFAULT false)
 RETURNS TABLE (place bigint, event_id text, version bigint, event text)
 LANGUAGE plpgsql
@@ -256,6 +279,8 @@ DECLARE
     -- All are new and the next ones of their aggregates, as far as is known.
     regular   boolean;
     versioned boolean;
+    hashed    record;
+    known     inbox;
 BEGIN
     -- What is wrong with an event is said by inbox_accept.
     SELECT bool_and((id IS NOT NULL AND (its IS NULL OR its >= 1 AND key IS NOT NULL)
@@ -289,8 +314,9 @@ BEGIN
             PERFORM set_config('synchronous_commit', 'on', true);
         END IF;
         BEGIN
-            INSERT INTO inbox (consumer, event_id, digest)
-            SELECT me, id, sha256(convert_to(event, 'UTF8')) FROM inbox_events(events);
+            INSERT INTO inbox (consumer, event_id, digest, key_hash)
+            SELECT me, e ->> 'id', sha256(convert_to((e -> 'event')::text, 'UTF8')), (e -> 'key_hash')::integer
+            FROM (SELECT jsonb_array_elements(events)) AS elements (e);
             IF versioned THEN
                 INSERT INTO inbox_aggregate (consumer, aggregate, version, event_id)
                 SELECT DISTINCT ON (key) me, key, its, id FROM inbox_events(events)
@@ -308,12 +334,26 @@ BEGIN
     RETURN QUERY
     SELECT place, due.event_id, due.version, CASE WHEN due.event_id <> id THEN due.event END
     FROM inbox_events(events), LATERAL inbox_accept(me, id, event, key, its, snapshot) AS due;
+
+    FOR hashed IN
+        SELECT (e ->> 'id') COLLATE "C" AS id, (e -> 'key_hash')::integer AS key_hash
+        FROM jsonb_array_elements(events) AS e WHERE e ? 'key_hash'
+    LOOP
+        SELECT * INTO known FROM inbox WHERE consumer = me AND event_id = hashed.id;
+        IF known.key_hash <> hashed.key_hash THEN
+            RAISE EXCEPTION 'event "%" is known to consumer "%" with another key', hashed.id, me
+                USING ERRCODE = 'WP001';
+        ELSIF known.key_hash IS NULL AND known.applied_at = now() THEN
+            UPDATE inbox SET key_hash = hashed.key_hash WHERE consumer = me AND event_id = hashed.id;
+        END IF;
+    END LOOP;
 END
 $$;
 
 -- Sets an aggregate's version after its projection was repaired in the same transaction, if the
 -- aggregate is still at the version that was observed (NULL: nothing was there to observe) and the
--- new one is not older. Then ask inbox_accept for what is due.
+-- new one is not older. Waiting events up to that version are discarded. Then ask inbox_accept for
+-- what is due; a sink does that by itself.
 CREATE OR REPLACE FUNCTION inbox_repair(
     consumer  text,
     aggregate text,
@@ -342,7 +382,14 @@ BEGIN
         UPDATE inbox_aggregate SET version = mended, event_id = NULL
         WHERE consumer = me AND aggregate = key AND version = observed AND version <= mended;
     END IF;
-    RETURN FOUND;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    -- For a role that may only repair, the consumer discards them later.
+    IF has_table_privilege('inbox_waiting', 'SELECT') AND has_table_privilege('inbox_waiting', 'DELETE') THEN
+        DELETE FROM inbox_waiting WHERE consumer = me AND aggregate = key AND version <= mended;
+    END IF;
+    RETURN true;
 END
 $$;
 
@@ -365,6 +412,8 @@ AS $$
 DECLARE
     me      text COLLATE "C" := consumer;
     until   timestamptz := now() - max_age;
+    -- Beside a long transaction, each batch would otherwise scan all rows that were deleted before it.
+    reached timestamptz := '-infinity';
     deleted bigint;
 BEGIN
     IF me IS NULL THEN
@@ -380,15 +429,18 @@ BEGIN
             USING ERRCODE = 'invalid_parameter_value';
     END IF;
     LOOP
-        DELETE FROM inbox
-        WHERE consumer = me AND event_id IN (
-            SELECT event_id FROM inbox
-            WHERE consumer = me AND applied_at < until
-            ORDER BY applied_at
-            LIMIT batch_size
-            FOR UPDATE SKIP LOCKED
-        );
-        GET DIAGNOSTICS deleted = ROW_COUNT;
+        WITH batch AS (
+            DELETE FROM inbox
+            WHERE consumer = me AND event_id = ANY (ARRAY(
+                SELECT event_id FROM inbox
+                WHERE consumer = me AND applied_at >= reached AND applied_at < until
+                ORDER BY applied_at
+                LIMIT batch_size
+                FOR UPDATE SKIP LOCKED
+            ))
+            RETURNING applied_at
+        )
+        SELECT count(*), max(applied_at) INTO deleted, reached FROM batch;
         COMMIT;
         EXIT WHEN deleted < batch_size;
     END LOOP;

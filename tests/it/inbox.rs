@@ -557,3 +557,34 @@ fn cleaning_up_stays_in_its_own_schema() {
         }
     }
 }
+
+#[test]
+fn after_a_repair_the_next_event_releases_those_that_waited() {
+    let mut scene = scene(&["inbox.sql"]);
+    for (id, version) in [("E16", 16), ("E18", 18)] {
+        accept(scene.client(), "A", event(id, version)).unwrap();
+    }
+    assert!(repair(scene.client(), None, 17));
+    assert_eq!(
+        scene.number("select min(version) from inbox_waiting"),
+        Some(18)
+    );
+    assert_eq!(
+        accept(scene.client(), "A", event("E19", 19)),
+        apply(&["E18", "E19"])
+    );
+}
+
+#[test]
+fn installing_again_does_not_wait_for_a_consumer_s_transaction() {
+    let mut scene = scene(&["inbox.sql"]);
+    let mut consumer = scene.connect();
+    consumer
+        .batch_execute("begin; select inbox_accept('billing', 'E1', 'x', 'A', 1)")
+        .unwrap();
+    scene.sql("set lock_timeout = '5s'");
+    scene
+        .client()
+        .batch_execute(&crate::sql::file("inbox.sql"))
+        .expect("no lock conflicts with a writer");
+}
