@@ -63,7 +63,6 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Database {
     let user = user.unwrap_or_default();
     let seconds = |names: &[&str]| Some(Duration::from_secs(url.get(names)?.parse().ok()?));
     let connect_timeout = seconds(&["connect_timeout", "connectTimeout", "loginTimeout"]);
-    let schema = url.get(&["currentSchema"]);
     Database {
         target: target(&url, view, findings),
         tls: tls(&url, view, findings),
@@ -74,20 +73,59 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Database {
             .filter(|password| !password.is_empty())
             .map(Secret::new),
         tcp_keepalive: true,
-        initial_statements: schema
-            // As a driver sends it: names need no quotes.
-            .map(|schema| {
-                let schema = schema.replace('\'', "''");
-                format!("SELECT set_config('search_path', '{schema}', false)")
-            })
-            .into_iter()
-            .collect(),
+        initial_statements: settings(&url, view, findings),
         query_timeout: seconds(&["socketTimeout"]).unwrap_or(ANSWER),
         by_url: true,
         connect_timeout: connect_timeout
             .filter(|limit| !limit.is_zero())
             .unwrap_or(CONNECT),
     }
+}
+
+/// The statements that apply `options` and `currentSchema`.
+fn settings(url: &Url, view: &View<'_>, findings: &mut Findings) -> Vec<String> {
+    let mut settings = options(url.get(&["options"]).unwrap_or_default()).unwrap_or_else(|| {
+        view.notice(
+            URL,
+            "options has no effect: only -c name=value and --name=value are supported",
+            findings,
+        );
+        Vec::new()
+    });
+    settings.extend(
+        url.get(&["currentSchema"])
+            .map(|it| ("search_path".to_owned(), it.to_owned())),
+    );
+    settings
+        .iter()
+        .map(|(name, value)| Database::session_setting(name, value))
+        .collect()
+}
+
+/// The settings in libpq's `options`: words divided by spaces, with backslash escapes.
+fn options(text: &str) -> Option<Vec<(String, String)>> {
+    // Java encodes a space as a plus sign, which a value such as Etc/GMT+9 also contains.
+    let text = text.replace("-c+", "-c ").replace("+-", " -");
+    let (mut words, mut chars) = (vec![String::new()], text.chars());
+    while let Some(next) = chars.next() {
+        match next {
+            '\\' => words.last_mut()?.extend(chars.next()),
+            _ if next.is_ascii_whitespace() => words.push(String::new()),
+            _ => words.last_mut()?.push(next),
+        }
+    }
+    let (mut words, mut settings) = (words.iter().filter(|word| !word.is_empty()), Vec::new());
+    while let Some(word) = words.next() {
+        let setting = match word.strip_prefix("-c").or(word.strip_prefix("--"))? {
+            "" => words.next()?,
+            attached => attached,
+        };
+        let (name, value) = setting.split_once('=')?;
+        settings.push((name.replace('-', "_"), value.to_owned()));
+    }
+    // The driver speaks only UTF-8.
+    settings.retain(|(name, _)| !name.eq_ignore_ascii_case("client_encoding"));
+    Some(settings)
 }
 
 /// The database at `url`, of which no file speaks yet. Where it names no user, `user` comes.
@@ -223,7 +261,7 @@ fn target(url: &Url, view: &View<'_>, findings: &mut Findings) -> SessionTarget 
 }
 
 fn note_unknown(url: &Url, view: &View<'_>, findings: &mut Findings) {
-    const KNOWN: [&str; 16] = [
+    const KNOWN: &[&str] = &[
         "user",
         "password",
         "host",
@@ -234,6 +272,7 @@ fn note_unknown(url: &Url, view: &View<'_>, findings: &mut Findings) {
         "sslcert",
         "sslkey",
         "currentSchema",
+        "options",
         "connect_timeout",
         "connectTimeout",
         "loginTimeout",
@@ -267,6 +306,20 @@ mod tests {
         let url = parse(text).unwrap();
         let hosts = url.hosts.iter().map(ToString::to_string);
         (hosts.collect(), url.dbname)
+    }
+
+    #[test]
+    fn options_are_read_in_every_spelling() {
+        let expected = [("TimeZone", "Etc/GMT+9"), ("search_path", "a, b")];
+        let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        for text in [
+            r"-c TimeZone=Etc/GMT+9  -c search_path=a,\ b",
+            r"-cTimeZone=Etc/GMT+9 --search-path=a,\ b",
+            r"-c+TimeZone=Etc/GMT+9+-c+search_path=a,\ b",
+        ] {
+            assert_eq!(options(text).unwrap(), expected, "{text}");
+        }
+        assert_eq!(options("endpoint=a"), None);
     }
 
     #[test]

@@ -34,6 +34,22 @@ pub struct Database {
 }
 
 impl Database {
+    /// The initial statement for a setting in `connection.url`. Names in `value` need no quotes, as in a
+    /// startup packet.
+    pub(in crate::config) fn session_setting(name: &str, value: &str) -> String {
+        let [name, value] = [name, value].map(postgres_protocol::escape::escape_literal);
+        format!("SELECT set_config({name}, {value}, false)")
+    }
+
+    /// The settings in `connection.url` as statements that last for one transaction.
+    pub(crate) fn transaction_settings(&self) -> impl Iterator<Item = String> {
+        let calls = self
+            .initial_statements
+            .iter()
+            .filter_map(|it| it.strip_suffix("false)"));
+        calls.map(|call| format!("{call}true)"))
+    }
+
     /// What the properties that messages name are called here, where they are not `database.*`.
     pub fn words(&self) -> &'static [(&'static str, &'static str)] {
         match self.by_url {
