@@ -129,6 +129,11 @@ impl Failure {
         cause.is_some_and(<dyn StdError + Send + Sync>::is::<E>)
     }
 
+    /// The cause, if it is an `E`.
+    pub(crate) fn cause_of_type<E: StdError + 'static>(&self) -> Option<&E> {
+        self.source.as_deref()?.downcast_ref()
+    }
+
     /// Names the row it is about, for whoever knows the tables by name.
     #[must_use]
     pub fn at(mut self, origin: Origin) -> Self {

@@ -18,6 +18,7 @@ mod session;
 mod socket;
 mod sqlstate;
 mod tls;
+mod transactional;
 
 pub(crate) use connection::{Connection, Purpose, TextRow, unexpected_tag};
 pub(crate) use cursor::Cursor;
@@ -27,7 +28,8 @@ pub use prepared::Prepared;
 pub(crate) use prepared::Rows;
 pub(crate) use session::number;
 pub use session::{ServerIdentity, Session};
-pub(crate) use sqlstate::{Doing, is_refusal};
+pub(crate) use sqlstate::{Doing, is_refusal, sqlstate};
+pub(crate) use transactional::{Query, Transactional};
 
 /// Settings that decide what values look like as text, limits that must not end our sessions, and how
 /// soon the server notices that our host has vanished: after a minute, as we do, not after two hours.

@@ -1,6 +1,6 @@
 //! Statements that the server reads once and runs often, with values beside the text.
 
-use std::future::{poll_fn, ready};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
@@ -64,6 +64,38 @@ impl Session {
         }
     }
 
+    /// Sends all requests, then collects their results in order.
+    pub(super) async fn pipeline(
+        &self,
+        attempt: &str,
+        doing: Doing,
+        requests: impl Iterator<Item = impl Future<Output = Result<u64, tokio_postgres::Error>>>,
+    ) -> Vec<Result<u64, Failure>> {
+        let mut running: Vec<_> = requests.map(Box::pin).collect();
+        // The first poll is what sends a request.
+        let early: Vec<Poll<_>> = poll_fn(|context| {
+            let polled = running.iter_mut();
+            Poll::Ready(polled.map(|one| one.as_mut().poll(context)).collect())
+        })
+        .await;
+        let (mut answers, mut timeout) = (Vec::with_capacity(early.len()), self.query_timeout);
+        for (one, early) in running.into_iter().zip(early) {
+            // A statement's time begins at the end of the one before it.
+            let answer = match early {
+                Poll::Ready(answer) => Ok(answer),
+                Poll::Pending => within(timeout, attempt, one).await,
+            };
+            if answer.is_err() {
+                // A dead connection costs one timeout, not one for each request.
+                timeout = Some(std::time::Duration::ZERO);
+            }
+            answers.push(
+                answer.and_then(|it| it.map_err(|error| failure_while(attempt, &error, doing))),
+            );
+        }
+        answers
+    }
+
     /// Makes `statement` the function `name` of this session, in the schema `pg_temp`: a query can call it
     /// for many rows, which costs the server less than to be sent each.
     ///
@@ -83,7 +115,7 @@ impl Session {
     }
 }
 
-fn types(statement: &Statement) -> Vec<Type> {
+pub(super) fn types(statement: &Statement) -> Vec<Type> {
     let parameters = statement.parameters.iter();
     let types = parameters.map(|parameter| match parameter.sql_type {
         SqlType::Text => Type::TEXT,
@@ -126,30 +158,13 @@ impl Prepared {
         each: impl IntoIterator<Item = V>,
     ) -> Vec<Result<u64, Failure>> {
         let client = &self.session.client;
-        let mut running: Vec<_> = each
-            .into_iter()
-            .map(|values| {
-                Box::pin(async move {
-                    let values = values.as_ref().iter().copied().map(Text);
-                    client.execute_raw(&self.handle, values).await
-                })
-            })
-            .collect();
-        // The first poll is what sends a request.
-        let early: Vec<Poll<_>> = poll_fn(|context| {
-            let polled = running.iter_mut();
-            Poll::Ready(polled.map(|one| one.as_mut().poll(context)).collect())
-        })
-        .await;
-        let mut answers = Vec::with_capacity(early.len());
-        for (one, early) in running.into_iter().zip(early) {
-            // A statement may take so long from the end of the one before it on.
-            answers.push(match early {
-                Poll::Ready(answer) => self.answered(ready(answer)).await,
-                Poll::Pending => self.answered(one).await,
-            });
-        }
-        answers
+        let requests = each.into_iter().map(|values| async move {
+            let values = values.as_ref().iter().copied().map(Text);
+            client.execute_raw(&self.handle, values).await
+        });
+        self.session
+            .pipeline(&self.attempt, self.doing, requests)
+            .await
     }
 
     /// Runs it and returns its rows.
@@ -206,7 +221,7 @@ impl Rows {
 
 /// A value in its text form; the server knows the type.
 #[derive(Debug)]
-struct Text<'a>(Option<&'a str>);
+pub(super) struct Text<'a>(pub(super) Option<&'a str>);
 
 impl ToSql for Text<'_> {
     fn to_sql(

@@ -319,22 +319,22 @@ fn cause(error: &tokio_postgres::Error) -> Option<&(dyn std::error::Error + 'sta
 }
 
 /// Hands the driver a stream that is already encrypted.
-struct ReadyTls {
-    end_point: Option<Vec<u8>>,
+pub(super) struct ReadyTls {
+    pub(super) end_point: Option<Vec<u8>>,
 }
 
 /// The stream with its channel binding.
-struct Bound {
-    stream: Stream,
+pub(super) struct Bound<S> {
+    stream: S,
     end_point: Option<Vec<u8>>,
 }
 
-impl TlsConnect<Stream> for ReadyTls {
-    type Stream = Bound;
+impl<S: AsyncRead + AsyncWrite + Unpin> TlsConnect<S> for ReadyTls {
+    type Stream = Bound<S>;
     type Error = io::Error;
-    type Future = Ready<io::Result<Bound>>;
+    type Future = Ready<io::Result<Bound<S>>>;
 
-    fn connect(self, stream: Stream) -> Self::Future {
+    fn connect(self, stream: S) -> Self::Future {
         ready(Ok(Bound {
             stream,
             end_point: self.end_point,
@@ -342,7 +342,7 @@ impl TlsConnect<Stream> for ReadyTls {
     }
 }
 
-impl TlsStream for Bound {
+impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Bound<S> {
     fn channel_binding(&self) -> ChannelBinding {
         match &self.end_point {
             Some(end_point) => ChannelBinding::tls_server_end_point(end_point.clone()),
@@ -351,7 +351,7 @@ impl TlsStream for Bound {
     }
 }
 
-impl AsyncRead for Bound {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Bound<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -361,7 +361,7 @@ impl AsyncRead for Bound {
     }
 }
 
-impl AsyncWrite for Bound {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Bound<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -129,6 +129,13 @@ pub(crate) fn is_refusal(failure: &Failure) -> bool {
     failure.is_caused_by::<ServerError>()
 }
 
+/// The SQLSTATE with which the server caused `failure`.
+pub(crate) fn sqlstate(failure: &Failure) -> Option<&str> {
+    failure
+        .cause_of_type::<ServerError>()
+        .map(|error| error.code.as_str())
+}
+
 /// `object_in_use`: of a slot, that another process streams from it.
 const SLOT_HELD: &str = "55006";
 
