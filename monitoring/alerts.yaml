@@ -121,6 +121,8 @@ groups:
           sum by (connector) (walpost_lag_records) > 0
             unless sum by (connector) (rate(walpost_events_total[10m])) > 0
             unless sum by (connector) (rate(walpost_duplicate_events_total[10m])) > 0
+            or sum by (connector) (walpost_lag_records or walpost_stalled_seconds * 0)
+            and max by (connector) (walpost_stalled_seconds) > 30
         for: 10m
         labels: { severity: critical }
         annotations:

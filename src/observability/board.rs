@@ -129,6 +129,8 @@ pub(super) struct Board {
     pub(super) reconciled: Option<Reconciled>,
     /// A sink's.
     backlog: Option<Backlog>,
+    /// A sink's, the longest first.
+    pub(super) stalls: Vec<super::Stall>,
     pub(super) history: History,
 }
 
@@ -172,6 +174,7 @@ impl Board {
             synchronous_standby: false,
             reconciled: None,
             backlog: None,
+            stalls: Vec::new(),
             history: History::new(now),
         }
     }
@@ -193,6 +196,7 @@ impl Board {
         }
         if let State::Stopped { .. } = state {
             self.backlog = None; // nobody looks any more
+            self.stalls.clear();
         }
         if state == State::Starting {
             self.troubles.clear();

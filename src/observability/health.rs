@@ -198,6 +198,18 @@ fn finished(reporter: &Reporter) -> bool {
 
 /// A sink is ready as long as what waits is being applied, whatever it struggles with.
 fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
+    let lasting = board
+        .stalls
+        .iter()
+        .filter(|it| it.is_certain || now.since(it.since) > STALL_MAX);
+    reasons.extend(lasting.take(super::stalls::SHOWN).map(|stall| {
+        format!(
+            "{} for {} s: {}",
+            stall.subject(),
+            now.since(stall.since).as_secs(),
+            stall.cause
+        )
+    }));
     let waited = board.undelivered_for(now);
     if waited > STALL_MAX {
         let error = board.last_error().and_then(|last| last.text.as_deref());

@@ -90,7 +90,7 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
     let board = reporter.board();
     series.state(&board);
     if reporter.about.slot.is_none() {
-        return series.sink(reporter, &board);
+        return series.sink(reporter, &board, now);
     }
     series.positions(&board, now);
     series.slot(&board, now);
@@ -339,7 +339,13 @@ impl Series<'_> {
         );
     }
 
-    fn sink(&mut self, reporter: &Reporter, board: &Board) {
+    fn sink(&mut self, reporter: &Reporter, board: &Board, now: Now) {
+        self.gauge(
+            "walpost_stalled_seconds",
+            "Duration of the longest stall of a partition or task; /status lists each with its cause",
+            None,
+            Some(board.stalls.first().map_or(0, |stall| now.since(stall.since).as_secs())),
+        );
         self.counter(
             "walpost_duplicate_events",
             "Duplicate or outdated events that the sink skipped",

@@ -17,6 +17,7 @@ mod logging;
 mod metrics;
 mod obstacles;
 mod reports;
+mod stalls;
 mod status;
 mod telemetry;
 
@@ -34,6 +35,7 @@ pub(crate) use metrics::render;
 pub use reports::{
     About, Awaited, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
 };
+pub(crate) use stalls::Stall;
 pub(crate) use status::{Role, Status};
 pub use telemetry::{SAMPLE_INTERVAL, Telemetry, TopicCounter};
 

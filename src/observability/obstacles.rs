@@ -87,6 +87,14 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
         State::Starting => found.extend(starting(reporter, board, now)),
         State::Snapshotting | State::Streaming if reporter.about.slot.is_none() => {
             found.extend(unapplied(board, now));
+            found.extend(board.stalls.iter().take(super::stalls::SHOWN).map(|stall| {
+                Obstacle::new(
+                    &stall.subject(),
+                    now.since(stall.since),
+                    Some(&stall.cause),
+                    OF_ATTEMPT,
+                )
+            }));
         }
         State::Snapshotting | State::Streaming => found.extend(waits(reporter, board, now)),
         State::Paused => {}

@@ -124,6 +124,7 @@ enum Way {
         waiting_events: Option<u64>,
         oldest_waiting_seconds: Option<u64>,
         duplicate_events: u64,
+        stalls: Vec<super::stalls::StallStatus>,
     },
 }
 
@@ -301,6 +302,7 @@ impl Way {
                 waiting_events: backlog.map(|backlog| backlog.events),
                 oldest_waiting_seconds: backlog.map(|backlog| backlog.oldest.as_secs()),
                 duplicate_events: reporter.repeated.load(Relaxed),
+                stalls: board.stalls.iter().map(|stall| stall.status(now)).collect(),
             };
         };
         Way::Source {

@@ -116,6 +116,12 @@ impl Telemetry {
             .backlog(backlog, applied + repeated, Now::read());
     }
 
+    /// The stalled partitions and tasks of a sink.
+    pub(crate) fn stalls(&self, mut stalls: Vec<super::Stall>) {
+        stalls.sort_by_key(|stall| stall.since);
+        self.reporter.board().stalls = stalls;
+    }
+
     /// Events have reached their end just now: so many for each time at which they began.
     pub fn arrived(&self, events: impl Iterator<Item = (i64, u64)>) {
         let now_us = self.reporter.board().server_clock_us(Now::read());
