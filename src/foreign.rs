@@ -1,6 +1,7 @@
 //! Calls into C that their crates offer no safe form of: all the `unsafe` code of walpost.
 
 mod create_topic;
+mod topics;
 
 use std::ffi::{CStr, c_void};
 use std::io::{self, Write as _};
@@ -17,6 +18,7 @@ use rdkafka::bindings::{
 use rdkafka::client::Client;
 
 pub(crate) use create_topic::{NewTopic, create_topic};
+pub(crate) use topics::{TopicDescription, describe_topics};
 
 /// Keeps glibc from giving each thread a heap of its own, of which it returns little: every attempt
 /// to connect starts a dozen threads, and memory would rise by tens of kilobytes with each.

@@ -1,12 +1,12 @@
 //! `walpost check`: try all that `run` needs, change nothing, say what is wrong and what to do.
 
 use crate::config::{
-    Config, Connector, DeadLetters, SinkConnector, SnapshotMode, SourceConnector, Versions, Worker,
+    Config, Connector, DeadLetters, SinkConnector, SnapshotMode, SourceConnector, Worker,
 };
 use crate::deadletter::Log;
 use crate::error::Failure;
 use crate::offset::{Decision, OffsetStore, Policy, decide};
-use crate::postgres::{ServerIdentity, Session};
+use crate::postgres::{ServerIdentity, Session, Transactional};
 use crate::producer::{BatchSize, Producer};
 use crate::publish::{self, ownership};
 use crate::sink;
@@ -75,57 +75,12 @@ async fn look_at_sink(
         let log = Log::new(&sink.name, topics, &sink.producer);
         report("dead letters", dead_letters(&log, topics).await);
     }
-    let session = match Session::connect(&sink.database, "check").await {
-        Ok(session) => session,
+    let db = match Transactional::connect(&sink.database, "check").await {
+        Ok(db) => db,
         Err(failure) => return report("postgres", Err(failure)),
     };
-    let server = session.identify().await.and_then(|server| {
-        let found = describe(&session, &server);
-        match server.in_recovery {
-            true => Err(Failure::config(format!(
-                "{found}: it is a standby, which takes no events before it is promoted; name its primary"
-            ))),
-            false => Ok(found),
-        }
-    });
-    report("postgres", server);
-    let attempt = "prepare apply.statement";
-    let fits = async {
-        session.prepare(attempt, &sink.statement).await?;
-        session.check_rights(attempt, &sink.statement).await?;
-        Ok("it fits the database".to_owned())
-    };
-    report("apply.statement", fits.await);
-    let question = sink::question(sink);
-    let inbox = async {
-        session
-            .prepare("prepare to ask the inbox", &question)
-            .await?;
-        inbox_rights(&session, sink.versions).await?;
-        Ok("sql/inbox.sql is installed".to_owned())
-    };
-    report("inbox", inbox.await);
-}
-
-/// The functions of the inbox have the rights of whoever calls them.
-async fn inbox_rights(session: &Session, versions: Versions) -> Result<(), Failure> {
-    let tables = match versions {
-        Versions::None => "{inbox}",
-        Versions::Snapshot | Versions::Delta => "{inbox,inbox_aggregate,inbox_waiting}",
-    };
-    let lacking = format!(
-        "SELECT string_agg(name, ', ') FROM unnest('{tables}'::text[]) AS name, to_regclass(name) AS its \
-         WHERE NOT (has_table_privilege(its, 'SELECT') AND has_table_privilege(its, 'INSERT') \
-         AND has_table_privilege(its, 'UPDATE') AND has_table_privilege(its, 'DELETE'))"
-    );
-    let row = session
-        .row("look at the rights on the inbox", &lacking)
-        .await?;
-    match row.get(0) {
-        None => Ok(()),
-        Some(tables) => Err(Failure::config(format!(
-            "apply events: GRANT SELECT, INSERT, UPDATE, DELETE ON {tables} to the sink's user"
-        ))),
+    for (subject, outcome) in sink::check(&db, sink).await {
+        report(subject, outcome);
     }
 }
 

@@ -32,6 +32,13 @@ pub(super) fn read(
 ) -> SinkConnector {
     let view = settings.view("", &SINK);
     let name = connector::name(settings, findings);
+    if name.starts_with(SinkConnector::OFFSETS_PREFIX) {
+        let text = format!(
+            "must not begin with {}, which is reserved",
+            SinkConnector::OFFSETS_PREFIX
+        );
+        findings.problem(settings.origin(), "name", text);
+    }
     let errors = errors::read(settings, findings);
     let topics = topics(&view, errors.dead_letters.as_ref(), findings);
     let versions = versions(&view, &topics, findings);
@@ -60,6 +67,8 @@ pub(super) fn read(
         inbox_keep: view
             .configured("apply.inbox.keep.ms")
             .map(|_| view.millis("apply.inbox.keep.ms")),
+        foreign_key_timeout: view.millis("apply.foreign.key.timeout.ms"),
+        skip_gaps: view.choice("offset.gap.strategy") == "skip",
         batch_size: view.number("batch.size"),
         tasks: view.number("tasks.max"),
         converters: converters::read(settings, worker_settings, findings),

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use rdkafka::message::{BorrowedMessage, Headers as _, Message, OwnedMessage};
 
-use super::event::Event;
+use super::event::{Decoder, Event};
 use super::letters::{Content, Letters, Origin, Refused};
 use super::read_model::ReadModel;
+use super::store::Changes;
 use crate::config::{DeadLetters, SinkConnector};
 use crate::deadletter::{Action, Audit, FoundLetter, LetterId, Log, Unlike};
 use crate::error::{Class, Failure};
@@ -95,8 +96,9 @@ pub(crate) async fn replay(
     mut letters: Vec<FoundLetter<SinkLetter>>,
     by: By<'_>,
 ) -> Result<(usize, Option<Failure>), Failure> {
+    let decoder = Decoder::new(sink);
     let version = |found: &FoundLetter<SinkLetter>| {
-        let event = Event::read(&found.letter.record, &sink.converters).ok();
+        let event = decoder.read(&found.letter.record, None).ok();
         event.and_then(|event| event.version?.parse::<i64>().ok())
     };
     // Those without keep their place among themselves.
@@ -110,7 +112,7 @@ pub(crate) async fn replay(
             letter.get("topic").unwrap_or_default().to_owned(),
             letter.number("partition"),
         );
-        let event = match Event::read(&letter.record, &sink.converters) {
+        let event = match decoder.read(&letter.record, None) {
             Ok(event) => event,
             Err(unreadable) => {
                 refused = Some(Failure::poison(unreadable.to_string()));
@@ -121,12 +123,15 @@ pub(crate) async fn replay(
         let event = Event {
             id: letter.get("event.id").map_or(event.id, Cow::Borrowed),
             topic: place.0.as_str().into(),
+            legacy_id: None,
             ..event
         };
         let mut aside = Vec::new();
         let refusal = loop {
-            let events = std::slice::from_ref(&event);
-            let Err(refusal) = read_model.apply(&place, events, &aside).await else {
+            let Err(refusal) = read_model
+                .apply(&Changes::default(), &[&event], &aside)
+                .await
+            else {
                 break None;
             };
             if refusal.failure.class() != Class::Poison {

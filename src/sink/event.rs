@@ -6,16 +6,22 @@ use rdkafka::Message;
 use rdkafka::message::Headers as _;
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use sha2::{Digest as _, Sha256};
 
-use crate::config::{Converter, Converters};
+use super::position::TopicId;
+use crate::config::{Converter, Converters, SinkConnector, Versions};
 
 /// An event, borrowed from its record where nothing had to be undone.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Event<'r> {
-    /// Header `id`, or the record's place.
+    /// Header `id`, the CloudEvents source and id, or the record's coordinates.
     pub(super) id: Cow<'r, str>,
-    /// The record's key: the aggregate.
+    /// The id that older versions gave this record, if it differs.
+    pub(super) legacy_id: Option<String>,
+    /// The record's key, if the sink uses it: the aggregate.
     pub(super) key: Option<Cow<'r, str>>,
+    /// Distinguishes events that share an id and a payload.
+    pub(super) key_hash: Option<i32>,
     /// Header `eventType`.
     pub(super) event_type: Option<Cow<'r, str>>,
     /// Header `version`, a whole number.
@@ -25,62 +31,152 @@ pub(super) struct Event<'r> {
     pub(super) topic: Cow<'r, str>,
 }
 
-/// Why a record carries no event; never with a value of it.
+/// Why a part of a record cannot be decoded; never with its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Unreadable(&'static str);
+struct Invalid(&'static str);
 
-type Text<'r> = Result<Option<Cow<'r, str>>, Unreadable>;
-
-/// The id of the event that a record carries, for whoever cannot read the rest of it.
-pub(super) fn id_of<'r>(record: &'r impl Message, converters: &Converters) -> Cow<'r, str> {
-    match header(record, "id", &converters.header) {
-        Ok(Some(id)) => id,
-        _ => Cow::Owned(format!(
-            "{}-{}-{}",
-            record.topic(),
-            record.partition(),
-            record.offset()
-        )),
-    }
+/// A record that carries no event.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(super) struct Unreadable {
+    pub(super) id: String,
+    reason: Invalid,
 }
 
-impl<'r> Event<'r> {
-    /// Reads a record that these converters wrote.
-    pub(super) fn read(
+type Text<'r> = Result<Option<Cow<'r, str>>, Invalid>;
+
+/// Decodes the records of one sink. A key or version that the sink does not use may be anything.
+pub(super) struct Decoder {
+    converters: Converters,
+    uses_key: bool,
+    uses_version: bool,
+}
+
+impl Decoder {
+    pub(super) fn new(sink: &SinkConnector) -> Self {
+        let versioned = sink.versions != Versions::None;
+        Self {
+            converters: sink.converters.clone(),
+            uses_key: versioned || sink.uses("key"),
+            uses_version: versioned || sink.uses("version"),
+        }
+    }
+
+    /// `recreated` is the id of the record's topic, if an earlier topic has used its name and offsets.
+    pub(super) fn read<'r>(
+        &self,
         record: &'r impl Message,
-        converters: &Converters,
-    ) -> Result<Self, Unreadable> {
-        let version = header(record, "version", &converters.header)?;
+        recreated: Option<TopicId>,
+    ) -> Result<Event<'r>, Unreadable> {
+        self.decode(record, recreated).map_err(|reason| Unreadable {
+            id: self.identify(record, recreated).0.into_owned(),
+            reason,
+        })
+    }
+
+    fn decode<'r>(
+        &self,
+        record: &'r impl Message,
+        recreated: Option<TopicId>,
+    ) -> Result<Event<'r>, Invalid> {
+        let converters = &self.converters;
+        let version = match self.uses_version {
+            true => header(record, "version", &converters.header)?,
+            false => None,
+        };
         if version
             .as_ref()
             .is_some_and(|version| version.parse::<i64>().is_err())
         {
-            return Err(Unreadable("header version is not a whole number"));
+            return Err(Invalid("header version is not an integer"));
         }
-        let key = record.key().map(|key| scalar(key, &converters.key));
-        let payload = record.payload().map(|value| json(value, &converters.value));
-        Ok(Self {
-            id: id_of(record, converters),
-            key: key.transpose()?.flatten(),
+        let key = record
+            .key()
+            .map_or(Ok(None), |key| scalar(key, &converters.key));
+        let hashed = key
+            .as_ref()
+            .map_or(record.key(), |key| key.as_deref().map(str::as_bytes));
+        let key_hash = hashed
+            .map(Sha256::digest)
+            .map(|it| i32::from_be_bytes([it[0], it[1], it[2], it[3]]));
+        let (id, legacy_id) = self.identify(record, recreated);
+        Ok(Event {
+            id,
+            legacy_id,
+            key: if self.uses_key { key? } else { None },
+            key_hash,
             event_type: header(record, "eventType", &converters.header)?,
             version,
-            payload: payload.transpose()?.flatten(),
+            payload: record
+                .payload()
+                .map_or(Ok(None), |value| json(value, &converters.value))?,
             topic: Cow::Borrowed(record.topic()),
         })
     }
 
-    /// The same with text of its own.
-    pub(super) fn owned(&self) -> Event<'static> {
-        let owned =
-            |text: &Option<Cow<'_, str>>| text.as_deref().map(|text| Cow::Owned(text.to_owned()));
+    /// The event's id and its legacy id.
+    fn identify<'r>(
+        &self,
+        record: &'r impl Message,
+        recreated: Option<TopicId>,
+    ) -> (Cow<'r, str>, Option<String>) {
+        // `Err` is the text form of a binary value. Postgres cannot store NUL.
+        let read = |name| {
+            let bytes = raw_header(record, name)?;
+            match scalar(bytes, &self.converters.header).transpose()? {
+                Ok(text) if !text.contains('\0') => Some(Ok(text)),
+                _ => Some(Err(binary_id(bytes))),
+            }
+        };
+        let id = match read("id") {
+            Some(Ok(id)) => return (id, None),
+            Some(Err(binary)) => Some(binary),
+            None => {
+                let text = |name| read(name).map(|value| value.unwrap_or_else(Cow::Owned));
+                // A source is a URI reference, and so has no space.
+                text("ce_source")
+                    .zip(text("ce_id"))
+                    .map(|(source, id)| format!("{source} {id}"))
+            }
+        };
+        let coordinates = format!(
+            "{}-{}-{}",
+            record.topic(),
+            record.partition(),
+            record.offset()
+        );
+        match (id, recreated) {
+            (Some(id), _) => (id.into(), recreated.is_none().then_some(coordinates)),
+            (None, Some(topic_id)) => (format!("{coordinates}@{topic_id}").into(), None),
+            (None, None) => (coordinates.into(), None),
+        }
+    }
+}
+
+/// 16 bytes as a UUID, and others as Postgres prints a bytea.
+fn binary_id(bytes: &[u8]) -> String {
+    match uuid::Uuid::from_slice(bytes) {
+        Ok(uuid) => uuid.to_string(),
+        Err(_) => bytes
+            .iter()
+            .fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}")),
+    }
+}
+
+impl Event<'_> {
+    /// The same event, independent of its record.
+    pub(super) fn into_owned(self) -> Event<'static> {
+        let owned = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
         Event {
-            id: Cow::Owned(self.id.to_string()),
-            key: owned(&self.key),
-            event_type: owned(&self.event_type),
-            version: owned(&self.version),
-            payload: owned(&self.payload),
-            topic: Cow::Owned(self.topic.to_string()),
+            id: owned(self.id),
+            legacy_id: self.legacy_id,
+            key: self.key.map(owned),
+            key_hash: self.key_hash,
+            event_type: self.event_type.map(owned),
+            version: self.version.map(owned),
+            payload: self.payload.map(owned),
+            topic: owned(self.topic),
         }
     }
 
@@ -99,17 +195,14 @@ impl<'r> Event<'r> {
 }
 
 /// The last header of this name, as Connect takes it.
+fn raw_header<'r>(record: &'r impl Message, name: &str) -> Option<&'r [u8]> {
+    let headers = record.headers()?;
+    let mut all = (0..headers.count()).rev().map(|index| headers.get(index));
+    all.find(|header| header.key == name)?.value
+}
+
 fn header<'r>(record: &'r impl Message, name: &str, converter: &Converter) -> Text<'r> {
-    let Some(headers) = record.headers() else {
-        return Ok(None);
-    };
-    let found = (0..headers.count()).rev().map(|index| headers.get(index));
-    match found.into_iter().find(|header| header.key == name) {
-        Some(header) => header
-            .value
-            .map_or(Ok(None), |value| scalar(value, converter)),
-        None => Ok(None),
-    }
+    raw_header(record, name).map_or(Ok(None), |value| scalar(value, converter))
 }
 
 /// The text of a key or a header.
@@ -148,8 +241,8 @@ fn json<'r>(bytes: &'r [u8], converter: &Converter) -> Text<'r> {
     Ok(Some(Cow::Borrowed(value)))
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, Unreadable> {
-    std::str::from_utf8(bytes).map_err(|_| Unreadable("the record is no text"))
+fn utf8(bytes: &[u8]) -> Result<&str, Invalid> {
+    std::str::from_utf8(bytes).map_err(|_| Invalid("the record is not valid UTF-8"))
 }
 
 /// What JsonConverter writes around a value with `schemas.enable`.
@@ -163,22 +256,22 @@ struct Envelope<'t> {
 }
 
 /// The JSON value in `text`, out of its envelope if it may have one.
-fn unwrapped(text: &str, enveloped: bool) -> Result<&str, Unreadable> {
+fn unwrapped(text: &str, enveloped: bool) -> Result<&str, Invalid> {
     if enveloped && let Ok(envelope) = serde_json::from_str::<Envelope<'_>>(text) {
         return Ok(envelope.payload.get());
     }
     serde_json::from_str::<&RawValue>(text)
         .map(RawValue::get)
-        .map_err(|_| Unreadable("the record is no JSON"))
+        .map_err(|_| Invalid("the record is not valid JSON"))
 }
 
-fn string(json: &str) -> Result<Cow<'_, str>, Unreadable> {
+fn string(json: &str) -> Result<Cow<'_, str>, Invalid> {
     /// Borrows where nothing is escaped, which `Cow` alone does not.
     #[derive(Deserialize)]
     struct Borrowing<'t>(#[serde(borrow)] Cow<'t, str>);
     serde_json::from_str::<Borrowing<'_>>(json)
         .map(|text| text.0)
-        .map_err(|_| Unreadable("the record is no JSON"))
+        .map_err(|_| Invalid("the record is not valid JSON"))
 }
 
 #[cfg(test)]
@@ -194,7 +287,7 @@ mod tests {
         })
     }
 
-    fn read(text: &str, converter: &Converter) -> Result<Option<String>, Unreadable> {
+    fn read(text: &str, converter: &Converter) -> Result<Option<String>, Invalid> {
         json(text.as_bytes(), converter).map(|json| json.map(Cow::into_owned))
     }
 

@@ -1,143 +1,164 @@
-//! What one member of the consumer group has, and what its client calls back.
-//!
-//! Callbacks run inside a poll, while no transaction is open. What is in hand then has not been
-//! applied: the offset that is stored for a partition stops before it, and it is dropped with a
-//! partition that goes to somebody else.
+//! The callbacks of a task's consumer. They run inside a poll and only take notes.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use rdkafka::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext, Rebalance};
+use rdkafka::consumer::{
+    BaseConsumer, CommitMode, Consumer as _, ConsumerContext, RebalanceProtocol,
+};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList, TopicPartitionListElem};
+use rdkafka::types::RDKafkaRespErr;
+use tracing::info;
 
 use super::access::Door;
-use super::trail::Trail;
+use super::position::{Checkpoint, Place};
 use crate::kafka::{ClientLog, Rebootstrap, Rebootstraps, code_of};
 
-/// A partition of a topic.
-pub(super) type Place = (String, i32);
-
-/// The next offset of each partition, where it is known.
-pub(super) type Offsets = BTreeMap<Place, Option<i64>>;
-
-/// What the member's callbacks know.
+/// The consumer's context.
 #[derive(Default)]
 pub(super) struct Membership {
-    /// Opens as soon as the group has given us partitions, or none.
+    /// Opens with the first assignment.
     pub(super) door: Door,
     pub(super) log: ClientLog,
-    /// For each partition with records in hand the offset of the first.
-    pub(super) in_hand: Mutex<BTreeMap<Place, i64>>,
-    pub(super) trails: Mutex<BTreeMap<Place, Trail>>,
-    /// How often partitions were assigned.
-    pub(super) assignments: AtomicUsize,
-    /// The last offsets are stored: none may follow.
-    pub(super) is_leaving: AtomicBool,
-    /// Partitions were given up: what is in hand of them is no longer ours.
-    pub(super) gave_up: AtomicBool,
-    /// See [`super::group::Group::linger`].
-    pub(super) is_paused: AtomicBool,
-    /// Since when this member has had no answer from its group, after it gave partitions up.
-    pub(super) unanswered: Mutex<Option<Instant>>,
-    /// See [`super::group::Group::is_spent`].
-    pub(super) spent: AtomicBool,
-    /// It was said that a topic is missing.
-    pub(super) misses_topic: AtomicBool,
+    pub(super) notes: Mutex<Notes>,
 }
 
-/// Up to where each of our partitions has been applied; `None` where nothing has come yet. The position
-/// moves with what is taken, and over what is never delivered, such as the marks of transactions; what is
-/// in hand is not applied yet.
-pub(super) fn applied(consumer: &BaseConsumer<Membership>) -> Offsets {
-    let mut offsets = offsets_of(&consumer.position().unwrap_or_default());
-    let held = consumer.client().context().held();
-    for (place, offset) in &mut offsets {
-        *offset = held.get(place).copied().or(*offset);
-    }
-    offsets
+/// What the callbacks and the task share.
+#[derive(Default)]
+pub(super) struct Notes {
+    /// Partitions that were assigned (`true`) or revoked since the task last looked.
+    pub(super) rebalanced: Vec<(Place, bool)>,
+    pub(super) is_joined: bool,
+    /// An assignment, possibly empty, has not been reported yet.
+    pub(super) was_assigned: bool,
+    /// When partitions were revoked, until the next assignment.
+    pub(super) revoked_at: Option<Instant>,
+    /// The latest error of the consumer.
+    pub(super) error: Option<(Instant, String)>,
+    /// The consumer must be replaced.
+    pub(super) is_spent: bool,
+    /// What the database has committed for our partitions.
+    pub(super) checkpoints: BTreeMap<Place, Checkpoint>,
+    /// Those that the consumer group does not have yet.
+    pub(super) uncommitted: BTreeSet<Place>,
+    has_logged_missing_topic: bool,
 }
 
-pub(super) fn offsets_of(list: &TopicPartitionList) -> Offsets {
-    let offset = |at: &TopicPartitionListElem<'_>| match at.offset() {
-        Offset::Offset(offset) => Some(offset),
-        _ => None,
-    };
-    let all = list.elements();
-    all.iter().map(|at| (place_of(at), offset(at))).collect()
+/// The absolute offsets in a list. A client's own lists refer to the client, which waits for them when it
+/// closes, so none is kept.
+pub(super) fn offsets_of(list: &TopicPartitionList) -> BTreeMap<Place, i64> {
+    let offsets = list
+        .elements()
+        .into_iter()
+        .filter_map(|at| match at.offset() {
+            Offset::Offset(offset) => Some((place_of(&at), offset)),
+            _ => None,
+        });
+    offsets.collect()
 }
 
 pub(super) fn place_of(at: &TopicPartitionListElem<'_>) -> Place {
     (at.topic().to_owned(), at.partition())
 }
 
+/// Commits checkpoints with their marks.
+pub(super) fn commit<'c>(
+    consumer: &BaseConsumer<Membership>,
+    checkpoints: impl Iterator<Item = (&'c Place, &'c Checkpoint)>,
+    mode: CommitMode,
+) -> KafkaResult<()> {
+    let mut list = TopicPartitionList::new();
+    for ((topic, partition), checkpoint) in checkpoints {
+        let mut at = list.add_partition(topic, *partition);
+        at.set_offset(Offset::Offset(checkpoint.position.next))?;
+        at.set_metadata(checkpoint.mark());
+    }
+    match list.count() {
+        0 => Ok(()),
+        _ => consumer.commit(&list, mode),
+    }
+}
+
 impl Membership {
-    /// Offsets as the client stores them, each with its trail. The client's own lists refer to the client,
-    /// which waits for them to go when it ends.
-    pub(super) fn list(&self, offsets: &Offsets) -> TopicPartitionList {
-        let trails = self.trails();
-        let mut list = TopicPartitionList::new();
-        for (place, offset) in offsets {
-            let Some(offset) = *offset else { continue };
-            let mut stored = list.add_partition(&place.0, place.1);
-            // None that we were given is refused.
-            let _ = stored.set_offset(Offset::Offset(offset));
-            if let Some(trail) = trails.get(place) {
-                stored.set_metadata(trail.to_string());
-            }
-        }
-        list
+    pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stores how far partitions were applied before somebody else has them.
-    pub(super) fn store_last(&self, consumer: &BaseConsumer<Self>, offsets: &Offsets) {
-        if offsets.values().any(Option::is_some)
-            && let Err(error) = consumer.commit(&self.list(offsets), CommitMode::Sync)
-        {
-            // Whoever has them by now meets what we applied, in the inbox.
-            tracing::info!("the last offsets were not stored: {error}");
+    /// Commits what is new, asynchronously. The client awaits the response before it rejoins or leaves.
+    pub(super) fn flush(&self, consumer: &BaseConsumer<Self>) {
+        let mut notes = self.notes();
+        let new = notes
+            .uncommitted
+            .iter()
+            .filter_map(|place| notes.checkpoints.get_key_value(place));
+        if commit(consumer, new, CommitMode::Async).is_ok() {
+            notes.uncommitted.clear();
         }
     }
 
-    pub(super) fn trails(&self) -> MutexGuard<'_, BTreeMap<Place, Trail>> {
-        self.trails.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Partitions begin paused, and the task seeks to the stored offset. The placeholder must be absolute:
+    /// librdkafka repeats the lookup of a logical offset that a seek has outdated, and that undoes the seek.
+    fn assign(
+        &self,
+        consumer: &BaseConsumer<Self>,
+        partitions: &mut TopicPartitionList,
+    ) -> KafkaResult<()> {
+        info!(partitions = partitions.count(), "partitions assigned");
+        self.door.opened();
+        partitions.set_all_offsets(Offset::Offset(0))?;
+        // This reaches only partitions that the client knows already.
+        consumer.pause(&partitions.clone())?;
+        match consumer.rebalance_protocol() {
+            RebalanceProtocol::Cooperative => consumer.incremental_assign(partitions),
+            _ => consumer.assign(partitions),
+        }?;
+        consumer.pause(partitions)
     }
 
-    pub(super) fn unanswered(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.unanswered
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn held(&self) -> MutexGuard<'_, BTreeMap<Place, i64>> {
-        self.in_hand.lock().unwrap_or_else(PoisonError::into_inner)
+    fn revoke(
+        &self,
+        consumer: &BaseConsumer<Self>,
+        partitions: &TopicPartitionList,
+    ) -> KafkaResult<()> {
+        info!(partitions = partitions.count(), "partitions revoked");
+        self.flush(consumer);
+        match consumer.rebalance_protocol() {
+            RebalanceProtocol::Cooperative => consumer.incremental_unassign(partitions),
+            _ => consumer.unassign(),
+        }
     }
 }
 
 impl ClientContext for Membership {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        // Also told at each first start, as no warning.
-        if facility == "OFFSET" && matches!(level, RDKafkaLogLevel::Warning) {
-            tracing::warn!(
-                "kafka no longer has what comes next, so events may be missing in the read model: {message}"
-            );
-        }
         self.log.log(level, facility, message);
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        match code_of(&error) {
-            // It often comes with its first event.
-            Code::UnknownTopicOrPartition | Code::UnknownTopic => {
-                if !self.misses_topic.swap(true, Ordering::AcqRel) {
-                    tracing::info!("waiting for a topic: {reason}");
-                }
+        let code = code_of(&error);
+        // A topic is often created by its first event.
+        if matches!(
+            code,
+            Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition
+        ) {
+            if !std::mem::replace(&mut self.notes().has_logged_missing_topic, true) {
+                info!("waiting for a topic: {reason}");
             }
-            _ => self.log.error(error, reason),
+            return;
+        }
+        // The text of an authentication error may quote a token endpoint's response.
+        let text = match code {
+            Code::Authentication => error.to_string(),
+            _ => reason.to_owned(),
+        };
+        self.notes().error = Some((Instant::now(), text));
+        // The task finds out why an offset is out of range, and reports that.
+        if code != Code::AutoOffsetReset {
+            self.log.error(error, reason);
         }
     }
 }
@@ -149,39 +170,41 @@ impl Rebootstraps for Membership {
 }
 
 impl ConsumerContext for Membership {
-    fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
-        match rebalance {
-            Rebalance::Assign(partitions) => {
-                self.door.opened();
-                self.assignments.fetch_add(1, Ordering::AcqRel);
-                *self.unanswered() = None;
-                tracing::info!(partitions = partitions.count(), "got partitions");
-            }
-            Rebalance::Revoke(partitions) => {
-                tracing::info!(partitions = partitions.count(), "gives partitions up");
-                let places = partitions.elements();
-                let places: Vec<Place> = places.iter().map(place_of).collect();
-                let mut offsets = applied(consumer);
-                offsets.retain(|place, offset| places.contains(place) && offset.is_some());
-                if !self.is_leaving.load(Ordering::Acquire) {
-                    self.store_last(consumer, &offsets);
-                }
-                if self.is_paused.load(Ordering::Acquire) {
-                    self.spent.store(true, Ordering::Release);
-                }
-                self.held().retain(|place, _| !places.contains(place));
-                self.trails().retain(|place, _| !places.contains(place));
-                self.gave_up.store(true, Ordering::Release);
-                *self.unanswered() = Some(Instant::now());
-            }
-            Rebalance::Error(error) => tracing::debug!("rebalance: {error}"),
+    fn rebalance(
+        &self,
+        consumer: &BaseConsumer<Self>,
+        event: RDKafkaRespErr,
+        partitions: &mut TopicPartitionList,
+    ) {
+        let assigned = event == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS;
+        let done = match assigned {
+            true => self.assign(consumer, partitions),
+            false => self.revoke(consumer, partitions),
+        };
+        let mut notes = self.notes();
+        for place in partitions.elements().iter().map(place_of) {
+            notes.checkpoints.remove(&place);
+            notes.rebalanced.push((place, assigned));
+        }
+        notes.is_joined = assigned;
+        notes.was_assigned |= assigned;
+        notes.revoked_at = (!assigned).then(Instant::now);
+        notes.error.take_if(|_| assigned);
+        if let Err(error) = done {
+            info!("rebalance failed; rejoining the consumer group: {error}");
+            notes.is_spent = true;
         }
     }
 
-    fn commit_callback(&self, result: KafkaResult<()>, _: &TopicPartitionList) {
-        match result {
+    fn commit_callback(&self, result: KafkaResult<()>, offsets: &TopicPartitionList) {
+        let offsets = offsets.elements();
+        match result.and_then(|()| offsets.iter().try_for_each(|at| at.error())) {
             Ok(()) => self.log.trouble().clear(),
-            Err(error) => tracing::info!("offsets were not stored, the next are soon: {error}"),
+            Err(error) => {
+                info!("offset commit failed and will be retried: {error}");
+                let notes = &mut *self.notes();
+                notes.uncommitted.extend(notes.checkpoints.keys().cloned());
+            }
         }
     }
 }

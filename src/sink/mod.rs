@@ -1,26 +1,32 @@
 //! From Kafka to a read model in Postgres: each event's effect once.
 //!
-//! The inbox, the effect and nothing else are in one transaction of the database; Kafka's offset only
-//! follows. Whatever comes again, after a crash or from a member that had a partition before, is known
-//! to the inbox by then.
+//! Offsets, inbox rows and effects are written in one transaction. The consumer group has only a copy of
+//! the offsets, and the inbox recognises events that were published twice.
 //!
-//! `member` is the loop; `group` hands it records, `event` reads them, `read_model` applies them,
-//! `letters` keeps what is refused.
+//! `task` is the loop. `position` decides where a partition resumes, `assignment` buffers its records,
+//! `event` decodes them, `read_model` applies them, and `letters` keeps the rejected ones.
 
 mod access;
+mod assignment;
+mod bisector;
+mod check;
 mod dlq;
 mod event;
 mod group;
+mod inbox;
 mod letters;
-mod member;
 mod membership;
 mod offsets;
+mod position;
+mod progress;
 mod read_model;
+mod resume;
 mod retention;
+mod store;
 mod survey;
+mod task;
 mod topics;
 mod trail;
-mod tries;
 mod upkeep;
 
 use std::pin::pin;
@@ -35,15 +41,34 @@ use crate::control::Control;
 use crate::error::Failure;
 use crate::observability::{About, Direction, State, Telemetry};
 use access::Access;
+pub(crate) use check::check;
 pub(crate) use dlq::{SinkLetter, discard, letters, replay};
-use member::Member;
 pub(crate) use offsets::{
-    reset as reset_offsets, set as set_offsets, show as show_offsets, standing,
+    Standing, reset as reset_offsets, set as set_offsets, show as show_offsets, standing,
 };
-pub(crate) use read_model::question;
+use progress::Progress;
 pub(crate) use retention::memory;
-pub(crate) use survey::Standing;
-use upkeep::{Progress, Upkeep};
+use survey::SharedSurvey;
+use task::Task;
+use upkeep::Upkeep;
+
+/// What the tasks of a sink and its background jobs share.
+#[derive(Clone)]
+struct Context {
+    worker: Arc<Worker>,
+    sink: Arc<SinkConnector>,
+    access: Access,
+    survey: SharedSurvey,
+    telemetry: Telemetry,
+    control: Control,
+}
+
+impl Context {
+    /// Reloads credentials and addresses. Returns whether they have changed.
+    fn refresh(&mut self) -> bool {
+        self.access.refresh(&mut self.sink)
+    }
+}
 
 /// What is known of `connector` before it runs.
 pub(crate) fn about(connector: &SinkConnector) -> About {
@@ -69,23 +94,23 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     telemetry.state(State::Starting);
     let control = control.child();
-    let progress = Progress::default();
-    let access = Access::new(definition, &connector);
+    let context = Context {
+        worker: Arc::clone(&worker),
+        access: Access::new(definition, &connector),
+        sink: Arc::clone(&connector),
+        survey: SharedSurvey::default(),
+        telemetry: telemetry.clone(),
+        control: control.clone(),
+    };
+    let progress: Vec<_> = (0..connector.tasks).map(|_| Progress::default()).collect();
     let mut members = JoinSet::new();
-    for number in 0..connector.tasks {
-        let member = Member::new(
-            Arc::clone(&worker),
-            (Arc::clone(&connector), access.clone()),
-            number,
-            telemetry.clone(),
-            control.clone(),
-            progress.clone(),
-        )?;
+    for (number, progress) in progress.iter().enumerate() {
+        let task = Task::new(context.clone(), number, progress.clone())?;
         let span = Span::current();
-        members.spawn_blocking(move || span.in_scope(|| member.run()));
+        members.spawn_blocking(move || span.in_scope(|| task.run()));
     }
-    let errors = connector.errors.clone();
-    let mut upkeep = pin!(Upkeep::new(connector, access, progress, telemetry.clone()).run());
+    let mut cleanup = pin!(retention::run(context.clone()));
+    let mut upkeep = pin!(Upkeep::new(context, progress).run());
     // A group whose brokers are away cannot be left, and holds up no stop.
     let mut overdue = pin!(async {
         control.stop.cancelled().await;
@@ -101,9 +126,10 @@ pub(crate) async fn run(
                 }
                 None => break,
             },
-            failure = &mut upkeep, if outcome.is_ok() => Err(failure),
+            never = &mut upkeep => match never {},
+            failure = &mut cleanup, if outcome.is_ok() => Err(failure),
             () = &mut overdue => {
-                info!("leaving without a word to the group: no broker answers in time");
+                info!("shutdown timed out; stopping without leaving the consumer group");
                 break;
             }
         };
@@ -123,7 +149,7 @@ pub(crate) async fn run(
         }
         Err(failure) => {
             telemetry.error(failure.class());
-            telemetry.failed(failure.class(), errors.explain(failure));
+            telemetry.failed(failure.class(), connector.errors.explain(failure));
         }
     }
     outcome

@@ -1,15 +1,47 @@
-//! `walpost offsets` for a sink: what its group has stored, and how to begin anew.
+//! `walpost offsets` and the REST API for a sink: show, set and reset.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use rdkafka::topic_partition_list::Offset;
 
-use super::membership::Offsets;
-use super::survey::{Standing, Survey};
-use crate::config::SinkConnector;
+use super::position::{self, Commit, Place};
+use super::store::{self, Stored};
+use super::survey::Survey;
+use super::trail::Evidence;
+use crate::config::{SinkConnector, Versions};
 use crate::error::Failure;
 use crate::kafka::Admin;
-use crate::postgres::{Session, literal};
+use crate::postgres::{Transactional, literal};
+
+/// After this time without the database, the consumer group's copy of the offsets is shown.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The next offset of each partition; `None` is its beginning.
+pub(crate) type Offsets = BTreeMap<Place, Option<i64>>;
+
+/// How far a partition is applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Standing {
+    pub(crate) topic: String,
+    pub(crate) partition: i32,
+    /// The next record to apply; `None` when nothing is stored.
+    pub(crate) next: Option<i64>,
+    /// The log start offset.
+    first: i64,
+    /// The high watermark.
+    pub(crate) end: i64,
+}
+
+impl Standing {
+    /// How many records are left to apply, not counting deleted ones.
+    pub(crate) fn lag(&self) -> u64 {
+        (self.end - self.next.unwrap_or(0).max(self.first))
+            .max(0)
+            .unsigned_abs()
+    }
+}
 
 /// Each partition with its stored offset, its end, and how many records are between them.
 ///
@@ -31,27 +63,59 @@ pub(crate) async fn show(sink: &SinkConnector) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// How the group stands with every partition that there is.
+/// Where the sink resumes in each existing partition.
 pub(crate) async fn standing(sink: &SinkConnector) -> Result<Vec<Standing>, Failure> {
-    Survey::ask(sink, Survey::look_at_all).await
+    let read = async {
+        Stored::read(
+            &Transactional::connect(&sink.database, "offsets").await?,
+            sink,
+        )
+        .await
+    };
+    let stored = tokio::time::timeout(DATABASE_TIMEOUT, read)
+        .await
+        .ok()
+        .and_then(Result::ok);
+    let logs = Survey::new(sink)?.once(sink, Survey::all_logs).await?;
+    let all = logs.into_iter().map(|(place, log)| {
+        let row = stored
+            .as_ref()
+            .map(|stored| stored.get(&place))
+            .transpose()?;
+        let next = match (&log.commit, row) {
+            (Some(Commit::Marked(mark)), Some(None)) => Some(mark.start.offset),
+            (Some(Commit::Marked(_)) | None, Some(Some(row))) => Some(
+                position::resume(Some(&row), &log, &Evidence::default())
+                    .0
+                    .position
+                    .next,
+            ),
+            (commit, _) => commit.as_ref().map(Commit::offset),
+        };
+        Ok(Standing {
+            topic: place.0,
+            partition: place.1,
+            next,
+            first: log.first,
+            end: log.end,
+        })
+    });
+    all.collect()
 }
 
-/// Has the next start go on at these offsets; `None` is the first that a partition still has. The inbox keeps
-/// what it knows, so going back alone repeats nothing.
+/// Commits offsets without a mark, so that the next start adopts them. The inbox keeps its rows, so a
+/// rewind alone applies nothing twice.
 ///
 /// # Errors
 /// The group has members, a partition has no such offset, or Kafka cannot be reached.
 pub(crate) async fn set(sink: &SinkConnector, offsets: Offsets) -> Result<(), Failure> {
     deserted(sink, "set").await?;
     let setting = move |survey: &Survey, sink: &SinkConnector| {
-        let partitions = survey.look_at_all(sink)?;
+        let logs = survey.all_logs(sink)?;
         let known = offsets.into_iter().map(|((topic, partition), offset)| {
-            let mut all = partitions.iter();
-            let at = all.find(|at| (&at.topic, at.partition) == (&topic, partition));
-            let offset = at.and_then(|at| match offset {
-                None => Some(at.first),
-                Some(offset) => (0..=at.end).contains(&offset).then_some(offset),
-            });
+            let offset = offset.unwrap_or(0);
+            let log = logs.get(&(topic.clone(), partition));
+            let offset = log.filter(|log| (0..=log.end).contains(&offset)).map(|log| offset.max(log.first));
             let offset = offset.ok_or_else(|| {
                 Failure::config(format!(
                     "set the offsets of {}: it reads no such offset of topic {topic:?}, partition {partition}",
@@ -60,9 +124,9 @@ pub(crate) async fn set(sink: &SinkConnector, offsets: Offsets) -> Result<(), Fa
             })?;
             Ok(((topic, partition), Offset::Offset(offset)))
         });
-        survey.store(&known.collect::<Result<_, Failure>>()?)
+        survey.commit(&known.collect::<Result<_, Failure>>()?)
     };
-    Survey::ask(sink, setting).await
+    Survey::new(sink)?.once(sink, setting).await
 }
 
 /// A group without members, whose offsets nobody else changes.
@@ -79,25 +143,35 @@ async fn deserted(sink: &SinkConnector, verb: &str) -> Result<Admin, Failure> {
     )))
 }
 
-/// Has the next start apply everything that the topics still have. The inbox forgets first: an old offset
-/// alone would only repeat what it knows.
+/// Deletes the sink's offsets and inbox rows, so that the next start applies everything again.
 ///
 /// # Errors
 /// The group has members, or Postgres or Kafka cannot be reached.
 pub(crate) async fn reset(sink: &SinkConnector) -> Result<String, Failure> {
     let (group, admin) = (sink.group(), deserted(sink, "reset").await?);
-    let consumer = literal(&sink.name);
-    let session = Session::connect(&sink.database, "offsets").await?;
-    let forget = format!(
-        "BEGIN; DELETE FROM inbox WHERE consumer = {consumer}; \
-         DELETE FROM inbox_waiting WHERE consumer = {consumer}; \
-         DELETE FROM inbox_aggregate WHERE consumer = {consumer}; COMMIT"
+    const ATTEMPT: &str = "delete the sink's inbox rows";
+    let (consumer, offsets) = (literal(&sink.name), store::consumer(sink));
+    let db = Transactional::connect(&sink.database, "offsets").await?;
+    let mut delete = format!(
+        "DELETE FROM inbox WHERE consumer = {offsets}; \
+         WITH deleted AS (DELETE FROM inbox WHERE consumer = {consumer} RETURNING 1) SELECT count(*) FROM deleted;"
     );
-    session.run("empty the inbox", &forget).await?;
-    admin.forget_group(group).await?;
+    for table in ["inbox_waiting", "inbox_aggregate"] {
+        // A sink without versions may have privileges on `inbox` alone.
+        let allowed = format!("SELECT WHERE has_table_privilege('{table}', 'DELETE')");
+        if sink.versions != Versions::None || !db.rows(ATTEMPT, &allowed).await?.is_empty() {
+            let _ = write!(delete, "DELETE FROM {table} WHERE consumer = {consumer};");
+        }
+    }
+    let deleted = db.transact(db.session().row(ATTEMPT, &delete)).await?;
+    let forgotten = admin.forget_group(group).await;
+    forgotten.map_err(|failure| {
+        failure.within("the inbox rows are deleted, but the consumer group is not")
+    })?;
     Ok(format!(
-        "group {group:?} has no offsets any more, and the inbox no event of {:?}; the next start applies \
-         everything that the topics still have\n",
+        "deleted the offsets of consumer group {group:?} and {} inbox rows of {:?}; the next start applies \
+         every event still in the topics again (unless auto.offset.reset=latest), so empty the read model first\n",
+        deleted.get(0).unwrap_or_default(),
         sink.name
     ))
 }

@@ -1,440 +1,363 @@
-//! One transaction for events of one partition: the inbox says which of them to apply, and the
-//! operator's statement applies them.
+//! One transaction: the offsets advance, the inbox selects the events to apply, and `apply.statement`
+//! applies them. On a direct connection that is one round trip, and the commit another.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use tokio_postgres::Row;
 use tracing::info;
 
 use super::event::Event;
-use super::membership::Place;
-use super::trail::Mark;
-use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
+use super::inbox::{self, ATTEMPT};
+use super::store::{Changes, OffsetWriter};
+use crate::config::{SinkConnector, Versions};
 use crate::error::{Class, Failure};
-use crate::postgres::{Prepared, Session, WRITE, is_refusal, literal, number};
+use crate::postgres::{Query, Transactional, is_refusal, sqlstate};
 
-/// How long the server bears with us between two statements of a transaction. A frozen process would
-/// otherwise keep its successor from the partition for ever.
-const SETTINGS: &str = "SET idle_in_transaction_session_timeout = '10s'";
+/// The statement timeout is meant for one event. So after a transaction that used more than this part of
+/// it, each event gets a statement of its own.
+const TIMEOUT_PART: u32 = 8;
 
-/// Each statement sees what was committed before it.
-const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE";
-
-/// Events that took longer to apply are followed by some that are applied one by one: how long a statement
-/// may take is meant for one event's.
-const QUICK: Duration = Duration::from_millis(250);
-
-/// A session with the read model's database.
+/// A connection to the read model's database.
 pub(super) struct ReadModel {
-    session: Session,
-    consumer: String,
-    /// Which events of a batch to apply now.
-    accept: Prepared,
-    /// Whether it is told of aggregates and their versions.
-    versioned: bool,
-    /// How many of them wait for an earlier version.
-    waiting: Option<Prepared>,
-    apply: Prepared,
-    /// What `apply` asks for.
-    parameters: Vec<Parameter>,
-    /// `accept` and `apply` in one, which costs the server half; where it lets us.
-    both: Option<Prepared>,
-    /// Whether to use it next: the events before took little time, and none was refused.
+    db: Transactional,
+    sink: SinkConnector,
+    offsets: OffsetWriter,
+    accept: Query,
+    apply: Query,
+    /// `accept` and `apply` in one statement, where a temporary function is possible.
+    combined: Option<Query>,
+    /// Whether to use it next: the last transaction was quick and had no error.
     is_quick: AtomicBool,
-    begin: Prepared,
-    /// Waits for whoever had the partition before, and may still be at it.
-    turn: Prepared,
-    commit: Prepared,
-}
-
-/// An event as the inbox is asked about it.
-#[derive(Serialize)]
-struct Asked<'e> {
-    id: &'e str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'e str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<i64>,
-    event: Content<'e>,
-    /// Aggregate and version, where only the operator's statement asks for them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    besides: Option<(Option<&'e str>, Option<&'e str>)>,
-}
-
-/// What may not change under an event's id, and all that the inbox keeps of one that waits.
-#[derive(Serialize, Deserialize)]
-struct Content<'e> {
-    #[serde(
-        borrow,
-        rename = "type",
-        default,
-        skip_serializing_if = "Option::is_none"
-    )]
-    event_type: Option<Cow<'e, str>>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    payload: Option<&'e RawValue>,
 }
 
 /// An event to apply now.
 struct Due<'e> {
     /// Which event of the batch it is, or was released by.
-    place: usize,
+    index: usize,
     /// It had waited for an earlier version.
     waited: bool,
     event: Cow<'e, Event<'e>>,
 }
 
 /// What a transaction did.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct Applied {
-    /// Events that took effect, with those that had waited.
-    pub(super) events: u64,
-    /// Which events of the batch took effect as they came.
-    pub(super) at_once: Vec<usize>,
-    /// Events that had taken effect before, or came too late to.
-    pub(super) repetitions: u64,
-    /// When the transaction began, as in [`Mark`].
-    pub(super) began: i64,
+    /// For each effect, the event of the batch that had or released it, and whether it had waited.
+    pub(super) effects: Vec<(usize, bool)>,
+    /// Events that were applied before, or are outdated.
+    pub(super) duplicates: u64,
 }
 
 /// Why nothing was applied.
-pub(super) struct Refusal {
+pub(super) struct Rejection {
     pub(super) failure: Failure,
-    /// Which event of the batch is to blame, where one is and it is known.
-    pub(super) place: Option<usize>,
-    /// To blame is an event that had waited, and was released by that one.
+    /// Which event of the batch is to blame, if that is known.
+    pub(super) index: Option<usize>,
+    /// To blame is this event, which had waited and was released by that one.
     pub(super) waited: Option<Box<Event<'static>>>,
 }
 
-impl From<Failure> for Refusal {
+impl From<Failure> for Box<Rejection> {
     fn from(failure: Failure) -> Self {
-        Self {
+        Self::new(Rejection {
             failure,
-            place: None,
+            index: None,
             waited: None,
-        }
+        })
+    }
+}
+
+/// The cause of a failure after which the partitions are resolved again, without an error being reported.
+#[derive(Debug, thiserror::Error)]
+#[error("they were changed by another task or a restore")]
+pub(super) struct Fenced;
+
+impl Fenced {
+    pub(super) fn failure() -> Failure {
+        Failure::retriable("the stored offsets are not the expected ones").caused_by(Self)
     }
 }
 
 impl ReadModel {
-    /// Connects, and has the server read all statements.
+    /// Connects, and has the server validate the statements.
     pub(super) async fn open(sink: &SinkConnector) -> Result<Self, Failure> {
-        let session = Session::connect(&sink.database, &format!("sink {}", sink.name)).await?;
-        // What the server works on when the time is over would keep its locks.
-        let settings = format!(
-            "{SETTINGS}; {WRITE}; SET statement_timeout = {}",
-            sink.database.query_timeout.as_millis()
-        );
-        session.run("fix the session's settings", &settings).await?;
-        let prepare = async |attempt: &str, statement: &Statement| {
-            let prepared = session.prepare(attempt, statement).await?;
-            Ok::<_, Failure>(prepared.for_events())
-        };
-        let bare = |sql: &str| Statement {
-            sql: sql.to_owned(),
-            parameters: Vec::new(),
-        };
-        let turn = Statement {
-            sql: "SELECT (extract(epoch FROM now()) * 1000000)::bigint, \
-                  pg_advisory_xact_lock(hashtextextended($1, 0))"
-                .to_owned(),
-            parameters: vec![Parameter {
-                name: "partition",
-                sql_type: SqlType::Text,
-            }],
-        };
-        let accept = prepare(INBOX, &question(sink)).await?;
-        let apply = prepare("apply.statement", &sink.statement).await?;
-        let both = match session.define("apply", &sink.statement).await {
-            Ok(()) => Some(prepare("apply.statement", &both(sink)).await?),
-            Err(failure) if is_refusal(&failure) => {
-                info!("events are applied one by one, which is slower than together: {failure}");
-                None
+        let db = Transactional::connect(&sink.database, &format!("sink {}", sink.name)).await?;
+        let accept = db.validate(ATTEMPT, &inbox::accept(sink)).await?;
+        let apply = db.validate("apply.statement", &sink.statement).await?;
+        let mut combined = None;
+        if db.is_pooled() {
+            info!(
+                "connected through a pooler or proxy; events are applied one by one, which is slower"
+            );
+        } else {
+            match db
+                .transact(db.session().define("apply", &sink.statement))
+                .await
+            {
+                Ok(()) => {
+                    combined = Some(
+                        db.prepare("apply.statement", &inbox::accept_and_apply(sink))
+                            .await?,
+                    )
+                }
+                Err(failure) if is_refusal(&failure) => {
+                    info!("events are applied one by one, which is slower: {failure}")
+                }
+                Err(failure) => return Err(failure),
             }
-            Err(failure) => return Err(failure),
-        };
+        }
         Ok(Self {
-            both,
+            offsets: OffsetWriter::prepare(&db, sink).await?,
+            sink: sink.clone(),
             is_quick: AtomicBool::new(false),
+            db,
             accept,
-            versioned: sink.versions != Versions::None,
-            waiting: match sink.versions {
-                Versions::Delta => Some(prepare(INBOX, &waiting(sink)).await?),
-                Versions::None | Versions::Snapshot => None,
-            },
             apply,
-            parameters: sink.statement.parameters.clone(),
-            begin: prepare("begin a transaction", &bare(BEGIN)).await?,
-            turn: prepare("wait for a partition's turn", &turn).await?,
-            commit: prepare("commit", &bare("COMMIT")).await?,
-            consumer: sink.name.clone(),
-            session,
+            combined,
         })
     }
 
-    /// Whether the connection is gone. Nobody looks after it while the task's runtime stands still, as it does
-    /// between transactions, so this gives it a moment.
+    pub(super) fn db(&self) -> &Transactional {
+        &self.db
+    }
+
+    /// Whether the connection is gone. The task's runtime does not run between transactions, so this gives
+    /// the driver time to notice.
     pub(super) async fn has_ended(&self) -> bool {
         tokio::time::sleep(Duration::from_millis(1)).await;
-        self.session.is_closed()
+        self.db.session().is_closed()
     }
 
-    /// Which of these times the inbox knows as the beginning of a transaction.
-    pub(super) async fn knows(
-        &self,
-        marks: impl Iterator<Item = &Mark>,
-    ) -> Result<Vec<i64>, Failure> {
-        let began: Vec<String> = marks.map(|mark| mark.began.to_string()).collect();
-        let question = format!(
-            "SELECT began FROM unnest('{{{}}}'::bigint[]) AS began WHERE EXISTS (SELECT FROM inbox \
-             WHERE consumer = {} AND applied_at = timestamptz 'epoch' + began * interval '1 microsecond')",
-            began.join(","),
-            literal(&self.consumer)
-        );
-        let rows = self.session.rows(INBOX, &question).await?;
-        let known = rows
-            .iter()
-            .map(|row| number(INBOX, row.get(0).unwrap_or_default()));
-        known.collect()
+    /// Writes offsets alone. Returns `false`, and changes nothing, if one is not as expected.
+    pub(super) async fn store(&self, changes: &Changes) -> Result<bool, Failure> {
+        match self.db.begin(self.offsets.write(changes)).await?? {
+            true => self.db.commit().await.map(|()| true),
+            false => self.db.rollback().await.map(|()| false),
+        }
     }
 
-    /// Applies events in one transaction, less those that took effect before. Those `aside` no longer
-    /// wait. The session is of no more use after a failure that is nobody's fault.
+    /// Writes offsets and applies the new ones of `events`, atomically. The events in `removed` no longer
+    /// wait. The connection stays usable after poison and after [`Fenced`].
     pub(super) async fn apply(
         &self,
-        partition: &Place,
-        events: &[Event<'_>],
-        aside: &[Event<'static>],
-    ) -> Result<Applied, Refusal> {
-        let mut applied = self.transaction(partition, events, aside).await;
-        if let Err(refusal) = &applied
-            && self.is_quick.swap(false, Ordering::Relaxed)
-            && is_refusal(&refusal.failure)
-            && self.session.run("roll back", "ROLLBACK").await.is_ok()
-        {
-            // One by one they tell which of them it was.
-            applied = self.transaction(partition, events, aside).await;
+        changes: &Changes,
+        events: &[&Event<'_>],
+        removed: &[Event<'static>],
+    ) -> Result<Applied, Box<Rejection>> {
+        let mut combined = self
+            .combined
+            .as_ref()
+            .filter(|_| self.is_quick.swap(false, Ordering::Relaxed));
+        #[cfg(feature = "sabotage")]
+        combined.take_if(|_| crate::sabotage::is("split"));
+        loop {
+            let began = Instant::now();
+            let rejection = match self.transaction(combined, changes, events, removed).await {
+                Ok(applied) => {
+                    let timeout = self.sink.database.query_timeout;
+                    let is_quick = timeout.is_zero() || began.elapsed() < timeout / TIMEOUT_PART;
+                    self.is_quick.store(is_quick, Ordering::Relaxed);
+                    return Ok(applied);
+                }
+                Err(rejection) => rejection,
+            };
+            let failure = &rejection.failure;
+            if failure.class() == Class::Poison || failure.is_caused_by::<Fenced>() {
+                self.db.rollback().await?;
+            } else if !is_refusal(failure) || self.db.rollback().await.is_err() {
+                return Err(rejection);
+            }
+            // One by one, the server shows which event it rejects.
+            if combined.take().is_none() || !is_refusal(failure) {
+                return Err(rejection);
+            }
         }
-        if let Err(refusal) = &applied
-            && refusal.failure.class() == Class::Poison
-        {
-            self.session.run("roll back", "ROLLBACK").await?;
-        }
-        applied
     }
 
     async fn transaction(
         &self,
-        (topic, partition): &Place,
-        events: &[Event<'_>],
-        aside: &[Event<'static>],
-    ) -> Result<Applied, Refusal> {
-        let turn = format!("{} {topic} {partition}", self.consumer);
-        let turn = [Some(turn.as_str())];
-        let (_, turn) = tokio::try_join!(biased; self.begin.run(&[]), self.turn.rows(&turn))?;
-        let turn = turn.first();
-        let turn = turn.ok_or_else(|| Failure::internal("begin a transaction"))?;
-        for event in aside {
-            self.session.run(INBOX, &self.forget(event)).await?;
-        }
-        let asked = self.asked(events)?;
-        let began = Instant::now();
-        let both = self.both.as_ref();
-        let both = both.filter(|_| self.is_quick.load(Ordering::Relaxed));
-        #[cfg(feature = "sabotage")]
-        let both = both.filter(|_| !crate::sabotage::is("split"));
-        let rows = match both {
-            Some(both) => both.rows(&[Some(&asked), Some(topic)]).await?,
-            None => self.accept.rows(&[Some(&asked)]).await?,
+        combined: Option<&Query>,
+        changes: &Changes,
+        events: &[&Event<'_>],
+        removed: &[Event<'static>],
+    ) -> Result<Applied, Box<Rejection>> {
+        let batch = inbox::batch(&self.sink, events)?;
+        let batch = [Some(batch.as_str())];
+        let pipeline = async {
+            tokio::join!(biased;
+                self.offsets.write(changes),
+                self.remove_waiting(removed),
+                self.adopt_legacy_ids(events),
+                combined.unwrap_or(&self.accept).rows(&batch),
+            )
         };
+        let (advanced, removed, adopted, rows) = self.db.begin(pipeline).await?;
+        if !advanced? {
+            return Err(Fenced::failure().into());
+        }
+        let rows = removed.and(adopted).and(rows).map_err(explain_collision)?;
         #[cfg(feature = "sabotage")]
         if crate::sabotage::is("split") {
-            self.session.run("split", "COMMIT; BEGIN").await?;
+            self.db.commit().await?;
+            self.db.begin(async {}).await?;
             if crate::sabotage::interrupts() {
                 return Err(Failure::retriable("the connection ended in between").into());
             }
         }
         let due = due(&rows, events)?;
-        let by_one = if both.is_none() { &due[..] } else { &[] };
-        let values = by_one.iter().map(|due| self.values(&due.event));
-        for (due, answer) in by_one.iter().zip(self.apply.run_each(values).await) {
-            // The first refusal is the cause of all others.
-            answer.map_err(|failure| Refusal {
-                failure,
-                place: Some(due.place),
-                waited: due.waited.then(|| Box::new(due.event.owned())),
-            })?;
+        if combined.is_none() {
+            self.apply_each(&due).await?;
         }
-        self.is_quick
-            .store(began.elapsed() < QUICK, Ordering::Relaxed);
-        // One may have waited for a later one of the same batch.
-        let of_batch =
-            |due: &&Due<'_>| !due.waited || events.iter().any(|event| event.id == due.event.id);
-        let without = events
-            .len()
-            .saturating_sub(due.iter().filter(of_batch).count());
-        let waiting = match &self.waiting {
-            Some(waiting) if without > 0 => {
-                let rows = waiting.rows(&[Some(&asked)]).await?;
-                rows.first().map_or(0, |row| row.get::<_, i64>(0))
-            }
-            _ => 0,
+        // After an error in the count, COMMIT rolls back.
+        let (duplicates, committed) = match self.db.is_pooled() {
+            true => (self.duplicates(events, &due).await, self.db.commit().await),
+            false => tokio::join!(biased; self.duplicates(events, &due), self.db.commit()),
         };
-        self.commit.run(&[]).await?;
+        let duplicates = duplicates?;
+        committed?;
+        let effects = due.iter().map(|due| (due.index, due.waited)).collect();
         Ok(Applied {
-            events: due.len() as u64,
-            at_once: due
-                .iter()
-                .filter(|due| !due.waited)
-                .map(|due| due.place)
-                .collect(),
-            repetitions: (without as u64).saturating_sub(waiting.unsigned_abs()),
-            began: turn.get(0),
+            effects,
+            duplicates,
         })
     }
 
-    /// What `apply.statement` asks for.
-    fn values<'e>(&self, event: &'e Event<'_>) -> smallvec::SmallVec<[Option<&'e str>; 6]> {
-        let parameters = self.parameters.iter();
-        parameters
-            .map(|parameter| event.get(parameter.name))
-            .collect()
-    }
-
-    /// The batch as the inbox is asked about it, with the order of its events if that matters.
-    fn asked<'e>(&self, events: &'e [Event<'_>]) -> Result<String, Failure> {
-        let unreadable = |error| Failure::internal("ask the inbox about a batch").caused_by(error);
-        let given = |name: &str, event: &'e Event<'_>| {
-            let mut parameters = self.parameters.iter();
-            event.get(parameters.find(|parameter| parameter.name == name)?.name)
-        };
-        let asked = events.iter().map(|event| {
-            let payload = event.payload.as_deref().map(serde_json::from_str);
-            let version = event.version.as_deref().filter(|_| self.versioned);
-            Ok(Asked {
-                id: &event.id,
-                key: event.key.as_deref().filter(|_| self.versioned),
-                version: version.and_then(|version| version.parse().ok()),
-                besides: (!self.versioned)
-                    .then_some((given("key", event), given("version", event))),
-                event: Content {
-                    event_type: event.event_type.as_deref().map(Cow::Borrowed),
-                    payload: payload.transpose()?,
-                },
-            })
+    async fn apply_each(&self, due: &[Due<'_>]) -> Result<(), Box<Rejection>> {
+        let values = due.iter().map(|due| {
+            let values = self
+                .sink
+                .statement
+                .parameters
+                .iter()
+                .map(|it| due.event.get(it.name));
+            values.collect::<smallvec::SmallVec<[_; 6]>>()
         });
-        let asked: Result<Vec<Asked<'_>>, serde_json::Error> = asked.collect();
-        let text = asked.and_then(|asked| serde_json::to_string(&asked));
-        text.map_err(unreadable)
+        for (due, result) in due.iter().zip(self.apply.run_each(values).await) {
+            // The first error causes all later ones.
+            result.map_err(|failure| Rejection {
+                failure,
+                index: Some(due.index),
+                waited: due
+                    .waited
+                    .then(|| Box::new(Event::clone(&due.event).into_owned())),
+            })?;
+        }
+        Ok(())
     }
 
-    /// Takes an event out of those that wait.
-    fn forget(&self, event: &Event<'_>) -> String {
-        format!(
-            "DELETE FROM inbox_waiting WHERE consumer = {} AND event_id = {} AND aggregate = {}",
-            literal(&self.consumer),
-            literal(&event.id),
-            literal(event.key.as_deref().unwrap_or_default()),
-        )
+    async fn remove_waiting(&self, events: &[Event<'_>]) -> Result<(), Failure> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        let sql: String = events
+            .iter()
+            .map(|event| inbox::remove_waiting(&self.sink, event))
+            .collect();
+        self.db.session().run(ATTEMPT, &sql).await
     }
-}
 
-/// What is attempted whenever the inbox is asked.
-const INBOX: &str = "ask the inbox, which sql/inbox.sql installs";
-
-/// What the inbox is asked about a batch. One row for each event to apply now, in order: which event of
-/// the batch it is or was released by and, if it had waited, all that there is of it.
-pub(crate) fn question(sink: &SinkConnector) -> Statement {
-    let snapshot = match sink.versions {
-        #[cfg(feature = "sabotage")]
-        Versions::Delta if crate::sabotage::is("leap") => ", true",
-        Versions::None | Versions::Delta => "",
-        Versions::Snapshot => ", true",
-    };
-    about_events(format!(
-        "SELECT place, event_id, version, event FROM inbox_accept_all({}, $1{snapshot})",
-        literal(&sink.name)
-    ))
-}
-
-/// As [`question`], and applies each event of the answer.
-fn both(sink: &SinkConnector) -> Statement {
-    let versioned = sink.versions != Versions::None;
-    let values = sink.statement.parameters.iter().map(|it| match it.name {
-        "id" => "event_id",
-        "key" if versioned => "asked ->> 'key'",
-        "key" => "asked -> 'besides' ->> 0",
-        "version" if versioned => "version",
-        "version" => "(asked -> 'besides' ->> 1)::bigint",
-        "type" => "content ->> 'type'",
-        "payload" => "content -> 'payload'",
-        _ => "$2",
-    });
-    let mut both = question(sink);
-    // OFFSET keeps the server from taking a batch apart once for each value.
-    both.sql = format!(
-        "SELECT due.*, pg_temp.apply({}) FROM ({}) AS due, \
-         LATERAL (SELECT $1 -> (place - 1)::int AS asked OFFSET 0) AS asked, \
-         LATERAL (SELECT coalesce(event::jsonb, asked -> 'event') AS content OFFSET 0) AS content",
-        values.collect::<Vec<_>>().join(", "),
-        both.sql
-    );
-    both.parameters.push(Parameter::new("topic", SqlType::Text));
-    both
-}
-
-/// How many events of a batch wait for an earlier version.
-fn waiting(sink: &SinkConnector) -> Statement {
-    about_events(format!(
-        "SELECT count(*) FROM jsonb_array_elements($1) AS batch (asked), \
-         LATERAL (SELECT FROM inbox_waiting w WHERE w.consumer = {} AND w.aggregate = asked ->> 'key' \
-         AND w.version = (asked ->> 'version')::bigint AND w.event_id = asked ->> 'id' OFFSET 0) AS waits",
-        literal(&sink.name)
-    ))
-}
-
-/// A statement whose one parameter is an array of [`Asked`].
-fn about_events(sql: String) -> Statement {
-    let events = Parameter {
-        name: "events",
-        sql_type: SqlType::Jsonb,
-    };
-    Statement {
-        sql,
-        parameters: vec![events],
+    async fn adopt_legacy_ids(&self, events: &[&Event<'_>]) -> Result<(), Failure> {
+        let renamed = events
+            .iter()
+            .copied()
+            .filter(|event| event.legacy_id.is_some());
+        if let Some(renamed) = inbox::identities(renamed) {
+            let adopt = self
+                .db
+                .unnamed(ATTEMPT, inbox::adopt_legacy_ids(&self.sink));
+            adopt.rows(&[Some(&renamed)]).await?;
+        }
+        Ok(())
     }
-}
 
-/// The events behind the inbox's answer.
-fn due<'e>(rows: &'e [Row], events: &'e [Event<'_>]) -> Result<Vec<Due<'e>>, Failure> {
-    let due = rows.iter().map(|row| {
-        let place = usize::try_from(row.get::<_, i64>(0) - 1).ok();
-        let known = place.and_then(|place| Some((place, events.get(place)?)));
-        let (place, asked) =
-            known.ok_or_else(|| Failure::internal("the inbox answered what it was not asked"))?;
-        let Some(content) = row.get::<_, Option<&str>>(3) else {
-            let event = Cow::Borrowed(asked);
-            return Ok(Due { place, waited: false, event });
-        };
-        let content: Content<'_> = serde_json::from_str(content).map_err(|_| {
-            Failure::config(
-                "an event in inbox_waiting was not written by a sink; each consumer needs a name of \
-                 its own",
+    /// How many events are neither applied now nor waiting.
+    async fn duplicates(&self, events: &[&Event<'_>], due: &[Due<'_>]) -> Result<u64, Failure> {
+        let mut rest: Vec<_> = events.iter().copied().map(Some).collect();
+        let mut released = HashSet::new();
+        for due in due {
+            match due.waited {
+                true => drop(released.insert(&*due.event.id)),
+                false => rest[due.index] = None,
+            }
+        }
+        // An event may have waited for a later one of the same batch.
+        let rest: Vec<_> = rest
+            .into_iter()
+            .flatten()
+            .filter(|it| !released.remove(&*it.id))
+            .collect();
+        let mut count = rest.len() as u64;
+        if self.sink.versions == Versions::Delta
+            && let Some(rest) = inbox::identities(rest.into_iter())
+        {
+            let waiting = self.db.unnamed(ATTEMPT, inbox::count_waiting(&self.sink));
+            for row in waiting.rows(&[Some(&rest)]).await? {
+                count = count.saturating_sub(row.get::<_, i64>(0).unsigned_abs());
+            }
+        }
+        Ok(count)
+    }
+
+    /// Waiting events that `inbox_repair` has made due or overtaken.
+    pub(super) async fn repaired(&self, topic: &str) -> Result<Vec<Event<'static>>, Failure> {
+        let rows = self.db.rows(ATTEMPT, &inbox::repaired(&self.sink)).await?;
+        let events = rows.iter().map(|row| {
+            let text = |index| row.get(index).unwrap_or_default();
+            inbox::waited(
+                topic,
+                text(0),
+                row.get(1),
+                Some(text(2).to_owned()),
+                text(3),
             )
-        })?;
-        let event = Event {
-            id: Cow::Borrowed(row.get(1)),
-            key: asked.key.as_deref().map(Cow::Borrowed),
-            event_type: content.event_type,
-            version: row.get::<_, Option<i64>>(2).map(|version| Cow::Owned(version.to_string())),
-            payload: content.payload.map(|payload| Cow::Borrowed(payload.get())),
-            topic: Cow::Borrowed(&asked.topic),
+            .map(Event::into_owned)
+        });
+        events.collect()
+    }
+}
+
+/// The inbox's own message is withheld like that of any function.
+fn explain_collision(failure: Failure) -> Failure {
+    match sqlstate(&failure) {
+        Some("WP001") => failure.within(
+            "id collision: the inbox has this id with another key or content, or this version with another id",
+        ),
+        _ => failure,
+    }
+}
+
+/// The events that the inbox's rows refer to.
+fn due<'e>(rows: &'e [Row], events: &[&'e Event<'_>]) -> Result<Vec<Due<'e>>, Failure> {
+    let due = rows.iter().map(|row| {
+        let index = usize::try_from(row.get::<_, i64>(0) - 1).unwrap_or(usize::MAX);
+        let event = *events
+            .get(index)
+            .ok_or_else(|| Failure::internal("the inbox returned an event outside the batch"))?;
+        let Some(content) = row.get::<_, Option<&str>>(3) else {
+            return Ok(Due {
+                index,
+                waited: false,
+                event: Cow::Borrowed(event),
+            });
         };
-        Ok(Due { place, waited: true, event: Cow::Owned(event) })
+        let version = row
+            .get::<_, Option<i64>>(2)
+            .map(|version| version.to_string());
+        let event = inbox::waited(
+            &event.topic,
+            row.get(1),
+            event.key.as_deref(),
+            version,
+            content,
+        )?;
+        Ok(Due {
+            index,
+            waited: true,
+            event: Cow::Owned(event),
+        })
     });
     due.collect()
 }

@@ -1,122 +1,226 @@
-//! How long events can come again, and so how long the inbox has to remember them.
+//! Inbox cleanup: a row outlives both the configured retention and the oldest record in the topics.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::topic_partition_list::Offset;
+use tracing::{debug, warn};
 
-use super::survey::Survey;
+use super::Context;
+use super::position::Place;
+use super::survey::{Survey, blocking};
 use crate::config::SinkConnector;
 use crate::error::{Class, Failure};
 use crate::kafka::{Admin, failed_with, verdict};
+use crate::postgres::{Transactional, literal};
+use crate::record::wall_clock_ms;
 
-/// Over what the topics keep: brokers delete whole segments, some time later.
-const MARGIN: Duration = Duration::from_secs(24 * 3600);
+/// By default the inbox keeps rows this much longer than the topics' `retention.ms`.
+pub(super) const MARGIN: Duration = Duration::from_secs(24 * 3600);
 
-/// How long the topics of a sink keep their records.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Retention {
-    /// At most so long, as the topic asks that keeps them longest.
-    Limited(Limit),
-    /// This topic has no limit.
-    Unlimited(String),
-    /// No topic is there yet, or we may not ask about all.
+/// Between two cleanups, and before the first retry of one.
+const INTERVAL: Duration = Duration::from_secs(3600);
+const RETRY: Duration = Duration::from_secs(2);
+
+/// How long a topic keeps its records. Of several topics, the greatest value counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Retention {
+    Limited(Duration),
+    /// DescribeConfigs is denied or not supported.
     Unknown,
+    Unlimited,
+    /// `cleanup.policy=compact`, without `delete`.
+    Compacted,
 }
 
-/// How long a topic keeps its records.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Limit {
-    topic: String,
-    /// `retention.ms`.
-    keeps: Duration,
-    /// `segment.ms`: the first record of a segment goes with its last.
-    segment: Duration,
+async fn retentions<'t>(
+    sink: &SinkConnector,
+    topics: BTreeSet<&'t str>,
+) -> Result<Vec<(Retention, &'t str)>, Failure> {
+    let admin = Admin::start(&sink.consumer, &format!("walpost-retention-{}", sink.name))?;
+    let mut found = Vec::new();
+    for topic in topics {
+        let settings = match admin.topic_settings(topic).await {
+            Err(Code::UnknownTopicOrPartition) => continue,
+            Err(code)
+                if code != Code::TopicAuthorizationFailed
+                    && verdict(code).0 == Class::Retriable =>
+            {
+                return Err(failed_with(
+                    &format!("read the retention of topic {topic:?}"),
+                    code,
+                ));
+            }
+            settings => settings.ok(),
+        };
+        let setting = |name| settings.as_ref()?.get(name)?.value.as_deref();
+        let retention = match (
+            setting("cleanup.policy"),
+            setting("retention.ms").map(str::parse),
+        ) {
+            (Some("compact"), _) => Retention::Compacted,
+            (Some(policy), _) if !policy.contains("delete") => Retention::Unlimited,
+            (_, Some(Ok(ms))) => Retention::Limited(Duration::from_millis(ms)),
+            (_, Some(Err(_))) => Retention::Unlimited,
+            (_, None) => Retention::Unknown,
+        };
+        found.push((retention, topic));
+    }
+    Ok(found)
 }
 
-/// How long the inbox will remember, for people.
-pub(crate) async fn memory(sink: &SinkConnector) -> Result<String, Failure> {
-    let retention = Retention::of(sink).await?;
-    let Some(keep) = retention.keep(sink)? else {
-        return Ok("events are remembered for ever".to_owned());
+/// Those of `topics` from which only compaction removes records.
+pub(super) async fn compacted_topics<'t>(
+    sink: &SinkConnector,
+    topics: BTreeSet<&'t str>,
+) -> Result<BTreeSet<&'t str>, Failure> {
+    let all = retentions(sink, topics).await?.into_iter();
+    Ok(all
+        .filter(|it| it.0 == Retention::Compacted)
+        .map(|it| it.1)
+        .collect())
+}
+
+/// How long inbox rows are kept.
+enum Keep {
+    AtLeast(Duration),
+    Forever,
+    /// Forever, for this reason, which the operator should fix.
+    Unknown(String),
+    /// `apply.inbox.keep.ms` is too short.
+    Invalid(Failure),
+}
+
+async fn keep(sink: &SinkConnector, places: &[Place]) -> Result<Keep, Failure> {
+    let topics = places.iter().map(|place| place.0.as_str());
+    let longest = retentions(sink, topics.collect()).await?.into_iter().max();
+    let invalid = |topic: &str, limit: &str| {
+        Keep::Invalid(Failure::config(format!(
+            "apply.inbox.keep.ms is shorter than the retention of topic {topic:?} ({limit}), so a \
+             duplicate could be applied again; raise or remove the property"
+        )))
     };
-    let hours = |time: Duration| time.as_secs() / 3600;
-    let text = format!("events are remembered for {} hours", hours(keep));
-    Ok(match retention {
-        Retention::Limited(limit) if limit.keeps + limit.segment > keep => format!(
-            "{text}; topic {:?} deletes whole segments and may keep some for {}: before its group is set back \
-             further than the inbox remembers, lower its segment.ms or raise apply.inbox.keep.ms",
-            limit.topic,
-            hours(limit.keeps + limit.segment)
-        ),
-        _ => text,
+    Ok(match (longest, sink.inbox_keep) {
+        (Some((Retention::Limited(limit), topic)), Some(keep)) if keep < limit => {
+            invalid(topic, &format!("retention.ms={}", limit.as_millis()))
+        }
+        (Some((Retention::Unlimited | Retention::Compacted, topic)), Some(_)) => {
+            invalid(topic, "unlimited")
+        }
+        (_, Some(keep)) => Keep::AtLeast(keep),
+        (Some((Retention::Limited(limit), _)), None) => Keep::AtLeast(limit.saturating_add(MARGIN)),
+        (Some((Retention::Unknown, topic)), None) => Keep::Unknown(format!(
+            "the inbox is never cleaned up, because the retention of topic {topic:?} cannot be read; \
+             grant the DescribeConfigs ACL on it, or set apply.inbox.keep.ms"
+        )),
+        (_, None) => Keep::Forever,
     })
 }
 
-impl Retention {
-    /// Asks the cluster.
-    pub(crate) async fn of(sink: &SinkConnector) -> Result<Self, Failure> {
-        let topics = Survey::ask(sink, Survey::topics).await?;
-        let admin = Admin::start(&sink.consumer, &format!("walpost-retention-{}", sink.name))?;
-        let (mut longest, mut all_known) = (None::<Limit>, true);
-        for topic in topics.into_keys() {
-            let settings = match admin.topic_settings(&topic).await {
-                Ok(settings) => settings,
-                Err(Code::UnknownTopicOrPartition) => continue,
-                // Only a look; the right is needed for nothing else.
-                Err(Code::TopicAuthorizationFailed) => {
-                    all_known = false;
-                    continue;
+/// The inbox retention, for `walpost check`.
+pub(crate) async fn memory(sink: &SinkConnector) -> Result<String, Failure> {
+    let places = Survey::new(sink)?.once(sink, Survey::partitions).await?;
+    match keep(sink, &places).await? {
+        Keep::AtLeast(keep) => Ok(format!(
+            "inbox rows are kept for {} hours, and longer while the topics have older records",
+            keep.as_secs() / 3600
+        )),
+        Keep::Forever => Ok("inbox rows are kept forever".to_owned()),
+        Keep::Unknown(warning) => Ok(warning),
+        Keep::Invalid(failure) => Err(failure),
+    }
+}
+
+/// Cleans up periodically. Returns only if `apply.inbox.keep.ms` is invalid.
+pub(super) async fn run(mut context: Context) -> Failure {
+    let mut retry = RETRY;
+    loop {
+        context.refresh();
+        let wait = match clean(&context).await {
+            Ok(Some(invalid)) => return invalid,
+            Ok(None) => {
+                retry = RETRY;
+                INTERVAL
+            }
+            Err(failure) => {
+                // The tasks report an outage, or stop, long before the fourth attempt.
+                match failure.class() != Class::Retriable && retry > RETRY * 4 || retry == INTERVAL
+                {
+                    true => warn!("inbox cleanup failed: {failure}"),
+                    false => debug!("inbox cleanup failed: {failure}"),
                 }
-                Err(code) if verdict(code).0 == Class::Retriable => {
-                    return Err(failed_with(
-                        &format!("ask how long topic {topic:?} keeps"),
-                        code,
-                    ));
-                }
-                Err(_) => {
-                    all_known = false;
-                    continue;
-                }
-            };
-            let setting = |name| settings.get(name).and_then(|entry| entry.value.as_deref());
-            let deletes = setting("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
-            let time = |name| {
-                let time = setting(name).and_then(|time| time.parse::<u64>().ok());
-                time.map(Duration::from_millis)
-            };
-            let Some(keeps) = time("retention.ms").filter(|_| deletes) else {
-                return Ok(Self::Unlimited(topic));
-            };
-            if longest.as_ref().is_none_or(|longest| longest.keeps < keeps) {
-                longest = Some(Limit {
-                    topic,
-                    keeps,
-                    segment: time("segment.ms").unwrap_or_default(),
-                });
+                retry = INTERVAL.min(retry * 2);
+                retry
+            }
+        };
+        tokio::time::sleep(wait).await;
+    }
+}
+
+/// One cleanup; returns what is wrong with the configuration, if anything.
+async fn clean(context: &Context) -> Result<Option<Failure>, Failure> {
+    let shared = || (context.survey.clone(), Arc::clone(&context.sink));
+    let (survey, sink) = shared();
+    let places = blocking(move || survey.with(&sink, |it| it.partitions(&sink))).await?;
+    match keep(&context.sink, &places).await? {
+        Keep::AtLeast(keep) => {
+            let (survey, sink) = shared();
+            let age = blocking(move || survey.with(&sink, |it| outliving(it, &places, keep)));
+            if let Some(age_ms) = age.await? {
+                delete_older_than(&context.sink, age_ms).await?;
             }
         }
-        Ok(longest
-            .filter(|_| all_known)
-            .map_or(Self::Unknown, Self::Limited))
+        Keep::Forever => {}
+        Keep::Unknown(warning) => warn!("{warning}"),
+        Keep::Invalid(failure) => return Ok(Some(failure)),
     }
+    Ok(None)
+}
 
-    /// How long the inbox is to remember; `None` is for ever.
-    pub(crate) fn keep(&self, sink: &SinkConnector) -> Result<Option<Duration>, Failure> {
-        let refused = |topic: &str, limit: &str| {
-            Failure::config(format!(
-                "apply.inbox.keep.ms is shorter than topic {topic:?} keeps its events ({limit}): one that \
-                 comes again after that would take effect again; raise it, or leave it out"
-            ))
-        };
-        match (self, sink.inbox_keep) {
-            (Self::Limited(limit), Some(keep)) if keep < limit.keeps => Err(refused(
-                &limit.topic,
-                &format!("retention.ms={}", limit.keeps.as_millis()),
-            )),
-            (Self::Unlimited(topic), Some(_)) => Err(refused(topic, "without a limit")),
-            (_, Some(keep)) => Ok(Some(keep)),
-            (Self::Limited(limit), None) => Ok(Some(limit.keeps.saturating_add(MARGIN))),
-            (Self::Unlimited(_) | Self::Unknown, None) => Ok(None),
+/// An age in milliseconds, at least `keep`, that no partition's first record has reached. Brokers delete
+/// whole segments, so records can outlive `retention.ms` by far.
+fn outliving(survey: &Survey, places: &[Place], keep: Duration) -> Result<Option<i64>, Failure> {
+    let oldest = survey.offsets(places, Offset::Offset(0))?;
+    let (now, mut age) = (
+        wall_clock_ms(),
+        i64::try_from(keep.as_millis()).unwrap_or(i64::MAX),
+    );
+    while age < now {
+        // The allowance is for producers whose clocks are ahead.
+        let young = survey.offsets(places, Offset::Offset(now - age + age / 20))?;
+        if oldest
+            .iter()
+            .all(|(place, first)| young.get(place) == Some(first))
+        {
+            return Ok(Some(age));
+        }
+        age += age / 4 + 1000;
+    }
+    Ok(None)
+}
+
+/// Does what `inbox_delete_older_than` does. That commits by itself, and would lose our settings.
+async fn delete_older_than(sink: &SinkConnector, age_ms: i64) -> Result<(), Failure> {
+    let db = Transactional::connect(&sink.database, "cleanup").await?;
+    let (consumer, mut from) = (literal(&sink.name), literal("-infinity"));
+    loop {
+        let delete = format!(
+            "WITH deleted AS (DELETE FROM inbox WHERE consumer = {consumer} AND event_id = ANY (ARRAY(\
+             SELECT event_id FROM inbox WHERE consumer = {consumer} AND applied_at >= {from} \
+             AND applied_at < now() - interval '1 ms' * {age_ms} ORDER BY applied_at LIMIT 5000 \
+             FOR UPDATE SKIP LOCKED)) RETURNING applied_at) \
+             SELECT max(applied_at) FROM deleted HAVING count(*) = 5000"
+        );
+        match db
+            .rows("clean up the inbox", &delete)
+            .await?
+            .first()
+            .and_then(|row| row.get(0))
+        {
+            Some(reached) => from = literal(reached),
+            None => return Ok(()),
         }
     }
 }

@@ -1,144 +1,225 @@
-//! How far a consumer group is behind, without being a member of it.
+//! Looks up topics, log offsets and the consumer group's commits, without joining the group.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
-use rdkafka::error::KafkaResult;
+use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use super::group::settings;
-use super::membership::{Offsets, Place};
+use super::membership::{offsets_of, place_of};
+use super::position::{Commit, Log, Place, TopicId};
 use super::topics;
 use crate::config::SinkConnector;
 use crate::error::Failure;
-use crate::kafka::{ClientLog, answers, failed, failed_with, rebootstrap_if_lost};
+use crate::foreign::{TopicDescription, describe_topics};
+use crate::kafka::{ClientLog, failed, failed_with, rebootstrap_if_lost};
 
-/// One question.
-const ANSWER: Duration = Duration::from_secs(10);
+/// Timeout of one request.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks about the group.
-pub(crate) struct Survey {
+/// A client for lookups. Its methods block.
+pub(super) struct Survey {
     consumer: Arc<BaseConsumer<ClientLog>>,
 }
 
-/// A partition as the group has left it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Standing {
-    pub(crate) topic: String,
-    pub(crate) partition: i32,
-    /// The next record to apply; `None` when nothing is stored.
-    pub(crate) next: Option<i64>,
-    /// What a member without a stored offset would begin with.
-    pub(super) first: i64,
-    /// Behind the last record that can be read.
-    pub(crate) end: i64,
-}
-
-impl Standing {
-    /// How many records wait. Those that are no longer there are none.
-    pub(crate) fn lag(&self) -> u64 {
-        let next = self.next.unwrap_or(self.first).max(self.first);
-        self.end.saturating_sub(next).max(0).unsigned_abs()
-    }
-}
-
 impl Survey {
-    pub(crate) fn new(sink: &SinkConnector) -> Result<Self, Failure> {
-        let consumer = settings(sink, "survey")?.create(ClientLog::default())?;
-        Ok(Self { consumer })
+    /// Sees partitions up to their high watermark, also behind an open transaction.
+    pub(super) fn new(sink: &SinkConnector) -> Result<Self, Failure> {
+        let mut settings = settings(sink, "survey")?;
+        settings.force("isolation.level", "read_uncommitted");
+        Ok(Self {
+            consumer: settings.create(ClientLog::default())?,
+        })
     }
 
-    /// Asks once, without holding up the runtime.
-    pub(super) async fn ask<T: Send + 'static>(
+    /// Sees partitions as far as the sink's `isolation.level` lets it read.
+    pub(super) fn with_isolation(sink: &SinkConnector) -> Result<Self, Failure> {
+        Ok(Self {
+            consumer: settings(sink, "survey")?.create(ClientLog::default())?,
+        })
+    }
+
+    /// Runs one lookup without blocking the runtime.
+    pub(super) async fn once<T: Send + 'static>(
+        self,
         sink: &SinkConnector,
-        question: impl FnOnce(&Self, &SinkConnector) -> Result<T, Failure> + Send + 'static,
+        lookup: impl FnOnce(&Self, &SinkConnector) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
-        let (survey, sink) = (Self::new(sink)?, sink.clone());
-        tokio::task::spawn_blocking(move || question(&survey, &sink))
-            .await
-            .map_err(|error| Failure::internal("ask about the consumer group").caused_by(error))?
+        let sink = sink.clone();
+        blocking(move || lookup(&self, &sink)).await
     }
 
-    /// Takes what the client has to say, which would pile up, and helps it to brokers.
-    fn listen(&self) {
+    /// Serves the client's events, which would pile up, and reconnects it if necessary.
+    fn serve(&self) {
         while self.consumer.poll(Duration::ZERO).is_some() {}
         rebootstrap_if_lost(self.consumer.client());
     }
 
-    /// The topics that there are to read, each with its number of partitions. Blocks.
-    pub(crate) fn topics(&self, sink: &SinkConnector) -> Result<BTreeMap<String, usize>, Failure> {
-        self.listen();
-        topics::existing(&sink.topics, self.consumer.client())
-            .map_err(|error| failed("look up the topics", &error))
+    /// Every existing partition of the sink's topics.
+    pub(super) fn partitions(&self, sink: &SinkConnector) -> Result<Vec<Place>, Failure> {
+        self.serve();
+        let topics = topics::existing(&sink.topics, self.consumer.client());
+        let topics = topics.map_err(|error| failed("look up the topics", &error))?;
+        let places = topics
+            .iter()
+            .flat_map(|(topic, count)| (0..).take(*count).map(|n| (topic.clone(), n)));
+        Ok(places.collect())
     }
 
-    /// How things stand with every partition that there is. Blocks.
-    pub(super) fn look_at_all(&self, sink: &SinkConnector) -> Result<Vec<Standing>, Failure> {
-        let mut partitions = Offsets::new();
-        for (topic, count) in self.topics(sink)? {
-            let count = i32::try_from(count).unwrap_or(i32::MAX);
-            partitions.extend((0..count).map(|partition| ((topic.clone(), partition), None)));
+    /// Those of `topics` that exist and may be described.
+    pub(super) fn describe(
+        &self,
+        topics: &BTreeSet<&str>,
+    ) -> Result<BTreeMap<String, TopicDescription>, Failure> {
+        const ATTEMPT: &str = "describe the topics";
+        let mut existing = BTreeMap::new();
+        if topics.is_empty() {
+            return Ok(existing);
         }
-        self.look(&partitions)
-    }
-
-    /// Sets offsets of the group, which must have no members. Blocks.
-    pub(super) fn store(&self, offsets: &TopicPartitionList) -> Result<(), Failure> {
-        self.consumer
-            .commit(offsets, CommitMode::Sync)
-            .map_err(|error| failed("set the group's offsets", &error))
-    }
-
-    /// How things stand with partitions whose next offsets are known, or else stored. Blocks.
-    pub(crate) fn look(&self, partitions: &Offsets) -> Result<Vec<Standing>, Failure> {
-        const ATTEMPT: &str = "ask how far the group is behind";
-        self.listen();
-        if partitions.is_empty() {
-            // That they are somebody else's is known only while a broker answers.
-            answers(self.consumer.client()).map_err(|code| failed_with(ATTEMPT, code))?;
-            return Ok(Vec::new());
+        self.serve();
+        let described = describe_topics(self.consumer.client(), topics.iter().copied(), TIMEOUT);
+        for topic in described.map_err(|code| failed_with(ATTEMPT, code))? {
+            match topic.error {
+                Code::NoError => drop(existing.insert(topic.name.clone(), topic)),
+                Code::UnknownTopicOrPartition | Code::TopicAuthorizationFailed => {}
+                code => return Err(failed_with(ATTEMPT, code)),
+            }
         }
-        let at = |offset| {
-            let places = partitions.keys().map(|place| (place.clone(), offset));
-            places.collect::<TopicPartitionList>()
-        };
-        let found = |list: KafkaResult<TopicPartitionList>| {
-            let list = list.map_err(|error| failed(ATTEMPT, &error))?;
-            let found = list
-                .elements()
-                .into_iter()
-                .filter_map(|at| match at.offset() {
-                    Offset::Offset(offset) => {
-                        Some(((at.topic().to_owned(), at.partition()), offset))
-                    }
-                    _ => None,
-                });
-            Ok::<BTreeMap<Place, i64>, Failure>(found.collect())
-        };
-        let first = found(
-            self.consumer
-                .offsets_for_times(at(Offset::Beginning), ANSWER),
-        )?;
-        let end = found(self.consumer.offsets_for_times(at(Offset::End), ANSWER))?;
-        let stored = found(self.consumer.committed_offsets(at(Offset::Invalid), ANSWER))?;
-        let standing = partitions.iter().map(|(place, next)| Standing {
-            next: next.or_else(|| stored.get(place).copied()),
-            first: first.get(place).copied().unwrap_or(0),
-            end: end.get(place).copied().unwrap_or(0),
-            topic: place.0.clone(),
-            partition: place.1,
+        Ok(existing)
+    }
+
+    /// ListOffsets: `at` is the beginning, the end, or a timestamp. A partition without a record from that
+    /// time on is omitted.
+    pub(super) fn offsets(
+        &self,
+        places: &[Place],
+        at: Offset,
+    ) -> Result<BTreeMap<Place, i64>, Failure> {
+        if places.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let found = self
+            .consumer
+            .offsets_for_times(list(places, at), TIMEOUT)
+            .and_then(complete);
+        Ok(offsets_of(&found.map_err(|error| {
+            failed("list the partitions' offsets", &error)
+        })?))
+    }
+
+    fn commits(&self, places: &[Place]) -> Result<BTreeMap<Place, Commit>, Failure> {
+        let found = self
+            .consumer
+            .committed_offsets(list(places, Offset::Invalid), TIMEOUT)
+            .and_then(complete);
+        let found = found.map_err(|error| failed("fetch the consumer group's offsets", &error))?;
+        let commits = found
+            .elements()
+            .into_iter()
+            .filter_map(|at| match at.offset() {
+                Offset::Offset(offset) => {
+                    Some((place_of(&at), Commit::parse(offset, at.metadata())))
+                }
+                _ => None,
+            });
+        Ok(commits.collect())
+    }
+
+    /// The logs of those `places` that exist and have a leader.
+    pub(super) fn logs(&self, mut places: Vec<Place>) -> Result<BTreeMap<Place, Log>, Failure> {
+        let topics = self.describe(&places.iter().map(|place| place.0.as_str()).collect())?;
+        places.retain(|(topic, partition)| {
+            topics
+                .get(topic)
+                .is_some_and(|it| it.online.contains(partition))
         });
-        Ok(standing.collect())
+        if places.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        // In this order, no commit is past the end.
+        let mut commits = self.commits(&places)?;
+        let first = self.offsets(&places, Offset::Beginning)?;
+        let end = self.offsets(&places, Offset::End)?;
+        let logs = places.into_iter().filter_map(|place| {
+            let log = Log {
+                topic_id: TopicId(topics.get(&place.0)?.id),
+                partitions: topics.get(&place.0)?.partitions,
+                first: *first.get(&place)?,
+                end: *end.get(&place)?,
+                commit: commits.remove(&place),
+            };
+            Some((place, log))
+        });
+        Ok(logs.collect())
+    }
+
+    /// The log of every partition of the sink's topics.
+    pub(super) fn all_logs(&self, sink: &SinkConnector) -> Result<BTreeMap<Place, Log>, Failure> {
+        let places = self.partitions(sink)?;
+        let logs = self.logs(places.clone())?;
+        match places.iter().find(|place| !logs.contains_key(place)) {
+            Some((topic, partition)) => Err(Failure::retriable(format!(
+                "topic {topic:?}, partition {partition} has no leader"
+            ))),
+            None => Ok(logs),
+        }
+    }
+
+    /// Sets offsets of the consumer group, which must have no members.
+    pub(super) fn commit(&self, offsets: &TopicPartitionList) -> Result<(), Failure> {
+        let committed = self.consumer.commit(offsets, CommitMode::Sync);
+        committed.map_err(|error| failed("set the consumer group's offsets", &error))
     }
 }
 
-/// The records that wait, by topic.
-pub(super) fn lag(standing: &[Standing]) -> BTreeMap<String, u64> {
-    let mut lag = BTreeMap::new();
-    for partition in standing {
-        *lag.entry(partition.topic.clone()).or_default() += partition.lag();
+pub(super) fn list<'p>(
+    places: impl IntoIterator<Item = &'p Place>,
+    at: Offset,
+) -> TopicPartitionList {
+    places
+        .into_iter()
+        .map(|place| (place.clone(), at))
+        .collect()
+}
+
+/// The list, unless one of its partitions has an error.
+pub(super) fn complete(
+    list: TopicPartitionList,
+) -> rdkafka::error::KafkaResult<TopicPartitionList> {
+    list.elements().iter().try_for_each(|at| at.error())?;
+    Ok(list)
+}
+
+/// Runs a lookup on the blocking pool.
+pub(super) async fn blocking<T: Send + 'static>(
+    lookup: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let done = tokio::task::spawn_blocking(lookup).await;
+    done.map_err(|error| Failure::internal("look up the consumer group").caused_by(error))?
+}
+
+/// One [`Survey`] for all tasks of a sink. A task's own connections are busy with long-polling fetches.
+#[derive(Clone, Default)]
+pub(super) struct SharedSurvey(Arc<Mutex<Option<Arc<Survey>>>>);
+
+impl SharedSurvey {
+    /// Runs a lookup. After a failure the next one gets a new client, with current credentials and metadata.
+    pub(super) fn with<T>(
+        &self,
+        sink: &SinkConnector,
+        lookup: impl FnOnce(&Survey) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let survey = match &mut *self.current() {
+            Some(survey) => Arc::clone(survey),
+            none => Arc::clone(none.insert(Arc::new(Survey::new(sink)?))),
+        };
+        lookup(&survey).inspect_err(|_| drop(self.current().take_if(|it| Arc::ptr_eq(it, &survey))))
     }
-    lag
+
+    fn current(&self) -> MutexGuard<'_, Option<Arc<Survey>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }

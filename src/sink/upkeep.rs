@@ -1,110 +1,98 @@
-//! What goes on beside the tasks of a sink: how much waits is looked at, and the inbox forgets what
-//! cannot come again.
+//! Measures a sink's lag and stalls beside its tasks.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use tokio::time::{Instant, sleep};
+use rdkafka::topic_partition_list::Offset;
 use tracing::debug;
 
-use super::access::Access;
-use super::membership::Offsets;
-use super::retention::Retention;
-use super::survey::{Survey, lag};
-use crate::config::{SinkConnector, Statement, Versions};
-use crate::error::{Class, Failure};
-use crate::observability::{Backlog, Telemetry};
-use crate::postgres::{Session, WRITE, literal, number};
+use super::Context;
+use super::position::{Log, Place};
+use super::progress::{Progress, StallClocks, TaskReport, unjoined};
+use super::survey::{Survey, blocking};
+use crate::config::Versions;
+use crate::error::Failure;
+use crate::observability::Backlog;
+use crate::postgres::{Transactional, literal, number};
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_secs(2);
-/// Between two times that the inbox is cleaned.
-const CLEAN: Duration = Duration::from_secs(3600);
-
-/// How far each task has applied its partitions.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Progress(Arc<Mutex<BTreeMap<usize, Offsets>>>);
-
-impl Progress {
-    /// Task `number` has come so far.
-    pub(super) fn tell(&self, number: usize, offsets: Offsets) {
-        self.tasks().insert(number, offsets);
-    }
-
-    fn all(&self) -> Offsets {
-        self.tasks()
-            .values()
-            .flatten()
-            .map(|(place, offset)| (place.clone(), *offset))
-            .collect()
-    }
-
-    fn tasks(&self) -> MutexGuard<'_, BTreeMap<usize, Offsets>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+/// Between two measurements.
+const INTERVAL: Duration = Duration::from_secs(2);
 
 /// See [`Upkeep::run`].
 pub(super) struct Upkeep {
-    sink: Arc<SinkConnector>,
-    access: Access,
-    progress: Progress,
-    telemetry: Telemetry,
-    survey: Option<Survey>,
-    session: Option<Session>,
+    context: Context,
+    tasks: Vec<Progress>,
+    clocks: StallClocks,
+    /// Sees last stable offsets; exists only while a partition is stalled.
+    isolated: Option<Survey>,
+    db: Option<Transactional>,
 }
 
 impl Upkeep {
-    pub(super) fn new(
-        sink: Arc<SinkConnector>,
-        access: Access,
-        progress: Progress,
-        telemetry: Telemetry,
-    ) -> Self {
+    pub(super) fn new(context: Context, tasks: Vec<Progress>) -> Self {
         Self {
-            sink,
-            access,
-            progress,
-            telemetry,
-            survey: None,
-            session: None,
+            context,
+            tasks,
+            clocks: StallClocks::default(),
+            isolated: None,
+            db: None,
         }
     }
 
-    /// Goes on until it is dropped, or finds what only an operator can help.
-    pub(super) async fn run(mut self) -> Failure {
-        let mut cleaned: Option<Instant> = None;
+    /// Runs until it is dropped.
+    pub(super) async fn run(mut self) -> Infallible {
         loop {
-            let backlog = self.look().await;
-            self.telemetry.backlog(backlog.map_err(unsaid).ok());
-            if cleaned.is_none_or(|cleaned| cleaned.elapsed() > CLEAN) {
-                match self.clean().await {
-                    Ok(()) => cleaned = Some(Instant::now()),
-                    Err(failure) if failure.class() == Class::Config => return failure,
-                    Err(failure) => unsaid(failure),
+            let backlog = self.measure().await;
+            if let Err(failure) = &backlog {
+                // The tasks meet the same error, and report it.
+                debug!("measure the lag: {failure}");
+                self.context.refresh();
+            }
+            self.context.telemetry.backlog(backlog.ok());
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn measure(&mut self) -> Result<Backlog, Failure> {
+        let tasks: Vec<TaskReport> = self.tasks.iter().map(|task| task.get().clone()).collect();
+        let places: Vec<Place> = tasks
+            .iter()
+            .flat_map(|task| task.partitions.keys().cloned())
+            .collect();
+        let (survey, sink) = (self.context.survey.clone(), Arc::clone(&self.context.sink));
+        let (topics_exist, logs) = blocking(move || {
+            survey.with(&sink, |survey| {
+                let exist = !places.is_empty() || !survey.partitions(&sink)?.is_empty();
+                Ok((exist, survey.logs(places)?))
+            })
+        })
+        .await?;
+        let mut records = BTreeMap::new();
+        for (task, progress) in tasks.iter().zip(&self.tasks) {
+            let mut progress = progress.get();
+            for (place, partition) in &task.partitions {
+                let log = logs.get(place);
+                if let Some(log) = log {
+                    *records.entry(place.0.clone()).or_default() += partition.lag(log);
+                }
+                if let Some(position) = partition.position {
+                    progress.must_verify |=
+                        log.is_none_or(|log| !log.topic_id.matches(position.topic_id));
                 }
             }
-            sleep(LOOK).await;
-        }
-    }
-
-    async fn look(&mut self) -> Result<Backlog, Failure> {
-        let survey = match self.survey.take() {
-            Some(survey) => survey,
-            None => {
-                self.access.refresh(&mut self.sink);
-                Survey::new(&self.sink)?
+            if !topics_exist && task.consumer_error.is_none() {
+                progress.unjoined_since = progress.unjoined_since.map(|_| Instant::now());
             }
+        }
+        let working = if self.context.control.is_paused() {
+            &[]
+        } else {
+            &tasks[..]
         };
-        let partitions = self.progress.all();
-        let looking = move || (survey.look(&partitions), survey);
-        let (standing, survey) = tokio::task::spawn_blocking(looking)
-            .await
-            .map_err(|error| Failure::internal("look at what waits").caused_by(error))?;
-        let records = lag(&standing?);
-        self.survey = Some(survey);
-        let (events, oldest) = match self.sink.versions {
+        self.report_stalls(working, &logs, topics_exist).await;
+        let (events, oldest) = match self.context.sink.versions {
             Versions::Delta => self.waiting().await?,
             Versions::None | Versions::Snapshot => (0, Duration::ZERO),
         };
@@ -115,55 +103,58 @@ impl Upkeep {
         })
     }
 
-    /// Events that wait for an earlier version, and for how long the oldest does.
+    async fn report_stalls(
+        &mut self,
+        tasks: &[TaskReport],
+        logs: &BTreeMap<Place, Log>,
+        topics_exist: bool,
+    ) {
+        self.clocks.observe(tasks, logs);
+        // It only refines the cause.
+        let unstable = self.behind_open_transactions().await.unwrap_or_default();
+        let stalls = tasks.iter().flat_map(|task| {
+            unjoined(task, topics_exist)
+                .into_iter()
+                .chain(self.clocks.stalls(task, &unstable))
+        });
+        self.context.telemetry.stalls(stalls.collect());
+    }
+
+    /// The stalled partitions that are applied up to their last stable offset.
+    async fn behind_open_transactions(&mut self) -> Result<BTreeSet<Place>, Failure> {
+        let (stalled, survey) = (self.clocks.stalled(), self.isolated.take());
+        if stalled.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let survey = survey.map_or_else(|| Survey::with_isolation(&self.context.sink), Ok)?;
+        let places: Vec<Place> = stalled.keys().cloned().collect();
+        let (mut stable, survey) =
+            blocking(move || Ok((survey.offsets(&places, Offset::End)?, survey))).await?;
+        self.isolated = Some(survey);
+        stable.retain(|place, end| stalled.get(place) >= Some(end));
+        Ok(stable.into_keys().collect())
+    }
+
+    /// How many events wait for an earlier version, and the age of the oldest.
     async fn waiting(&mut self) -> Result<(u64, Duration), Failure> {
         const ATTEMPT: &str = "count the events that wait for an earlier version";
+        let sink = &self.context.sink;
         let count = format!(
-            "SELECT count(*), coalesce(extract(epoch FROM now() - min(since)), 0)::bigint \
+            "SET LOCAL lock_timeout = '2s'; \
+             SELECT count(*), greatest(extract(epoch FROM now() - min(since)), 0)::bigint \
              FROM inbox_waiting WHERE consumer = {}",
-            literal(&self.sink.name)
+            literal(&sink.name)
         );
-        let row = self.session().await?.row(ATTEMPT, &count).await?;
+        let db = match self.db.take().filter(|db| !db.session().is_closed()) {
+            Some(db) => db,
+            None => Transactional::connect(&sink.database, "upkeep").await?,
+        };
+        let row = db.transact(db.session().row(ATTEMPT, &count)).await?;
+        self.db = Some(db);
         let text = |index| row.get(index).unwrap_or_default();
-        let (events, oldest) = (number(ATTEMPT, text(0))?, number(ATTEMPT, text(1))?);
-        Ok((events, Duration::from_secs(oldest)))
+        Ok((
+            number(ATTEMPT, text(0))?,
+            Duration::from_secs(number(ATTEMPT, text(1))?),
+        ))
     }
-
-    /// Deletes what the inbox need not remember.
-    async fn clean(&mut self) -> Result<(), Failure> {
-        self.access.refresh(&mut self.sink);
-        let Some(keep) = Retention::of(&self.sink).await?.keep(&self.sink)? else {
-            return Ok(());
-        };
-        let call = Statement {
-            sql: format!(
-                "CALL inbox_delete_older_than({}, interval '{} milliseconds')",
-                literal(&self.sink.name),
-                keep.as_millis()
-            ),
-            parameters: Vec::new(),
-        };
-        // A server that takes no event now is waited for, here as there.
-        let session = self.session().await?;
-        let call = session.prepare("clean the inbox", &call).await?;
-        call.for_events().run(&[]).await.map(drop)
-    }
-
-    async fn session(&mut self) -> Result<Session, Failure> {
-        match &self.session {
-            Some(session) if !session.is_closed() => Ok(session.clone()),
-            _ => {
-                self.access.refresh(&mut self.sink);
-                let opened = Session::connect(&self.sink.database, "upkeep").await;
-                let opened = self.access.postgres.tried(opened)?;
-                opened.run("be allowed to write", WRITE).await?;
-                Ok(self.session.insert(opened).clone())
-            }
-        }
-    }
-}
-
-/// Whoever applies events meets the same trouble, and says so.
-fn unsaid(failure: Failure) {
-    debug!("upkeep: {failure}");
 }

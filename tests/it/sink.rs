@@ -28,6 +28,9 @@ const UPSERT: &str = "INSERT INTO loan (loan_id, status, version, last_event_id)
         last_event_id = excluded.last_event_id
     WHERE loan.version < excluded.version";
 
+/// Counts the inbox's events, without the rows for offsets.
+pub(crate) const INBOX_EVENTS: &str = "select count(*) from inbox where consumer !~ '^__walpost'";
+
 /// A database with an inbox and [`VIEW`].
 pub(crate) fn scene(stem: &str) -> Scene {
     on(stem, Postgres::shared())
@@ -73,11 +76,19 @@ pub(crate) struct Writer {
 impl Writer {
     /// To the scene's topic for loans, which is created.
     pub(crate) fn new(scene: &Scene, partitions: i32) -> Self {
-        let topic = scene.topic("loan");
-        scene.kafka.create_topic(&topic, partitions, &[]);
+        scene
+            .kafka
+            .create_topic(&scene.topic("loan"), partitions, &[]);
+        Self::to(scene, "loan")
+    }
+
+    /// To an existing topic of the scene.
+    pub(crate) fn to(scene: &Scene, aggregate: &str) -> Self {
+        let topic = scene.topic(aggregate);
         let producer = ClientConfig::new()
             .set("bootstrap.servers", scene.kafka.bootstrap())
             .set("partitioner", "murmur2_random")
+            .set("enable.idempotence", "true")
             .create()
             .unwrap();
         Self { producer, topic }
@@ -107,6 +118,28 @@ impl Writer {
             .send(record)
             .map_err(|(error, _)| error)
             .unwrap();
+    }
+
+    /// Writes a record with these headers, after `edit`, and waits for Kafka.
+    pub(crate) fn raw<'w>(
+        &'w self,
+        headers: &[(&str, &[u8])],
+        edit: impl FnOnce(BaseRecord<'w, str, str>) -> BaseRecord<'w, str, str>,
+    ) {
+        let all = [("eventType", &b"LoanChanged"[..])]
+            .into_iter()
+            .chain(headers.iter().copied());
+        let headers = all.fold(OwnedHeaders::new(), |all, (key, value)| {
+            all.insert(Header {
+                key,
+                value: Some(value),
+            })
+        });
+        let record = BaseRecord::to(&self.topic)
+            .key("L")
+            .payload(r#"{"status": "ON_LOAN"}"#);
+        self.producer.send(edit(record.headers(headers))).unwrap();
+        self.flush();
     }
 
     /// The events `from..=to`, without versions, for ten loans.
@@ -277,7 +310,7 @@ fn an_event_sees_what_those_before_it_have_done() {
     let mut walpost = Walpost::start(&scene.worker(), &[&sink(&scene, add)]);
     let mut expect = |total| {
         wait::until("all are counted", wait::SOON, || {
-            scene.number("select count(*) from inbox") == Some(total)
+            scene.number(INBOX_EVENTS) == Some(total)
         });
         assert_eq!(scene.number("select n from total"), Some(total));
     };
@@ -299,12 +332,10 @@ fn a_restart_goes_on_where_it_was() {
     let mut first = Walpost::start(&scene.worker(), &[&sink(&scene, EFFECT)]);
     expect_effects(&mut scene, 1000);
     first.stop();
-    scene.sql("truncate inbox");
+    scene.sql("delete from inbox where event_id like 'E%'");
     writer.events(1001, 1200);
-    let complaint = "the inbox knows nothing of what was applied before";
-    let mut second = first.again().allowing(complaint);
+    let mut second = first.again();
     expect_effects(&mut scene, 1200);
-    second.wait_complaint(&[complaint]);
     second.stop();
 }
 

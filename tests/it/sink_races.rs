@@ -5,7 +5,7 @@ use std::time::Duration;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 
-use crate::sink::{EFFECT, Writer, expect_effects, on, scene, sink, through, with};
+use crate::sink::{EFFECT, INBOX_EVENTS, Writer, expect_effects, on, scene, sink, through, with};
 use crate::support::cleanup::Signal;
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
@@ -28,13 +28,13 @@ fn a_kill_before_the_commit_leaves_nothing() {
     walpost.kill();
     gate.batch_execute("select pg_advisory_unlock(13)").unwrap();
     assert_eq!(scene.number("select count(*) from effect"), Some(0));
-    assert_eq!(scene.number("select count(*) from inbox"), Some(0));
+    assert_eq!(scene.number(INBOX_EVENTS), Some(0));
     let mut next = walpost.again();
     expect_effects(&mut scene, 20);
     next.stop();
 }
 
-/// After COMMIT, before the offsets: they come again, without effect.
+/// After COMMIT, before the consumer group has the offsets: nothing is even read again.
 #[test]
 fn a_kill_between_commit_and_offsets_repeats_nothing() {
     let mut scene = scene("after");
@@ -51,16 +51,10 @@ fn a_kill_between_commit_and_offsets_repeats_nothing() {
     }
     writer.events(301, 301);
     expect_effects(&mut scene, 301);
-    let repeated = |line: &str| {
-        let count = line
-            .strip_prefix("walpost_duplicate_events_total")?
-            .rsplit(' ')
-            .next()?;
-        count.parse::<f64>().ok()
-    };
-    wait::until("what came again is counted", wait::SOON, || {
-        walpost.metrics().text().lines().find_map(repeated) > Some(0.0)
-    });
+    assert_eq!(
+        walpost.metrics().sum("walpost_duplicate_events_total", &[]),
+        0.0
+    );
     walpost.stop();
 }
 
@@ -87,16 +81,23 @@ fn a_stop_in_the_midst_of_a_backlog_skips_nothing() {
 /// Partitions move to a second process and back; a third comes when they are gone.
 #[test]
 fn partitions_move_between_processes_without_doubles() {
+    move_partitions("RangeAssignor");
+    move_partitions("CooperativeStickyAssignor");
+}
+
+fn move_partitions(assignor: &str) {
     let mut scene = scene("moves");
     let writer = Writer::new(&scene, 6);
-    let connector = sink(&scene, EFFECT).set("tasks.max", "2");
+    let connector = sink(&scene, EFFECT)
+        .set("tasks.max", "2")
+        .set("consumer.override.partition.assignment.strategy", assignor);
     let mut first = Walpost::start(&scene.worker(), &[&connector]);
     writer.events(1, 2000);
     let mut second = Walpost::start(&scene.worker(), &[&connector]);
     for part in 1..5 {
         writer.events(part * 2000 + 1, part * 2000 + 2000);
     }
-    second.wait_log("got partitions");
+    second.wait_log("partitions assigned");
     first.stop();
     writer.events(10_001, 10_500);
     expect_effects(&mut scene, 10_500);
@@ -153,16 +154,16 @@ fn partitions_that_come_back_after_an_outage_are_read_again() {
     first.wait_log("interrupted");
     let direct = quick(sink(&scene, EFFECT));
     let mut second = Walpost::start(&scene.worker(), &[&direct]);
-    second.wait_log("got partitions");
+    second.wait_log("partitions assigned");
     second.signal(Signal::STOP);
-    let gave_up = |walpost: &Walpost| walpost.log().matches("gives partitions up").count();
+    let gave_up = |walpost: &Walpost| walpost.log().matches("partitions revoked").count();
     let before = gave_up(&first);
     let mut third = Walpost::start(&scene.worker(), &[&direct]);
     wait::until("partitions are given up", wait::SOON, || {
         gave_up(&first) > before
     });
     relay.set(Weather::Fair);
-    third.wait_log("got partitions");
+    third.wait_log("partitions assigned");
     second.kill();
     writer.events(201, 300);
     expect_effects(&mut scene, 300);
@@ -225,7 +226,7 @@ fn only_records_that_wait_in_vain_make_a_sink_unready() {
     walpost.wait_readiness(503);
     let reasons = walpost.get("/health/ready").body;
     assert!(
-        reasons.contains("records wait, and nothing was committed"),
+        reasons.contains("records are pending, and nothing was committed"),
         "{reasons}"
     );
     relay.set(Weather::Fair);
@@ -303,7 +304,7 @@ fn neither_a_read_only_default_nor_an_odd_schema_stops_a_sink() {
         wait::SOON,
         || {
             scene.number(&count("\"my-schema\".effect")) == Some(10)
-                && scene.number(&count("inbox")) == Some(10)
+                && scene.number(INBOX_EVENTS) == Some(10)
         },
     );
     walpost.stop();
@@ -401,7 +402,8 @@ fn a_member_without_an_answer_from_its_group_joins_it_anew() {
     let mut scene = scene("unanswered");
     let writer = Writer::new(&scene, 2);
     let connector = sink(&scene, EFFECT).set("consumer.override.session.timeout.ms", "6000");
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("joining it anew");
+    let mut walpost =
+        Walpost::start(&scene.worker(), &[&connector]).allowing("the rebalance timed out");
     writer.events(1, 10);
     expect_effects(&mut scene, 10);
     let neighbour = || -> BaseConsumer {
@@ -420,7 +422,7 @@ fn a_member_without_an_answer_from_its_group_joins_it_anew() {
     });
     let another = neighbour();
     another.poll(Duration::from_millis(100));
-    walpost.wait_log("joining it anew");
+    walpost.wait_log("the rebalance timed out");
     drop((still, another));
     writer.events(11, 20);
     expect_effects(&mut scene, 20);

@@ -1,6 +1,6 @@
 //! Events that the read model's database refuses, by the class of the refusal.
 
-use crate::sink::{EFFECT, Writer, expect_effects, scene, sink};
+use crate::sink::{EFFECT, INBOX_EVENTS, Writer, expect_effects, scene, sink};
 use crate::support::command::{PAYLOAD_MARKER, run_files};
 use crate::support::{Connector, Scene, Walpost, consumer, wait};
 
@@ -102,11 +102,7 @@ fn refused_events_become_dead_letters_and_the_others_take_effect() {
     }
     assert_eq!(found[0].value_text(), r#"{"status": "LOST"}"#);
     assert_eq!(found[0].header("__connect.errors.offset"), Some("4"));
-    assert_eq!(
-        scene.number("select count(*) from inbox"),
-        Some(50),
-        "letters have no row"
-    );
+    assert_eq!(scene.number(INBOX_EVENTS), Some(50), "letters have no row");
     walpost.stop();
 }
 
@@ -138,6 +134,7 @@ fn a_statement_that_no_longer_fits_the_database_ends_the_sink() {
     writer.events(1, 10);
     let mut walpost = Walpost::start(&scene.worker(), &[&sink(&scene, EFFECT)]);
     expect_effects(&mut scene, 10);
+    walpost.allow("interrupted");
     scene.sql("drop table effect");
     writer.events(11, 12);
     walpost.expect_exit(2, &["apply.statement", "42P01"]);

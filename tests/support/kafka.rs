@@ -2,6 +2,7 @@
 
 mod access;
 mod delayed;
+mod losses;
 mod settings;
 
 use std::collections::BTreeMap;

@@ -26,6 +26,7 @@ pub(crate) mod consumer;
 pub(crate) mod delay;
 pub(crate) mod dry_run;
 pub(crate) mod gateway;
+pub(crate) mod group;
 pub(crate) mod http;
 pub(crate) mod image;
 pub(crate) mod kafka;

@@ -1,5 +1,8 @@
 //! A Postgres of our own.
 
+#[path = "postgres/dump.rs"]
+mod dump;
+
 use std::collections::HashMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};

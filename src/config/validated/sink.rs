@@ -22,6 +22,10 @@ pub struct SinkConnector {
     pub versions: Versions,
     /// `apply.inbox.keep.ms`; `None` follows the topics.
     pub inbox_keep: Option<Duration>,
+    /// `apply.foreign.key.timeout.ms`.
+    pub foreign_key_timeout: Duration,
+    /// `offset.gap.strategy` is `skip`.
+    pub skip_gaps: bool,
     /// `batch.size`.
     pub batch_size: usize,
     /// `tasks.max`.
@@ -58,6 +62,17 @@ pub enum Versions {
 }
 
 impl SinkConnector {
+    /// Begins the consumer names under which the inbox holds offsets.
+    pub(crate) const OFFSETS_PREFIX: &str = "__walpost.offsets:";
+
+    /// Whether `apply.statement` has this parameter.
+    pub(crate) fn uses(&self, parameter: &str) -> bool {
+        self.statement
+            .parameters
+            .iter()
+            .any(|it| it.name == parameter)
+    }
+
     /// The consumer group.
     pub fn group(&self) -> &str {
         self.consumer.get("group.id").unwrap_or_default()

@@ -1,7 +1,7 @@
 //! How many events to try together, so that one which the server refuses ends up alone.
 
 /// What is known of a partition's next events.
-pub(super) struct Tries {
+pub(super) struct BatchBisector {
     /// `batch.size`.
     most: usize,
     /// Among so many of them is one that the server refuses, and it is not known which.
@@ -10,7 +10,7 @@ pub(super) struct Tries {
     refused: Option<i64>,
 }
 
-impl Tries {
+impl BatchBisector {
     pub(super) fn new(most: usize) -> Self {
         Self {
             most,
@@ -55,7 +55,7 @@ mod tests {
     /// Applies events 0 to 99, of which the server refuses some; gives those given up, and how often the
     /// server was asked.
     fn apply(bad: &[i64], known: bool) -> (Vec<i64>, usize) {
-        let (mut tries, mut given_up, mut asked) = (Tries::new(50), Vec::new(), 0);
+        let (mut tries, mut given_up, mut asked) = (BatchBisector::new(50), Vec::new(), 0);
         let mut next = 0;
         while next < 100 {
             let count = tries.next((next..100).collect::<Vec<_>>().into_iter());

@@ -1,0 +1,25 @@
+//! The metadata of a consumer group's commit, which any tool may have written, and the decision based on it.
+#![no_main]
+#![allow(dead_code)]
+
+#[path = "../../src/sink/position.rs"]
+mod position;
+#[path = "../../src/sink/trail.rs"]
+mod trail;
+
+use libfuzzer_sys::fuzz_target;
+use position::{Commit, Log, TopicId};
+
+fuzz_target!(|metadata: &str| {
+    let log = Log {
+        topic_id: TopicId(0xa),
+        partitions: 1,
+        first: 2,
+        end: 30,
+        commit: Some(Commit::parse(20, metadata)),
+    };
+    let (checkpoint, _) = position::resume(None, &log, &trail::Evidence::default());
+    assert!(checkpoint.position.next <= log.end);
+    let again = Commit::parse(checkpoint.position.next, &checkpoint.mark());
+    assert_eq!(again, Commit::Marked(checkpoint));
+});

@@ -1,0 +1,97 @@
+//! DescribeTopics, the only call of librdkafka that returns topic ids.
+
+use std::collections::BTreeSet;
+use std::ffi::{CStr, CString};
+use std::time::Duration;
+
+use rdkafka::ClientContext;
+use rdkafka::bindings as rd;
+use rdkafka::client::Client;
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+/// A topic's metadata.
+pub(crate) struct TopicDescription {
+    pub(crate) name: String,
+    pub(crate) error: Code,
+    /// 0 if the broker has no topic ids.
+    pub(crate) id: u128,
+    pub(crate) partitions: usize,
+    /// The partitions that have a leader.
+    pub(crate) online: BTreeSet<i32>,
+}
+
+/// Describes topics, which must be distinct. Blocks for at most `timeout`.
+#[expect(unsafe_code, reason = "rdkafka does not offer the call")]
+pub(crate) fn describe_topics<'t, C: ClientContext>(
+    client: &Client<C>,
+    topics: impl Iterator<Item = &'t str>,
+    timeout: Duration,
+) -> Result<Vec<TopicDescription>, Code> {
+    let names: Vec<CString> = topics
+        .map(CString::new)
+        .collect::<Result<_, _>>()
+        .map_err(|_| Code::InvalidTopic)?;
+    let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
+    let timeout = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
+    // SAFETY: the client lives as long as its borrow. The request copies the names and holds its own
+    // reference to the queue. The result is copied out before its event is destroyed, and every object is
+    // destroyed once.
+    unsafe {
+        let queue = rd::rd_kafka_queue_new(client.native_ptr());
+        let topics =
+            rd::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
+        let options = rd::rd_kafka_AdminOptions_new(
+            client.native_ptr(),
+            rd::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY,
+        );
+        rd::rd_kafka_AdminOptions_set_request_timeout(options, timeout, std::ptr::null_mut(), 0);
+        rd::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
+        rd::rd_kafka_AdminOptions_destroy(options);
+        rd::rd_kafka_TopicCollection_destroy(topics);
+        // The request's own timeout comes first, as an event.
+        let event = rd::rd_kafka_queue_poll(queue, timeout.saturating_add(1000));
+        rd::rd_kafka_queue_destroy(queue);
+        if event.is_null() {
+            return Err(Code::OperationTimedOut);
+        }
+        let result = rd::rd_kafka_event_DescribeTopics_result(event);
+        let described = match Code::from(rd::rd_kafka_event_error(event)) {
+            Code::NoError if result.is_null() => Err(Code::Fail),
+            Code::NoError => {
+                let mut count = 0;
+                let topics = rd::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
+                Ok((0..count).map(|index| copy(*topics.add(index))).collect())
+            }
+            code => Err(code),
+        };
+        rd::rd_kafka_event_destroy(event);
+        described
+    }
+}
+
+/// # Safety
+/// `topic` belongs to a result that has not been destroyed.
+#[expect(unsafe_code, reason = "rdkafka does not offer the call")]
+unsafe fn copy(topic: *const rd::rd_kafka_TopicDescription_t) -> TopicDescription {
+    // SAFETY: all pointers point into the result. A null error means no error, and `count` bounds the array.
+    unsafe {
+        let id = rd::rd_kafka_TopicDescription_topic_id(topic);
+        let high = rd::rd_kafka_Uuid_most_significant_bits(id).cast_unsigned();
+        let low = rd::rd_kafka_Uuid_least_significant_bits(id).cast_unsigned();
+        let mut count = 0;
+        let partitions = rd::rd_kafka_TopicDescription_partitions(topic, &raw mut count);
+        let online = (0..count)
+            .map(|index| *partitions.add(index))
+            .filter(|partition| !rd::rd_kafka_TopicPartitionInfo_leader(*partition).is_null())
+            .map(|partition| rd::rd_kafka_TopicPartitionInfo_partition(partition));
+        TopicDescription {
+            name: CStr::from_ptr(rd::rd_kafka_TopicDescription_name(topic))
+                .to_string_lossy()
+                .into_owned(),
+            error: rd::rd_kafka_error_code(rd::rd_kafka_TopicDescription_error(topic)).into(),
+            id: u128::from(high) << 64 | u128::from(low),
+            partitions: count,
+            online: online.collect(),
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! What `walpost check` verifies in a sink's database.
+
+use super::inbox;
+use crate::config::{SinkConnector, Statement, Versions};
+use crate::error::Failure;
+use crate::postgres::Transactional;
+
+/// Each subject with its outcome.
+pub(crate) async fn check(
+    db: &Transactional,
+    sink: &SinkConnector,
+) -> [(&'static str, Result<String, Failure>); 4] {
+    [
+        ("postgres", server(db).await),
+        ("apply.statement", statement(db, &sink.statement).await),
+        ("inbox", inbox(db, sink).await),
+        ("time zone", time_zone(db).await),
+    ]
+}
+
+/// Calls no WAL function, which some managed services reject.
+async fn server(db: &Transactional) -> Result<String, Failure> {
+    const SERVER: &str =
+        "SELECT current_setting('server_version'), current_database(), pg_is_in_recovery()";
+    let row = db.session().row("identify the server", SERVER).await?;
+    let [version, database, standby] = [0, 1, 2].map(|index| row.get(index).unwrap_or_default());
+    let found = format!(
+        "{}, version {version}, database {database}",
+        db.session().host()
+    );
+    match standby {
+        "t" => Err(Failure::config(format!(
+            "{found}: it is a standby, which is read-only; connect to its primary"
+        ))),
+        _ => Ok(found),
+    }
+}
+
+async fn statement(db: &Transactional, statement: &Statement) -> Result<String, Failure> {
+    const ATTEMPT: &str = "prepare apply.statement";
+    db.validate(ATTEMPT, statement).await?;
+    // Privileges are checked with the plan. Other errors mean nothing without values.
+    let explain = Statement {
+        sql: format!("EXPLAIN {}", statement.sql),
+        ..statement.clone()
+    };
+    let values = vec![None; statement.parameters.len()];
+    match db
+        .transact(db.unnamed(ATTEMPT, explain).rows(&values))
+        .await
+    {
+        Err(failure) if failure.is_about_access() => Err(failure),
+        _ if db.is_pooled() => {
+            Ok("valid; through this pooler or proxy, events are applied one by one".to_owned())
+        }
+        _ => Ok("valid".to_owned()),
+    }
+}
+
+/// The inbox's functions run with the privileges of their caller.
+async fn inbox(db: &Transactional, sink: &SinkConnector) -> Result<String, Failure> {
+    db.validate(inbox::ATTEMPT, &inbox::accept(sink)).await?;
+    let tables = match sink.versions {
+        Versions::None => "{inbox}",
+        Versions::Snapshot | Versions::Delta => "{inbox,inbox_aggregate,inbox_waiting}",
+    };
+    let sql = format!(
+        "SELECT string_agg(name, ', '), \
+         EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass('inbox') AND attname = 'key_hash') \
+         FROM unnest('{tables}'::text[]) AS name, to_regclass(name) AS its \
+         WHERE NOT (has_table_privilege(its, 'SELECT') AND has_table_privilege(its, 'INSERT') \
+         AND has_table_privilege(its, 'UPDATE') AND has_table_privilege(its, 'DELETE'))"
+    );
+    let row = db
+        .transact(db.session().row("check the privileges on the inbox", &sql))
+        .await?;
+    match (row.get(0), row.get(1)) {
+        (Some(tables), _) => Err(Failure::config(format!(
+            "apply events: GRANT SELECT, INSERT, UPDATE, DELETE ON {tables} to the sink's user"
+        ))),
+        (None, Some("t")) => Ok("sql/inbox.sql is installed".to_owned()),
+        (None, _) => Ok(
+            "an older sql/inbox.sql is installed; run the current one to detect events that \
+            share id and payload but have different keys"
+                .to_owned(),
+        ),
+    }
+}
+
+async fn time_zone(db: &Transactional) -> Result<String, Failure> {
+    const ZONES: &str = "SELECT setting, reset_val FROM pg_settings WHERE name = 'TimeZone'";
+    let row = db
+        .transact(db.session().row("read the time zone", ZONES))
+        .await?;
+    let [ours, default] = [0, 1].map(|index| match row.get(index).unwrap_or_default() {
+        "Etc/UTC" | "GMT" | "Etc/GMT" => "UTC",
+        zone => zone,
+    });
+    Ok(match ours == default {
+        true => format!("apply.statement runs in {ours}"),
+        false => format!(
+            "apply.statement runs in {ours}, but the database's time zone is {default}; to use that, put \
+             options=-c%20TimeZone={default} in connection.url"
+        ),
+    })
+}

@@ -1,0 +1,188 @@
+//! The statements that pass a batch through the inbox, and the JSON that they take. They work with every
+//! released `inbox.sql`.
+
+use std::borrow::Cow;
+use std::io::Write as _;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::event::Event;
+use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
+use crate::error::Failure;
+use crate::postgres::literal;
+
+/// What is attempted by all of them.
+pub(super) const ATTEMPT: &str = "query the inbox (sql/inbox.sql)";
+
+/// A batch as `inbox_accept_all` takes it. The member `event` is what digests are made of, and must never
+/// change. Values that only `apply.statement` needs are named like its parameters.
+pub(super) fn batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Result<String, Failure> {
+    fn member(
+        json: &mut Vec<u8>,
+        name: &str,
+        value: Option<impl Serialize>,
+    ) -> std::io::Result<()> {
+        let Some(value) = value else { return Ok(()) };
+        let comma = if json.ends_with(b"{") { "" } else { "," };
+        write!(json, "{comma}\"{name}\":")?;
+        Ok(serde_json::to_writer(json, &value)?)
+    }
+    let (key, version) = members(sink);
+    let uses_topic = sink.uses("topic");
+    let mut json = b"[".to_vec();
+    let written = events.iter().try_for_each(|event| {
+        let json = &mut json;
+        json.extend_from_slice(if json.len() == 1 { b"{" } else { b",{" });
+        member(json, "id", Some(&event.id))?;
+        member(json, "key_hash", event.key_hash)?;
+        member(json, key, event.key.as_ref())?;
+        member(json, version, event.version.as_ref())?;
+        member(json, ":topic", uses_topic.then_some(&event.topic))?;
+        json.extend_from_slice(br#","event":{"#);
+        // The decoder has validated it.
+        if let Some(payload) = &event.payload {
+            write!(json, "\"payload\":{payload}")?;
+        }
+        member(json, "type", event.event_type.as_ref())?;
+        json.write_all(b"}}")
+    });
+    json.push(b']');
+    let json = written.ok().and_then(|()| String::from_utf8(json).ok());
+    json.ok_or_else(|| Failure::internal("encode a batch for the inbox"))
+}
+
+/// The members with an event's key and version. The inbox sees them only if it is to order events.
+fn members(sink: &SinkConnector) -> (&'static str, &'static str) {
+    match sink.versions {
+        Versions::None => (":key", ":version"),
+        Versions::Delta | Versions::Snapshot => ("key", "version"),
+    }
+}
+
+/// One row for each event to apply now, in order: which event of the batch it is or was released by and,
+/// if it had waited, its id, version and content.
+pub(super) fn accept(sink: &SinkConnector) -> Statement {
+    let snapshot = match sink.versions {
+        #[cfg(feature = "sabotage")]
+        Versions::Delta if crate::sabotage::is("leap") => ", true",
+        Versions::None | Versions::Delta => "",
+        Versions::Snapshot => ", true",
+    };
+    of_json(format!(
+        "SELECT place, event_id, version, event FROM inbox_accept_all({}, $1{snapshot})",
+        literal(&sink.name)
+    ))
+}
+
+/// As [`accept`], and applies each event through `pg_temp.apply`.
+pub(super) fn accept_and_apply(sink: &SinkConnector) -> Statement {
+    let (key, version) = members(sink);
+    let values = sink.statement.parameters.iter().map(|it| match it.name {
+        "id" => "event_id".to_owned(),
+        "key" => format!("item ->> '{key}'"),
+        "version" => format!("coalesce(version, (item ->> '{version}')::bigint)"),
+        "type" => "coalesce(event::jsonb, item -> 'event') ->> 'type'".to_owned(),
+        "payload" => "coalesce(event::jsonb, item -> 'event') -> 'payload'".to_owned(),
+        _ => "item ->> ':topic'".to_owned(),
+    });
+    // OFFSET keeps the server from extracting the item once for each value.
+    of_json(format!(
+        "SELECT place, event_id, version, event, pg_temp.apply({}) \
+         FROM (SELECT *, $1 -> (place - 1)::int AS item FROM ({}) AS due OFFSET 0) AS due",
+        values.collect::<Vec<_>>().join(", "),
+        accept(sink).sql
+    ))
+}
+
+/// How many of the `[key, version, id]` in its parameter wait for an earlier version.
+pub(super) fn count_waiting(sink: &SinkConnector) -> Statement {
+    of_json(format!(
+        "SELECT count(*) FROM jsonb_array_elements($1) AS batch (item), \
+         LATERAL (SELECT FROM inbox_waiting w WHERE w.consumer = {} AND w.aggregate = item ->> 0 \
+         AND w.version = (item ->> 1)::bigint AND w.event_id = item ->> 2 OFFSET 0) AS waits",
+        literal(&sink.name)
+    ))
+}
+
+/// For each `[key, version, id, legacy id]`, makes what an older version recorded known under the id.
+pub(super) fn adopt_legacy_ids(sink: &SinkConnector) -> Statement {
+    let consumer = literal(&sink.name);
+    let waiting = match sink.versions {
+        Versions::Delta => format!(
+            "WITH renamed AS (UPDATE inbox_waiting SET event_id = item ->> 2 \
+             FROM jsonb_array_elements($1) AS batch (item) WHERE consumer = {consumer} \
+             AND aggregate = item ->> 0 AND version = (item ->> 1)::bigint AND event_id = item ->> 3) "
+        ),
+        Versions::None | Versions::Snapshot => String::new(),
+    };
+    of_json(format!(
+        "{waiting}INSERT INTO inbox (consumer, event_id, digest) SELECT {consumer}, item ->> 2, digest \
+         FROM jsonb_array_elements($1) AS batch (item), LATERAL (SELECT digest FROM inbox \
+         WHERE consumer = {consumer} AND event_id = item ->> 3 OFFSET 0) AS known ON CONFLICT DO NOTHING"
+    ))
+}
+
+/// The parameter of [`count_waiting`] and [`adopt_legacy_ids`]; `None` without events.
+pub(super) fn identities<'e>(events: impl Iterator<Item = &'e Event<'e>>) -> Option<String> {
+    let all: Vec<_> = events
+        .map(|it| (&it.key, &it.version, &it.id, &it.legacy_id))
+        .collect();
+    (!all.is_empty()).then(|| serde_json::json!(all).to_string())
+}
+
+/// Id, aggregate, version and content of waiting events that `inbox_repair` has made due or overtaken.
+pub(super) fn repaired(sink: &SinkConnector) -> String {
+    format!(
+        "SELECT event_id, aggregate, version, event FROM inbox_waiting w WHERE consumer = {} AND version - 1 <= \
+         (SELECT version FROM inbox_aggregate a WHERE (a.consumer, a.aggregate) = (w.consumer, w.aggregate)) \
+         ORDER BY aggregate, version LIMIT 200",
+        literal(&sink.name)
+    )
+}
+
+/// Removes an event from those that wait.
+pub(super) fn remove_waiting(sink: &SinkConnector, event: &Event<'_>) -> String {
+    format!(
+        "DELETE FROM inbox_waiting WHERE consumer = {} AND event_id = {} AND aggregate = {};",
+        literal(&sink.name),
+        literal(&event.id),
+        literal(event.key.as_deref().unwrap_or_default()),
+    )
+}
+
+fn of_json(sql: String) -> Statement {
+    Statement {
+        sql,
+        parameters: vec![Parameter::new("events", SqlType::Jsonb)],
+    }
+}
+
+/// An event as `inbox_waiting` has kept it.
+pub(super) fn waited<'e>(
+    topic: &'e str,
+    id: &'e str,
+    key: Option<&'e str>,
+    version: Option<String>,
+    content: &'e str,
+) -> Result<Event<'e>, Failure> {
+    #[derive(Deserialize)]
+    struct Content<'e> {
+        r#type: Option<String>,
+        #[serde(borrow)]
+        payload: Option<&'e RawValue>,
+    }
+    let content: Content<'_> = serde_json::from_str(content).map_err(|_| {
+        Failure::config("an event in inbox_waiting was not written by a sink; each consumer needs a unique name")
+    })?;
+    Ok(Event {
+        id: id.into(),
+        legacy_id: None,
+        key: key.map(Cow::Borrowed),
+        key_hash: None,
+        event_type: content.r#type.map(Cow::Owned),
+        version: version.map(Cow::Owned),
+        payload: content.payload.map(|payload| payload.get().into()),
+        topic: topic.into(),
+    })
+}

@@ -1,0 +1,373 @@
+//! A task: one member of the consumer group with one database connection.
+//!
+//! This file has the loop and its retries, `offsets` keeps database, consumer and topics in step, and
+//! `batches` applies records. While the database is unavailable the task stays in the group, paused.
+
+mod batches;
+mod offsets;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Runtime;
+use tracing::{debug, info, warn};
+
+use super::assignment::Assignment;
+use super::event::Decoder;
+use super::group::Group;
+use super::letters::Letters;
+use super::progress::Progress;
+use super::read_model::{Fenced, ReadModel};
+use super::{Context, resume, store};
+use crate::backoff::Backoff;
+use crate::error::{Class, Failure};
+use crate::observability::State;
+use crate::postgres::{Transactional, sqlstate};
+use crate::traces::{Operation, Tracer};
+
+/// The longest wait in a poll, and so for a stop.
+const POLL: Duration = Duration::from_millis(200);
+
+/// How long tables, functions or privileges that were there may be missing, as during a restore.
+const SCHEMA_GRACE: Duration = Duration::from_secs(15);
+
+/// Fires at most once in its period.
+struct Interval {
+    period: Duration,
+    next: Instant,
+}
+
+impl Interval {
+    fn new(period: Duration) -> Self {
+        Self {
+            period,
+            next: Instant::now(),
+        }
+    }
+
+    fn is_due(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = now >= self.next;
+        if is_due {
+            self.next = now + self.period;
+        }
+        is_due
+    }
+}
+
+/// See the module.
+pub(super) struct Task {
+    context: Context,
+    /// Which of `tasks.max` it is.
+    number: usize,
+    progress: Progress,
+    runtime: Runtime,
+    backoff: Backoff,
+    read_model: Option<ReadModel>,
+    letters: Option<Letters>,
+    /// `None`: traces are off.
+    tracer: Option<Tracer>,
+    has_connected: bool,
+    /// Since when the database has lacked something that the statements need.
+    schema_error_since: Option<Instant>,
+    /// Records in the next batch, at most.
+    limit: usize,
+    resolving: Interval,
+    committing: Interval,
+    auditing: Interval,
+    reporting: Interval,
+}
+
+impl Task {
+    pub(super) fn new(
+        context: Context,
+        number: usize,
+        progress: Progress,
+    ) -> Result<Self, Failure> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| Failure::internal("start a task's runtime").caused_by(error))?;
+        Ok(Self {
+            backoff: Backoff::new(context.sink.errors.clone()),
+            tracer: Tracer::new(Operation::Process, context.sink.group()),
+            limit: batches::small_batch(&context.sink),
+            context,
+            number,
+            progress,
+            runtime,
+            read_model: None,
+            letters: None,
+            has_connected: false,
+            schema_error_since: None,
+            resolving: Interval::new(POLL),
+            committing: Interval::new(Duration::from_secs(1)),
+            auditing: Interval::new(Duration::from_secs(2)),
+            reporting: Interval::new(POLL),
+        })
+    }
+
+    /// Works until it is stopped, or an error needs an operator. Blocks.
+    pub(super) fn run(mut self) -> Result<(), Failure> {
+        while !self.is_stopping() {
+            self.context.refresh();
+            let joined = Group::join(
+                &self.context.sink,
+                self.number,
+                self.context.access.kafka.clone(),
+            );
+            let consumed = joined.and_then(|group| {
+                let consumed = self.consume(&mut Assignment::new(
+                    &group,
+                    Decoder::new(&self.context.sink),
+                ));
+                group.leave(self.context.worker.shutdown_timeout);
+                consumed
+            });
+            if let Err(failure) = consumed {
+                let until = self.schedule_retry(failure)?;
+                while !self.is_stopping() && Instant::now() < until && !self.context.refresh() {
+                    std::thread::sleep(POLL.min(until - Instant::now()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Works with one consumer, until the task is stopped or the consumer must be replaced.
+    fn consume(&mut self, assignment: &mut Assignment<'_>) -> Result<(), Failure> {
+        while !self.is_stopping() && !assignment.group.is_spent() {
+            if self.context.control.is_paused() {
+                self.pause(assignment)?;
+                continue;
+            }
+            match self.step(assignment) {
+                Ok(()) => {}
+                Err(failure) if assignment.group.is_spent() => return Err(failure),
+                Err(failure) if failure.is_caused_by::<Fenced>() => {
+                    info!("{failure}; reading them again");
+                    assignment.suspend()?;
+                }
+                Err(failure) => self.back_off(assignment, failure)?,
+            }
+            self.report(assignment);
+        }
+        if let Err(failure) = self.store_skipped(assignment) {
+            debug!("store the last offsets: {failure}");
+        }
+        self.rewind_truncated(assignment)
+    }
+
+    fn step(&mut self, assignment: &mut Assignment<'_>) -> Result<(), Failure> {
+        if self.read_model.is_none() {
+            self.connect()?;
+        }
+        assignment.group.subscribe()?;
+        self.resolve(assignment)?;
+        assignment.fill(self.limit, POLL)?;
+        if self.context.control.is_paused() {
+            return Ok(());
+        }
+        self.apply_buffered(assignment)?;
+        if self.committing.is_due() {
+            self.store_skipped(assignment)?;
+            assignment.group.commit();
+        }
+        if self.auditing.is_due() {
+            self.audit(assignment)?;
+        }
+        Ok(())
+    }
+
+    fn pause(&mut self, assignment: &mut Assignment<'_>) -> Result<(), Failure> {
+        assignment.suspend()?;
+        while self.context.control.is_paused() && !self.is_stopping() {
+            self.context.telemetry.state(State::Paused);
+            self.idle(assignment, POLL)?;
+        }
+        self.context.telemetry.state(State::Streaming);
+        Ok(())
+    }
+
+    /// Stays in the consumer group without reading.
+    fn idle(&mut self, assignment: &mut Assignment<'_>, timeout: Duration) -> Result<(), Failure> {
+        if self.committing.is_due() {
+            assignment.group.commit();
+        }
+        assignment.poll(timeout)?;
+        self.report(assignment);
+        Ok(())
+    }
+
+    fn report(&mut self, assignment: &Assignment<'_>) {
+        if self.reporting.is_due() {
+            self.report_now(assignment);
+        }
+    }
+
+    fn report_now(&self, assignment: &Assignment<'_>) {
+        if std::mem::take(&mut assignment.group.notes().was_assigned) {
+            self.context.telemetry.assigned();
+        }
+        let mut report = self.progress.get();
+        report.partitions = assignment.report();
+        report.consumer_error = assignment.group.recent_error();
+        report.unjoined_since = match assignment.group.notes().is_joined {
+            true => None,
+            false => report.unjoined_since.or_else(|| Some(Instant::now())),
+        };
+    }
+
+    fn connect(&mut self) -> Result<(), Failure> {
+        self.context.refresh();
+        let sink = Arc::clone(&self.context.sink);
+        let opened = self.block_on(ReadModel::open(&sink));
+        let read_model = self.context.access.postgres.tried(opened)?;
+        if self.has_connected {
+            self.context.telemetry.reconnected();
+        } else {
+            self.block_on(resume::first_start(&sink, &read_model))?;
+        }
+        (self.read_model, self.has_connected) = (Some(read_model), true);
+        self.limit = batches::small_batch(&sink);
+        info!(task = self.number, "streaming");
+        self.context.telemetry.state(State::Streaming);
+        Ok(())
+    }
+
+    fn read_model(&self) -> Result<&ReadModel, Failure> {
+        self.read_model
+            .as_ref()
+            .ok_or_else(|| Failure::retriable("not connected to the database"))
+    }
+
+    /// Whatever failed before works again.
+    fn recovered(&mut self) {
+        self.progress.get().error = None;
+        self.schema_error_since = None;
+        if self.backoff.attempts() > 0 {
+            self.backoff.reset();
+        }
+    }
+
+    /// Waits for the next attempt as a member of the consumer group.
+    fn back_off(
+        &mut self,
+        assignment: &mut Assignment<'_>,
+        failure: Failure,
+    ) -> Result<(), Failure> {
+        let was_reachable = self
+            .read_model
+            .take()
+            .is_some_and(|it| !self.runtime.block_on(it.has_ended()));
+        let until = self.schedule_retry(failure)?;
+        assignment.suspend()?;
+        while !self.is_stopping() && Instant::now() < until {
+            self.idle(assignment, POLL.min(until - Instant::now()))?;
+            // The return of a database ends the wait.
+            if self.backoff.attempts() > 1 && !was_reachable && self.connect().is_ok() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports a failure and returns when to try again; or the failure, if it is final.
+    fn schedule_retry(&mut self, failure: Failure) -> Result<Instant, Failure> {
+        let failure = self.tolerate_restore(self.tolerate_pooler(failure));
+        if failure.class() != Class::Retriable {
+            return Err(failure);
+        }
+        if self.is_stopping() {
+            return Ok(Instant::now());
+        }
+        let Some(wait) = self.backoff.next() else {
+            return Err(failure);
+        };
+        let (attempt, error) = (self.backoff.attempts(), failure.to_string());
+        match self.backoff.is_news(&failure) {
+            true => warn!(%error, attempt, "interrupted, will try again"),
+            false => debug!(%error, attempt, "interrupted again"),
+        }
+        self.read_model = None;
+        self.progress.get().error = Some(error.clone());
+        let telemetry = &self.context.telemetry;
+        telemetry.error(failure.class());
+        telemetry.retry();
+        telemetry.state(State::Retrying {
+            error,
+            attempt,
+            next_in: wait,
+        });
+        Ok(Instant::now() + wait)
+    }
+
+    /// PgBouncer reports an unavailable server with the SQLSTATE that it uses for wrong credentials.
+    fn tolerate_pooler(&self, failure: Failure) -> Failure {
+        const UNAVAILABLE: [&str; 6] = [
+            "_timeout",
+            "server conn",
+            "server login",
+            "cannot connect",
+            "no more connections",
+            "database system is",
+        ];
+        let text = failure.to_string();
+        let is_transient =
+            self.has_connected || UNAVAILABLE.iter().any(|words| text.contains(words));
+        match sqlstate(&failure) {
+            Some("08P01") if is_transient => failure.once_worked(),
+            _ => failure,
+        }
+    }
+
+    /// A restore drops and recreates objects, so a missing one is not final at once.
+    fn tolerate_restore(&mut self, failure: Failure) -> Failure {
+        // Undefined table, function, type or schema; no unique index; no privilege; database dropped.
+        const MISSING: [&str; 7] = [
+            "42P01", "42883", "42704", "3F000", "42P10", "42501", "57P04",
+        ];
+        if failure.class() != Class::Config
+            || !sqlstate(&failure).is_some_and(|code| MISSING.contains(&code))
+        {
+            return failure;
+        }
+        let restoring = self.block_on(async {
+            let db = Transactional::connect(&self.context.sink.database, "sink").await?;
+            store::no_restore_running(&db).await
+        });
+        if let Some(restoring) = restoring.err().filter(|it| it.class() == Class::Retriable) {
+            self.schema_error_since = None;
+            return restoring;
+        }
+        let since = self.schema_error_since.get_or_insert_with(Instant::now);
+        match self.has_connected && since.elapsed() < SCHEMA_GRACE {
+            true => Failure::retriable(failure.to_string()),
+            false => failure,
+        }
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.context.control.stop.is_cancelled()
+    }
+
+    /// Runs `work`, and abandons it when a shutdown times out.
+    fn block_on<T, E: From<Failure>>(
+        &self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let overdue = async {
+            self.context.control.stop.cancelled().await;
+            tokio::time::sleep(self.context.worker.shutdown_timeout).await;
+        };
+        self.progress.get().querying_since = Some(Instant::now());
+        let done = self.runtime.block_on(async {
+            tokio::select! {
+                done = work => done,
+                () = overdue => Err(Failure::retriable("shutdown timed out").into()),
+            }
+        });
+        self.progress.get().querying_since = None;
+        done
+    }
+}
