@@ -72,7 +72,7 @@ test-extended: ## the other tests: Debezium, PgBouncer, registry, browser, image
 test-all: test test-extended ## both; installs several GB of tools
 
 torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); MODE=sink: of a read model; MODE=reconcile: comparisons while all moves (SEED, FROM, PROFILE=release)
-	$(INSTALL) faketime debezium
+	$(INSTALL) faketime debezium pgbouncer
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    reconcile_read::what_only_moves,$(TORTURE))
 	@# Who runs a round again, or has a read model in mind, has no use for these.

@@ -126,6 +126,11 @@ impl Judge {
         }
     }
 
+    /// Whether this effect belongs to a former round.
+    pub(crate) fn is_settled(&self, (key, number): &Effect) -> bool {
+        self.keys.get(key).is_some_and(|key| key.settled >= *number)
+    }
+
     /// All is as it should be: the next round begins behind these effects.
     pub(crate) fn settle(&mut self, effects: &[Effect]) {
         self.events += effects.len() as u64;

@@ -62,6 +62,14 @@ pub(crate) enum Fault {
     NewPassword,
     /// SIGKILL of a session's server process, after which Postgres starts its crash recovery.
     KillSession,
+    /// `pg_dump` of a read model, and after a while `pg_restore --clean`.
+    Restore(Duration),
+    /// All processes are killed, and their consumer group is deleted.
+    ExpireGroup,
+    /// Before the load, so that no event is lost with the topic.
+    RecreateTopic,
+    /// Before the load, because keys move to other partitions.
+    AddPartition,
     FreezePostgres(Duration),
     RestartPostgres {
         crash: bool,
@@ -103,6 +111,10 @@ impl Fault {
             },
             Fault::Silence(Link::Postgres, _) => "silence postgres",
             Fault::Silence(Link::Kafka, _) => "silence kafka",
+            Fault::Restore(_) => "restore backup",
+            Fault::ExpireGroup => "expire group",
+            Fault::RecreateTopic => "recreate topic",
+            Fault::AddPartition => "add partition",
             Fault::EndSessions => "end sessions",
             Fault::NewPassword => "new password",
             Fault::KillSession => "kill session",
@@ -119,6 +131,7 @@ impl Fault {
     pub(crate) fn lasts(self) -> Option<Duration> {
         match self {
             Fault::Absent(time)
+            | Fault::Restore(time)
             | Fault::Freeze(time)
             | Fault::DiskFull(time)
             | Fault::Storm(_, _, time)
@@ -181,6 +194,9 @@ impl Plan {
         let mut faults: Vec<_> = (0..count)
             .map(|_| (milliseconds(&mut rng, 0..300), fault(&mut rng, side)))
             .collect();
+        if side == Side::Sink {
+            faults.extend(operations(&mut rng));
+        }
         faults.sort_by_key(|(at, _)| *at);
         Self {
             round,
@@ -350,6 +366,24 @@ fn fault(rng: &mut fastrand::Rng, side: Side) -> Fault {
         992..996 => Fault::RestartKafka { crash: false },
         _ => Fault::RestartKafka { crash: true },
     }
+}
+
+/// What operators and time do to a sink, each in some percent of the rounds.
+fn operations(rng: &mut fastrand::Rng) -> Vec<(Duration, Fault)> {
+    let all = [
+        (
+            12,
+            milliseconds(rng, 0..400),
+            Fault::Restore(milliseconds(rng, 100..1500)),
+        ),
+        (6, milliseconds(rng, 0..800), Fault::ExpireGroup),
+        (6, Duration::ZERO, Fault::RecreateTopic),
+        (5, Duration::ZERO, Fault::AddPartition),
+    ];
+    let drawn = all
+        .into_iter()
+        .filter(|(percent, ..)| rng.u8(..100) < *percent);
+    drawn.map(|(_, at, fault)| (at, fault)).collect()
 }
 
 fn on_link(rng: &mut fastrand::Rng, link: Link, time: Duration) -> Fault {

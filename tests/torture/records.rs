@@ -76,6 +76,18 @@ impl Writer {
         self.send(&late, true, Duration::ZERO);
     }
 
+    /// The next transaction gets a new producer, with current metadata.
+    pub(crate) fn reconnect(&mut self) {
+        self.producer = None;
+    }
+
+    /// The newest committed number of each key.
+    pub(crate) fn newest(&self) -> impl Iterator<Item = (String, i64)> {
+        self.newest
+            .iter()
+            .map(|(index, number)| (key(*index), *number))
+    }
+
     /// The events of one transaction. Gives how long it stays open.
     fn collect(&mut self, steps: &[Step], commit: bool, events: &mut Vec<Event>) -> Duration {
         let (mut open, begun) = (Duration::ZERO, events.len());

@@ -38,6 +38,7 @@ pub(crate) fn run(act: &mut dyn Act, servers: &Servers, plan: &Plan) -> Duration
         ending: vec![None; act.stage().walposts.len()],
         act,
         servers,
+        dump: None,
     };
     let turns = turns(plan, playing.ending.len());
     playing.play(&turns, || {
@@ -74,6 +75,8 @@ struct Playing<'a> {
     servers: &'a Servers,
     /// Which processes were asked to stop.
     ending: Vec<Option<Ending>>,
+    /// The backup that is going to be restored.
+    dump: Option<std::path::PathBuf>,
 }
 
 /// A process that was asked to stop.
@@ -123,6 +126,12 @@ impl Playing<'_> {
             Fault::EndSessions => {
                 stage.sessions("pg_terminate_backend(pid)");
             }
+            Fault::Restore(_) => {
+                stage.heal(servers);
+                self.dump = Some(servers.postgres.dump(&stage.scene.name));
+            }
+            Fault::ExpireGroup => self.expire_group(),
+            Fault::RecreateTopic | Fault::AddPartition => {}
             Fault::NewPassword => stage.change_password(),
             Fault::KillSession => {
                 if let Some(pid) = stage.sessions("pid").first() {
@@ -158,6 +167,17 @@ impl Playing<'_> {
         }
     }
 
+    fn expire_group(&mut self) {
+        let stage = self.act.stage();
+        stage.heal(self.servers);
+        stage.walposts.iter_mut().for_each(|walpost| walpost.kill());
+        self.servers
+            .kafka
+            .delete_group(&format!("connect-{}", stage.scene.name));
+        self.ending.fill(None);
+        (0..self.ending.len()).for_each(|whom| self.start_again(whom));
+    }
+
     /// Ends a process at once, if it still runs, and starts another.
     fn replace(&mut self, whom: usize, when: &str) {
         self.act.stage().walposts[whom].kill();
@@ -188,6 +208,15 @@ impl Playing<'_> {
             Fault::Freeze(_) => {
                 act.probe("while walpost was frozen");
                 act.stage().walposts[whom].signal(Signal::CONT);
+            }
+            Fault::Restore(_) => {
+                // It needs the locks that a frozen process may hold.
+                act.stage().heal(servers);
+                let dump = self.dump.take().expect("the fault began with a dump");
+                servers
+                    .postgres
+                    .restore_dump(&act.stage().scene.name, &dump);
+                std::fs::remove_file(dump).unwrap();
             }
             Fault::DiskFull(_) => act.stage().walposts[whom].fill_disk(false),
             Fault::Storm(link, weather, _) => {

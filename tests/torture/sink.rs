@@ -10,11 +10,13 @@ use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use crate::act::Act;
 use crate::effects::{Effect, Judge, Offsets, Verdict, Versions};
-use crate::plan::{Link, Plan, Side, generator};
+use crate::plan::{Fault, Link, Plan, Side, generator};
 use crate::records::{self, Writer};
 use crate::stage::{LOOK, Servers, Stage};
 use crate::support::checker::{Breach, Findings};
-use crate::support::{Connector, Tail, scene};
+use crate::support::pgbouncer::PgBouncer;
+use crate::support::postgres::{PASSWORD, USER};
+use crate::support::{Connector, Tail, scene, wait};
 
 const PARTITIONS: i32 = 3;
 
@@ -40,6 +42,11 @@ pub(crate) struct Sink {
     /// The last effect of the former rounds.
     settled: i64,
     seed: u64,
+    /// Of the first topic, which is the one that grows and is recreated.
+    partitions: i32,
+    /// In this round a restore or a new topic puts the consumer group ahead of the effects for a while.
+    group_may_lead: bool,
+    pooler: Option<PgBouncer>,
 }
 
 impl Sink {
@@ -78,9 +85,16 @@ impl Sink {
             .map(|topic| (topic.clone(), PARTITIONS))
             .collect();
         servers.kafka.create_topics(&wanted, &[]);
-        let connector = file(servers, &stage, versions, &topics)
+        let mut connector = file(servers, &stage, versions, &topics)
             .set("tasks.max", ["1", "2"][random.usize(..2)])
-            .set("batch.size", ["3", "30", "500"][random.usize(..3)]);
+            .set("batch.size", ["3", "30", "5000"][random.usize(..3)]);
+        let pooler = (number % 3 == 1).then(|| pooler(servers, &name));
+        if let Some(pooler) = &pooler {
+            connector = connector
+                .set("connection.url", &url(pooler.port, &name))
+                .set("connection.username", USER)
+                .set("connection.password", PASSWORD);
+        }
         let worker = stage.worker(servers);
         stage.start(processes, &worker, &connector, environment);
         let direct = servers.kafka.direct_bootstrap();
@@ -97,6 +111,9 @@ impl Sink {
                 .create()
                 .unwrap(),
             settled: 0,
+            partitions: PARTITIONS,
+            group_may_lead: false,
+            pooler,
             stage,
             versions,
             topics,
@@ -104,11 +121,62 @@ impl Sink {
         }
     }
 
+    fn change_topic(&mut self, fault: Fault) {
+        let (kafka, topic) = (&self.stage.scene.kafka, &self.topics[0]);
+        match fault {
+            Fault::RecreateTopic => {
+                self.partitions = PARTITIONS;
+                kafka.delete_topic(topic);
+                kafka.create_topic(topic, PARTITIONS, &[]);
+            }
+            Fault::AddPartition => {
+                self.partitions += 1;
+                let count = usize::try_from(self.partitions).unwrap();
+                kafka.grow_topic(topic, count);
+                wait::until("the partition exists", wait::SOON, || {
+                    kafka.topics()[topic] == count
+                });
+            }
+            _ => return,
+        }
+        let names: Vec<&str> = self.topics.iter().map(String::as_str).collect();
+        self.tail = Tail::new(&kafka.direct_bootstrap(), &names);
+        self.writer.lock().unwrap().reconnect();
+    }
+
+    /// What is left to do although the effects match the log as far as it was read.
+    fn unfinished(&mut self, effects: &[Effect]) -> Option<String> {
+        let is_applied =
+            |newest: &Effect| self.judge.is_settled(newest) || effects.contains(newest);
+        if let Some((key, number)) = self
+            .writer
+            .lock()
+            .unwrap()
+            .newest()
+            .find(|it| !is_applied(it))
+        {
+            return Some(format!("event {number} of {key} has no effect"));
+        }
+        if !self.group_may_lead {
+            return None;
+        }
+        self.stored()
+            .into_iter()
+            .find_map(|((topic, partition), next)| {
+                let end = self
+                    .group
+                    .fetch_watermarks(&topic, partition, LOOK)
+                    .map(|(_, end)| end);
+                end.is_ok_and(|end| next > end)
+                    .then(|| format!("the group is past the end of {topic}:{partition}"))
+            })
+    }
+
     /// The offsets that the group has stored, as far as they are known.
     fn stored(&self) -> Offsets {
         let mut partitions = TopicPartitionList::new();
         for topic in &self.topics {
-            partitions.add_partition_range(topic, 0, PARTITIONS - 1);
+            partitions.add_partition_range(topic, 0, self.partitions - 1);
         }
         let stored = self
             .group
@@ -137,7 +205,11 @@ impl Sink {
     }
 
     fn compare(&mut self) -> (Vec<Effect>, Verdict) {
-        let stored = self.stored();
+        let stored = if self.group_may_lead {
+            Offsets::new()
+        } else {
+            self.stored()
+        };
         let effects = self.effects();
         let deadline = Instant::now() + LOOK;
         loop {
@@ -158,8 +230,9 @@ impl Act for Sink {
     fn name(&self) -> String {
         let processes = self.stage.walposts.len();
         format!(
-            "sink of {processes} processes, versions {:?}",
-            self.versions
+            "sink of {processes} processes, versions {:?}, pooled: {}",
+            self.versions,
+            self.pooler.is_some()
         )
     }
 
@@ -176,6 +249,11 @@ impl Act for Sink {
     }
 
     fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
+        self.group_may_lead = false;
+        for &(_, fault) in &plan.faults {
+            self.group_may_lead |= matches!(fault, Fault::Restore(_) | Fault::RecreateTopic);
+            self.change_topic(fault);
+        }
         let (writer, writers) = (Arc::clone(&self.writer), plan.writers.clone());
         let random = generator(self.seed ^ 0x10AD, plan.round);
         vec![thread::spawn(move || {
@@ -202,8 +280,9 @@ impl Act for Sink {
     fn finish(&mut self) {}
 
     fn arrived(&mut self) -> Result<(), String> {
-        match self.compare().1 {
-            Verdict::Complete => Ok(()),
+        let (effects, verdict) = self.compare();
+        match verdict {
+            Verdict::Complete => self.unfinished(&effects).map_or(Ok(()), Err),
             Verdict::Behind(missing) => Err(missing),
             Verdict::Unknown(text) => Err(text),
             Verdict::Wrong(breach, text) => {
@@ -237,8 +316,7 @@ impl Act for Sink {
 /// The file of the act's walposts. Waits are short, so that what takes long is walpost.
 fn file(servers: &Servers, stage: &Stage, versions: Versions, topics: &[String]) -> Connector {
     let name = &stage.scene.name;
-    let port = servers.relay(Link::Postgres).port();
-    let url = format!("jdbc:postgresql://127.0.0.1:{port}/{name}?connectTimeout=5&socketTimeout=5");
+    let url = url(servers.relay(Link::Postgres).port(), name);
     let versions = format!("{versions:?}").to_lowercase();
     let properties = [
         ("topics", &*topics.join(",")),
@@ -253,4 +331,18 @@ fn file(servers: &Servers, stage: &Stage, versions: Versions, topics: &[String])
         ("consumer.override.heartbeat.interval.ms", "300"),
     ];
     Connector::new(name, &properties)
+}
+
+fn url(port: u16, database: &str) -> String {
+    format!("jdbc:postgresql://127.0.0.1:{port}/{database}?connectTimeout=5&socketTimeout=5")
+}
+
+/// PgBouncer with fewer backends than clients, which it reaches through the relay and uses in turn.
+fn pooler(servers: &Servers, database: &str) -> PgBouncer {
+    let port = servers.relay(Link::Postgres).port();
+    let settings = format!(
+        "[databases]\n{database} = host=127.0.0.1 port={port}\n[pgbouncer]\npool_mode = transaction\n\
+         default_pool_size = 3\nserver_round_robin = 1\nserver_login_retry = 0.2\nserver_connect_timeout = 3"
+    );
+    PgBouncer::start(&servers.postgres, &settings)
 }
