@@ -1,56 +1,117 @@
-//! A topic's backlog into a read model: one statement an event, with and without versions.
+//! A sink on 96 partitions: its backlog rate beside a loop inside the server, and its latency, on loopback
+//! and with Kafka and Postgres 5 ms away.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
 
 use crate::options::Options;
 use crate::report;
 use crate::support::postgres::{PASSWORD, USER};
 use crate::support::scene::file;
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, usage, wait};
+use crate::support::{
+    Connector, DelayRelay, Kafka, Postgres, Scene, Walpost, kafka, random, usage, wait,
+};
+
+const ROUND_TRIP: Duration = Duration::from_millis(5);
+const PARTITIONS: i32 = 96;
+
+/// Events per second while latency is measured.
+const RATE: u64 = 500;
 
 /// Versions of each aggregate.
 const VERSIONS: u64 = 5;
+
+const ID_PREFIX: &str = "0192f0c1-5a3b-7e10-9d2f-";
 
 const UPSERT: &str =
     "INSERT INTO loan (loan_id, status, version) VALUES (:key, :payload->>'status', :version)
     ON CONFLICT (loan_id) DO UPDATE SET status = excluded.status, version = excluded.version
     WHERE loan.version < excluded.version";
 
-pub(crate) fn measure(options: &Options) {
-    report::headline("sink, one upsert an event, one task");
-    println!(
-        "{:<10} {:>10} {:>10} {:>8}",
-        "versions", "events/s", "CPU s/M", "peak"
-    );
-    let mut scene = Scene::bare("sink", Postgres::shared(), Kafka::shared());
-    scene.sql(&file("inbox.sql"));
-    scene.sql("create table loan (loan_id text primary key, status text, version bigint)");
-    let rows = options.rows(300_000);
-    write(&scene, rows);
-    for versions in ["none", "delta"] {
-        for _ in 0..options.rounds {
-            scene.sql("truncate loan");
-            apply(&scene, options, versions, rows);
-        }
-    }
+struct Bench<'o> {
+    options: &'o Options,
+    scene: Scene,
+    relay: DelayRelay,
+    producer: ThreadedProducer<DefaultProducerContext>,
+    rows: u64,
 }
 
-fn write(scene: &Scene, rows: u64) {
-    let topic = scene.topic("loan");
-    scene.kafka.create_topic(&topic, 3, &[]);
-    let producer: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", scene.kafka.bootstrap())
-        .set("queue.buffering.max.messages", "0")
-        .set("linger.ms", "20")
-        .create()
-        .unwrap();
-    for n in 0..rows {
-        let (key, version) = (format!("L{}", n / VERSIONS), (n % VERSIONS + 1).to_string());
-        let id = format!("0192f0c1-5a3b-7e10-9d2f-{n:012}");
+pub(crate) fn measure(options: &Options) {
+    report::headline("sink, one upsert an event, one task, 96 partitions");
+    let mut bench = Bench::new(options);
+    println!(
+        "{:<24} {:>10} {:>10} {:>8}",
+        "backlog", "events/s", "CPU s/M", "peak"
+    );
+    let (mut of_loop, mut of_loopback) = (Vec::new(), Vec::new());
+    for _ in 0..options.rounds {
+        let server = bench.in_server();
+        let loopback = bench.backlog("loopback", "none", false);
+        of_loop.push(loopback / server);
+        of_loopback.push(bench.backlog("5 ms", "none", true) / loopback);
+    }
+    bench.backlog("loopback, delta", "delta", false);
+    for (name, mut ratios) in [
+        ("loopback / in-server loop", of_loop),
+        ("5 ms / loopback", of_loopback),
+    ] {
+        ratios.sort_by(f64::total_cmp);
+        println!(
+            "{name}: {:.2} (median; target 0.80 or more)",
+            ratios[ratios.len() / 2]
+        );
+    }
+    bench.latency();
+}
+
+impl<'o> Bench<'o> {
+    fn new(options: &'o Options) -> Self {
+        let kafka = Kafka::start(&kafka::Options {
+            round_trip: Some(ROUND_TRIP),
+            ..kafka::Options::default()
+        });
+        let postgres = Postgres::private(&[("track_commit_timestamp", "on")]);
+        let mut scene = Scene::bare("sink", postgres, kafka);
+        scene.sql(&file("inbox.sql"));
+        scene.sql("create table loan (loan_id text primary key, status text, version bigint)");
+        scene.sql("create table arrival (n bigint, sent float8)");
+        scene
+            .kafka
+            .create_topic(&scene.topic("loan"), PARTITIONS, &[]);
+        let producer = ClientConfig::new()
+            .set("bootstrap.servers", scene.kafka.bootstrap())
+            .set("queue.buffering.max.messages", "0")
+            .set("enable.idempotence", "true")
+            .set("linger.ms", "0")
+            .create()
+            .unwrap();
+        let bench = Self {
+            relay: DelayRelay::to(scene.postgres.port(), ROUND_TRIP),
+            rows: options.rows(200_000),
+            options,
+            scene,
+            producer,
+        };
+        for n in 0..bench.rows {
+            let note = "x".repeat(180);
+            bench.send(
+                n,
+                n / VERSIONS,
+                &format!(r#"{{"status": "ON_LOAN", "n": {n}, "note": "{note}"}}"#),
+            );
+        }
+        bench.producer.flush(wait::SOON).unwrap();
+        bench
+    }
+
+    fn send(&self, n: u64, key: u64, value: &str) {
+        let (id, version) = (
+            format!("{ID_PREFIX}{n:012}"),
+            (n % VERSIONS + 1).to_string(),
+        );
         let headers = [
             ("id", &*id),
             ("eventType", "LoanChanged"),
@@ -64,60 +125,135 @@ fn write(scene: &Scene, rows: u64) {
                     value: Some(value),
                 })
             });
-        let value = format!(
-            r#"{{"status": "ON_LOAN", "n": {n}, "note": "{}"}}"#,
-            "x".repeat(180)
-        );
+        let (topic, key) = (self.scene.topic("loan"), format!("L{key}"));
         let record = BaseRecord::to(&topic)
             .key(&key)
-            .payload(&value)
+            .payload(value)
             .headers(headers);
-        producer.send(record).map_err(|(error, _)| error).unwrap();
+        self.producer.send(record).unwrap();
     }
-    producer.flush(wait::SOON).unwrap();
+
+    fn empty(&mut self) {
+        self.scene.sql("truncate loan, inbox, inbox_aggregate");
+        self.scene.sql("checkpoint");
+    }
+
+    /// The same inbox rows, with the same digests, and the same upserts, from PL/pgSQL.
+    fn in_server(&mut self) -> f64 {
+        self.empty();
+        let upsert = UPSERT
+            .replace(":key", &format!("'L' || n / {VERSIONS}"))
+            .replace(":payload", "event->'payload'")
+            .replace(":version", &format!("n % {VERSIONS} + 1"));
+        let (began, rows, name) = (Instant::now(), self.rows, random::name("sink"));
+        self.scene.sql(&format!(
+            r#"do $$ declare event jsonb; begin for n in 0..{rows} - 1 loop
+                   event := ('{{"type": "LoanChanged", "payload": {{"status": "ON_LOAN", "n": ' || n
+                            || ', "note": "' || repeat('x', 180) || '"}}}}')::jsonb;
+                   insert into inbox (consumer, event_id, digest, key_hash) values ('{name}',
+                       '{ID_PREFIX}' || lpad(n::text, 12, '0'), sha256(convert_to(event::text, 'UTF8')), n);
+                   {upsert};
+                   if n % 5000 = 4999 then commit; end if;
+               end loop; end $$"#
+        ));
+        let rate = rows as f64 / began.elapsed().as_secs_f64();
+        println!("{:<24} {rate:>10.0}", "in-server loop");
+        rate
+    }
+
+    fn start(&self, delayed: bool, properties: &[(&str, &str)]) -> Walpost {
+        let scene = &self.scene;
+        let (port, brokers) = match delayed {
+            true => (self.relay.port(), scene.kafka.delayed_bootstrap()),
+            false => (scene.postgres.port(), scene.kafka.bootstrap()),
+        };
+        let mut connector = Connector::new(&random::name("sink"), properties)
+            .set("topics", &scene.topic("loan"))
+            .set(
+                "connection.url",
+                &format!("jdbc:postgresql://127.0.0.1:{port}/{}", scene.name),
+            )
+            .set("connection.username", USER)
+            .set("connection.password", PASSWORD);
+        for (property, value) in &self.options.properties {
+            connector = connector.set(property, value);
+        }
+        Walpost::start(
+            &scene.worker().set("bootstrap.servers", &brokers),
+            &[&connector],
+        )
+    }
+
+    /// Events per second.
+    fn backlog(&mut self, name: &str, versions: &str, delayed: bool) -> f64 {
+        self.empty();
+        let mut walpost = self.start(
+            delayed,
+            &[("apply.statement", UPSERT), ("apply.versions", versions)],
+        );
+        let first = applied(&mut walpost, 1);
+        let (began, cpu) = (Instant::now(), usage::cpu(walpost.pid()));
+        let events = applied(&mut walpost, self.rows) - first;
+        let rate = events / began.elapsed().as_secs_f64();
+        println!(
+            "{name:<24} {rate:>10.0} {:>10.1} {:>5} MB",
+            (usage::cpu(walpost.pid()) - cpu).as_secs_f64() / events * 1e6,
+            usage::peak_memory(walpost.pid()) >> 20,
+        );
+        walpost.stop();
+        rate
+    }
+
+    /// From the send of a record, by a producer beside the broker, to the commit of its row.
+    fn latency(&mut self) {
+        const WARM_UP: u64 = 4 * RATE;
+        let statement =
+            "insert into arrival values ((:payload->'n')::bigint, (:payload->'sent')::float8)";
+        let mut walpost = self.start(
+            true,
+            &[
+                ("apply.statement", statement),
+                ("consumer.override.auto.offset.reset", "latest"),
+            ],
+        );
+        walpost.wait_log("partitions assigned");
+        let (began, count) = (
+            Instant::now(),
+            WARM_UP + RATE * self.options.latency_time.as_secs(),
+        );
+        for n in 0..count {
+            std::thread::sleep(
+                Duration::from_micros(n * 1_000_000 / RATE).saturating_sub(began.elapsed()),
+            );
+            let sent = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+            self.send(n, n, &format!(r#"{{"n": {n}, "sent": {sent}}}"#));
+        }
+        applied(&mut walpost, count);
+        walpost.stop();
+        let percentiles = format!(
+            "select percentile_disc(array[0.5, 0.99]) within group
+                 (order by extract(epoch from pg_xact_commit_timestamp(xmin))::float8 - sent)
+             from arrival where n >= {WARM_UP}"
+        );
+        let seconds: Vec<f64> = self
+            .scene
+            .client()
+            .query_one(&percentiles, &[])
+            .unwrap()
+            .get(0);
+        println!(
+            "latency at 5 ms, {RATE} events/s: p50 {:.1} ms ({:.1} round trips; target 8 or fewer), p99 {:.1} ms",
+            seconds[0] * 1e3,
+            seconds[0] / ROUND_TRIP.as_secs_f64(),
+            seconds[1] * 1e3
+        );
+    }
 }
 
-fn apply(scene: &Scene, options: &Options, versions: &str, rows: u64) {
-    let name = crate::support::random::name(versions);
-    let url = format!(
-        "jdbc:postgresql://127.0.0.1:{}/{}",
-        scene.postgres.port(),
-        scene.name
-    );
-    let mut connector = Connector::new(
-        &name,
-        &[
-            ("topics", &scene.topic("loan")),
-            ("connection.url", &url),
-            ("connection.username", USER),
-            ("connection.password", PASSWORD),
-            ("apply.statement", UPSERT),
-            ("apply.versions", versions),
-        ],
-    );
-    for (property, value) in &options.properties {
-        connector = connector.set(property, value);
-    }
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
-    let done = |walpost: &mut Walpost| walpost.metrics().sum("walpost_events_total", &[]);
-    wait::until("events take effect", wait::SOON, || {
-        done(&mut walpost) > 0.0
-    });
-    let (began, first, cpu) = (
-        Instant::now(),
-        done(&mut walpost),
-        usage::cpu(walpost.pid()),
-    );
-    wait::until("all have", Duration::from_secs(600), || {
-        done(&mut walpost) >= rows as f64
-    });
-    let events = rows as f64 - first;
-    let cpu = usage::cpu(walpost.pid()) - cpu;
-    println!(
-        "{versions:<10} {:>10.0} {:>10.1} {:>5} MB",
-        events / began.elapsed().as_secs_f64(),
-        cpu.as_secs_f64() / events * 1e6,
-        usage::peak_memory(walpost.pid()) >> 20,
-    );
-    walpost.stop();
+/// Waits until at least so many events are applied, and returns how many are.
+fn applied(walpost: &mut Walpost, events: u64) -> f64 {
+    wait::value("events are applied", Duration::from_secs(600), || {
+        Some(walpost.metrics().sum("walpost_events_total", &[]))
+            .filter(|done| *done >= events as f64)
+    })
 }
