@@ -3,19 +3,22 @@
 mod create_topic;
 mod topics;
 
-use std::ffi::{CStr, c_void};
+use std::ffi::{CStr, CString, c_void};
 use std::io::{self, Write as _};
 use std::marker::PhantomData;
 use std::ptr;
 use std::thread::{self, Thread};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use rdkafka::ClientContext;
 use rdkafka::bindings::{
     rd_kafka_brokers_add, rd_kafka_brokers_learned_ids, rd_kafka_mem_free,
+    rd_kafka_oauthbearer_set_token, rd_kafka_oauthbearer_set_token_failure,
     rd_kafka_queue_cb_event_enable, rd_kafka_queue_destroy, rd_kafka_queue_get_main,
     rd_kafka_queue_length, rd_kafka_queue_t, rd_kafka_t,
 };
 use rdkafka::client::Client;
+use rdkafka::types::RDKafkaRespErr;
 
 pub(crate) use create_topic::{NewTopic, create_topic};
 pub(crate) use topics::{TopicDescription, describe_topics};
@@ -67,6 +70,45 @@ pub fn add_brokers<C: ClientContext>(client: &Client<C>, servers: &CStr) {
     // SAFETY: the client lives as long as its borrow; the text ends with a zero and is copied.
     unsafe {
         rd_kafka_brokers_add(client.native_ptr(), servers.as_ptr());
+    }
+}
+
+/// Sets the SASL/OAUTHBEARER token of a Kafka client. Returns false if it is expired or malformed.
+pub(crate) fn set_token<C: ClientContext>(
+    client: &Client<C>,
+    token: &str,
+    expires_at: SystemTime,
+) -> bool {
+    let (Ok(token), Ok(expiry)) = (CString::new(token), expires_at.duration_since(UNIX_EPOCH))
+    else {
+        return false;
+    };
+    let mut error = [0; 256];
+    #[expect(unsafe_code, reason = "rdkafka offers the call only during a poll")]
+    // SAFETY: the client lives as long as its borrow; both strings end with a zero and are copied;
+    // there are no extensions; the error buffer has the stated size.
+    let code = unsafe {
+        rd_kafka_oauthbearer_set_token(
+            client.native_ptr(),
+            token.as_ptr(),
+            expiry.as_millis() as i64,
+            c"walpost".as_ptr(),
+            ptr::null_mut(),
+            0,
+            error.as_mut_ptr(),
+            error.len(),
+        )
+    };
+    code == RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR
+}
+
+/// Makes a Kafka client report why it has no new token. It keeps the one that it has.
+pub(crate) fn set_token_failure<C: ClientContext>(client: &Client<C>, reason: &str) {
+    let reason = CString::new(reason.replace('\0', " ")).unwrap_or_default();
+    #[expect(unsafe_code, reason = "rdkafka offers the call only during a poll")]
+    // SAFETY: the client lives as long as its borrow; the string ends with a zero and is copied.
+    unsafe {
+        rd_kafka_oauthbearer_set_token_failure(client.native_ptr(), reason.as_ptr());
     }
 }
 

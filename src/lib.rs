@@ -5,7 +5,6 @@
 //! prefix Kafka has acknowledged; [`offset`] makes that prefix survive a restart; only then is the
 //! slot told. [`publish`] alone knows all four.
 
-mod access;
 mod admin;
 pub mod avro;
 mod backoff;
@@ -13,6 +12,7 @@ pub mod cluster;
 pub mod commands;
 pub mod config;
 mod control;
+pub mod credentials;
 pub mod deadletter;
 pub mod dry_run;
 pub mod error;

@@ -14,7 +14,7 @@ use walpost::commands::{self, Finding};
 use walpost::config::{self, Connector, LoadRequest, Loaded, Problem, properties};
 use walpost::error::{Class, Failure};
 use walpost::observability::init_logging;
-use walpost::{cluster, dry_run, foreign, http, traces, worker};
+use walpost::{cluster, credentials, dry_run, foreign, http, traces, worker};
 
 use cli::{Cli, Command, Dlq, Offsets, ReferenceFormat};
 
@@ -56,7 +56,14 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             let stop = CancellationToken::new();
             stop_on_signals(&stop)?;
             let mut config = None;
-            let read = with(config::load(&files.request()), |loaded| {
+            let request = files.request();
+            let Some(loaded) = stop
+                .run_until_cancelled(credentials::load_when_available(&request))
+                .await
+            else {
+                return Ok(0);
+            };
+            let read = with(loaded, |loaded| {
                 config = Some(loaded.config);
                 Ok(())
             })?;
@@ -264,20 +271,21 @@ fn report(findings: &[Finding]) -> Result<u8, Failure> {
 /// Loads the configuration. What is no file may be the name of a connector in the worker's cluster.
 fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
     let worker = || {
-        config::load(&LoadRequest {
+        block_on(credentials::load(&LoadRequest {
             connector_files: Vec::new(),
             ..request.clone()
-        })
+        }))
     };
     if let [connector] = &request.connector_files[..]
         && !connector.exists()
         && let Some(name) = connector.to_str()
-        && let Ok(worker) = worker()
+        && let Ok(worker) = worker()?
     {
         let definition = block_on(cluster::definition(&worker.config, name))?;
+        block_on(credentials::fetch(&definition))?;
         return Ok(definition.resolve());
     }
-    Ok(config::load(request))
+    block_on(credentials::load(request))
 }
 
 /// Tells what there is to tell of a configuration, and goes on if it is valid.

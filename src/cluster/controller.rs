@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -9,9 +10,13 @@ use tokio::task::JoinSet;
 use super::configs::{Configs, Entry};
 use super::{Cluster, Target, Verdict, taken};
 use crate::config::{Definition, Problem};
+use crate::credentials;
+use crate::error::Failure;
 use crate::fleet::{Assignment, Fleet, RunState};
 use crate::kafka::Seen;
 use crate::observability::set_logger;
+
+const PROVIDER_RETRY: Duration = Duration::from_secs(2);
 
 /// Cheap to clone; each connector has its own.
 #[derive(Clone)]
@@ -73,12 +78,27 @@ impl ConnectorController {
     /// other. Returns its name.
     async fn see_to(mut self, name: String) -> String {
         let mut before: Option<Entry> = None;
+        let mut is_waiting = false;
         loop {
             let now = self.configs.borrow_and_update().content.get(&name).cloned();
             let Some(now) = now else { break };
             if before.as_ref() != Some(&now) {
-                let verdict = self.follow(&name, before.as_ref(), &now).await;
+                let outcome = self.follow(&name, before.as_ref(), &now).await;
+                let was_waiting = std::mem::replace(&mut is_waiting, outcome.is_err());
+                let verdict = outcome.unwrap_or_else(|outage| {
+                    let text = format!("{outage}; retrying until the config provider is available");
+                    if !was_waiting {
+                        tracing::warn!(connector = name, "{text}");
+                    }
+                    Verdict::Invalid(text)
+                });
                 self.cluster.judge(&name, Some(verdict));
+                if is_waiting {
+                    self.remove(&name).await;
+                    before = None;
+                    tokio::time::sleep(PROVIDER_RETRY).await;
+                    continue;
+                }
             }
             before = Some(now);
             if self.configs.changed().await.is_err() {
@@ -90,14 +110,20 @@ impl ConnectorController {
         name
     }
 
-    /// Does what is asked of a connector now and was not before.
-    async fn follow(&self, name: &str, before: Option<&Entry>, now: &Entry) -> Verdict {
+    /// Does what is asked of a connector now and was not before. Fails while a config provider is
+    /// unavailable.
+    async fn follow(
+        &self,
+        name: &str,
+        before: Option<&Entry>,
+        now: &Entry,
+    ) -> Result<Verdict, Failure> {
         if let Some(reason) = taken::refusal(&now.properties) {
             self.remove(name).await;
             if before.is_none_or(|before| before.properties != now.properties) {
                 tracing::info!(connector = name, "left alone: {reason}");
             }
-            return Verdict::Left(reason);
+            return Ok(Verdict::Left(reason));
         }
         let state = self.fleet.state(name);
         let paused = now.target == Target::Paused;
@@ -105,15 +131,17 @@ impl ConnectorController {
         let rests = paused && state.is_none() && now.tasks.is_empty();
         if now.target == Target::Stopped || rests {
             self.remove(name).await;
-            return Verdict::Taken;
+            return Ok(Verdict::Taken);
         }
         let changed = before.is_none_or(|before| before.properties != now.properties);
         if changed || state.is_none() || is_restarted(before, now, state.as_ref()) {
-            let assignment = match self.assign(name, now, changed) {
+            let definition = self.definition.with(name, &now.properties.0);
+            credentials::fetch(&definition).await?;
+            let assignment = match Self::assign(name, definition, changed) {
                 Ok(assignment) => assignment,
                 Err(problems) => {
                     self.remove(name).await;
-                    return Verdict::Invalid(problems);
+                    return Ok(Verdict::Invalid(problems));
                 }
             };
             self.start(assignment, state.is_some(), paused).await;
@@ -123,12 +151,11 @@ impl ConnectorController {
             true => self.fleet.pause(name).await,
             false => self.fleet.resume(name).await,
         };
-        Verdict::Taken
+        Ok(Verdict::Taken)
     }
 
     /// What its configuration means now.
-    fn assign(&self, name: &str, entry: &Entry, tell: bool) -> Result<Assignment, String> {
-        let definition = self.definition.with(name, &entry.properties.0);
+    fn assign(name: &str, definition: Definition, tell: bool) -> Result<Assignment, String> {
         let loaded = definition.resolve().map_err(|problems| {
             let problems: Vec<_> = problems.iter().map(Problem::to_string).collect();
             let text = problems.join("; ");

@@ -25,6 +25,7 @@ pub use states::{Known, States, StatusRecord, StatusRecord as Said};
 pub use survey::{check, definition};
 
 use crate::config::{Config, OffsetStorage, Properties};
+use crate::credentials::{CredentialSource, Credentials};
 use crate::error::{Class, Failure};
 use crate::fleet::Fleet;
 use crate::kafka::{Access, Admin, Mirror, Record, Storage};
@@ -115,12 +116,8 @@ pub async fn run(
 
 /// The worker's way to Kafka, as its files say it by now.
 fn access(config: &Config) -> Access {
-    let (definition, before) = (config.definition.clone(), config.worker.client.clone());
-    Arc::new(move || match definition.resolve() {
-        Ok(loaded) => loaded.config.worker.client,
-        // Half written, perhaps.
-        Err(_) => before.clone(),
-    })
+    let initial = Credentials::of_worker(&config.worker);
+    Arc::new(CredentialSource::new(config.definition.clone(), initial))
 }
 
 impl Cluster {

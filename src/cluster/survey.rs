@@ -110,7 +110,7 @@ async fn look(worker: &Definition, name: &str, entry: &Entry) -> Vec<Finding> {
             Ok(format!("would be left alone: {reason}")),
         )];
     }
-    let loaded = match worker.with(name, &entry.properties.0).resolve() {
+    let loaded = match crate::credentials::resolve(&worker.with(name, &entry.properties.0)).await {
         Ok(loaded) => loaded,
         Err(problems) => {
             let problems = problems.iter().map(Problem::to_string);

@@ -250,7 +250,7 @@ fn judge_value(setting: &Setting, property: &Property, origin: &str, findings: &
     let shown = setting.shown(property);
     if let Status::Refused(because) = property.status {
         if !property.is_harmless(&setting.value) {
-            findings.problem(origin, name, format!("{shown} is not supported: {because}"));
+            findings.problem_of_name(origin, name, format!("{shown} is not supported: {because}"));
         }
         return;
     }

@@ -1,15 +1,14 @@
 //! How to reach a read model's Postgres: `connection.url`, as JDBC or as libpq writes it.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
-use super::hosts;
 use super::problem::Findings;
 use super::properties::SINK;
 use super::secret::Secret;
 use super::settings::{Setting, Settings, View};
 use super::validated::{Database, Host, SessionTarget, SslMode, Tls};
 use super::value;
+use super::{driver, hosts};
 
 const URL: &str = "connection.url";
 const PORT: u16 = 5432;
@@ -65,6 +64,7 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Database {
     let connect_timeout = seconds(&["connect_timeout", "connectTimeout", "loginTimeout"]);
     Database {
         target: target(&url, view, findings),
+        iam: driver::iam(false, &|name| url.get(&[name]).map(str::to_owned)),
         tls: tls(&url, view, findings),
         dbname: url.dbname.clone().unwrap_or_else(|| user.clone()),
         hosts: url.hosts.clone(),
@@ -153,7 +153,10 @@ pub fn database_at(url: &str, user: &str) -> Result<Database, String> {
 }
 
 fn parse(text: &str) -> Result<Url, String> {
-    let (jdbc, rest) = match text.strip_prefix("jdbc:postgresql:") {
+    let (jdbc, rest) = match text
+        .strip_prefix("jdbc:postgresql:")
+        .or(text.strip_prefix("jdbc:aws-wrapper:postgresql:"))
+    {
         Some(rest) => (true, rest),
         None => {
             let schemes = ["postgresql:", "postgres:"];
@@ -215,18 +218,16 @@ fn decoded(text: &str) -> Result<String, String> {
 }
 
 fn tls(url: &Url, view: &View<'_>, findings: &mut Findings) -> Tls {
-    let path = |name: &str| url.get(&[name]).map(PathBuf::from);
-    let (cert, key) = (path("sslcert"), path("sslkey"));
-    if cert.is_some() != key.is_some() {
-        view.problem(URL, "needs sslcert and sslkey together", findings);
-    }
+    let get = |name: &str| url.get(&[name]).map(str::to_owned);
     let asked = url
         .get(&["ssl"])
         .is_some_and(|word| word.is_empty() || word == "true");
     // As in JDBC's driver, where `ssl=true` alone checks everything.
-    let word = url
-        .get(&["sslmode"])
-        .unwrap_or(if asked { "verify-full" } else { "prefer" });
+    let word = url.get(&["sslmode"]).unwrap_or(if asked {
+        driver::with_factory(SslMode::VerifyFull, &get).word()
+    } else {
+        "prefer"
+    });
     let mode = SslMode::of_word(word).unwrap_or_else(|| {
         let words = "disable, allow, prefer, require, verify-ca, verify-full";
         view.problem(
@@ -236,12 +237,11 @@ fn tls(url: &Url, view: &View<'_>, findings: &mut Findings) -> Tls {
         );
         SslMode::VerifyFull
     });
-    Tls {
-        mode,
-        root_cert: path("sslrootcert"),
-        cert,
-        key,
+    let tls = driver::tls(mode, &get);
+    if tls.cert.is_some() != tls.key.is_some() {
+        view.problem(URL, "needs sslcert and sslkey together", findings);
     }
+    tls
 }
 
 /// Events are written, so of several hosts only one that takes writes will do.
@@ -279,11 +279,18 @@ fn note_unknown(url: &Url, view: &View<'_>, findings: &mut Findings) {
         "socketTimeout",
         "target_session_attrs",
         "targetServerType",
+        "sslpassword",
+        "wrapperPlugins",
+        "iamRegion",
+        "iamHost",
+        "iamDefaultPort",
+        "awsProfile",
     ];
+    let uses_factory = url.get(&["ssl"]).is_some() && url.get(&["sslmode"]).is_none();
     for (name, _) in &url.query {
         // A name that nobody knows may be a slip inside a password.
         let harmless = name.len() < 40 && name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
-        if !KNOWN.contains(&&**name) {
+        if !(KNOWN.contains(&&**name) || (name == "sslfactory" && uses_factory)) {
             let name = if harmless {
                 name
             } else {

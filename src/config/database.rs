@@ -1,21 +1,47 @@
 //! How to reach a source's Postgres: `database.*`.
 
-use std::path::PathBuf;
+use std::time::Duration;
 
 use super::problem::Findings;
 use super::properties::DATABASE;
 use super::secret::Secret;
 use super::settings::Settings;
-use super::validated::{Database, SslMode, Tls};
-use super::{hosts, value};
+use super::validated::{Database, SessionTarget, SslMode};
+use super::{driver, hosts, value};
 
 /// Reads `database.*`.
 pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
     let view = settings.view("", &DATABASE);
-    let path = |name: &str| view.optional(name).map(PathBuf::from);
+    // Debezium passes both prefixes to the driver.
+    let get = |name: &str| {
+        let values = ["driver", "database"].map(|prefix| settings.get(&format!("{prefix}.{name}")));
+        values
+            .into_iter()
+            .flatten()
+            .find(|value| !value.trim().is_empty())
+            .map(str::to_owned)
+    };
+    let word = |name: &str| get(name).unwrap_or_default().trim().to_ascii_lowercase();
+    let seconds = |name: &str| {
+        Some(Duration::from_secs(
+            settings.get(name)?.trim().parse().ok()?,
+        ))
+    };
+    let mode = SslMode::of_word(&word("sslmode")).unwrap_or(match &*word("ssl") {
+        "true" => SslMode::VerifyFull,
+        _ => SslMode::Prefer,
+    });
+    let tls = driver::tls(driver::with_factory(mode, &get), &get);
+    match (&tls.cert, &tls.key) {
+        (Some(_), None) => view.problem("database.sslcert", "requires database.sslkey", findings),
+        (None, Some(_)) => view.problem("database.sslkey", "requires database.sslcert", findings),
+        _ => {}
+    }
+    let server_type = server_type(&word("targetServerType"))
+        .filter(|_| settings.get("database.target.session.attrs").is_none());
     let hosts = hosts::read(settings, findings);
     Database {
-        target: hosts::target(settings, &hosts),
+        target: server_type.unwrap_or_else(|| hosts::target(settings, &hosts)),
         hosts,
         user: view.text("database.user"),
         password: view
@@ -23,16 +49,30 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
             .filter(|password| !password.is_empty())
             .map(Secret::new),
         dbname: view.text("database.dbname"),
-        tls: Tls {
-            mode: SslMode::of_word(view.choice("database.sslmode")).unwrap_or(SslMode::Prefer),
-            root_cert: path("database.sslrootcert"),
-            cert: path("database.sslcert"),
-            key: path("database.sslkey"),
-        },
-        tcp_keepalive: view.flag("database.tcpKeepAlive"),
+        iam: driver::iam(
+            view.optional("database.connection.factory.class").is_some(),
+            &get,
+        ),
+        tls,
+        tcp_keepalive: word("tcpKeepAlive") != "false",
         initial_statements: value::statements(&view.text("database.initial.statements")),
-        query_timeout: view.millis("database.query.timeout.ms"),
-        connect_timeout: view.millis("connection.validation.timeout.ms"),
+        query_timeout: seconds("driver.socketTimeout")
+            .unwrap_or(view.millis("database.query.timeout.ms")),
+        connect_timeout: ["driver.loginTimeout", "driver.connectTimeout"]
+            .into_iter()
+            .filter_map(seconds)
+            .find(|limit| !limit.is_zero())
+            .unwrap_or(view.millis("connection.validation.timeout.ms")),
         by_url: false,
     }
+}
+
+fn server_type(word: &str) -> Option<SessionTarget> {
+    Some(match word {
+        "any" => SessionTarget::Any,
+        "primary" | "master" => SessionTarget::Primary,
+        "secondary" | "slave" => SessionTarget::Standby,
+        "prefersecondary" | "preferslave" => SessionTarget::PreferStandby,
+        _ => return None,
+    })
 }

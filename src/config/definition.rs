@@ -13,6 +13,8 @@ use super::environment::{self, ENVIRONMENT};
 use super::files::Pairs;
 use super::placeholder::Placeholders;
 use super::problem::{Findings, Notice, Problem};
+use super::remote::{Reference, RemoteValues};
+use super::secret::Secret;
 use super::settings::{Setting, Settings};
 use super::validated::{Connector, Worker};
 use super::written::{Properties, is_secret};
@@ -49,13 +51,27 @@ pub struct Loaded {
     pub notices: Vec<Notice>,
 }
 
-/// Loads a configuration: connector file before worker file before environment.
+/// Loads a configuration: connector file before worker file before environment. Stays offline:
+/// [`crate::credentials::load`] also fetches the values of remote config providers.
 ///
 /// # Errors
 /// Every problem found, none of which shows a secret.
 pub fn load(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
     let mut findings = Findings::default();
     Definition::read(request, &mut findings)?.resolve_with(findings)
+}
+
+/// [`load`], with a call to `fetch` before the placeholders are resolved.
+pub(crate) async fn load_with<E>(
+    request: &LoadRequest,
+    fetch: impl AsyncFnOnce(&Definition) -> Result<(), E>,
+) -> Result<Result<Loaded, Vec<Problem>>, E> {
+    let mut findings = Findings::default();
+    let definition = Definition::read(request, &mut findings);
+    if let Ok(definition) = &definition {
+        fetch(definition).await?;
+    }
+    Ok(definition.and_then(|definition| definition.resolve_with(findings)))
 }
 
 /// Names and values of one file, and where they come from.
@@ -74,6 +90,7 @@ pub struct Definition {
     /// Connectors come from a Connect cluster's topic: whoever may write them has no say over the
     /// worker.
     clustered: bool,
+    remote: RemoteValues,
 }
 
 /// How to reach the database of a source.
@@ -121,6 +138,7 @@ impl Definition {
             connectors,
             unnamed,
             clustered,
+            remote: RemoteValues::default(),
         };
         match findings.problems.is_empty() {
             true => Ok(definition),
@@ -148,6 +166,7 @@ impl Definition {
             connectors: own,
             unnamed: self.unnamed.clone(),
             clustered: self.clustered,
+            remote: self.remote.detached(),
         }
     }
 
@@ -160,6 +179,7 @@ impl Definition {
         Self {
             connectors: vec![(format!("connector {name:?}"), pairs)],
             clustered: true,
+            remote: self.remote.detached(),
             ..self.clone()
         }
     }
@@ -190,8 +210,46 @@ impl Definition {
         self.resolve_with(Findings::default())
     }
 
-    /// [`Definition::resolve`] with what was found before.
-    pub(super) fn resolve_with(&self, mut findings: Findings) -> Result<Loaded, Vec<Problem>> {
+    /// The placeholders of remote providers, sorted.
+    pub(crate) fn remote_references(&self) -> Vec<Reference> {
+        let mut references = self.map_placeholders(Placeholders::references).concat();
+        references.sort();
+        references
+    }
+
+    pub(crate) fn remote_values(&self) -> &RemoteValues {
+        &self.remote
+    }
+
+    /// What the placeholders resolve to, or why they do not: a cheap way to detect a change.
+    pub(crate) fn placeholder_values(&self) -> Vec<Secret> {
+        self.map_placeholders(|placeholders, text| {
+            let mut problems = Vec::new();
+            Secret::new(placeholders.resolve(text, &mut problems) + &problems.concat())
+        })
+    }
+
+    fn map_placeholders<T>(&self, map: impl Fn(&Placeholders, &str) -> T) -> Vec<T> {
+        let mut mapped = Vec::new();
+        for (files, placeholders) in [&self.worker, &self.connectors]
+            .into_iter()
+            .zip(self.placeholders())
+        {
+            let texts = files
+                .iter()
+                .flat_map(|(_, pairs)| pairs)
+                .map(|(_, text)| text);
+            mapped.extend(
+                texts
+                    .filter(|text| text.contains("${"))
+                    .map(|text| map(&placeholders, text)),
+            );
+        }
+        mapped
+    }
+
+    /// The providers of the worker and those of the connectors.
+    fn placeholders(&self) -> [Placeholders; 2] {
         let all = |written: &[Written]| {
             written
                 .iter()
@@ -208,6 +266,12 @@ impl Definition {
             for_worker = Placeholders::new(&self.environment, &declared);
             for_connectors = for_worker.clone();
         }
+        [for_worker, for_connectors].map(|placeholders| placeholders.with_remote(&self.remote))
+    }
+
+    /// [`Definition::resolve`] with what was found before.
+    pub(super) fn resolve_with(&self, mut findings: Findings) -> Result<Loaded, Vec<Problem>> {
+        let [for_worker, for_connectors] = self.placeholders();
         let mut resolved = |written: &[Written], placeholders: &Placeholders| -> Vec<Settings> {
             let files = written.iter();
             files
@@ -325,6 +389,9 @@ fn settings(
         }
         for text in problems {
             findings.problem(origin, name, text);
+        }
+        if placeholders.is_deferred(written) {
+            findings.defer(origin, name);
         }
         if value != *written && value.ends_with('\n') && is_secret(name) {
             findings.notice(

@@ -1,16 +1,25 @@
 //! Kafka client properties: which client gets which, and what may not be said.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use super::problem::Findings;
 use super::properties::{CONSUMER, KAFKA, Kind, LIBRDKAFKA, OWN, Property, Status, WORKER};
 use super::settings::{Setting, Settings};
 use super::validated::KafkaProperties;
 use super::value;
+use crate::keystore::Stores;
 
 /// What counts as security when deciding whether a producer has settings of its own.
 fn is_security(name: &str) -> bool {
     name == "security.protocol" || name.starts_with("sasl.") || name.starts_with("ssl.")
+}
+
+/// Security properties that mean nothing alone, and so do not replace the worker's.
+fn is_supplementary(name: &str) -> bool {
+    name.ends_with("store.password")
+        || name.ends_with(".sub.claim.name")
+        || name == "sasl.client.callback.handler.class"
 }
 
 /// What a client is for: what its settings stand below.
@@ -72,7 +81,7 @@ pub(super) fn client(worker: &Settings, findings: &mut Findings) -> KafkaPropert
         })
         .map(|setting| (setting.name.as_str(), setting))
         .collect();
-    refuse_java_stores(&found, findings);
+    check_stores(&found, findings);
     require_credentials(&found, findings);
     // Durability settings make no sense for these clients; Connect warns and ignores them too.
     for name in [
@@ -149,15 +158,26 @@ fn of_connector<'a>(
         .chain(connector.below(overriding))
         .filter(|(name, _)| is_used(kind.property(name)))
         .collect();
-    refuse_java_stores(&found, findings);
+    check_stores(&found, findings);
     require_credentials(&found, findings);
     let mut properties = owned(&found, |name| kind.property(name));
+    let has_endpoint_ca = properties
+        .0
+        .keys()
+        .any(|name| name.starts_with("https.ca."));
     let fallback: Vec<_> = client
         .0
         .iter()
-        .filter(|(name, _)| is_security(name))
+        .filter(|(name, _)| {
+            is_security(name) || (name.starts_with("https.ca.") && !has_endpoint_ca)
+        })
         .collect();
-    if !properties.0.keys().any(|name| is_security(name)) && !fallback.is_empty() {
+    if !properties
+        .0
+        .keys()
+        .any(|name| is_security(name) && !is_supplementary(name))
+        && !fallback.is_empty()
+    {
         findings.notice(
             connector.origin(),
             &format!("{overriding}security.protocol"),
@@ -264,15 +284,16 @@ fn require_credentials(found: &BTreeMap<&str, &Setting>, findings: &mut Findings
     let origin = &protocol.origin;
     match found
         .get("sasl.mechanism")
-        .map(|setting| setting.value.trim())
+        .map(|setting| setting.value.trim().to_uppercase()).as_deref()
     {
         None => findings.problem(
             origin,
             &beside("sasl.mechanism"),
-            "is required: Java's default is GSSAPI, which is not built in; use SCRAM-SHA-512, \
+            "is required: Java's default is GSSAPI (Kerberos), which is not supported; use SCRAM-SHA-512, \
              PLAIN or OAUTHBEARER",
         ),
-        Some(mechanism) if !mechanism.eq_ignore_ascii_case("OAUTHBEARER") => {
+        Some("OAUTHBEARER") => check_login_handler(found, findings),
+        Some(mechanism @ ("PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512")) => {
             let given = ["sasl.jaas.config", "sasl.username"]
                 .iter()
                 .any(|name| found.contains_key(name));
@@ -288,36 +309,62 @@ fn require_credentials(found: &BTreeMap<&str, &Setting>, findings: &mut Findings
     }
 }
 
-/// Java's key stores cannot be read; PEM can.
-fn refuse_java_stores(found: &BTreeMap<&str, &Setting>, findings: &mut Findings) {
-    let stores = [
-        (
-            "ssl.truststore.location",
-            "ssl.truststore.type",
-            "keytool -exportcert -rfc -keystore STORE -alias ALIAS -file ca.pem",
-        ),
-        (
-            "ssl.keystore.location",
-            "ssl.keystore.type",
-            "keytool -importkeystore -srckeystore STORE -destkeystore store.p12 -deststoretype \
-             PKCS12 && openssl pkcs12 -in store.p12 -nodes -out client.pem",
-        ),
+fn check_login_handler(found: &BTreeMap<&str, &Setting>, findings: &mut Findings) {
+    const SUPPORTED: [&str; 3] = [
+        "OAuthBearerLoginCallbackHandler",
+        "JaasClientOauthLoginCallbackHandler",
+        "IAMOAuthBearerLoginCallbackHandler",
     ];
-    for (location, kind, convert) in stores {
-        let pem = found
-            .get(kind)
-            .is_some_and(|setting| setting.value.trim().eq_ignore_ascii_case("PEM"));
-        let Some(setting) = found.get(location).filter(|_| !pem) else {
+    // In librdkafka's own form of the settings, a handler is a leftover.
+    if let Some(setting) = found.get("sasl.login.callback.handler.class")
+        && !found.contains_key("sasl.oauthbearer.method")
+        && let Some(class) = setting.value.trim().rsplit('.').next()
+        && !class.is_empty()
+        && !SUPPORTED.contains(&class)
+    {
+        let text = format!(
+            "{:?} is not supported; use one of {}",
+            setting.written,
+            SUPPORTED.join(", ")
+        );
+        findings.problem(&setting.origin, &setting.name, text);
+    }
+}
+
+/// Opens the JKS and PKCS#12 stores that exist: `validate` may run where they are not mounted.
+fn check_stores(found: &BTreeMap<&str, &Setting>, findings: &mut Findings) {
+    let value = |name: &str| Some(found.get(name)?.value.trim());
+    let uses_tls =
+        value("security.protocol").is_some_and(|protocol| protocol.to_uppercase().ends_with("SSL"));
+    if !uses_tls
+        || found
+            .values()
+            .any(|setting| findings.is_deferred(&setting.origin, &setting.name))
+    {
+        return;
+    }
+    for store in ["truststore", "keystore"] {
+        let location = format!("{store}.location");
+        let is_pem = value(&format!("ssl.{store}.type"))
+            .is_some_and(|kind| kind.eq_ignore_ascii_case("PEM"));
+        let setting = found.get(&*format!("ssl.{location}"));
+        let Some(setting) = setting.filter(|it| !is_pem && Path::new(it.value.trim()).is_file())
+        else {
             continue;
         };
-        findings.problem(
-            &setting.origin,
-            &setting.name,
-            format!(
-                "{:?} is a Java key store unless {kind}=PEM says otherwise, and only PEM is read; \
-                 convert it with `{convert}`, name the result here and set {kind}=PEM",
-                setting.written
-            ),
-        );
+        let stores = Stores::new(setting.name.trim_end_matches(&location), |name| {
+            value(&format!("ssl.{name}"))
+        });
+        let failure = match store {
+            "truststore" => stores.trust().err(),
+            _ => stores.identity().err(),
+        };
+        if let Some(text) = failure.as_ref().map(ToString::to_string) {
+            findings.problem(
+                &setting.origin,
+                &setting.name,
+                text.trim_start_matches(&setting.name).trim(),
+            );
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `${env:NAME}`, `${file:/path:key}` and `${dir:/path:file}`.
+//! `${env:NAME}`, `${file:/path:key}`, `${dir:/path:file}` and those of remote providers.
 //!
 //! Connect leaves a placeholder that it cannot resolve in place and goes on with the text; here it
 //! is a problem, because a password called `${file:…}` helps nobody. Resolved values never enter a
@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use fancy_regex::Regex;
 
 use super::files::Pairs;
+use super::remote::{Reference, RemoteValues, Service};
 use super::{files, java, value};
 
 /// Where a provider looks.
@@ -18,15 +19,17 @@ enum Lookup {
     Env,
     File,
     Dir,
+    Remote(Service),
     Unknown,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 struct Provider {
     kind: Lookup,
     class: String,
     allowed_paths: Vec<PathBuf>,
     allowed_names: Option<Regex>,
+    parameters: BTreeMap<String, String>,
 }
 
 impl Provider {
@@ -36,6 +39,7 @@ impl Provider {
             class: String::new(),
             allowed_paths: Vec::new(),
             allowed_names: None,
+            parameters: BTreeMap::new(),
         }
     }
 }
@@ -59,14 +63,19 @@ fn declare(worker: &Pairs, providers: &mut BTreeMap<String, Provider>) {
                     Some("EnvVarConfigProvider") => Lookup::Env,
                     Some("FileConfigProvider") => Lookup::File,
                     Some("DirectoryConfigProvider") => Lookup::Dir,
-                    _ => Lookup::Unknown,
+                    _ => Service::of_class(&provider.class).map_or(Lookup::Unknown, Lookup::Remote),
                 };
             }
             "param.allowed.paths" => {
                 provider.allowed_paths = value::list(text).into_iter().map(PathBuf::from).collect();
             }
             "param.allowlist.pattern" => provider.allowed_names = java::whole(text).ok(),
-            _ => {}
+            _ => {
+                let name = what.strip_prefix("param.").filter(|_| !text.is_empty());
+                provider
+                    .parameters
+                    .extend(name.map(|name| (name.to_ascii_lowercase(), text.clone())));
+            }
         }
     }
 }
@@ -76,6 +85,7 @@ fn declare(worker: &Pairs, providers: &mut BTreeMap<String, Provider>) {
 pub(super) struct Placeholders {
     environment: BTreeMap<String, String>,
     providers: BTreeMap<String, Provider>,
+    remote: RemoteValues,
 }
 
 impl Placeholders {
@@ -95,6 +105,7 @@ impl Placeholders {
         Self {
             environment: environment.iter().cloned().collect(),
             providers,
+            remote: RemoteValues::default(),
         }
     }
 
@@ -105,52 +116,71 @@ impl Placeholders {
         Self {
             environment: environment.iter().cloned().collect(),
             providers,
+            remote: RemoteValues::default(),
         }
     }
 
-    /// `text` with every placeholder replaced; each that cannot be is told of.
+    /// Resolves remote placeholders with the values that `remote` holds now.
+    pub(super) fn with_remote(self, remote: &RemoteValues) -> Self {
+        Self {
+            remote: remote.detached(),
+            ..self
+        }
+    }
+
+    /// `text` with every placeholder replaced; one that cannot be adds a problem.
     pub(super) fn resolve(&self, text: &str, problems: &mut Vec<String>) -> String {
-        let mut resolved = String::with_capacity(text.len());
-        let mut rest = text;
-        while let Some(start) = rest.find("${") {
-            let (before, from) = rest.split_at(start);
-            resolved.push_str(before);
-            let Some(end) = from.find('}') else {
-                rest = from;
-                break;
-            };
-            let (whole, after) = from.split_at(end + 1);
-            match whole[2..end].split_once(':') {
-                // Without a colon it is a group of a Java replacement.
-                None => resolved.push_str(whole),
-                Some((provider, inner)) => match self.look_up(provider, inner) {
-                    Ok(found) => resolved.push_str(&found),
-                    Err(text) => problems.push(format!("{whole} cannot be resolved: {text}")),
-                },
-            }
-            rest = after;
-        }
-        resolved.push_str(rest);
-        resolved
+        substitute(text, |whole, provider, path, key| {
+            self.look_up(provider, path, key).unwrap_or_else(|text| {
+                problems.push(format!("{whole} cannot be resolved: {text}"));
+                String::new()
+            })
+        })
     }
 
-    fn look_up(&self, name: &str, inner: &str) -> Result<String, String> {
+    /// The valid remote placeholders in `text`.
+    pub(super) fn references(&self, text: &str) -> Vec<Reference> {
+        let mut found = Vec::new();
+        substitute(text, |_, name, path, key| {
+            if let Some(provider) = self.providers.get(name)
+                && let Lookup::Remote(service) = provider.kind
+            {
+                found.extend(Reference::new(service, &provider.parameters, path, key));
+            }
+            String::new()
+        });
+        found
+    }
+
+    /// Whether `text` depends on a remote value that has not been fetched.
+    pub(super) fn is_deferred(&self, text: &str) -> bool {
+        self.references(text)
+            .iter()
+            .any(|reference| self.remote.get(reference).is_none())
+    }
+
+    fn look_up(&self, name: &str, path: &str, key: &str) -> Result<String, String> {
         let Some(provider) = self.providers.get(name) else {
             return Err(match self.providers.contains_key("env") {
-                true => format!("no provider is called {name:?}; use env, file or dir"),
+                true => format!(
+                    "unknown provider {name:?}; use env, file or dir, or set config.providers.{name}.class"
+                ),
                 false => format!(
                     "the worker file declares no provider {name:?}; add \
                      config.providers.{name}.class to it"
                 ),
             });
         };
-        let (path, key) = match inner.split_once(':') {
-            Some((path, key)) => (path, key),
-            None => ("", inner),
-        };
         match provider.kind {
+            Lookup::Remote(service) => {
+                let reference = Reference::new(service, &provider.parameters, path, key)?;
+                match self.remote.get(&reference) {
+                    Some(fetched) => Ok(fetched?.reveal().to_owned()),
+                    None => Ok(reference.stand_in()),
+                }
+            }
             Lookup::Unknown => Err(format!(
-                "the provider {} is not offered; mount the secret and use ${{file:…}} or \
+                "the provider {} is not supported; mount the secret and use ${{file:…}} or \
                  ${{dir:…}}, or pass it as a variable and use ${{env:…}}",
                 provider.class
             )),
@@ -181,6 +211,28 @@ impl Placeholders {
             .cloned()
             .ok_or_else(|| format!("the variable {name} is not set"))
     }
+}
+
+/// Replaces each placeholder with `replace(whole, provider, path, key)`.
+fn substitute(text: &str, mut replace: impl FnMut(&str, &str, &str, &str) -> String) -> String {
+    let mut resolved = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some(start) = rest.find("${")
+        && let Some(length) = rest[start..].find('}')
+    {
+        let whole = &rest[start..=start + length];
+        resolved.push_str(&rest[..start]);
+        match whole[2..length].split_once(':') {
+            // Without a colon it is a group of a Java replacement.
+            None => resolved.push_str(whole),
+            Some((provider, inner)) => {
+                let (path, key) = inner.split_once(':').unwrap_or(("", inner));
+                resolved.push_str(&replace(whole, provider, path, key));
+            }
+        }
+        rest = &rest[start + whole.len()..];
+    }
+    resolved + rest
 }
 
 fn from_file(provider: &Provider, path: &str, key: &str) -> Result<String, String> {
@@ -219,7 +271,7 @@ fn read(provider: &Provider, path: &Path) -> Result<Vec<u8>, String> {
     if !allowed {
         return Err(format!("allowed.paths does not allow {}", path.display()));
     }
-    std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    crate::file::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -311,7 +363,7 @@ mod tests {
             format!("${{dir:{path}:token}}"),
             format!("${{dir:{path}/sub/..:token}}"),
             "${env:DB_PASSWORD}".to_owned(),
-            "${k8s:ns/secret:key}".to_owned(),
+            "${k8s:../secret:key}".to_owned(),
         ] {
             assert!(resolve(&restricted, &text).is_err(), "{text}");
         }

@@ -74,11 +74,41 @@ impl fmt::Display for Notice {
 pub(super) struct Findings {
     pub(super) problems: Vec<Problem>,
     pub(super) notices: Vec<Notice>,
+    /// Origin and name of the properties whose values cannot be checked offline.
+    deferred: Vec<(String, String)>,
 }
 
 impl Findings {
+    /// Marks the value of `property` as a stand-in, whose problems mean nothing.
+    pub(super) fn defer(&mut self, origin: &str, property: &str) {
+        self.notice(
+            origin,
+            property,
+            "not validated: its config provider is not contacted offline",
+        );
+        self.deferred.push((origin.to_owned(), property.to_owned()));
+    }
+
+    pub(super) fn is_deferred(&self, origin: &str, property: &str) -> bool {
+        self.deferred
+            .iter()
+            .any(|(file, name)| file == origin && name == property)
+    }
+
     /// Records a problem of `property`.
     pub(super) fn problem(&mut self, origin: &str, property: &str, text: impl Into<String>) {
+        if !self.is_deferred(origin, property) {
+            self.problem_of_name(origin, property, text);
+        }
+    }
+
+    /// Records a problem that `property` has with any value.
+    pub(super) fn problem_of_name(
+        &mut self,
+        origin: &str,
+        property: &str,
+        text: impl Into<String>,
+    ) {
         let problem = Problem {
             origin: origin.to_owned(),
             property: Some(property.to_owned()),

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A password, key or token. `Debug` prints `***`; there is no `Display` and no `Serialize`.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Secret(String);
 
 impl Secret {

@@ -145,14 +145,6 @@ fn refuse_contradictions(settings: &Settings, findings: &mut Findings) {
 /// Properties that make sense only together, or only alone.
 fn refuse_half_said(settings: &Settings, findings: &mut Findings) {
     let view = settings.view("", &CONNECTOR);
-    for (name, other) in [
-        ("database.sslcert", "database.sslkey"),
-        ("database.sslkey", "database.sslcert"),
-    ] {
-        if settings.get(name).is_some() && settings.get(other).is_none() {
-            findings.problem(settings.origin(), name, format!("requires {other}"));
-        }
-    }
     let manual = view.choice("lsn.flush.mode") == "manual";
     if ["lsn.flush.mode", "flush.lsn.source"]
         .iter()

@@ -96,6 +96,9 @@ fn every_example_loads() {
             copy
         };
         let worker = match name.as_str() {
+            "aws-iam.json" | "aws-secrets.json" => Some("aws.worker.properties"),
+            "kubernetes-secrets.json" => Some("kubernetes.worker.properties"),
+            "keystores.json" => Some("keystores.worker.properties"),
             "tls-scram.json" => Some("tls-scram.worker.properties"),
             "debezium-migration.json" | "strimzi.yaml" | "connect-export.json" => {
                 Some("worker.properties")
@@ -270,9 +273,11 @@ fn a_producer_that_could_lose_or_reorder_is_refused() {
 }
 
 #[test]
-fn java_key_stores_are_refused_with_the_command_that_converts_them() {
-    let told = refusals(&[("producer.override.ssl.truststore.location", "/x.jks")]);
-    assert!(told[0].contains("keytool -exportcert"), "{told:?}");
+fn stores_that_are_not_mounted_are_valid() {
+    connector(&[
+        ("producer.override.security.protocol", "SSL"),
+        ("producer.override.ssl.truststore.location", "/x.jks"),
+    ]);
     connector(&[
         ("producer.override.ssl.truststore.location", "/x.pem"),
         ("producer.override.ssl.truststore.type", "PEM"),

@@ -16,8 +16,7 @@ const MAX_EDITS: usize = 2;
 
 /// Debezium passes unknown `database.*` properties to the JDBC driver. These decide where and how
 /// securely it connects, so ignoring them is not safe.
-const DRIVER_SETTINGS: [&str; 11] = [
-    "ssl",
+const DRIVER_SETTINGS: [&str; 9] = [
     "sslhostnameverifier",
     "sslpasswordcallback",
     "socketFactory",
@@ -25,7 +24,6 @@ const DRIVER_SETTINGS: [&str; 11] = [
     "channelBinding",
     "gssEncMode",
     "kerberosServerName",
-    "targetServerType",
     "currentSchema",
     "options",
 ];
@@ -75,7 +73,7 @@ impl Unknown {
             Unknown::RefuseTypos => objection(file, name),
         };
         match error {
-            Some(text) => findings.problem(origin, name, text),
+            Some(text) => findings.problem_of_name(origin, name, text),
             None if origin == ENVIRONMENT => {
                 findings.notice(origin, name, format!("ignored: {text}"))
             }

@@ -42,7 +42,7 @@ impl Herder {
         let definition = self.definition_of(name)?;
         let reading = apart_from(move || async move {
             let mut found = WaitingLetters::default();
-            waiting_letters(&resolved(&definition)?, |letter| {
+            waiting_letters(&resolved(&definition).await?, |letter| {
                 found.waiting += 1;
                 let time = letter["time"].as_str().map(str::to_owned);
                 found.until = time.max(found.until.take());
@@ -74,7 +74,7 @@ impl Herder {
         let definition = self.definition_of(name)?;
         let name = name.to_owned();
         let settling = apart_from(move || async move {
-            let config = resolved(&definition)?;
+            let config = resolved(&definition).await?;
             let queue = Queue::of(&config)?;
             let settled = match action {
                 LetterAction::Replay => queue.replay(&filter, &by).await,
@@ -105,7 +105,8 @@ impl Herder {
     }
 }
 
-fn resolved(definition: &Definition) -> Result<Config, Failure> {
+async fn resolved(definition: &Definition) -> Result<Config, Failure> {
+    crate::credentials::fetch(definition).await?;
     let resolved = definition.resolve().map_err(|problems| {
         let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
         Failure::config(problems.join("; "))

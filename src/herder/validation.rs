@@ -65,7 +65,8 @@ impl Herder {
         config: &Properties,
     ) -> Result<(Worker, Connector), Vec<Problem>> {
         let definition = self.definition.with(config.name(), &config.0);
-        let resolved = apart(async move { Ok(definition.resolve()) }).await;
+        let resolved =
+            apart(async move { Ok(crate::credentials::resolve(&definition).await) }).await;
         let resolved = resolved.map_err(|refusal| vec![problem(config, "name", &refusal)])?;
         let mut config = resolved?.config;
         // One went in.

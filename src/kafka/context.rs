@@ -10,6 +10,7 @@ use rdkafka::producer::{DeliveryResult, ProducerContext};
 use rdkafka::{ClientContext, Message as _};
 use tokio::sync::oneshot;
 
+use super::credentials::{IAM_INVALID, IAM_UNAVAILABLE};
 use super::{Acknowledged, Rebootstrap, Rebootstraps, code_of, verdict};
 use crate::error::Class;
 
@@ -189,10 +190,19 @@ pub(crate) fn hear(trouble: &ClientTrouble, error: &KafkaError, reason: &str) {
         tracing::debug!(target: "librdkafka", "{reason}");
         return;
     }
-    if reason.starts_with(NO_TOKEN) {
-        // Asked for again by itself; what the endpoint answered may hold anything.
-        let text = "no token from sasl.oauthbearer.token.endpoint.url, asking again";
-        trouble.note(RDKafkaErrorCode::OperationTimedOut, text);
+    if let Some(cause) = reason.strip_prefix(NO_TOKEN) {
+        let retriable = RDKafkaErrorCode::OperationTimedOut;
+        match cause.trim_start_matches(": ") {
+            ours if ours.starts_with(IAM_INVALID) => {
+                trouble.note(RDKafkaErrorCode::Authentication, ours)
+            }
+            ours if ours.starts_with(IAM_UNAVAILABLE) => trouble.note(retriable, ours),
+            // The endpoint's response may contain anything.
+            _ => trouble.note(
+                retriable,
+                "no token from sasl.oauthbearer.token.endpoint.url, retrying",
+            ),
+        }
         return;
     }
     trouble.note(code_of(error), reason);

@@ -17,7 +17,7 @@ use super::{
     ClientLog, ClientTrouble, EndOffsets, IfMissing, PolledProducer, Role, Settings, failed_with,
     follow_topic, read_topic, rebootstrap_if_lost, unless_retried, writer,
 };
-use crate::config::KafkaProperties;
+use crate::credentials::{CredentialSource, Credentials};
 use crate::error::Failure;
 
 /// No group is ever joined; a reader has to name one.
@@ -28,7 +28,7 @@ const POLL: Duration = Duration::from_secs(1);
 const RETURN: Duration = Duration::from_secs(10);
 
 /// How Kafka is to be reached by now: logins and certificates change while we run.
-pub(crate) type Access = Arc<dyn Fn() -> KafkaProperties + Send + Sync>;
+pub(crate) type Access = Arc<CredentialSource>;
 
 /// What the records of a topic add up to.
 pub(crate) trait Content: Default + Send + Sync + 'static {
@@ -56,7 +56,7 @@ pub(crate) struct Mirror<C> {
 
 /// A producer, and what it was made with.
 struct Writer {
-    java: KafkaProperties,
+    java: Credentials,
     producer: PolledProducer<ClientLog>,
     trouble: Arc<ClientTrouble>,
 }
@@ -66,7 +66,7 @@ struct Follower<C> {
     what: &'static str,
     topic: String,
     access: Access,
-    java: KafkaProperties,
+    java: Credentials,
     seen: watch::Sender<Seen<C>>,
     until: CancellationToken,
 }
@@ -97,7 +97,7 @@ impl<C: Content> Mirror<C> {
         what: &'static str,
         topic: &str,
     ) -> Result<Self, Failure> {
-        let java = access();
+        let java = access.now();
         let writer = Writer::new(topic, java.clone())?;
         let (reader, name) = (settings(&java, topic)?, topic.to_owned());
         let reading = tokio::task::spawn_blocking(move || {
@@ -191,10 +191,10 @@ impl<C: Content> Mirror<C> {
 }
 
 impl Writer {
-    fn new(topic: &str, java: KafkaProperties) -> Result<Self, Failure> {
+    fn new(topic: &str, java: Credentials) -> Result<Self, Failure> {
         let trouble = Arc::default();
         Ok(Self {
-            producer: writer(&java, &client_id(topic), &trouble)?,
+            producer: writer(&java.client, &client_id(topic), &trouble)?,
             java,
             trouble,
         })
@@ -202,21 +202,17 @@ impl Writer {
 }
 
 /// How to reach Kafka, where a client was made with `java` that is refused by now.
-fn renewed(
-    trouble: &ClientTrouble,
-    java: &KafkaProperties,
-    access: &Access,
-) -> Option<KafkaProperties> {
+fn renewed(trouble: &ClientTrouble, java: &Credentials, access: &Access) -> Option<Credentials> {
     trouble.hopeless()?;
-    Some(access()).filter(|now| now != java)
+    Some(access.now()).filter(|now| now != java)
 }
 
 fn client_id(topic: &str) -> String {
     format!("walpost-{topic}")
 }
 
-fn settings(java: &KafkaProperties, topic: &str) -> Result<Settings, Failure> {
-    Settings::translate(java, Role::Consumer, &client_id(topic))
+fn settings(java: &Credentials, topic: &str) -> Result<Settings, Failure> {
+    Settings::translate(&java.client, Role::Consumer, &client_id(topic))
 }
 
 impl<C: Content> Seen<C> {

@@ -7,10 +7,12 @@
 mod cluster;
 mod context;
 mod creation;
+mod credentials;
 mod errors;
 mod group;
 mod jaas;
 mod mirror;
+mod oauth;
 mod polled;
 mod properties;
 mod reading;
@@ -29,6 +31,7 @@ pub(crate) use cluster::{
 };
 pub(crate) use context::{ClientLog, ClientTrouble, hear, log};
 pub(crate) use creation::{NotCreated, Plan};
+use credentials::{ClientCredentials, KafkaClient};
 pub(crate) use errors::{
     code_of, describe, failed, failed_with, marked, of_code, position_refused, verdict,
 };
@@ -94,6 +97,7 @@ fn max_idle_ms(java: &KafkaProperties) -> &'static str {
 /// Settings of one client in librdkafka's names.
 pub(crate) struct Settings {
     config: ClientConfig,
+    credentials: ClientCredentials,
     /// librdkafka name and the Java name it came from, for messages.
     names: Vec<(String, String)>,
     /// What a user should know about properties that do not act as in Java.
@@ -171,20 +175,24 @@ impl Settings {
         }
     }
 
-    /// The client.
+    /// The client; shared, because the task that renews its token refers to it.
     pub(crate) fn create<C, T>(&self, context: C) -> Result<Arc<T>, Failure>
     where
         C: Rebootstraps,
-        T: FromClientConfigAndContext<C>,
+        T: FromClientConfigAndContext<C> + KafkaClient,
     {
         let servers = self.get("bootstrap.servers");
         context
             .rebootstrap()
             .set_servers(servers.unwrap_or_default());
-        self.config
+        let client = self
+            .credentials
+            .with_stores(&self.config)?
             .create_with_context(context)
             .map(Arc::new)
-            .map_err(|error| self.refused(&error))
+            .map_err(|error| self.refused(&error))?;
+        self.credentials.supply_tokens(&client)?;
+        Ok(client)
     }
 
     /// librdkafka names the property but may quote its value, so only the name is passed on.
@@ -219,6 +227,7 @@ struct Translation {
     set: Vec<(String, String, String)>,
     notices: Vec<String>,
     problems: Vec<String>,
+    credentials: ClientCredentials,
 }
 
 impl Translation {
@@ -226,6 +235,11 @@ impl Translation {
     fn set(&mut self, name: &str, java: &str, value: &str) {
         self.set
             .push((name.to_owned(), java.to_owned(), value.to_owned()));
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        let (_, _, value) = self.set.iter().rfind(|(ours, ..)| ours == name)?;
+        Some(value)
     }
 
     fn notice(&mut self, text: String) {
@@ -249,6 +263,7 @@ impl Translation {
         }
         Ok(Settings {
             config,
+            credentials: self.credentials,
             names,
             notices: self.notices,
         })
@@ -258,3 +273,6 @@ impl Translation {
 #[cfg(test)]
 #[path = "tests.rs"]
 mod tests;
+
+#[cfg(test)]
+mod effect_tests;

@@ -135,7 +135,7 @@ fn producer_properties_do_not_reach_other_clients() {
 }
 
 #[test]
-fn tls_in_each_of_its_shapes() {
+fn pem_files_are_left_to_librdkafka() {
     let settings = translated(&[("security.protocol", "ssl")]);
     assert_eq!(settings.get("ssl.ca.location"), Some("probe"));
     let settings = translated(&[
@@ -155,27 +155,6 @@ fn tls_in_each_of_its_shapes() {
         settings.get("ssl.endpoint.identification.algorithm"),
         Some("none")
     );
-    let settings = translated(&[
-        ("security.protocol", "SSL"),
-        ("ssl.truststore.certificates", "CA"),
-        ("ssl.keystore.key", "KEY"),
-        ("ssl.keystore.certificate.chain", "CHAIN"),
-    ]);
-    assert_eq!(settings.get("ssl.ca.pem"), Some("CA"));
-    assert_eq!(settings.get("ssl.key.pem"), Some("KEY"));
-    assert_eq!(settings.get("ssl.certificate.pem"), Some("CHAIN"));
-    let settings = translated(&[
-        ("security.protocol", "SSL"),
-        ("ssl.keystore.location", "/k.p12"),
-        ("ssl.keystore.password", "pw"),
-    ]);
-    assert_eq!(settings.get("ssl.keystore.location"), Some("/k.p12"));
-    let text = problem(&[
-        ("security.protocol", "SSL"),
-        ("ssl.truststore.location", "/t.jks"),
-        ("ssl.keystore.location", "/k.jks"),
-    ]);
-    assert!(text.contains("/t.jks") && text.contains("/k.jks"), "{text}");
 }
 
 #[test]
@@ -207,7 +186,7 @@ fn sasl_in_each_of_its_shapes() {
     assert_eq!(settings.get("sasl.oauthbearer.scope"), Some("a b"));
     assert_eq!(settings.get("sasl.oauthbearer.extensions"), Some("pool=1"));
     for (mechanism, jaas, word) in [
-        ("GSSAPI", plain, "not in this build"),
+        ("GSSAPI", plain, "not supported"),
         ("SCRAM-SHA-256", plain, "ScramLoginModule"),
         ("PLAIN", "X required", "semicolon"),
         (

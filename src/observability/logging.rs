@@ -93,6 +93,10 @@ fn filter(level: Option<&str>, variable: Option<&str>) -> Result<EnvFilter, Fail
 /// The Postgres client writes statement parameters at debug and server notices at info; either can
 /// carry row data, so no filter may let them through.
 fn may_be_shown(metadata: &Metadata<'_>) -> bool {
+    // It logs URLs and responses of credential endpoints; its errors reach us as values.
+    if metadata.target().starts_with("reqsign") {
+        return false;
+    }
     !metadata.target().starts_with("tokio_postgres") || *metadata.level() <= Level::WARN
 }
 

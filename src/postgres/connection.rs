@@ -84,6 +84,7 @@ impl Connection {
     }
 
     async fn log_in(db: &Database, purpose: Purpose, opened: Opened) -> Result<Self, Failure> {
+        let db = &*crate::credentials::with_iam_token(db, &opened.host).await?;
         let peer = opened.host.to_string();
         let attempt = format!("log in to {peer} as {:?}", db.user);
         let mut connection = Self {

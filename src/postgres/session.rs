@@ -236,6 +236,7 @@ async fn log_in(
     opened: Opened,
     configure: bool,
 ) -> Result<Session, Failure> {
+    let db = &*crate::credentials::with_iam_token(db, &opened.host).await?;
     let attempt = format!("log in to {} as {:?}", opened.host, db.user);
     let encrypted = matches!(opened.stream, Stream::Tls(_));
     let mut config = tokio_postgres::Config::new();

@@ -14,14 +14,14 @@ use openssl::pkey::PKey;
 use openssl::ssl::{self, Ssl, SslContext, SslContextBuilder, SslVerifyMode};
 use openssl::x509::verify::X509VerifyFlags;
 use openssl::x509::{X509, X509Ref, X509VerifyResult};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
-use crate::config::{SslMode, Tls};
+use crate::config::{Secret, SslMode, Tls};
 use crate::error::Failure;
+use crate::keystore::{self, StoreError};
 
 /// A walsender writes one TLS record per row; unbuffered, each would cost two system calls.
 const READ_BUFFER: usize = 64 << 10;
@@ -160,7 +160,10 @@ fn present_certificate(builder: &mut SslContextBuilder, tls: &Tls) -> Result<(),
     let key = tls.key.as_ref().ok_or_else(|| {
         Failure::config("database.sslcert requires database.sslkey").about_access()
     })?;
-    for (index, der) in certificates("database.sslcert", cert)?.iter().enumerate() {
+    for (index, der) in load(tls, "database.sslcert", cert, keystore::certificates)?
+        .iter()
+        .enumerate()
+    {
         X509::from_der(der)
             .and_then(|certificate| match index {
                 0 => builder.set_certificate(&certificate),
@@ -171,12 +174,14 @@ fn present_certificate(builder: &mut SslContextBuilder, tls: &Tls) -> Result<(),
                     .caused_by(error)
             })?;
     }
-    PKey::private_key_from_der(private_key(key)?.secret_der())
-        .and_then(|key| builder.set_private_key(&key))
-        .and_then(|()| builder.check_private_key())
-        .map_err(|error| {
-            file_failure("database.sslkey", key, "does not match the certificate").caused_by(error)
-        })
+    PKey::private_key_from_der(
+        load(tls, "database.sslkey", key, keystore::private_key)?.secret_der(),
+    )
+    .and_then(|key| builder.set_private_key(&key))
+    .and_then(|()| builder.check_private_key())
+    .map_err(|error| {
+        file_failure("database.sslkey", key, "does not match the certificate").caused_by(error)
+    })
 }
 
 /// libpq's rule: any subject alternative name may match, and the common name counts only if there
@@ -233,34 +238,27 @@ fn file_failure(property: &str, path: &Path, what: &str) -> Failure {
     Failure::config(format!("{property} {}: {what}", path.display())).about_access()
 }
 
-fn certificates(property: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let bytes = std::fs::read(path)
+/// Decodes a key or certificate file, with `database.sslpassword` if it is encrypted.
+fn load<T>(
+    tls: &Tls,
+    property: &str,
+    path: &Path,
+    decode: impl Fn(&[u8], Option<&str>) -> Result<T, StoreError>,
+) -> Result<T, Failure> {
+    let bytes = crate::file::read(path)
         .map_err(|error| file_failure(property, path, "cannot be read").caused_by(error))?;
-    let found = CertificateDer::pem_slice_iter(&bytes)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|_| file_failure(property, path, "is not valid PEM"))?;
-    if found.is_empty() {
-        return Err(file_failure(property, path, "holds no PEM certificate"));
-    }
-    Ok(found)
-}
-
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Failure> {
-    const PROPERTY: &str = "database.sslkey";
-    let bytes = std::fs::read(path)
-        .map_err(|error| file_failure(PROPERTY, path, "cannot be read").caused_by(error))?;
-    if let Ok(key) = PrivateKeyDer::from_pem_slice(&bytes) {
-        return Ok(key);
-    }
-    PrivateKeyDer::try_from(bytes).map_err(|_| {
-        let what = "is neither a PEM nor an unencrypted PKCS#8 DER private key";
-        file_failure(PROPERTY, path, what)
+    decode(&bytes, tls.key_password.as_ref().map(Secret::reveal)).map_err(|error| {
+        let remedy = match error {
+            StoreError::StorePassword | StoreError::KeyPassword => "; check database.sslpassword",
+            _ => "",
+        };
+        file_failure(property, path, &format!("{error}{remedy}"))
     })
 }
 
 fn roots(tls: &Tls) -> Result<Vec<CertificateDer<'static>>, Failure> {
     if let Some(path) = &tls.root_cert {
-        return certificates("database.sslrootcert", path);
+        return load(tls, "database.sslrootcert", path, keystore::certificates);
     }
     let system = rustls_native_certs::load_native_certs().certs;
     if system.is_empty() {

@@ -9,10 +9,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{Instrument, warn};
 
-use super::access::Access;
 use super::ownership;
 use super::supervisor::Context;
 use crate::config::SourceConnector;
+use crate::credentials::CredentialSource;
 use crate::error::Failure;
 use crate::observability::{Telemetry, Trouble};
 use crate::offset::Ownership;
@@ -72,7 +72,7 @@ impl HeartbeatTask {
 
 struct Rounds {
     connector: Arc<SourceConnector>,
-    access: Arc<Access>,
+    access: Arc<CredentialSource>,
     ownership: Ownership,
     telemetry: Telemetry,
     beats: mpsc::Sender<()>,

@@ -4,7 +4,6 @@
 //! Never: wire formats, column names, librdkafka keys. An `attempt` runs from start-up to its
 //! first error; the `supervisor` decides by the error's class whether there is another one.
 
-mod access;
 mod attempt;
 mod claim;
 mod creation;

@@ -13,8 +13,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::access::Access;
 use crate::config::SourceConnector;
+use crate::credentials::CredentialSource;
 use crate::error::{Class, Failure};
 use crate::observability::{SAMPLE_INTERVAL, ServerHealth, Telemetry, Trouble};
 use crate::postgres::Session;
@@ -85,7 +85,7 @@ impl MonitorHandle {
 pub(super) struct SlotMonitor {
     watched: watch::Receiver<Watched>,
     stopping: Arc<Notify>,
-    access: Arc<Access>,
+    access: Arc<CredentialSource>,
     telemetry: Telemetry,
     stop: CancellationToken,
     retained_wal: RetainedWal,
@@ -111,7 +111,7 @@ impl SlotMonitor {
     /// A monitor for `connector`, and the handle at which attempts report to it.
     pub(super) fn new(
         connector: &SourceConnector,
-        access: Arc<Access>,
+        access: Arc<CredentialSource>,
         telemetry: Telemetry,
         stop: CancellationToken,
     ) -> (Self, MonitorHandle) {

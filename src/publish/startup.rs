@@ -310,7 +310,7 @@ pub(crate) fn not_promoted(
 /// A refused login is a mistake in the file only until the connector has worked once, and only if the
 /// file still says the same: a standby may have waited for days.
 pub(super) fn first_time_only(context: &Context, failure: Failure) -> Failure {
-    if context.has_worked || context.access.now() != context.logins {
+    if context.has_worked || context.access.may_differ_from(&context.logins) {
         failure.once_worked()
     } else {
         failure

@@ -3,12 +3,12 @@
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout_at};
 use tracing::{info, warn};
 
-use super::access;
 use super::heartbeat::HeartbeatTask;
 use super::slot_reader::SlotReader;
 use super::supervisor::Context;
 use super::transfer::{Reached, Transfer};
 use crate::control::Seat;
+use crate::credentials;
 use crate::error::{Class, Failure};
 use crate::lsn::Lsn;
 use crate::observability::State;
@@ -44,7 +44,7 @@ impl RunningStream<'_> {
         let mut control = self.context.control.clone();
         let stop = control.stop.clone();
         let mut stop_by = None;
-        let mut looks = interval(access::LOOK);
+        let mut looks = interval(credentials::POLL_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let inside = self.reader.source.in_transaction();

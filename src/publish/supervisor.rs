@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, error, info, warn};
 
-use super::access::{Access, Logins};
 use super::attempt::Attempt;
 use super::outage;
 use super::slot_monitor::{DropOutcome, MonitorHandle, SlotMonitor};
@@ -17,6 +16,7 @@ use super::startup::first_time_only;
 use crate::backoff::Backoff;
 use crate::config::{Definition, OffsetStorage, SourceConnector, Worker};
 use crate::control::Control;
+use crate::credentials::{CredentialSource, Credentials};
 use crate::error::{Class, Failure};
 use crate::lsn::Lsn;
 use crate::observability::{About, Direction, State, Telemetry};
@@ -38,9 +38,9 @@ pub(super) struct Context {
     pub(super) configured: Arc<SourceConnector>,
     /// The same, led to the one server that this attempt has chosen.
     pub(super) connector: Arc<SourceConnector>,
-    pub(super) access: Arc<Access>,
+    pub(super) access: Arc<CredentialSource>,
     /// The logins that this attempt takes.
-    pub(super) logins: Logins,
+    pub(super) logins: Credentials,
     pub(super) telemetry: Telemetry,
     /// Where attempts report to the monitor.
     pub(super) monitor: MonitorHandle,
@@ -89,7 +89,8 @@ impl Context {
     /// Takes the logins that are configured by now.
     pub(super) fn renew_access(&mut self) {
         self.logins = self.access.now();
-        self.logins.apply(&mut self.worker, &mut self.configured);
+        self.logins
+            .apply_to_source(&mut self.worker, &mut self.configured);
     }
 }
 
@@ -116,8 +117,8 @@ pub(crate) async fn run(
     telemetry: Telemetry,
     control: Control,
 ) -> Result<(), Failure> {
-    let logins = Logins::of(&worker, &connector);
-    let access = Arc::new(Access::new(definition, logins.clone()));
+    let logins = Credentials::of_source(&worker, &connector);
+    let access = Arc::new(CredentialSource::new(definition, logins.clone()));
     let (monitor, handle) = SlotMonitor::new(
         &connector,
         Arc::clone(&access),

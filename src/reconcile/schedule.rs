@@ -7,9 +7,9 @@ use std::time::Duration;
 use tracing::{debug, info, warn};
 
 use super::{FindingClass, ReconcileRequest, Run, Since, with_remedy};
-use crate::access::{Access, Logins};
-use crate::config::{Config, Connector, Definition, Reconciliation};
+use crate::config::{Connector, Definition, Reconciliation};
 use crate::control::Control;
+use crate::credentials::{self, CredentialSource, Credentials};
 use crate::error::{Class, Failure};
 use crate::observability::{About, Direction, State, Telemetry};
 
@@ -41,7 +41,7 @@ pub(crate) async fn run(
     telemetry: Telemetry,
     mut control: Control,
 ) -> Result<(), Failure> {
-    let access = Access::new(definition, reconciliation);
+    let source = CredentialSource::new(definition.clone(), Credentials::default());
     let stop = control.stop.clone();
     let (mut has_worked, mut failed) = (false, 0);
     while !stop.is_cancelled() {
@@ -53,7 +53,10 @@ pub(crate) async fn run(
             }
             continue;
         }
-        let reconciliation = access.now();
+        // Runs can be hours apart. If a provider is unavailable, its last values are used.
+        stop.run_until_cancelled(credentials::fetch(&definition))
+            .await;
+        let reconciliation = current(&source).unwrap_or_else(|| Arc::clone(&reconciliation));
         telemetry.assigned();
         let outcome = tokio::select! {
             outcome = once(&reconciliation, &telemetry) => outcome.map_err(with_remedy),
@@ -92,12 +95,10 @@ pub(crate) async fn run(
     Ok(())
 }
 
-impl Logins for Arc<Reconciliation> {
-    fn of(config: &Config) -> Option<Self> {
-        match &config.connectors[..] {
-            [Connector::Reconciliation(now)] => Some(Arc::clone(now)),
-            _ => None,
-        }
+fn current(source: &CredentialSource) -> Option<Arc<Reconciliation>> {
+    match &source.config()?.connectors[..] {
+        [Connector::Reconciliation(current)] => Some(Arc::clone(current)),
+        _ => None,
     }
 }
 

@@ -4,54 +4,25 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::access::{self, Files};
-use crate::config::{Config, Connector, Database, Definition, KafkaProperties, SinkConnector};
+use crate::config::{Definition, SinkConnector};
+use crate::credentials::{CredentialSource, Credentials};
 use crate::error::Failure;
-
-/// All that logins are made of.
-#[derive(Debug, Clone, PartialEq)]
-struct Logins {
-    database: Database,
-    consumer: KafkaProperties,
-    producer: KafkaProperties,
-    files: Files,
-}
-
-impl Logins {
-    fn of(sink: &SinkConnector) -> Self {
-        Self {
-            files: Files::named_by(&sink.database, [&sink.consumer, &sink.producer]),
-            database: sink.database.clone(),
-            consumer: sink.consumer.clone(),
-            producer: sink.producer.clone(),
-        }
-    }
-}
-
-impl access::Logins for Logins {
-    fn of(config: &Config) -> Option<Self> {
-        match &config.connectors[..] {
-            [Connector::Sink(sink)] => Some(Self::of(sink)),
-            _ => None,
-        }
-    }
-}
 
 /// The logins, and who has ever let us in.
 #[derive(Clone)]
 pub(super) struct Access {
-    logins: Arc<access::Access<Logins>>,
+    source: Arc<CredentialSource>,
     /// Those that were given out last.
-    used: Logins,
+    used: Credentials,
     pub(super) postgres: Door,
     pub(super) kafka: Door,
 }
 
 impl Access {
     pub(super) fn new(definition: Definition, sink: &SinkConnector) -> Self {
-        let used = Logins::of(sink);
+        let used = Credentials::of_sink(sink);
         Self {
-            logins: Arc::new(access::Access::new(definition, used.clone())),
+            source: Arc::new(CredentialSource::new(definition, used.clone())),
             used,
             postgres: Door::default(),
             kafka: Door::default(),
@@ -61,13 +32,12 @@ impl Access {
     /// Gives `sink` the logins and the addresses that the operator's files say by now. Returns whether
     /// there are others.
     pub(super) fn refresh(&mut self, sink: &mut Arc<SinkConnector>) -> bool {
-        let now = self.logins.now();
+        let now = self.source.now();
         if now == self.used {
             return false;
         }
-        self.used = now.clone();
-        let sink = Arc::make_mut(sink);
-        (sink.database, sink.consumer, sink.producer) = (now.database, now.consumer, now.producer);
+        now.apply_to_sink(sink);
+        self.used = now;
         true
     }
 }

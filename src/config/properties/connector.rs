@@ -2,6 +2,23 @@
 
 use super::{Family, Kind, Property, no_effect, refused, works};
 
+const SSL_FACTORY: Kind = Kind::Choice(&[
+    "org.postgresql.ssl.LibPQFactory",
+    "org.postgresql.ssl.DefaultJavaSSLFactory",
+    "org.postgresql.ssl.NonValidatingFactory",
+    "",
+]);
+const SERVER_TYPE: Kind = Kind::Choice(&[
+    "any",
+    "primary",
+    "master",
+    "secondary",
+    "slave",
+    "preferSecondary",
+    "preferSlave",
+    "",
+]);
+const NO_DRIVER: &str = "there is no JDBC driver";
 const NAMES: Kind = Kind::Choice(&["none", "avro", "avro_unicode"]);
 const ANY: Kind = Kind::Number(0, i64::MAX);
 const SIGNALS: &str = "signals and incremental snapshots are not supported";
@@ -34,13 +51,44 @@ pub(in super::super) static DATABASE: Family = Family {
         works("database.sslmode", Kind::Choice(&["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]), "prefer", "TLS mode, as in libpq."),
         works("database.sslrootcert", Kind::Path, "", "PEM file with trusted CA certificates."),
         works("database.sslcert", Kind::Path, "", "PEM file with the client certificate."),
-        works("database.sslkey", Kind::Path, "", "Client key file: PEM or PKCS#8 DER."),
-        refused("database.sslpassword", Kind::Secret, "", "Password of the key.", "encrypted keys are not read; decrypt it with `openssl pkey -in client.key -out client.pem` and protect the file"),
-        refused("database.sslfactory", Kind::Class, "", "Java socket factory.", CUSTOM),
+        works("database.sslkey", Kind::Path, "", "Client key: PEM or DER, or a `.p12` or `.pfx` store that also holds the certificate."),
+        works("database.sslpassword", Kind::Secret, "", "Password of `database.sslkey`."),
+        works("database.sslfactory", SSL_FACTORY, "", "`DefaultJavaSSLFactory` raises `database.sslmode` to at least `verify-ca`; `NonValidatingFactory` lowers it to at most `require`."),
+        works("database.ssl", Kind::Flag, "false", "Makes `verify-full` the default of `database.sslmode`."),
+        works("database.targetServerType", SERVER_TYPE, "", "JDBC form of `database.target.session.attrs`, which takes precedence."),
+        works("database.connection.factory.class", Kind::Choice(&["io.debezium.connector.postgresql.connection.PostgresAwsIamConnectionFactory", ""]), "", "Enables IAM authentication for RDS and Aurora."),
         works("database.tcpKeepAlive", Kind::Flag, "true", "TCP keepalive."),
         works("database.initial.statements", Kind::Text, "", "SQL run on each new non-replication connection, separated by `;` (`;;` escapes it)."),
         works("database.query.timeout.ms", Kind::Millis(0), "600000", "Query timeout; 0 disables it."),
         works("connection.validation.timeout.ms", Kind::Millis(1), "60000", "Connection timeout, shared among the hosts."),
+        works("driver.ssl", Kind::Flag, "", "Overrides `database.ssl`."),
+        works("driver.sslmode", Kind::Choice(&["disable", "allow", "prefer", "require", "verify-ca", "verify-full", ""]), "", "Overrides `database.sslmode`."),
+        works("driver.sslrootcert", Kind::Path, "", "Overrides `database.sslrootcert`."),
+        works("driver.sslcert", Kind::Path, "", "Overrides `database.sslcert`."),
+        works("driver.sslkey", Kind::Path, "", "Overrides `database.sslkey`."),
+        works("driver.sslpassword", Kind::Secret, "", "Overrides `database.sslpassword`."),
+        works("driver.sslfactory", SSL_FACTORY, "", "Overrides `database.sslfactory`."),
+        works("driver.tcpKeepAlive", Kind::Flag, "", "Overrides `database.tcpKeepAlive`."),
+        works("driver.targetServerType", SERVER_TYPE, "", "Overrides `database.targetServerType`."),
+        works("driver.connectTimeout", Kind::Number(0, i32::MAX as i64), "", "Connection timeout in seconds; overrides `connection.validation.timeout.ms`."),
+        works("driver.loginTimeout", Kind::Number(0, i32::MAX as i64), "", "Same as `driver.connectTimeout`, and takes precedence."),
+        works("driver.socketTimeout", Kind::Number(0, i32::MAX as i64), "", "Query timeout in seconds; overrides `database.query.timeout.ms`."),
+        works("driver.wrapperPlugins", Kind::List, "", "`iam` enables IAM authentication; other plugins are ignored."),
+        works("database.wrapperPlugins", Kind::List, "", "Same as `driver.wrapperPlugins`."),
+        works("driver.iamRegion", Kind::Text, "", "Region of the IAM token; defaults to that in the host name, then `AWS_REGION`."),
+        works("database.iamRegion", Kind::Text, "", "Same as `driver.iamRegion`."),
+        works("driver.iamHost", Kind::Text, "", "RDS endpoint that the IAM token names, if `database.hostname` is an alias or a tunnel."),
+        works("database.iamHost", Kind::Text, "", "Same as `driver.iamHost`."),
+        works("driver.iamDefaultPort", Kind::Number(1, 65535), "", "Port that the IAM token names."),
+        works("database.iamDefaultPort", Kind::Number(1, 65535), "", "Same as `driver.iamDefaultPort`."),
+        works("driver.awsProfile", Kind::Text, "", "AWS profile that signs the IAM token."),
+        works("database.awsProfile", Kind::Text, "", "Same as `driver.awsProfile`."),
+        no_effect("driver.ApplicationName", Kind::Text, "", "JDBC driver setting.", NO_DRIVER),
+        no_effect("driver.assumeMinServerVersion", Kind::Text, "", "JDBC driver setting.", NO_DRIVER),
+        no_effect("driver.defaultRowFetchSize", Kind::Text, "", "JDBC driver setting.", NO_DRIVER),
+        no_effect("driver.prepareThreshold", Kind::Text, "", "JDBC driver setting.", NO_DRIVER),
+        refused("driver.cloudSqlInstance", Kind::Text, "", "Setting of the Cloud SQL Java connector.", "connect through the Cloud SQL Auth Proxy, with --auto-iam-authn for IAM"),
+        refused("driver.enableIamAuth", Kind::Text, "", "Setting of the Cloud SQL Java connector.", "connect through the Cloud SQL Auth Proxy, with --auto-iam-authn for IAM"),
         refused("driver.<setting…>", Kind::Secret, "", "Settings of the JDBC driver.", "there is no JDBC driver; use the `database.*` properties"),
     ],
 };

@@ -1,6 +1,6 @@
 //! Kafka client settings in librdkafka's names, for what Java's names cannot say.
 
-use super::{Family, Kind, refused, works};
+use super::{Family, Kind, no_effect, refused, works};
 
 const DOC: &str = "See librdkafka.";
 const REFUSED: &str = "Not supported.";
@@ -32,8 +32,8 @@ pub(in super::super) static LIBRDKAFKA: Family = Family {
         works("message.copy.max.bytes", Kind::Number(0, 1000000000), "65535", DOC),
         works("message.max.bytes", Kind::Number(1000, 1000000000), "104855552", DOC),
         works("queue.buffering.backpressure.threshold", Kind::Number(1, 1000000), "1", DOC),
-        works("queue.buffering.max.kbytes", Kind::Number(1, 2147483647), "1048576", DOC),
-        works("queue.buffering.max.messages", Kind::Number(0, 2147483647), "100000", DOC),
+        no_effect("queue.buffering.max.kbytes", Kind::Number(1, 2147483647), "1048576", DOC, "walpost limits the records in flight itself"),
+        no_effect("queue.buffering.max.messages", Kind::Number(0, 2147483647), "100000", DOC, "walpost limits the records in flight itself"),
         works("receive.message.max.bytes", Kind::Number(1000, 2147483647), "100000000", DOC),
         works("reconnect.backoff.jitter.ms", Kind::Number(0, 3600000), "0", DOC),
         works("sasl.oauthbearer.assertion.algorithm", Kind::Text, "RS256", DOC),
@@ -55,7 +55,7 @@ pub(in super::super) static LIBRDKAFKA: Family = Family {
         works("sasl.oauthbearer.config", Kind::Secret, "", DOC),
         works("sasl.oauthbearer.extensions", Kind::Text, "", DOC),
         works("sasl.oauthbearer.grant.type", Kind::Text, "client_credentials", DOC),
-        works("sasl.oauthbearer.metadata.authentication.type", Kind::Text, "none", DOC),
+        works("sasl.oauthbearer.metadata.authentication.type", Kind::Text, "none", DOC).refusing(&[("aws_iam", "for MSK, use sasl.mechanism=AWS_MSK_IAM")]),
         works("sasl.oauthbearer.method", Kind::Text, "default", DOC),
         works("sasl.oauthbearer.scope", Kind::Text, "", DOC),
         works("sasl.password", Kind::Secret, "", DOC),
@@ -65,7 +65,7 @@ pub(in super::super) static LIBRDKAFKA: Family = Family {
         works("socket.receive.buffer.bytes", Kind::Number(0, 100000000), "0", DOC),
         works("socket.send.buffer.bytes", Kind::Number(0, 100000000), "0", DOC),
         works("socket.timeout.ms", Kind::Number(10, 300000), "30000", DOC),
-        works("ssl.ca.certificate.stores", Kind::Text, "Root", DOC),
+        no_effect("ssl.ca.certificate.stores", Kind::Text, "Root", DOC, "it applies only on Windows"),
         works("ssl.ca.location", Kind::Text, "", DOC),
         works("ssl.ca.pem", Kind::Secret, "", DOC),
         works("ssl.certificate.location", Kind::Text, "", DOC),

@@ -17,6 +17,8 @@ pub struct Database {
     pub user: String,
     /// `database.password`.
     pub password: Option<Secret>,
+    /// IAM authentication, which replaces the password.
+    pub iam: Option<RdsIam>,
     /// `database.dbname`.
     pub dbname: String,
     /// TLS.
@@ -78,8 +80,23 @@ pub struct Tls {
     pub root_cert: Option<PathBuf>,
     /// `database.sslcert`: PEM.
     pub cert: Option<PathBuf>,
-    /// `database.sslkey`: PEM or PKCS#8 DER.
+    /// `database.sslkey`: PEM, DER or PKCS#12.
     pub key: Option<PathBuf>,
+    /// `database.sslpassword`.
+    pub key_password: Option<Secret>,
+}
+
+/// IAM authentication for RDS and Aurora.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RdsIam {
+    /// `driver.iamRegion`.
+    pub region: Option<String>,
+    /// `driver.iamHost`.
+    pub host: Option<String>,
+    /// `driver.iamDefaultPort`.
+    pub port: Option<u16>,
+    /// `driver.awsProfile`.
+    pub profile: Option<String>,
 }
 
 /// libpq's meaning.

@@ -56,7 +56,9 @@ impl Server {
             user: USER.to_owned(),
             password: Some(Secret::new(PASSWORD)),
             dbname: "postgres".to_owned(),
+            iam: None,
             tls: Tls {
+                key_password: None,
                 mode: SslMode::Prefer,
                 root_cert: None,
                 cert: None,

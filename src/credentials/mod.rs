@@ -1,0 +1,18 @@
+//! Passwords, tokens and certificates that change while walpost runs.
+//!
+//! Requests to issuers run on one background thread, which starts at the first of them, and their
+//! results are cached for all connectors. An unreachable issuer is a retriable error.
+
+mod aws;
+mod cache;
+mod kubernetes;
+mod providers;
+mod source;
+
+pub(crate) use aws::msk::{MskIam, Token};
+pub(crate) use aws::rds::with_iam_token;
+pub(crate) use aws::{AssumeRole, AwsIdentity, StaticKeys};
+pub(crate) use cache::spawn;
+pub(crate) use providers::resolve;
+pub use providers::{fetch, load, load_when_available};
+pub(crate) use source::{CredentialSource, Credentials, POLL_INTERVAL};

@@ -1,0 +1,121 @@
+//! What librdkafka cannot obtain by itself: the content of Java's stores, and MSK IAM tokens.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime};
+
+use rdkafka::ClientContext;
+use rdkafka::admin::AdminClient;
+use rdkafka::client::Client;
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
+use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
+
+use crate::credentials::{self, MskIam, Token};
+use crate::error::{Class, Failure};
+use crate::foreign;
+use crate::keystore::{Stores, certificates_to_pem, key_to_pem};
+
+/// Begin our own token errors, which pass through librdkafka as text.
+pub(super) const IAM_UNAVAILABLE: &str = "no MSK IAM token, retrying";
+pub(super) const IAM_INVALID: &str = "cannot create an MSK IAM token";
+
+/// Signing is local, and a session lasts only as long as the token that it began with.
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct ClientCredentials {
+    pub(super) broker_stores: Option<Stores>,
+    pub(super) token_endpoint_stores: Option<Stores>,
+    pub(super) iam: Option<MskIam>,
+}
+
+impl ClientCredentials {
+    /// `config` with the current content of the stores. Decrypted keys stay in memory.
+    pub(super) fn with_stores(&self, config: &ClientConfig) -> Result<ClientConfig, Failure> {
+        let mut config = config.clone();
+        for (stores, name) in [
+            (&self.broker_stores, "ssl.ca"),
+            (&self.token_endpoint_stores, "https.ca"),
+        ] {
+            if let Some(stores) = stores
+                && let Some(certificates) = stores.trust()?
+            {
+                config.remove(&format!("{name}.location"));
+                config.set(format!("{name}.pem"), certificates_to_pem(&certificates));
+            }
+        }
+        if let Some(stores) = &self.broker_stores
+            && let Some(identity) = stores.identity()?
+        {
+            config.set("ssl.key.pem", key_to_pem(&identity.key));
+            config.set("ssl.certificate.pem", certificates_to_pem(&identity.chain));
+        }
+        Ok(config)
+    }
+
+    /// Supplies `client` with tokens for as long as it exists; it connects once it has the first.
+    /// rdkafka's own callback would not do: it runs only during a poll, and never for an admin client.
+    pub(super) fn supply_tokens<T: KafkaClient>(&self, client: &Arc<T>) -> Result<(), Failure> {
+        if let Some(iam) = &self.iam {
+            credentials::spawn(renew(iam.clone(), Arc::downgrade(client)))?;
+        }
+        Ok(())
+    }
+}
+
+async fn renew<T: KafkaClient>(iam: MskIam, client: Weak<T>) {
+    let mut has_worked = false;
+    while client.strong_count() > 0 {
+        let token = iam.token().await;
+        has_worked |= token.is_ok();
+        let lifetime = token
+            .as_ref()
+            .ok()
+            .and_then(|token| token.expires_at.duration_since(SystemTime::now()).ok());
+        let client = Weak::clone(&client);
+        // This may turn out to be the last reference, and destroying a client blocks.
+        tokio::task::spawn_blocking(move || {
+            if let Some(client) = client.upgrade() {
+                deliver(client.native(), token, has_worked);
+            }
+        });
+        let interval = lifetime.unwrap_or_default() / 4;
+        tokio::time::sleep(interval.clamp(MIN_RENEWAL_INTERVAL, MAX_RENEWAL_INTERVAL)).await;
+    }
+}
+
+fn deliver<C: ClientContext>(client: &Client<C>, token: Result<Token, Failure>, has_worked: bool) {
+    let error = match token {
+        Ok(token) if foreign::set_token(client, token.value.reveal(), token.expires_at) => return,
+        Ok(_) => format!("{IAM_UNAVAILABLE}: the AWS credentials have expired"),
+        Err(failure) if failure.class() == Class::Config && !has_worked => {
+            format!("{IAM_INVALID}: {failure}")
+        }
+        Err(failure) => format!("{IAM_UNAVAILABLE}: {failure}"),
+    };
+    foreign::set_token_failure(client, &error);
+}
+
+/// A producer, consumer or admin client.
+pub(crate) trait KafkaClient: Send + Sync + 'static {
+    fn native(&self) -> &Client<impl ClientContext>;
+}
+
+impl<C: ProducerContext + 'static> KafkaClient for BaseProducer<C> {
+    fn native(&self) -> &Client<impl ClientContext> {
+        self.client()
+    }
+}
+
+impl<C: ConsumerContext + 'static> KafkaClient for BaseConsumer<C> {
+    fn native(&self) -> &Client<impl ClientContext> {
+        self.client()
+    }
+}
+
+impl<C: ClientContext + 'static> KafkaClient for AdminClient<C> {
+    fn native(&self) -> &Client<impl ClientContext> {
+        self.inner()
+    }
+}

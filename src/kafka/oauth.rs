@@ -1,0 +1,171 @@
+//! SASL/OAUTHBEARER: OpenID Connect, which librdkafka speaks, and MSK IAM, whose tokens we sign.
+
+use super::Translation;
+use super::jaas::Login;
+use crate::config::{KafkaProperties, Secret};
+use crate::credentials::{AssumeRole, AwsIdentity, MskIam, StaticKeys};
+use crate::keystore::Stores;
+
+const JAAS: &str = "sasl.jaas.config";
+const ENDPOINT: &str = "sasl.oauthbearer.token.endpoint.url";
+const JWT_BEARER: &str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
+
+/// librdkafka's property, and the JAAS options of Kafka and Strimzi that set it.
+const OPTIONS: [(&str, &[&str]); 4] = [
+    (
+        "sasl.oauthbearer.client.id",
+        &["clientId", "client_id", "oauth.client.id"],
+    ),
+    (
+        "sasl.oauthbearer.client.secret",
+        &["clientSecret", "client_secret", "oauth.client.secret"],
+    ),
+    ("sasl.oauthbearer.scope", &["scope", "oauth.scope"]),
+    (ENDPOINT, &["oauth.token.endpoint.uri"]),
+];
+
+/// The simple name of the class in a property.
+fn class<'a>(java: &'a KafkaProperties, name: &str) -> Option<&'a str> {
+    java.get(name)?
+        .trim()
+        .rsplit('.')
+        .next()
+        .filter(|class| !class.is_empty())
+}
+
+pub(super) fn translate(java: &KafkaProperties, login: Option<&Login>, out: &mut Translation) {
+    let subject = login.and_then(|login| login.option("unsecuredLoginStringClaim_sub"));
+    let handler = class(java, "sasl.login.callback.handler.class")
+        .or(class(java, "sasl.client.callback.handler.class"));
+    match (handler, subject) {
+        (Some("IAMOAuthBearerLoginCallbackHandler" | "IAMClientCallbackHandler"), _) => {
+            msk_iam(java, login, out)
+        }
+        (None, Some(subject)) => {
+            out.set("enable.sasl.oauthbearer.unsecure.jwt", JAAS, "true");
+            out.set(
+                "sasl.oauthbearer.config",
+                JAAS,
+                &format!("principal={subject}"),
+            );
+        }
+        _ if java.get("enable.sasl.oauthbearer.unsecure.jwt") == Some("true") => {}
+        // `config` has rejected the handlers that do something else.
+        _ => oidc(java, login, out),
+    }
+}
+
+pub(super) fn msk_iam(java: &KafkaProperties, login: Option<&Login>, out: &mut Translation) {
+    let option =
+        |name: &str| Some(login?.option(name)?.to_owned()).filter(|value| !value.is_empty());
+    let secret = |name: &str| option(name).map(Secret::new);
+    let keys = option("awsRoleAccessKeyId").zip(secret("awsRoleSecretAccessKey"));
+    let role = option("awsRoleArn").map(|arn| AssumeRole {
+        arn,
+        session_name: option("awsRoleSessionName"),
+        external_id: secret("awsRoleExternalId"),
+        sts_region: option("awsStsRegion"),
+        keys: keys.map(|(id, key)| StaticKeys {
+            id,
+            secret: key,
+            session_token: secret("awsRoleSessionToken"),
+        }),
+    });
+    out.set("sasl.mechanism", "sasl.mechanism", "OAUTHBEARER");
+    out.credentials.iam = Some(MskIam {
+        identity: AwsIdentity {
+            profile: option("awsProfileName"),
+            role,
+        },
+        bootstrap_servers: java.get("bootstrap.servers").unwrap_or_default().to_owned(),
+    });
+    // MSK limits the rate of IAM connections, to four a second on its smallest brokers.
+    if !java
+        .0
+        .keys()
+        .any(|name| name.starts_with("reconnect.backoff."))
+    {
+        out.set("reconnect.backoff.max.ms", "", "2000");
+    }
+}
+
+/// Properties in librdkafka's own names pass through afterwards, and take precedence.
+fn oidc(java: &KafkaProperties, login: Option<&Login>, out: &mut Translation) {
+    out.set("sasl.oauthbearer.method", "", "oidc");
+    if let Some(login) = login {
+        jaas_options(login, out);
+    }
+    for part in ["id", "secret"] {
+        let name = format!("sasl.oauthbearer.client.credentials.client.{part}");
+        if let Some(value) = java.get(&name) {
+            out.set(
+                &format!("sasl.oauthbearer.client.{part}"),
+                &name,
+                value.trim(),
+            );
+        }
+    }
+    let retriever = "sasl.oauthbearer.jwt.retriever.class";
+    if class(java, retriever) == Some("JwtBearerJwtRetriever") {
+        out.set("sasl.oauthbearer.grant.type", retriever, JWT_BEARER);
+    }
+    if java.0.keys().any(|name| name.starts_with("https.ca.")) {
+        out.credentials.token_endpoint_stores = None;
+    } else {
+        out.set("https.ca.location", "", "probe");
+    }
+    let value = |name: &str| {
+        let name = format!("sasl.oauthbearer.{name}");
+        java.get(&name).or(out.get(&name)).map(str::trim)
+    };
+    if value("metadata.authentication.type").is_some_and(|kind| kind != "none") {
+        return;
+    }
+    let can_authenticate = value("grant.type") == Some(JWT_BEARER)
+        || value("client.id").and(value("client.secret")).is_some();
+    if value("token.endpoint.url").is_none() {
+        out.problem(format!("{ENDPOINT} is required"));
+    }
+    if !can_authenticate {
+        out.problem(format!(
+            "sasl.mechanism=OAUTHBEARER requires clientId and clientSecret in {JAAS}, or \
+             sasl.oauthbearer.client.credentials.client.id and .secret"
+        ));
+    }
+}
+
+fn jaas_options(login: &Login, out: &mut Translation) {
+    for (property, names) in OPTIONS {
+        if let Some(value) = names.iter().find_map(|name| login.option(name)) {
+            out.set(property, JAAS, value);
+        }
+    }
+    let extensions = login
+        .options_under("extension_")
+        .chain(login.options_under("oauth.sasl.extension."));
+    let extensions: Vec<String> = extensions
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    if !extensions.is_empty() {
+        out.set("sasl.oauthbearer.extensions", JAAS, &extensions.join(","));
+    }
+    let is_strimzi = login.options_under("oauth.ssl.").next().is_some();
+    let prefix = if is_strimzi { "oauth.ssl." } else { "ssl." };
+    let stores = Stores::new(&format!("{JAAS} option {prefix}"), |name| {
+        login.option(&format!("{prefix}{name}"))
+    });
+    out.credentials.token_endpoint_stores = Some(stores);
+    for name in [
+        "oauth.audience",
+        "oauth.access.token",
+        "oauth.refresh.token",
+        "oauth.password.grant.username",
+        "ssl.keystore.location",
+    ] {
+        if login.option(name).is_some() {
+            out.notice(format!(
+                "{JAAS} option {name} has no effect: the Kafka client does not support it"
+            ));
+        }
+    }
+}
