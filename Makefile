@@ -19,7 +19,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
 export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 
 INSTALL = @tests/services/install.sh
-FOR_TESTS = debezium old_debezium registry pgbouncer prometheus debian drivers collector browser image helm 17 18
+FOR_TESTS = aws kubernetes debezium old_debezium registry pgbouncer prometheus debian drivers collector browser image helm 17 18
 
 GOLDEN = golden::every_case_is_written
 EXTENDED = $(shell grep '^[a-z]' tests/extended.txt)

@@ -14,7 +14,11 @@ fn text(path: &Path) -> String {
 }
 
 /// A server with a certificate for `localhost`, and only encrypted connections over TCP.
-fn secured_postgres(authority: &Authority, server: &Identity, rule: &str) -> Arc<Postgres> {
+pub(crate) fn secured_postgres(
+    authority: &Authority,
+    server: &Identity,
+    rule: &str,
+) -> Arc<Postgres> {
     let postgres = Postgres::private(&[("listen_addresses", "localhost")]);
     postgres.encrypt(authority, server);
     postgres.write_file("pg_hba.conf", &format!("local all all trust\n{rule}\n"));

@@ -7,6 +7,8 @@
 #       old_debezium         Debezium 1.9 and 2.7, Kafka Connect 3.7, and the decoderbufs plugin
 #       registry             Apicurio Registry, its Avro converter, and Confluent's Python client
 #       pgbouncer            a pooler between walpost and Postgres
+#       aws                  moto, which imitates STS, Secrets Manager and SSM
+#       kubernetes           kube-apiserver and etcd, from conda-forge; needs micromamba
 #       faketime             a wall clock that jumps
 #       debian               a Debian that boots beside this one, to install packages in
 #       prometheus           Prometheus and promtool
@@ -196,6 +198,23 @@ pgbouncer() {
     if have systemctl; then as_root systemctl disable --now pgbouncer >/dev/null 2>&1 || true; fi
 }
 
+aws() {
+    have pip3 || apt_install python3-pip
+    have javac || apt_install openjdk-17-jdk-headless
+    driver aws pip3 'moto[ssm]==5.2.7' flask flask-cors
+    [ -e "$cache/drivers/aws/complete" ] || die "could not install moto"
+}
+
+drivers_for_aws() { drivers_for_python "$@"; }
+
+kubernetes() {
+    local folder=$cache/kubernetes
+    [ -x "$folder/bin/kube-apiserver" ] && [ -x "$folder/bin/etcd" ] && return
+    have micromamba || die "install micromamba, or put kube-apiserver and etcd into $folder/bin"
+    say "conda-forge: kube-apiserver and etcd into $folder"
+    micromamba create --quiet --yes --prefix "$folder" --channel conda-forge kubernetes-server=1.34.3 etcd=3.4.16
+}
+
 faketime() {
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || apt_install libfaketime
 }
@@ -373,9 +392,9 @@ kafka
 for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
-        old_debezium) "$part" ;;
+        old_debezium | aws | kubernetes) "$part" ;;
         registry) registry ;;
         [0-9]*) postgres "$part" ;;
-        *) die "no part is called $part; there are debezium, registry, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, and versions of Postgres" ;;
+        *) die "no part is called $part; there are debezium, registry, aws, kubernetes, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, and versions of Postgres" ;;
     esac
 done

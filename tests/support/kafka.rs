@@ -45,6 +45,8 @@ pub(crate) struct Options<'a> {
     pub(crate) nodes: usize,
     /// Broker properties beside the kit's.
     pub(crate) properties: &'a [(&'a str, &'a str)],
+    /// Further options for the broker's JVM.
+    pub(crate) java_options: &'a [&'a str],
     /// A second listener; the plain one stays for the test itself.
     pub(crate) secure: Option<Secure<'a>>,
     /// Rights are checked. The plain listener's user may do anything, [`USER`] nothing until
@@ -86,6 +88,7 @@ struct Node {
     port: u16,
     advertised: u16,
     secure_port: u16,
+    java_options: Vec<String>,
     delayed: Option<delayed::Listeners>,
     service: Mutex<Option<Service>>,
 }
@@ -111,6 +114,11 @@ impl Kafka {
                     advertised,
                     secure_port,
                     delayed: options.round_trip.map(delay),
+                    java_options: options
+                        .java_options
+                        .iter()
+                        .map(ToString::to_string)
+                        .collect(),
                     service: Mutex::new(None),
                 }
             })
@@ -350,6 +358,7 @@ impl Node {
             .unwrap();
         let mut command = java();
         command
+            .args(&self.java_options)
             .arg("kafka.Kafka")
             .arg(self.folder.join("server.properties"))
             .stdin(Stdio::null())

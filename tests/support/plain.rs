@@ -11,6 +11,12 @@ const KEPT: [&str; 4] = ["PATH", "HOME", "TMPDIR", "RUST_BACKTRACE"];
 pub(crate) fn plain(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("env");
     command.arg("--default-signal").arg(program).env_clear();
+    // No child may find real AWS credentials, in the home directory or in instance metadata.
+    command.envs([
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+        ("AWS_CONFIG_FILE", "/dev/null"),
+        ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
+    ]);
     for name in KEPT {
         if let Some(value) = std::env::var_os(name) {
             command.env(name, value);

@@ -1,0 +1,343 @@
+//! IAM and AWS's config providers: a real broker and a real Postgres verify the tokens, and
+//! `tests/services/aws.py` imitates AWS on loopback.
+
+use std::fs::{self, File};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{Environment, connector_from, end_sessions, worker_from};
+use crate::sink::{self, expect_effects};
+use crate::sql;
+use crate::support::cleanup::{self, Service};
+use crate::support::kafka::{self, Options, Secure};
+use crate::support::plain::plain;
+use crate::support::postgres::Shutdown;
+use crate::support::tls::Authority;
+use crate::support::{Kafka, Postgres, Scene, consumer, http, ports, services, wait};
+use crate::takeover::distributed;
+
+const SERVICES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/services");
+const KEY_LIFETIME_SECONDS: u16 = 12;
+const LONG: Duration = Duration::from_secs(180);
+
+struct Aws {
+    port: u16,
+    ldap_port: u16,
+    _service: Service,
+}
+
+impl Aws {
+    fn start() -> Self {
+        let (port, ldap_port) = (ports::free(), ports::free());
+        let log = cleanup::folder("aws").join("aws.log");
+        let mut command = plain("python3");
+        command
+            .env(
+                "PYTHONPATH",
+                services::drivers("aws").expect("run `tests/services/install.sh aws`"),
+            )
+            .arg(format!("{SERVICES}/aws.py"))
+            .args([port, ldap_port, KEY_LIFETIME_SECONDS].map(|number| number.to_string()))
+            .stderr(File::create(&log).unwrap());
+        let mut service = Service::start(&mut command, "KILL");
+        wait::until("moto starts", LONG, || {
+            assert!(service.ended().is_none(), "{:?}", fs::read_to_string(&log));
+            http::get(port, "/_accepted").is_some()
+        });
+        Self {
+            port,
+            ldap_port,
+            _service: service,
+        }
+    }
+
+    fn environment(&self, credentials: [(&'static str, &str); 2]) -> Environment {
+        let url = format!("http://127.0.0.1:{}", self.port);
+        let common = [
+            ("AWS_ENDPOINT_URL", &*url),
+            ("AWS_REGION", "eu-west-1"),
+            ("WALPOST_LOG", "info,reqsign=trace"),
+        ];
+        Environment(
+            common
+                .into_iter()
+                .chain(credentials)
+                .map(|(name, value)| (name, value.to_owned()))
+                .collect(),
+        )
+    }
+
+    fn with_key(&self, secret: &str) -> Environment {
+        self.environment([
+            ("AWS_ACCESS_KEY_ID", "AKIDEXAMPLE"),
+            ("AWS_SECRET_ACCESS_KEY", secret),
+        ])
+    }
+
+    fn set_outage(&self, outage: bool) {
+        http::send(self.port, "POST", "/_outage", &[], &outage.to_string()).unwrap();
+    }
+
+    fn call(&self, action: &str, body: &Value) -> Value {
+        let headers = [
+            ("X-Amz-Target", action),
+            ("Content-Type", "application/x-amz-json-1.1"),
+        ];
+        let response = wait::value(action, LONG, || {
+            http::send(self.port, "POST", "/", &headers, &body.to_string())
+        });
+        assert_eq!(response.status, 200, "{}", response.body);
+        response.json()
+    }
+
+    /// How many different keys of `principal` have authenticated with `service`.
+    fn keys_used(&self, service: &str, principal: &str) -> usize {
+        let accepted = http::get(self.port, "/_accepted").unwrap().json();
+        accepted[service]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(_, name)| *name == principal)
+            .count()
+    }
+
+    fn msk(&self, authority: &Authority) -> Arc<Kafka> {
+        let classes = cleanup::folder("classes");
+        let class_path = format!(
+            "{}/kafka-{}/libs/*:{}",
+            services::cache().display(),
+            kafka::VERSION,
+            classes.display()
+        );
+        let mut javac = plain("javac");
+        javac
+            .args([
+                "-proc:none",
+                "-cp",
+                &class_path,
+                &format!("{SERVICES}/IamValidator.java"),
+                "-d",
+            ])
+            .arg(classes);
+        assert!(javac.status().unwrap().success());
+        Kafka::start(&Options {
+            secure: Some(Secure {
+                protocol: "SASL_SSL",
+                authority,
+                client_certificates: false,
+            }),
+            properties: &[
+                (
+                    "listener.name.secure.oauthbearer.sasl.server.callback.handler.class",
+                    "IamValidator",
+                ),
+                ("connections.max.reauth.ms", "3600000"),
+            ],
+            java_options: &[
+                "-cp",
+                &class_path,
+                &format!("-Diam.url=http://127.0.0.1:{}/_msk", self.port),
+            ],
+            ..Options::default()
+        })
+    }
+
+    fn rds(&self) -> Arc<Postgres> {
+        let postgres = Postgres::private(&[]);
+        let ldap = format!(
+            "ldap ldapserver=127.0.0.1 ldapport={} ldapsuffix=\"@127.0.0.1:{}\"",
+            self.ldap_port,
+            postgres.port()
+        );
+        postgres.write_file(
+            "pg_hba.conf",
+            &format!("local all all trust\nhost all all all {ldap}\n"),
+        );
+        postgres.restart(Shutdown::Fast);
+        postgres
+    }
+}
+
+#[test]
+fn iam_tokens_are_renewed_on_every_client_and_an_sts_outage_is_retried() {
+    let (aws, authority) = (Aws::start(), Authority::new());
+    let mut scene = Scene::on("iam", aws.rds(), aws.msk(&authority));
+    let role = scene.name.clone();
+    scene.sql(&format!("create role {role} login superuser"));
+    scene.sql(&sql::file("inbox.sql"));
+    scene.sql(sink::VIEW);
+    let source = connector_from("aws-iam", scene.connector(), "database.connection.")
+        .set("database.user", &role)
+        .without("database.password")
+        .set("topic.creation.default.partitions", "2")
+        .set("topic.creation.default.replication.factor", "1");
+    let url = format!(
+        "jdbc:aws-wrapper:postgresql://127.0.0.1:{}/{role}?wrapperPlugins=iam",
+        scene.postgres.port()
+    );
+    let sink = sink::sink(&scene, sink::EFFECT)
+        .set("topics", &scene.topic("order"))
+        .set("connection.url", &url)
+        .set("connection.username", &role)
+        .set("consumer.override.security.protocol", "SASL_SSL")
+        .set("consumer.override.ssl.truststore.location", authority.certificate().to_str().unwrap())
+        .set("consumer.override.sasl.mechanism", "OAUTHBEARER")
+        .set("consumer.override.sasl.login.callback.handler.class", "software.amazon.msk.auth.iam.IAMOAuthBearerLoginCallbackHandler")
+        .set("consumer.override.sasl.jaas.config", r#"M required awsRoleArn="arn:aws:iam::123456789012:role/reader" awsRoleSessionName=sink;"#);
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
+    let worker = scene
+        .worker()
+        .over_tls("SASL_SSL", &scene.kafka.secure_bootstrap(), &authority);
+    let worker = worker_from("aws", worker, &["sasl."]);
+    let token = cleanup::folder("identity").join("token");
+    fs::write(&token, "planted-web-identity").unwrap();
+    let pod = aws.environment([
+        ("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/pod"),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", token.to_str().unwrap()),
+    ]);
+    let mut walpost = pod.start(&worker, &[&source, &sink]);
+    walpost.wait_streaming();
+
+    // Keys are replaced at half their lifetime, so the fifth comes after two lifetimes.
+    let mut events = 0;
+    wait::until("several keys have expired", LONG, || {
+        events += 1;
+        scene.event("k", events);
+        expect_effects(&mut scene, events);
+        ["pod/walpost", "reader/sink"]
+            .iter()
+            .all(|name| aws.keys_used("kafka-cluster", name) >= 5)
+    });
+    scene.events("late", "k", 1, 1);
+    scene.tail("late").at_least(1);
+    assert_eq!(
+        scene.kafka.topics()[&scene.topic("late")],
+        2,
+        "the admin client created it"
+    );
+    assert!(
+        !walpost.log().contains("invalid_token"),
+        "{}",
+        walpost.log()
+    );
+
+    aws.set_outage(true);
+    walpost.wait_complaint(&["no MSK IAM token", "503"]);
+    wait::until("the keys for Postgres have expired too", LONG, || {
+        end_sessions(&mut scene);
+        walpost.log().contains("create an RDS IAM token")
+    });
+    scene.event("k", events + 1);
+    aws.set_outage(false);
+    wait::until("both connectors recover", LONG, || {
+        walpost.get("/health/ready").status == 200
+    });
+    expect_effects(&mut scene, events + 1);
+    assert!(aws.keys_used("rds-db", "pod/walpost") >= 2);
+    walpost.kill();
+
+    let wrong = aws.with_key("planted-wrong").run("check", &worker, &source);
+    wrong
+        .expect(2)
+        .says(&["LDAP authentication failed", "invalid_token"]);
+    let none = aws.environment([
+        ("AWS_PROFILE", "default"),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+    ]);
+    none.run("check", &worker, &source).expect(2).says(&[
+        "MSK IAM token: no AWS credentials",
+        "RDS IAM token: no AWS credentials",
+    ]);
+}
+
+#[test]
+fn secrets_are_awaited_rotated_and_kept_through_an_outage() {
+    let (aws, mut scene) = (Aws::start(), Scene::new("asm"));
+    let (role, port) = (scene.name.clone(), scene.postgres.port());
+    scene.sql(&format!(
+        "create role {role} login superuser password 'planted-first'"
+    ));
+    let secret = |password| {
+        json!({ "host": "127.0.0.1", "port": port, "username": role, "password": password })
+            .to_string()
+    };
+    let created = aws.call(
+        "secretsmanager.CreateSecret",
+        &json!({ "Name": "orders/db", "SecretString": secret("planted-first") }),
+    );
+    aws.call(
+        "AmazonSSM.PutParameter",
+        &json!({ "Name": "/orders/dbname", "Type": "SecureString", "Value": role }),
+    );
+    let worker = worker_from("aws", scene.worker(), &["config."]);
+    let connector = connector_from("aws-secrets", scene.connector(), "database.");
+    let environment = aws.with_key("planted-aws-key");
+    environment.run("validate", &worker, &connector).expect(0);
+    assert_eq!(
+        aws.keys_used("secretsmanager", "static"),
+        0,
+        "validate is offline"
+    );
+    let check = |path: &str| {
+        let connector = connector
+            .clone()
+            .set("database.password", &format!("${{secretsmanager:{path}}}"));
+        environment.run("check", &worker, &connector)
+    };
+    let arn = created["ARN"].as_str().unwrap().replace(':', "%3A");
+    check(&format!("{arn}:password?ttl=1000")).expect(0);
+    check("other:password")
+        .expect(2)
+        .says(&["AWS secret \"other\" does not exist"]);
+    check("orders/db:other")
+        .expect(2)
+        .says(&["has no key \"other\""]);
+
+    aws.set_outage(true);
+    check("orders/db:password").expect(5).says(&["503"]);
+    let mut standalone = environment.start(&worker, &[&connector]);
+    standalone.wait_complaint(&["retrying until the config provider is available"]);
+    aws.set_outage(false);
+    standalone.wait_streaming();
+    standalone.stop();
+
+    aws.set_outage(true);
+    let mut walpost =
+        environment.start(&worker_from("aws", distributed(&scene), &["config."]), &[]);
+    wait::until("the topics are read", wait::SOON, || {
+        walpost.get("/connectors").status == 200
+    });
+    consumer::write(
+        &scene.kafka.bootstrap(),
+        &format!("{role}-configs"),
+        &format!("connector-{role}"),
+        &*connector.record(),
+    );
+    walpost.wait_complaint(&["retrying until the config provider is available"]);
+    aws.set_outage(false);
+    let mut tail = scene.tail("order");
+    scene.event("k", 1);
+    tail.at_least(1);
+
+    scene.sql(&format!("alter role {role} password 'planted-second'"));
+    aws.call(
+        "secretsmanager.PutSecretValue",
+        &json!({ "SecretId": "orders/db", "SecretString": secret("planted-second") }),
+    );
+    end_sessions(&mut scene);
+    scene.event("k", 2);
+    let position = scene.position();
+    scene.wait_confirmed(position);
+
+    aws.set_outage(true);
+    wait::until("the outage is noticed", wait::SOON, || {
+        end_sessions(&mut scene);
+        walpost
+            .log()
+            .contains("keeping the last values of the config provider")
+    });
+    scene.events("late", "k", 1, 1);
+    scene.tail("late").at_least(1);
+}
