@@ -69,6 +69,8 @@ prometheusRule:
 service:
   annotations: {}
 serviceAccountName: ""
+# Required by the config providers for Secrets and ConfigMaps.
+automountServiceAccountToken: false
 podAnnotations: {}
 podLabels: {}
 

@@ -43,7 +43,7 @@ port: {{ regexFind "[0-9]+$" $first.host | required "worker.listeners: the first
 
 {{/* What a pod may and has, but for its container. */}}
 {{- define "walpost.pod" -}}
-automountServiceAccountToken: false
+automountServiceAccountToken: {{ .Values.automountServiceAccountToken | default false }}
 # Else a Service called "connect" would set CONNECT_… variables, which are worker properties.
 enableServiceLinks: false
 securityContext:
