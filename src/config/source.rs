@@ -75,12 +75,14 @@ pub(super) fn read(
         routing: Routing {
             insert_events: !skips("c"),
             update_events: !skips("u"),
+            delete_events: !skips("d"),
             truncate_events: !skips("t"),
             message_prefixes: view.filter("message.prefix"),
             columns: columns(settings),
             values: values::read(&view),
             transforms,
             converters: converters::read(settings, worker_settings, findings),
+            transaction_topic: transaction_topic(&view, &topic_prefix),
             topic_delimiter: view.text("topic.delimiter"),
             context_headers: view.flag("extended.headers.enabled"),
             record_time: match own.choice("record.timestamp") {
@@ -312,6 +314,16 @@ fn heartbeat(view: &View<'_>, topic_prefix: &str) -> Heartbeat {
             format!("{prefix}{}{topic_prefix}", view.text("topic.delimiter"))
         }),
     }
+}
+
+fn transaction_topic(view: &View<'_>, topic_prefix: &str) -> Option<String> {
+    view.flag("provide.transaction.metadata")
+        .then(|| match view.optional("transaction.topic") {
+            Some(topic) => topic.replace("${database.server.name}", topic_prefix),
+            None => {
+                [topic_prefix, &view.text("topic.transaction")].join(&view.text("topic.delimiter"))
+            }
+        })
 }
 
 fn confirms(view: &View<'_>) -> bool {

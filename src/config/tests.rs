@@ -181,7 +181,7 @@ fn all_problems_are_told_at_once() {
     let told = refusals(&[
         ("slot.nmae", "x"),
         ("database.port", "0x1"),
-        ("provide.transaction.metadata", "true"),
+        ("openlineage.integration.enabled", "true"),
         ("exactly.once.support", "required"),
         ("table.exclude.list", "public.x"),
         ("transforms", "r,x"),
@@ -195,7 +195,7 @@ fn all_problems_are_told_at_once() {
     let expected = [
         "f: slot.nmae: no such property; did you mean slot.name?",
         "f: database.port: \"0x1\" is not valid",
-        "f: provide.transaction.metadata: \"true\" is not supported",
+        "f: openlineage.integration.enabled: \"true\" is not supported",
         "f: exactly.once.support: required, but the worker has exactly.once.source.support=disabled",
         "f: table.exclude.list: contradicts table.include.list",
         "f: transforms.r.route.by.feild: no such property; did you mean transforms.r.route.by.field?",
@@ -243,7 +243,7 @@ fn options_of_the_transforms_are_checked_as_connect_checks_them() {
 #[test]
 fn refused_properties_may_keep_their_default() {
     connector(&[
-        ("provide.transaction.metadata", "false"),
+        ("openlineage.integration.enabled", "false"),
         ("exactly.once.support", "requested"),
         ("exactly.once.source.support", "disabled"),
         ("signal.enabled.channels", "source"),

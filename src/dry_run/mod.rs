@@ -65,7 +65,9 @@ impl Router {
                 let facts = self.session.facts(&relation).await?;
                 return self.outbox.bind(&relation, &facts);
             }
-            Event::Commit(_) | Event::Idle(_) => return Ok(()),
+            Event::Commit(_) | Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {
+                return Ok(());
+            }
             Event::Change(change) => Item::Change(change),
             Event::Message(message) => Item::Message(message),
         };

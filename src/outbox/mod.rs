@@ -27,6 +27,7 @@ mod router;
 mod schema;
 mod topic;
 mod trace;
+mod transaction;
 mod transform;
 mod types;
 mod value;
@@ -71,6 +72,7 @@ pub struct Outbox {
     by_oid: HashMap<u32, usize>,
     notices: Notices,
     avro: AvroWriters,
+    transaction: Option<transaction::Metadata>,
 }
 
 /// What became of a change.
@@ -238,6 +240,11 @@ impl Outbox {
             by_oid: HashMap::new(),
             notices: Notices::default(),
             avro: AvroWriters::new(&connector.routing.converters),
+            transaction: connector
+                .routing
+                .transaction_topic
+                .clone()
+                .map(transaction::Metadata::new),
         }
     }
 
@@ -304,6 +311,7 @@ impl Outbox {
             by_oid,
             notices,
             avro,
+            ..
         } = self;
         let connector: &'a SourceConnector = connector;
         let tables: &'a [BoundTable] = tables;

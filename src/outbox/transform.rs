@@ -75,7 +75,22 @@ pub(super) fn run<'a>(
     routers: &mut [RouterState],
     raw: Raw<'_, 'a>,
 ) -> Result<Routed<'a>, RowProblem> {
-    let mut record = ChainRecord::Raw(raw);
+    run_record(chain, routers, ChainRecord::Raw(raw))
+}
+
+/// Runs a record that is not a change through the chain. Routers leave it as it is.
+pub(super) fn run_draft<'a>(
+    chain: &'a [Transform],
+    draft: Draft<'a>,
+) -> Result<Routed<'a>, RowProblem> {
+    run_record(chain, &mut [], ChainRecord::Routed(draft))
+}
+
+fn run_record<'a>(
+    chain: &'a [Transform],
+    routers: &mut [RouterState],
+    mut record: ChainRecord<'_, 'a>,
+) -> Result<Routed<'a>, RowProblem> {
     let mut router = 0;
     for Transform {
         predicate, kind, ..

@@ -22,7 +22,8 @@ pub(super) struct SlotReader<'c> {
 }
 
 impl<'c> SlotReader<'c> {
-    pub(super) fn new(context: &'c Context, source: Source, at: Lsn) -> Self {
+    pub(super) fn new(context: &'c Context, mut source: Source, at: Lsn) -> Self {
+        source.provide_transaction_metadata(context.connector.routing.transaction_topic.is_some());
         Self {
             context,
             source,

@@ -154,7 +154,12 @@ impl Transfer {
             let Some(event) = events.next_event()? else {
                 return Ok(None);
             };
+            self.outbox.count(&event);
             let item = match event {
+                Event::Boundary(boundary) if self.hold_boundary(boundary, now_ms)? => {
+                    return Ok(Some(Needed::Topic));
+                }
+                Event::Boundary(_) | Event::Skipped(_) => continue,
                 Event::Relation(relation) => return Ok(Some(Needed::Binding(relation))),
                 Event::Commit(point) => {
                     self.ended(point)?;

@@ -133,6 +133,17 @@ pub struct LogicalMessage<'a> {
     pub commit: Option<CommitInfo>,
 }
 
+/// The start or the end of a transaction, for transaction metadata.
+#[derive(Debug, Clone, Copy)]
+pub struct Boundary {
+    /// Whether it is the end. [`Event::Commit`] follows it.
+    pub is_end: bool,
+    /// The LSN of the BEGIN message, or the end LSN of the commit.
+    pub lsn: u64,
+    /// The transaction.
+    pub commit: CommitInfo,
+}
+
 /// What a source yields, in commit order.
 #[derive(Debug)]
 pub enum Event<'a> {
@@ -146,4 +157,8 @@ pub enum Event<'a> {
     Commit(ResumePoint),
     /// Nothing is open and everything up to here has been seen.
     Idle(ResumePoint),
+    /// Only with transaction metadata: a transaction starts or ends.
+    Boundary(Boundary),
+    /// Only with transaction metadata: a change or message that an earlier run delivered.
+    Skipped(Box<Event<'a>>),
 }

@@ -42,6 +42,8 @@ pub struct Source {
     relations: Relations,
     foreign: Foreign,
     transactions: TransactionState,
+    /// See [`Source::provide_transaction_metadata`].
+    metadata: bool,
     partitions: Partitions,
     /// Spans of the message being handled; reused.
     spans: Vec<Span>,
@@ -93,6 +95,7 @@ impl Source {
             transactions: TransactionState::new(options.skip),
             partitions: Partitions::new(database, options.publication.clone()),
             publication: options.publication,
+            metadata: false,
             spans: Vec::new(),
             truncated: Vec::new(),
             position: Position {
@@ -114,6 +117,11 @@ impl Source {
     /// The server's process that streams to us, as `pg_replication_slots.active_pid` shows it.
     pub fn backend_pid(&self) -> i32 {
         self.backend_pid
+    }
+
+    /// Whether to yield [`Event::Boundary`] and [`Event::Skipped`].
+    pub fn provide_transaction_metadata(&mut self, provide: bool) {
+        self.metadata = provide;
     }
 
     /// Waits until [`Source::next_event`] has something to read. Cancel-safe.

@@ -1,6 +1,7 @@
 //! Begin to Commit as a state machine: which transaction a change belongs to, whether it was
 //! already delivered, and the only place where a commit becomes a resume point.
 
+use super::row::Boundary;
 use crate::error::Failure;
 use crate::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::offset::Partial;
@@ -35,6 +36,8 @@ struct Open {
     last: Option<(Lsn, u64)>,
     /// The same of the change before, if the last one was handed out.
     before_last: Option<(Lsn, u64)>,
+    /// Whether [`TransactionState::end_boundary`] has returned it.
+    end_reported: bool,
 }
 
 /// What to do with a change.
@@ -117,8 +120,33 @@ impl TransactionState {
             at_partial: 0,
             last: None,
             before_last: None,
+            end_reported: false,
         });
         Ok(())
+    }
+
+    /// The start of the open transaction, unless an earlier run delivered it.
+    pub(super) fn start_boundary(&self, lsn: u64) -> Option<Boundary> {
+        let commit = self.current()?;
+        let resumed = self
+            .partial
+            .is_some_and(|partial| partial.xid == Some(commit.xid));
+        (!resumed).then_some(Boundary {
+            is_end: false,
+            lsn,
+            commit,
+        })
+    }
+
+    /// The end of the open transaction, once.
+    pub(super) fn end_boundary(&mut self, lsn: u64) -> Option<Boundary> {
+        let open = self.open.as_mut().filter(|open| !open.end_reported)?;
+        open.end_reported = true;
+        Some(Boundary {
+            is_end: true,
+            lsn,
+            commit: open.commit,
+        })
     }
 
     /// Decides on one change of a table of ours.

@@ -86,6 +86,7 @@ mod takeover;
 mod tls;
 mod topics;
 mod traces;
+mod transaction_metadata;
 mod transcript;
 mod unsendable;
 mod upgrade;

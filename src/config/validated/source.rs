@@ -95,6 +95,10 @@ pub struct Routing {
     pub update_events: bool,
     /// `skipped.operations` does not name `t`.
     pub truncate_events: bool,
+    /// `skipped.operations` does not name `d`: transaction metadata counts deleted rows.
+    pub delete_events: bool,
+    /// Topic of BEGIN and END records, with `provide.transaction.metadata`.
+    pub transaction_topic: Option<String>,
     /// `message.prefix.include.list` and `.exclude.list`.
     pub message_prefixes: NameFilter,
     /// Which columns exist for the router.

@@ -8,9 +8,10 @@ use crate::deadletter::Letter;
 use crate::error::{Class, Failure};
 use crate::lsn::ResumePoint;
 use crate::observability::Trouble;
-use crate::outbox::{Item, Pending};
+use crate::outbox::{Conversion, Item, Pending};
 use crate::publish::dead_letters::Unpublishable;
 use crate::record::{Origin, Record};
+use crate::source::row::Boundary;
 
 /// A longer wait for the schema registry makes the connector unready.
 const SLOW_REGISTRY: Duration = Duration::from_secs(3);
@@ -56,15 +57,34 @@ impl Transfer {
     pub(super) fn hold_heartbeat(&mut self) -> Result<(), Failure> {
         if self.held.is_none() {
             let (record, pending) = self.outbox.convert_heartbeat(wall_clock_ms())?;
-            self.held = Some(Held {
-                record,
-                pending,
-                origin: self.origin_of_own(),
-                letter: None,
-                end: None,
-            });
+            self.hold_own(record, pending);
         }
         Ok(())
+    }
+
+    /// Holds a transaction's BEGIN or END record; `false` if there is none to publish.
+    pub(super) fn hold_boundary(
+        &mut self,
+        boundary: Boundary,
+        now_ms: i64,
+    ) -> Result<bool, Failure> {
+        match self.outbox.boundary(boundary, now_ms) {
+            Ok(Conversion::Record(record, pending)) => self.hold_own(record, pending),
+            Ok(Conversion::Dropped(_)) => {}
+            Err(failure) if self.tolerate => skip(&self.telemetry, &failure),
+            Err(failure) => return Err(failure),
+        }
+        Ok(self.held.is_some())
+    }
+
+    fn hold_own(&mut self, record: Record<'static>, pending: Option<Box<Pending>>) {
+        self.held = Some(Held {
+            record,
+            pending,
+            origin: self.origin_of_own(),
+            letter: None,
+            end: None,
+        });
     }
 
     /// Whether a record is held.

@@ -56,7 +56,7 @@ impl Transfer {
             match source.next_event()? {
                 None => return Ok(Next::Awaited),
                 Some(Event::Commit(_)) => return Ok(Next::Harmless),
-                Some(Event::Idle(_)) => {}
+                Some(Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_)) => {}
                 Some(Event::Relation(relation)) => {
                     let facts = session.facts(&relation).await?;
                     self.outbox.bind(&relation, &facts)?;

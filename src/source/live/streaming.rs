@@ -58,6 +58,7 @@ fn seen(event: Event<'_>) -> Seen {
         }
         Event::Commit(_) => Seen::Commit,
         Event::Idle(_) => Seen::Idle,
+        Event::Boundary(_) | Event::Skipped(_) => panic!("transaction metadata is off"),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::source::pgoutput;
 use crate::source::pgoutput::{Message, ParseError};
 use crate::source::relation::Described;
 use crate::source::replication::Foreign;
-use crate::source::row::{Change, Event, LogicalMessage, Operation, Relation};
+use crate::source::row::{Boundary, Change, Event, LogicalMessage, Operation, Relation};
 use crate::source::transaction::ChangeAction;
 
 /// An event of which the parts still lie in buffers; see [`Source::event`].
@@ -35,6 +35,8 @@ pub(super) enum EventParts {
     },
     Commit(ResumePoint),
     Idle(ResumePoint),
+    Boundary(Boundary),
+    Skipped(Box<EventParts>),
 }
 
 /// A change: its table, transaction, message in the buffer, and the spans of its new row.
@@ -48,6 +50,8 @@ pub(super) struct ChangeAt {
 /// What the parser's caller does next.
 enum Handled {
     Event(EventParts),
+    /// An event that precedes the message, which is then handled again.
+    Before(EventParts),
     Nothing,
     /// The message stays where it is until the catalog has answered.
     Waiting,
@@ -86,6 +90,7 @@ impl Source {
                 tag => return Err(unexpected_tag(&self.attempt, tag)),
             };
             match handled {
+                Handled::Before(step) => return Ok(Some(step)),
                 Handled::Waiting => return Ok(None),
                 Handled::Nothing => self.connection.buffer.consume(&frame),
                 Handled::Event(step) => {
@@ -166,28 +171,19 @@ impl Source {
                 final_lsn,
                 time,
                 xid,
-            } => {
-                let commit = CommitInfo {
+            } => self.begin(
+                start,
+                final_lsn,
+                CommitInfo {
                     xid,
                     time_us: unix_time_us(time),
-                };
-                self.transactions.begin(final_lsn, commit)?;
-                #[cfg(feature = "sabotage")]
-                if let Some(end) = crate::sabotage::part(final_lsn, commit) {
-                    return Ok(Handled::Event(EventParts::Commit(end)));
-                }
-                Ok(Handled::Nothing)
-            }
+                },
+            ),
             Message::Commit {
                 commit_lsn,
                 end_lsn,
                 ..
-            } => {
-                let point = self.transactions.commit(commit_lsn, end_lsn)?;
-                self.receive(end_lsn);
-                self.position.resumable = point.lsn();
-                Ok(Handled::Event(EventParts::Commit(point)))
-            }
+            } => self.commit(commit_lsn, end_lsn),
             Message::Relation(relation) => self.describe(relation),
             Message::Update {
                 relation,
@@ -230,6 +226,46 @@ impl Source {
         )
     }
 
+    fn begin(
+        &mut self,
+        start: u64,
+        final_lsn: u64,
+        commit: CommitInfo,
+    ) -> Result<Handled, Failure> {
+        self.transactions.begin(final_lsn, commit)?;
+        #[cfg(feature = "sabotage")]
+        if let Some(end) = crate::sabotage::part(final_lsn, commit) {
+            return Ok(Handled::Event(EventParts::Commit(end)));
+        }
+        if self.metadata
+            && let Some(boundary) = self.transactions.start_boundary(start)
+        {
+            return Ok(Handled::Event(EventParts::Boundary(boundary)));
+        }
+        Ok(Handled::Nothing)
+    }
+
+    fn commit(&mut self, commit_lsn: u64, end_lsn: u64) -> Result<Handled, Failure> {
+        // The transaction stays open until its END record is enqueued, so no offset can pass that record.
+        if self.metadata
+            && let Some(boundary) = self.transactions.end_boundary(end_lsn)
+        {
+            return Ok(Handled::Before(EventParts::Boundary(boundary)));
+        }
+        let point = self.transactions.commit(commit_lsn, end_lsn)?;
+        self.receive(end_lsn);
+        self.position.resumable = point.lsn();
+        Ok(Handled::Event(EventParts::Commit(point)))
+    }
+
+    /// An event that an earlier run delivered. The END record still counts it.
+    fn skipped(&self, event: impl FnOnce(CommitInfo) -> EventParts) -> Handled {
+        match self.transactions.current().filter(|_| self.metadata) {
+            Some(commit) => Handled::Event(EventParts::Skipped(Box::new(event(commit)))),
+            None => Handled::Nothing,
+        }
+    }
+
     fn describe(&mut self, relation: Relation) -> Result<Handled, Failure> {
         let ancestors = self.partitions.take(relation.oid);
         let name = format!("{}.{}", relation.schema, relation.table);
@@ -260,14 +296,17 @@ impl Source {
         }
         let lsn = self.position_of(start)?;
         self.position.change = lsn;
-        Ok(match self.transactions.change(lsn)? {
-            ChangeAction::Skip => Handled::Nothing,
-            ChangeAction::Take(commit) => Handled::Event(step(ChangeAt {
+        let event = |commit| {
+            step(ChangeAt {
                 relation,
                 commit,
                 message,
                 row,
-            })),
+            })
+        };
+        Ok(match self.transactions.change(lsn)? {
+            ChangeAction::Skip => self.skipped(event),
+            ChangeAction::Take(commit) => Handled::Event(event(commit)),
         })
     }
 
@@ -308,18 +347,20 @@ impl Source {
         content: Range<usize>,
     ) -> Result<Handled, Failure> {
         let lsn = self.position_of(lsn)?;
-        if transactional && self.transactions.change(lsn)? == ChangeAction::Skip {
-            return Ok(Handled::Nothing);
-        }
+        let skip = transactional && self.transactions.change(lsn)? == ChangeAction::Skip;
         if self.connection.buffer.bytes(prefix.clone()) == MARKER_PREFIX.as_bytes() {
             return Ok(Handled::Nothing);
         }
-        Ok(Handled::Event(EventParts::Message {
+        let event = EventParts::Message {
             transactional,
             lsn,
             prefix,
             content,
-        }))
+        };
+        Ok(match skip {
+            true => self.skipped(|_| event),
+            false => Handled::Event(event),
+        })
     }
 
     /// Puts an event together from what [`Source::step`] found. Apart, because an event borrows
@@ -353,6 +394,8 @@ impl Source {
             }),
             EventParts::Commit(point) => Event::Commit(point),
             EventParts::Idle(point) => Event::Idle(point),
+            EventParts::Boundary(boundary) => Event::Boundary(boundary),
+            EventParts::Skipped(event) => Event::Skipped(Box::new(self.event(*event)?)),
         })
     }
 

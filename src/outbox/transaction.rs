@@ -1,0 +1,184 @@
+//! Transaction metadata: the BEGIN and END records of `provide.transaction.metadata`.
+
+use std::sync::Arc;
+
+use super::draft::{Draft, Part};
+use super::schema::{Field, Kind, Schema};
+use super::value::{Struct, Value};
+use super::{Conversion, Dropped, Outbox, described, java, transform};
+use crate::error::Failure;
+use crate::source::row::{Boundary, Event, Operation};
+
+/// The records' topic and schemas, and the counts of the open transaction.
+pub(super) struct Metadata {
+    topic: String,
+    key: Arc<Schema>,
+    value: Arc<Schema>,
+    collection: Arc<Schema>,
+    counts: Vec<(String, i64)>,
+}
+
+impl Outbox {
+    /// Counts an event for its transaction's END record. Debezium counts change events before the
+    /// router, so updates and deletes count although they are not published.
+    pub(crate) fn count(&mut self, event: &Event<'_>) {
+        let Some(metadata) = &mut self.transaction else {
+            return;
+        };
+        let routing = &self.connector.routing;
+        match event {
+            Event::Skipped(event) => self.count(event),
+            Event::Message(message)
+                if message.transactional && routing.message_prefixes.takes(message.prefix) =>
+            {
+                metadata.add("LOGICAL_DECODING_MESSAGE");
+            }
+            Event::Change(change) => {
+                let Some(bound) = described(&self.tables, &self.by_oid, change.relation.oid) else {
+                    return;
+                };
+                let events: &[bool] = match change.operation {
+                    Operation::Insert { .. } => &[routing.insert_events],
+                    Operation::Update { old, new } if bound.table.key_changed(old, new) => {
+                        &[routing.delete_events, routing.insert_events]
+                    }
+                    Operation::Update { .. } => &[routing.update_events],
+                    Operation::Delete => &[routing.delete_events],
+                    Operation::Truncate => &[routing.truncate_events],
+                    Operation::Read { .. } => &[],
+                };
+                for _ in events.iter().filter(|counted| **counted) {
+                    metadata.add(&bound.table.name);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The BEGIN or END record, unless a transform drops it.
+    ///
+    /// # Errors
+    /// `Config` when a transform or a converter cannot handle it.
+    pub(crate) fn boundary(
+        &mut self,
+        boundary: Boundary,
+        now_ms: i64,
+    ) -> Result<Conversion<'static>, Failure> {
+        let time_ms = self.record_time(Some(boundary.commit), now_ms);
+        let Some(metadata) = &mut self.transaction else {
+            return Ok(Conversion::Dropped(Dropped::Skipped));
+        };
+        let routed = transform::run_draft(
+            &self.connector.routing.transforms,
+            metadata.draft(boundary, time_ms),
+        );
+        let converted = routed.and_then(|routed| match routed {
+            Ok(draft) => draft
+                .finish(&self.connector.routing.converters, &mut self.avro, now_ms)
+                .map(|(record, pending)| Conversion::Record(record.into_owned(), pending)),
+            Err(dropped) => Ok(Conversion::Dropped(dropped)),
+        });
+        converted.map_err(|problem| Failure::config(format!(
+                "write transaction metadata for topic {:?}: {}; transforms and converters must accept \
+                 these records, or set provide.transaction.metadata=false",
+                metadata.topic, problem.reason
+)))
+    }
+}
+
+impl Metadata {
+    pub(super) fn new(topic: String) -> Self {
+        let (text, number) = (|| Schema::new(Kind::String), || Schema::new(Kind::Int64));
+        let collection = Arc::new(
+            schema(
+                "event.collection",
+                [("data_collection", text()), ("event_count", number())],
+            )
+            .or_null(),
+        );
+        let value = [
+            ("status", text()),
+            ("id", text()),
+            ("event_count", number().or_null()),
+            (
+                "data_collections",
+                Schema::optional(Kind::Array(Arc::clone(&collection))),
+            ),
+            ("ts_ms", number()),
+        ];
+        Self {
+            topic,
+            key: Arc::new(schema(
+                "io.debezium.connector.common.TransactionMetadataKey",
+                [("id", text())],
+            )),
+            value: Arc::new(schema(
+                "io.debezium.connector.common.TransactionMetadataValue",
+                value,
+            )),
+            collection,
+            counts: Vec::new(),
+        }
+    }
+
+    fn add(&mut self, collection: &str) {
+        match self.counts.iter_mut().find(|(name, _)| name == collection) {
+            Some((_, count)) => *count += 1,
+            None => self.counts.push((collection.to_owned(), 1)),
+        }
+    }
+
+    fn draft<'a>(&mut self, boundary: Boundary, timestamp_ms: i64) -> Draft<'a> {
+        let mut counts = std::mem::take(&mut self.counts);
+        java::sort_like_hash_map(&mut counts);
+        let total = Value::Int64(counts.iter().map(|(_, count)| count).sum());
+        let collections = counts.into_iter().map(|(name, count)| {
+            part(
+                &self.collection,
+                vec![Value::String(name.into()), Value::Int64(count)],
+            )
+            .value
+        });
+        let (status, total, collections) = match boundary.is_end {
+            true => ("END", total, Value::List(collections.collect())),
+            false => ("BEGIN", Value::Null, Value::Null),
+        };
+        let id = Value::String(format!("{}:{}", boundary.commit.xid, boundary.lsn).into());
+        let committed_ms = Value::Int64(boundary.commit.time_us / 1000);
+        Draft {
+            topic: self.topic.clone(),
+            partition: None,
+            key: part(&self.key, vec![id.clone()]),
+            value: part(
+                &self.value,
+                vec![
+                    Value::String(status.into()),
+                    id,
+                    total,
+                    collections,
+                    committed_ms,
+                ],
+            ),
+            headers: Vec::new(),
+            timestamp_ms,
+        }
+    }
+}
+
+fn schema<const N: usize>(name: &'static str, fields: [(&str, Schema); N]) -> Schema {
+    let fields = fields.map(|(name, schema)| Field {
+        name: name.into(),
+        schema: Arc::new(schema),
+    });
+    Schema::logical(Kind::Struct(fields.into()), name)
+}
+
+fn part<'a>(schema: &Arc<Schema>, values: Vec<Value<'a>>) -> Part<'a> {
+    Part {
+        schema: Some(Arc::clone(schema)),
+        value: Value::Struct(Struct {
+            schema: Arc::clone(schema),
+            values,
+        }),
+    }
+}
