@@ -9,8 +9,8 @@ cd "$(dirname "$0")/.."
 export WALPOST_CACHE=${WALPOST_CACHE:-${XDG_CACHE_HOME:-~/.cache}/walpost}
 cargo=${CARGO:-cargo}
 
-parts=()
-[ "${BENCH_DEBEZIUM:-0}" = 0 ] || parts=(debezium)
+parts=(registry)
+[ "${BENCH_DEBEZIUM:-0}" = 0 ] || parts+=(debezium)
 tests/services/install.sh "${parts[@]}"
 
 "$cargo" bench --locked --quiet --bench route

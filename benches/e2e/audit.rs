@@ -75,6 +75,15 @@ pub(crate) fn partitions(consumer: &BaseConsumer, topic: &str) -> i32 {
 
 /// Each row exactly once, each key in the order of commits, each value made from its own row.
 pub(crate) fn records(backlog: &Backlog<'_>, topic: &str) {
+    decoded_records(backlog, topic, <[u8]>::to_vec);
+}
+
+/// As [`records`], for values that `decode` turns into text.
+pub(crate) fn decoded_records(
+    backlog: &Backlog<'_>,
+    topic: &str,
+    decode: impl Fn(&[u8]) -> Vec<u8>,
+) {
     let bootstrap = backlog.stage.scene.kafka.bootstrap();
     let consumer = reader(&bootstrap, topic);
     let mut seen = 0;
@@ -92,7 +101,7 @@ pub(crate) fn records(backlog: &Backlog<'_>, topic: &str) {
                 assert!(*last < n, "row {n} comes after row {last} of its key");
                 *last = n;
                 seen += 1;
-                check_value(backlog, n, message.payload().unwrap_or_default());
+                check_value(backlog, n, &decode(message.payload().unwrap_or_default()));
             }
             Some(Err(KafkaError::PartitionEOF(_))) => open -= 1,
             Some(Err(error)) => panic!("{topic}: {error}"),

@@ -12,7 +12,7 @@ use crate::audit;
 use crate::backlog::{Backlog, Setup};
 use crate::support::cleanup::{self, Service};
 use crate::support::kafka;
-use crate::support::{Connector, Worker, ports, services, usage};
+use crate::support::{Connector, Walpost, Worker, ports, services, usage};
 
 /// Longer than any contender needs.
 const LIMIT: Duration = Duration::from_secs(600);
@@ -37,16 +37,29 @@ pub(crate) struct Run {
 /// walpost as in production: offsets in Kafka, the slot confirmed, a clean stop at the end.
 pub(crate) fn walpost(backlog: &Backlog<'_>, slot: &str, setup: impl Into<Setup>) -> Run {
     let (prefix, topic) = backlog.topic("walpost");
-    let watch = Watch::new(backlog, &topic);
-    let mut walpost = backlog
-        .stage
-        .walpost(backlog.workload, slot, &prefix, setup);
+    let run = drain(backlog, slot, &topic, || {
+        backlog
+            .stage
+            .walpost(backlog.workload, slot, &prefix, setup)
+    });
+    audit::records(backlog, &topic);
+    run
+}
+
+/// Measures the walpost that `start` starts, until the backlog is in `topic`.
+pub(crate) fn drain(
+    backlog: &Backlog<'_>,
+    slot: &str,
+    topic: &str,
+    start: impl FnOnce() -> Walpost,
+) -> Run {
+    let watch = Watch::new(backlog, topic);
+    let mut walpost = start();
     let run = watch.follow(walpost.pid(), walpost.started(), || {
         assert!(walpost.is_running(), "walpost ended:\n{}", walpost.log());
     });
     backlog.wait_confirmed(slot);
     walpost.stop();
-    audit::records(backlog, &topic);
     run
 }
 

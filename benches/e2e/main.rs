@@ -14,6 +14,7 @@
 mod support;
 
 mod audit;
+mod avro;
 mod backlog;
 mod bare;
 mod ceiling;
@@ -57,6 +58,9 @@ fn main() {
     }
     if options.part("formats") {
         throughput::formats(&stage, &options);
+    }
+    if options.part("avro") {
+        avro::measure(&stage, &options);
     }
     if options.part("latency") {
         latency::compare(&stage, &options);

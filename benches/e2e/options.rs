@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// What can be measured.
-const PARTS: [&str; 10] = [
+const PARTS: [&str; 11] = [
     "throughput",
     "formats",
+    "avro",
     "latency",
     "cluster",
     "chart",
@@ -40,8 +41,8 @@ pub(crate) struct Options {
 
 impl Options {
     pub(crate) fn from_environment() -> Self {
-        let parts =
-            text("BENCH_PARTS").unwrap_or_else(|| "throughput,formats,latency,cluster".to_owned());
+        let parts = text("BENCH_PARTS")
+            .unwrap_or_else(|| "throughput,formats,avro,latency,cluster".to_owned());
         let parts: Vec<String> = parts
             .split(',')
             .map(|part| part.trim().to_owned())
