@@ -55,6 +55,7 @@ impl Credentials {
             database: Some(sink.database.clone()),
             producer: sink.producer.clone(),
             consumer: sink.consumer.clone(),
+            converters: Some(sink.converters.clone()),
             ..Self::default()
         }
         .with_file_times()
@@ -87,6 +88,9 @@ impl Credentials {
         sink.database = self.database_or(&sink.database);
         sink.producer = self.producer.clone();
         sink.consumer = self.consumer.clone();
+        if let Some(current) = &self.converters {
+            sink.converters.renew_access(current);
+        }
     }
 
     fn database_or(&self, other: &Database) -> Database {

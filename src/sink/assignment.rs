@@ -12,6 +12,7 @@ use super::event::{Decoder, Event, Unreadable};
 use super::group::Group;
 use super::position::{Checkpoint, Place, Position, TopicId};
 use super::progress::PartitionReport;
+use crate::config::SinkConnector;
 use crate::error::Failure;
 
 /// Buffered bytes at which a batch is full.
@@ -68,6 +69,8 @@ struct Active<'g> {
 pub(super) struct Assignment<'g> {
     pub(super) group: &'g Group,
     decoder: Decoder,
+    /// A fetched record that waits for its Avro schema. Nothing is polled meanwhile.
+    parked: Option<BorrowedMessage<'g>>,
     partitions: BTreeMap<Place, Option<Active<'g>>>,
     /// The topics that this consumer has read, and when their ids were last verified.
     pub(super) topic_ids: BTreeMap<String, TopicId>,
@@ -83,6 +86,7 @@ impl<'g> Assignment<'g> {
         Self {
             group,
             decoder,
+            parked: None,
             partitions: BTreeMap::new(),
             topic_ids: BTreeMap::new(),
             verified_at: None,
@@ -136,6 +140,7 @@ impl<'g> Assignment<'g> {
 
     /// Makes all partitions unresolved.
     pub(super) fn suspend(&mut self) -> Result<(), Failure> {
+        self.parked = None;
         self.group.pause(self.active().map(|(place, _)| place))?;
         self.partitions
             .values_mut()
@@ -175,6 +180,9 @@ impl<'g> Assignment<'g> {
 
     /// Serves the consumer once. Returns whether it had a record.
     pub(super) fn poll(&mut self, timeout: Duration) -> Result<bool, Failure> {
+        if self.parked.is_some() {
+            return Ok(false);
+        }
         let polled = self.group.poll(timeout);
         for (place, assigned) in self.group.rebalanced() {
             match assigned {
@@ -185,12 +193,35 @@ impl<'g> Assignment<'g> {
         let Some(message) = polled? else {
             return Ok(false);
         };
+        let lacks_schema = self.decoder.lacks_schema(&message);
+        self.buffer(message, lacks_schema).map(|()| true)
+    }
+
+    pub(super) fn waits_for_schema(&self) -> bool {
+        self.parked.is_some()
+    }
+
+    /// Fetches the schemas of the parked record, and buffers it.
+    pub(super) async fn unpark(&mut self, sink: &SinkConnector) -> Result<(), Failure> {
+        if let Some(message) = &self.parked {
+            self.decoder.fetch_schemas(sink, message).await?;
+        }
+        self.parked
+            .take()
+            .map_or(Ok(()), |message| self.buffer(message, false))
+    }
+
+    fn buffer(&mut self, message: BorrowedMessage<'g>, park: bool) -> Result<(), Failure> {
         message.topic().clone_into(&mut self.key.0);
         self.key.1 = message.partition();
         let active = self.partitions.get_mut(&self.key).and_then(Option::as_mut);
         let Some(active) = active.filter(|active| message.offset() >= active.fetched) else {
-            return Ok(true);
+            return Ok(());
         };
+        if park {
+            self.parked = Some(message);
+            return Ok(());
+        }
         active.fetched = message.offset() + 1;
         let event = self
             .decoder
@@ -208,7 +239,7 @@ impl<'g> Assignment<'g> {
                 active.is_paused = true;
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Takes all records that can be tried now.
@@ -264,6 +295,10 @@ impl<'g> Assignment<'g> {
     /// Partitions whose consumer position has passed transaction markers or aborted records, with that
     /// position. Unless it is stored, their deletion would look like a gap.
     pub(super) fn skipped(&self) -> Vec<(Place, Position, i64)> {
+        // The consumer position has also passed a parked record.
+        if self.parked.is_some() {
+            return Vec::new();
+        }
         let positions = self.group.positions();
         let idle = self
             .active()

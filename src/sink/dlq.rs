@@ -33,6 +33,13 @@ impl SinkLetter {
         self.errors.get(name).map(String::as_str)
     }
 
+    /// The record's key; an Avro key as text.
+    pub(crate) fn aggregate(&self) -> Option<&[u8]> {
+        self.get("aggregate")
+            .map(str::as_bytes)
+            .or(self.record.key())
+    }
+
     /// When it was set aside; its record has the time of its event.
     pub(crate) fn time_ms(&self) -> i64 {
         match self.get("time") {
@@ -96,11 +103,8 @@ pub(crate) async fn replay(
     mut letters: Vec<FoundLetter<SinkLetter>>,
     by: By<'_>,
 ) -> Result<(usize, Option<Failure>), Failure> {
-    let decoder = Decoder::new(sink);
-    let version = |found: &FoundLetter<SinkLetter>| {
-        let event = decoder.read(&found.letter.record, None).ok();
-        event.and_then(|event| event.version?.parse::<i64>().ok())
-    };
+    let mut decoder = Decoder::new(sink);
+    let version = |found: &FoundLetter<SinkLetter>| decoder.version(&found.letter.record);
     // Those without keep their place among themselves.
     letters.sort_by_cached_key(version);
     let read_model = ReadModel::open(sink).await?;
@@ -112,6 +116,7 @@ pub(crate) async fn replay(
             letter.get("topic").unwrap_or_default().to_owned(),
             letter.number("partition"),
         );
+        decoder.fetch_schemas(sink, &letter.record).await?;
         let event = match decoder.read(&letter.record, None) {
             Ok(event) => event,
             Err(unreadable) => {

@@ -9,7 +9,20 @@ use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
 use super::position::TopicId;
-use crate::config::{Converter, Converters, SinkConnector, Versions};
+use crate::avro::Side;
+use crate::config::{Converter, Converters, JsonConverter, SinkConnector, Versions};
+use crate::error::Failure;
+use crate::registry::Reader;
+
+/// Marks a dead-letter record that holds the inbox's text, not the original bytes.
+pub(super) const DECODED: &str = "__walpost.errors.decoded";
+
+/// What decoded Avro looks like.
+const PLAIN_JSON: Converter = Converter::Json(JsonConverter {
+    schemas: false,
+    decimal_numeric: true,
+    null_to_default: false,
+});
 
 /// An event, borrowed from its record where nothing had to be undone.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,9 +45,9 @@ pub(super) struct Event<'r> {
 }
 
 /// Why a part of a record cannot be decoded; never with its value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-struct Invalid(&'static str);
+struct Invalid(Cow<'static, str>);
 
 /// A record that carries no event.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +62,8 @@ type Text<'r> = Result<Option<Cow<'r, str>>, Invalid>;
 /// Decodes the records of one sink. A key or version that the sink does not use may be anything.
 pub(super) struct Decoder {
     converters: Converters,
+    avro_key: Option<Reader>,
+    avro_value: Option<Reader>,
     uses_key: bool,
     uses_version: bool,
 }
@@ -58,9 +73,75 @@ impl Decoder {
         let versioned = sink.versions != Versions::None;
         Self {
             converters: sink.converters.clone(),
+            avro_key: sink
+                .converters
+                .key
+                .avro()
+                .map(|options| Reader::new(Side::Key, options)),
+            avro_value: sink
+                .converters
+                .value
+                .avro()
+                .map(|options| Reader::new(Side::Value, options)),
             uses_key: versioned || sink.uses("key"),
             uses_version: versioned || sink.uses("version"),
         }
+    }
+
+    /// Whether [`Decoder::fetch_schemas`] must run before the record is read.
+    pub(super) fn lacks_schema(&self, record: &impl Message) -> bool {
+        self.avro_key
+            .iter()
+            .chain(&self.avro_value)
+            .any(|reader| reader.missing(record).is_some())
+    }
+
+    /// Fetches the record's Avro schemas, with the credentials that `sink` has by now.
+    pub(super) async fn fetch_schemas(
+        &mut self,
+        sink: &SinkConnector,
+        record: &impl Message,
+    ) -> Result<(), Failure> {
+        if self.converters != sink.converters {
+            *self = Self::new(sink);
+        }
+        for reader in [&mut self.avro_key, &mut self.avro_value] {
+            if let Some(reader) = reader
+                && let Some(id) = reader.missing(record)
+            {
+                reader.fetch(id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The event's version, if the sink uses it. Needs no schema.
+    pub(super) fn version(&self, record: &impl Message) -> Option<i64> {
+        let version = header(record, "version", &self.converters.header).ok()??;
+        version.parse().ok().filter(|_| self.uses_version)
+    }
+
+    /// The key or value, as `interpret` reads it.
+    fn part<'r>(
+        &self,
+        side: Side,
+        record: &'r impl Message,
+        interpret: impl for<'b> Fn(&'b [u8], &Converter) -> Text<'b>,
+    ) -> Text<'r> {
+        let avro = side.pick(&self.avro_key, &self.avro_value).as_ref();
+        let Some(reader) = avro.filter(|_| raw_header(record, DECODED).is_none()) else {
+            let converter = side.pick(&self.converters.key, &self.converters.value);
+            return side
+                .pick(record.key(), record.payload())
+                .map_or(Ok(None), |bytes| interpret(bytes, converter));
+        };
+        let Some(decoded) = reader
+            .decode(record)
+            .map_err(|reason| Invalid(reason.into()))?
+        else {
+            return Ok(None);
+        };
+        Ok(interpret(decoded.as_bytes(), &PLAIN_JSON)?.map(|text| text.into_owned().into()))
     }
 
     /// `recreated` is the id of the record's topic, if an earlier topic has used its name and offsets.
@@ -89,11 +170,9 @@ impl Decoder {
             .as_ref()
             .is_some_and(|version| version.parse::<i64>().is_err())
         {
-            return Err(Invalid("header version is not an integer"));
+            return Err(Invalid("header version is not an integer".into()));
         }
-        let key = record
-            .key()
-            .map_or(Ok(None), |key| scalar(key, &converters.key));
+        let key = self.part(Side::Key, record, scalar);
         let hashed = key
             .as_ref()
             .map_or(record.key(), |key| key.as_deref().map(str::as_bytes));
@@ -108,9 +187,7 @@ impl Decoder {
             key_hash,
             event_type: header(record, "eventType", &converters.header)?,
             version,
-            payload: record
-                .payload()
-                .map_or(Ok(None), |value| json(value, &converters.value))?,
+            payload: self.part(Side::Value, record, json)?,
             topic: Cow::Borrowed(record.topic()),
         })
     }
@@ -242,7 +319,7 @@ fn json<'r>(bytes: &'r [u8], converter: &Converter) -> Text<'r> {
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, Invalid> {
-    std::str::from_utf8(bytes).map_err(|_| Invalid("the record is not valid UTF-8"))
+    std::str::from_utf8(bytes).map_err(|_| Invalid("the record is not valid UTF-8".into()))
 }
 
 /// What JsonConverter writes around a value with `schemas.enable`.
@@ -262,7 +339,7 @@ fn unwrapped(text: &str, enveloped: bool) -> Result<&str, Invalid> {
     }
     serde_json::from_str::<&RawValue>(text)
         .map(RawValue::get)
-        .map_err(|_| Invalid("the record is not valid JSON"))
+        .map_err(|_| Invalid("the record is not valid JSON".into()))
 }
 
 fn string(json: &str) -> Result<Cow<'_, str>, Invalid> {
@@ -271,13 +348,12 @@ fn string(json: &str) -> Result<Cow<'_, str>, Invalid> {
     struct Borrowing<'t>(#[serde(borrow)] Cow<'t, str>);
     serde_json::from_str::<Borrowing<'_>>(json)
         .map(|text| text.0)
-        .map_err(|_| Invalid("the record is not valid JSON"))
+        .map_err(|_| Invalid("the record is not valid JSON".into()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::JsonConverter;
 
     fn converter(schemas: bool) -> Converter {
         Converter::Json(JsonConverter {

@@ -30,8 +30,8 @@ pub(super) struct Refused<'r> {
 
 /// What is kept of an event.
 pub(super) enum Content<'r> {
-    /// The record, as it came.
-    Record(&'r BorrowedMessage<'r>),
+    /// The record, as it came, and its decoded Avro key.
+    Record(&'r BorrowedMessage<'r>, Option<&'r str>),
     /// What the inbox had of one that waited.
     Waited(&'r Event<'r>),
 }
@@ -83,7 +83,7 @@ impl Letters {
     pub(super) async fn write(&self, refused: &Refused<'_>) -> Result<(), Failure> {
         let headers = self.headers(refused);
         let (key, value) = match refused.content {
-            Content::Record(record) => (record.key(), record.payload()),
+            Content::Record(record, _) => (record.key(), record.payload()),
             Content::Waited(event) => (
                 event.key.as_deref().map(str::as_bytes),
                 event.payload.as_deref().map(str::as_bytes),
@@ -121,12 +121,18 @@ impl Letters {
     /// The record's own, then what went wrong.
     fn headers(&self, refused: &Refused<'_>) -> OwnedHeaders {
         let mut headers = match refused.content {
-            Content::Record(record) => record
-                .headers()
-                .map_or_else(OwnedHeaders::new, BorrowedHeaders::detach),
+            Content::Record(record, key) => {
+                let own = record
+                    .headers()
+                    .map_or_else(OwnedHeaders::new, BorrowedHeaders::detach);
+                key.map(|key| ("__walpost.errors.aggregate", key))
+                    .into_iter()
+                    .fold(own, with)
+            }
             Content::Waited(event) => [("id", "id"), ("eventType", "type"), ("version", "version")]
                 .into_iter()
                 .filter_map(|(header, parameter)| Some((header, event.get(parameter)?)))
+                .chain([(super::event::DECODED, "true")])
                 .fold(OwnedHeaders::new(), with),
         };
         let origin = &refused.origin;

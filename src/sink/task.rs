@@ -163,6 +163,10 @@ impl Task {
             self.connect()?;
         }
         assignment.group.subscribe()?;
+        if assignment.waits_for_schema() {
+            self.block_on(assignment.unpark(&self.context.sink))
+                .map_err(Failure::once_worked)?;
+        }
         self.resolve(assignment)?;
         assignment.fill(self.limit, POLL)?;
         if self.context.control.is_paused() {
@@ -226,6 +230,7 @@ impl Task {
         if self.has_connected {
             self.context.telemetry.reconnected();
         } else {
+            self.block_on(crate::registry::verify_access(&sink.converters))?;
             self.block_on(resume::first_start(&sink, &read_model))?;
         }
         (self.read_model, self.has_connected) = (Some(read_model), true);

@@ -38,7 +38,7 @@ impl Entry<'_> {
                 "state": found.settled.map_or("waiting", Action::label),
                 "cause": letter.get("cause"),
                 "event_id": letter.get("event.id"),
-                "aggregate": letter.record.key().map(String::from_utf8_lossy),
+                "aggregate": letter.aggregate().map(String::from_utf8_lossy),
                 "topic": letter.get("topic"),
                 "partition": letter.get("partition"),
                 "offset": letter.get("offset"),

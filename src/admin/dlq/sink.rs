@@ -1,7 +1,5 @@
 //! The dead-letter queue of a sink.
 
-use rdkafka::Message;
-
 use super::{LetterFilter, none};
 use crate::config::SinkConnector;
 use crate::deadletter::{FoundLetter, Log};
@@ -21,11 +19,7 @@ pub(super) async fn find(
     let wanted = move |found: &Found| {
         let letter = &found.letter;
         (all || found.settled.is_none())
-            && filter.matches(
-                letter.get("event.id"),
-                letter.record.key(),
-                letter.time_ms(),
-            )
+            && filter.matches(letter.get("event.id"), letter.aggregate(), letter.time_ms())
     };
     sink::letters(sink, log, wanted).await
 }

@@ -194,7 +194,19 @@ impl Task {
                 .event
                 .as_ref()
                 .map_or_else(|it| &*it.id, |it| &*it.id);
-            self.reject(Content::Record(&record.message), origin, id, failure)?;
+            let avro_key = self
+                .context
+                .sink
+                .converters
+                .key
+                .avro()
+                .and_then(|_| record.event.as_ref().ok()?.key.as_deref());
+            self.reject(
+                Content::Record(&record.message, avro_key),
+                origin,
+                id,
+                failure,
+            )?;
             self.store(&run.changes(1))?;
             run.advance(assignment, 1);
         }

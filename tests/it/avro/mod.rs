@@ -3,6 +3,7 @@
 mod access;
 mod gateway;
 mod golden;
+mod sink;
 mod source;
 
 use serde_json::{Value, json};
