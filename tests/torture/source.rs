@@ -176,6 +176,9 @@ impl Act for Source {
 
     fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
         self.calm = plan.faults.is_empty();
+        if self.calm && self.pool.is_some() && plan.round.is_multiple_of(2) {
+            PoolLoad::trickle(&mut self.stage);
+        }
         let spread = self.pool.is_some().then(PoolLoad::writer);
         let writers = plan.writers.iter().cloned().chain(spread).map(|work| {
             let scene = &self.stage.scene;
@@ -234,9 +237,6 @@ impl Act for Source {
 
     fn finish(&mut self) {
         if let Some(pool) = &mut self.pool {
-            if self.calm {
-                PoolLoad::trickle(&mut self.stage);
-            }
             pool.observe(&self.stage);
         }
         let position = "select '', (pg_current_wal_insert_lsn() - '0/0')::bigint";
