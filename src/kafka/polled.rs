@@ -106,12 +106,31 @@ impl PolledProducer<ClientLog> {
         &self,
         record: impl FnOnce(Asked) -> BaseRecord<'r, [u8], [u8], Asked>,
     ) -> Result<Acknowledged, Code> {
+        self.enqueue(record).wait().await
+    }
+
+    /// Queues a record without waiting for it.
+    pub(crate) fn enqueue<'r>(
+        &self,
+        record: impl FnOnce(Asked) -> BaseRecord<'r, [u8], [u8], Asked>,
+    ) -> Delivery {
         let (asked, answer) = oneshot::channel();
-        self.client
-            .send(record(Box::new(asked)))
-            .map_err(|(error, _)| code_of(&error))?;
+        let queued = self.client.send(record(Box::new(asked)));
+        Delivery(
+            queued
+                .map(|()| answer)
+                .map_err(|(error, _)| code_of(&error)),
+        )
+    }
+}
+
+/// The pending delivery report of one record.
+pub(crate) struct Delivery(Result<oneshot::Receiver<Result<Acknowledged, Code>>, Code>);
+
+impl Delivery {
+    pub(crate) async fn wait(self) -> Result<Acknowledged, Code> {
         // A client that is gone answers nothing.
-        answer.await.unwrap_or(Err(Code::PurgeQueue))
+        self.0?.await.unwrap_or(Err(Code::PurgeQueue))
     }
 }
 

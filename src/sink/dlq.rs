@@ -12,6 +12,10 @@ use super::store::Changes;
 use crate::config::{DeadLetters, SinkConnector};
 use crate::deadletter::{Action, Audit, FoundLetter, LetterId, Log, Unlike};
 use crate::error::{Class, Failure};
+use crate::postgres::is_refusal;
+
+/// Records per transaction and per wait for Kafka. After a crash the inbox discards those applied already.
+const CHUNK: usize = 200;
 
 /// A dead letter: the record that could not be applied, and why.
 #[derive(Debug)]
@@ -46,6 +50,18 @@ impl SinkLetter {
             Some(_) => self.number("time"),
             None => self.record.timestamp().to_millis().unwrap_or_default(),
         }
+    }
+
+    fn event(&self, decoder: &Decoder) -> Result<Event<'_>, Failure> {
+        let event = decoder.read(&self.record, None);
+        let event = event.map_err(|unreadable| Failure::poison(unreadable.to_string()))?;
+        Ok(Event {
+            // A fallback id comes from the record's original offset, not from its offset in the DLQ.
+            id: self.get("event.id").map_or(event.id, Cow::Borrowed),
+            topic: self.get("topic").unwrap_or_default().into(),
+            legacy_id: None,
+            ..event
+        })
     }
 
     fn number<N: std::str::FromStr + Default>(&self, name: &str) -> N {
@@ -107,70 +123,95 @@ pub(crate) async fn replay(
     let version = |found: &FoundLetter<SinkLetter>| decoder.version(&found.letter.record);
     // Those without keep their place among themselves.
     letters.sort_by_cached_key(version);
-    let read_model = ReadModel::open(sink).await?;
-    let writer = Letters::open(sink, topics).await?;
-    let (mut replayed, mut refused) = (0, None);
-    for found in &letters {
-        let letter = &found.letter;
-        let place = (
-            letter.get("topic").unwrap_or_default().to_owned(),
-            letter.number("partition"),
-        );
-        decoder.fetch_schemas(sink, &letter.record).await?;
-        let event = match decoder.read(&letter.record, None) {
-            Ok(event) => event,
-            Err(unreadable) => {
-                refused = Some(Failure::poison(unreadable.to_string()));
-                continue;
+    let mut replay = Replay {
+        read_model: ReadModel::open(sink).await?,
+        writer: Letters::open(sink, topics).await?,
+        rejection: None,
+    };
+    let mut replayed = 0;
+    for chunk in letters.chunks(CHUNK) {
+        let mut batch = Vec::new();
+        for found in chunk {
+            decoder.fetch_schemas(sink, &found.letter.record).await?;
+            match found.letter.event(&decoder) {
+                Ok(event) => batch.push((found, event)),
+                Err(failure) => replay.rejection = Some(failure),
             }
-        };
-        // A record without an id was given one by its place, which is another now.
-        let event = Event {
-            id: letter.get("event.id").map_or(event.id, Cow::Borrowed),
-            topic: place.0.as_str().into(),
-            legacy_id: None,
-            ..event
-        };
-        let mut aside = Vec::new();
-        let refusal = loop {
-            let Err(refusal) = read_model
-                .apply(&Changes::default(), &[&event], &aside)
+        }
+        let events: Vec<&Event<'_>> = batch.iter().map(|(_, event)| event).collect();
+        let applied = !events.is_empty() && replay.apply_together(&events).await?;
+        let mut audits = Vec::new();
+        for (found, event) in &batch {
+            if applied || replay.apply_alone(found, event).await? {
+                audits.push(audit(sink, found, Action::Replayed, by));
+            }
+        }
+        replay.writer.note(&audits).await?;
+        replayed += audits.len();
+    }
+    Ok((replayed, replay.rejection))
+}
+
+struct Replay {
+    read_model: ReadModel,
+    writer: Letters,
+    /// Why the latest record that stays in the DLQ was rejected.
+    rejection: Option<Failure>,
+}
+
+impl Replay {
+    /// Applies all events in one transaction, or none if the server rejects it. That includes a deadlock with
+    /// the running sink, which single events avoid.
+    async fn apply_together(&self, events: &[&Event<'_>]) -> Result<bool, Failure> {
+        let outcome = self
+            .read_model
+            .apply(&Changes::default(), events, &[])
+            .await;
+        match outcome.map_err(|rejection| rejection.failure) {
+            Ok(_) => Ok(true),
+            Err(failure) if failure.class() == Class::Poison || is_refusal(&failure) => Ok(false),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Whether the event was applied. A rejected event that it releases goes to the DLQ.
+    async fn apply_alone(
+        &mut self,
+        found: &FoundLetter<SinkLetter>,
+        event: &Event<'_>,
+    ) -> Result<bool, Failure> {
+        let mut removed = Vec::new();
+        loop {
+            let Err(rejection) = self
+                .read_model
+                .apply(&Changes::default(), &[event], &removed)
                 .await
             else {
-                break None;
+                return Ok(true);
             };
-            if refusal.failure.class() != Class::Poison {
-                return Err(refusal.failure);
+            if rejection.failure.class() != Class::Poison {
+                return Err(rejection.failure);
             }
-            let Some(waited) = refusal.waited else {
-                break Some(refusal.failure);
+            let Some(waited) = rejection.waited else {
+                self.rejection = Some(rejection.failure.within(&format!("event {:?}", event.id)));
+                return Ok(false);
             };
-            // The one that released it takes effect without it.
-            let again = Refused {
+            let released = Refused {
                 content: Content::Waited(&waited),
                 origin: Origin {
-                    topic: &place.0,
-                    partition: place.1,
-                    offset: letter.number("offset"),
+                    topic: &event.topic,
+                    partition: found.letter.number("partition"),
+                    offset: found.letter.number("offset"),
                     time_ms: found.time_ms,
                 },
                 id: &waited.id,
-                reason: &refusal.failure.to_string(),
+                reason: &rejection.failure.to_string(),
             };
-            writer.write(&again).await?;
-            refused = Some(refusal.failure.within(&format!("event {:?}", waited.id)));
-            aside.push(*waited);
-        };
-        if let Some(failure) = refusal {
-            refused = Some(failure.within(&format!("event {:?}", event.id)));
-            continue;
+            self.writer.write(&released).await?;
+            self.rejection = Some(rejection.failure.within(&format!("event {:?}", waited.id)));
+            removed.push(*waited);
         }
-        writer
-            .note(&audit(sink, found, Action::Replayed, by))
-            .await?;
-        replayed += 1;
     }
-    Ok((replayed, refused))
 }
 
 /// Gives letters up.
@@ -181,10 +222,11 @@ pub(crate) async fn discard(
     by: By<'_>,
 ) -> Result<(), Failure> {
     let writer = Letters::open(sink, topics).await?;
-    for found in letters {
-        writer
-            .note(&audit(sink, found, Action::Discarded, by))
-            .await?;
+    for chunk in letters.chunks(CHUNK) {
+        let audits = chunk
+            .iter()
+            .map(|found| audit(sink, found, Action::Discarded, by));
+        writer.note(&audits.collect::<Vec<_>>()).await?;
     }
     Ok(())
 }

@@ -103,19 +103,25 @@ impl Letters {
             .map_err(|code| failed_with(&format!("write to dead-letter topic {topic:?}"), code))
     }
 
-    /// Says in the audit topic what was done with a letter.
-    pub(super) async fn note(&self, audit: &Audit) -> Result<(), Failure> {
+    /// Writes audit records, and waits once for all of them.
+    pub(super) async fn note(&self, audits: &[Audit]) -> Result<(), Failure> {
         let topic = self.topics.audit_topic();
-        let record = audit.record(&topic);
-        let sent = self.producer.deliver(|asked| {
-            let mut note = BaseRecord::<[u8], [u8], _>::with_opaque_to(&topic, asked);
-            note.key = record.key.as_deref();
-            note.payload = record.value.as_deref();
-            note
-        });
-        sent.await
-            .map(drop)
-            .map_err(|code| failed_with(&format!("write to audit topic {topic:?}"), code))
+        let mut deliveries = Vec::new();
+        for audit in audits {
+            let record = audit.record(&topic);
+            deliveries.push(self.producer.enqueue(|asked| {
+                let mut note = BaseRecord::<[u8], [u8], _>::with_opaque_to(&topic, asked);
+                note.key = record.key.as_deref();
+                note.payload = record.value.as_deref();
+                note
+            }));
+        }
+        for delivery in deliveries {
+            let delivered = delivery.wait().await;
+            delivered
+                .map_err(|code| failed_with(&format!("write to audit topic {topic:?}"), code))?;
+        }
+        Ok(())
     }
 
     /// The record's own, then what went wrong.

@@ -66,3 +66,27 @@ fn dead_letters_of_a_sink_are_applied_after_all_or_given_up() {
     assert_eq!(dlq(&["list"]).expect(0).stdout, "");
     walpost.stop();
 }
+
+#[test]
+fn a_replay_shares_transactions_and_keeps_only_rejected_records() {
+    let mut scene = scene("dlq");
+    scene.sql(
+        "alter table effect add constraint closed check (false), add check (event_id <> 'E203')",
+    );
+    Writer::new(&scene, 1).events(1, 205);
+    let connector = sink(&scene, EFFECT)
+        .set("errors.tolerance", "all")
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+    let worker = scene.worker();
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing("dead-letter");
+    scene.tail("dlq").at_least(205);
+    walpost.stop();
+    scene.sql("alter table effect drop constraint closed");
+    run_files(&["dlq", "replay", "--all"], &worker, &[&connector])
+        .expect(4)
+        .says(&["replayed 204", "E203"]);
+    expect_effects(&mut scene, 204);
+    assert!(scene.number("select count(distinct xmin::text) from effect") < Some(10));
+    let left = run_files(&["dlq", "list"], &worker, &[&connector]).says(&["E203"]);
+    assert_eq!(left.stdout.lines().count(), 1);
+}
