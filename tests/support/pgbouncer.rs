@@ -11,6 +11,11 @@ pub(crate) struct PgBouncer {
 impl PgBouncer {
     /// `settings` are lines for the `[pgbouncer]` section.
     pub(crate) fn start(server: &Postgres, settings: &str) -> Self {
+        Self::to(server.port(), settings)
+    }
+
+    /// The same for a server behind this port, such as a relay's.
+    pub(crate) fn to(server_port: u16, settings: &str) -> Self {
         let folder = cleanup::folder("pgbouncer");
         let port = ports::free();
         let file = folder.join("pgbouncer.ini");
@@ -24,7 +29,7 @@ impl PgBouncer {
              listen_port = {port}\nunix_socket_dir =\nauth_type = scram-sha-256\n\
              auth_file = {}\n{settings}\n\
              ignore_startup_parameters = extra_float_digits,options\n",
-                server.port(),
+                server_port,
                 users.display()
             ),
         )

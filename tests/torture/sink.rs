@@ -36,6 +36,8 @@ pub(crate) struct Sink {
     topics: Vec<String>,
     judge: Judge,
     tail: Tail,
+    /// How far the judge has the log. A new tail begins at its start again.
+    judged: Offsets,
     writer: Arc<Mutex<Writer>>,
     /// Asks for the group's offsets.
     group: BaseConsumer,
@@ -88,7 +90,7 @@ impl Sink {
         let mut connector = file(servers, &stage, versions, &topics)
             .set("tasks.max", ["1", "2"][random.usize(..2)])
             .set("batch.size", ["3", "30", "5000"][random.usize(..3)]);
-        let pooler = (number % 3 == 1).then(|| pooler(servers, &name));
+        let pooler = (number % 3 == 1).then(|| pooler(servers));
         if let Some(pooler) = &pooler {
             connector = connector
                 .set("connection.url", &url(pooler.port, &name))
@@ -111,6 +113,7 @@ impl Sink {
                 .create()
                 .unwrap(),
             settled: 0,
+            judged: Offsets::new(),
             partitions: PARTITIONS,
             group_may_lead: false,
             pooler,
@@ -126,6 +129,7 @@ impl Sink {
         match fault {
             Fault::RecreateTopic => {
                 self.partitions = PARTITIONS;
+                self.judged.retain(|place, _| place.0 != *topic);
                 kafka.delete_topic(topic);
                 kafka.create_topic(topic, PARTITIONS, &[]);
             }
@@ -263,7 +267,12 @@ impl Act for Sink {
 
     fn look(&mut self, patience: Duration) {
         for record in self.tail.drain(patience) {
-            self.judge.take(&record);
+            let place = (record.topic.clone(), record.partition);
+            let next = self.judged.entry(place).or_default();
+            if record.kafka_offset >= *next {
+                *next = record.kafka_offset + 1;
+                self.judge.take(&record);
+            }
         }
     }
 
@@ -338,11 +347,8 @@ fn url(port: u16, database: &str) -> String {
 }
 
 /// PgBouncer with fewer backends than clients, which it reaches through the relay and uses in turn.
-fn pooler(servers: &Servers, database: &str) -> PgBouncer {
-    let port = servers.relay(Link::Postgres).port();
-    let settings = format!(
-        "[databases]\n{database} = host=127.0.0.1 port={port}\n[pgbouncer]\npool_mode = transaction\n\
-         default_pool_size = 3\nserver_round_robin = 1\nserver_login_retry = 0.2\nserver_connect_timeout = 3"
-    );
-    PgBouncer::start(&servers.postgres, &settings)
+fn pooler(servers: &Servers) -> PgBouncer {
+    let settings = "pool_mode = transaction\ndefault_pool_size = 3\nserver_round_robin = 1\n\
+        server_login_retry = 0.2\nserver_connect_timeout = 3";
+    PgBouncer::to(servers.relay(Link::Postgres).port(), settings)
 }
