@@ -10,15 +10,8 @@ use super::properties::{
 use super::settings::{Setting, Settings};
 use super::transforms::Offered;
 use super::unknown::{self, Unknown};
+use super::written::CLIENT_PREFIXES;
 use super::{converters, transforms, value};
-
-/// What stands before the settings of Kafka producers and consumers in a connector's file.
-pub(super) const CLIENT_PREFIXES: [&str; 4] = [
-    "producer.override.",
-    "producer.",
-    "consumer.override.",
-    "consumer.",
-];
 
 /// What a reconciliation has in common with connectors and sinks.
 const OF_BOTH_ENDS: [&str; 9] = [

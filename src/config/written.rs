@@ -5,9 +5,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::check::CLIENT_PREFIXES;
 use super::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 use super::properties::{Kind, families};
+
+/// What stands before the settings of Kafka producers and consumers in a connector's file.
+pub(super) const CLIENT_PREFIXES: [&str; 4] = [
+    "producer.override.",
+    "producer.",
+    "consumer.override.",
+    "consumer.",
+];
 
 /// What stands for a secret; Connect's tools write it, too.
 pub(super) const MASK: &str = "******";
