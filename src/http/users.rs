@@ -53,7 +53,9 @@ pub(super) async fn check(
 /// counts at once.
 async fn user(headers: &HeaderMap, file: Option<&Path>) -> Option<String> {
     let ((name, password), file) = (credentials(headers)?, file?);
-    match tokio::fs::read(file).await {
+    let path = file.to_owned();
+    let read = tokio::task::spawn_blocking(|| crate::file::read(path)).await;
+    match read.unwrap_or_else(|error| Err(error.into())) {
         Ok(bytes) => is_one_of(&users(&bytes), &name, &password).then_some(name),
         Err(error) => {
             tracing::warn!("read rest.users.file {}: {error}", file.display());
