@@ -12,6 +12,9 @@ use crate::support::{Scene, Walpost, cleanup, wait};
 fn stored_state_of_every_release_is_resumed() {
     for release in releases() {
         let mut scene = fixtures::restore(&release);
+        // One partition each, so that events of different aggregates have an order too.
+        let topics = ["order", "file", "cluster"].map(|name| (scene.topic(name), 1));
+        scene.kafka.create_topics(&topics, &[]);
         for store in ["", "_file", "_cluster"] {
             let slot = format!("{}{store}", scene.name);
             scene.sql(&format!(
