@@ -11,6 +11,7 @@ cargo=${CARGO:-cargo}
 
 parts=(registry)
 [ "${BENCH_DEBEZIUM:-0}" = 0 ] || parts+=(debezium)
+[[ ${BENCH_PARTS:-} != *shadow* ]] || parts+=(debezium)
 tests/services/install.sh "${parts[@]}"
 
 "$cargo" bench --locked --quiet --bench route

@@ -27,6 +27,7 @@ mod options;
 mod reconcile;
 mod recovery;
 mod report;
+mod shadow;
 mod sink;
 mod throughput;
 mod workload;
@@ -73,6 +74,9 @@ fn main() {
     }
     if options.part("reconcile") {
         reconcile::measure(&stage, &options);
+    }
+    if options.part("shadow") {
+        shadow::measure(&stage, &options);
     }
     if options.part("fleet") {
         fleet::measure(&stage, &options);

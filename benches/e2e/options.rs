@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// What can be measured.
-const PARTS: [&str; 11] = [
+const PARTS: [&str; 12] = [
     "throughput",
     "formats",
     "avro",
@@ -16,6 +16,7 @@ const PARTS: [&str; 11] = [
     "sink",
     "guards",
     "fleet",
+    "shadow",
 ];
 
 /// `BENCH_*`.

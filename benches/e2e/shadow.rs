@@ -1,0 +1,59 @@
+//! `walpost shadow` beside tuned Debezium, on a backlog that both see at once.
+
+use std::time::{Duration, Instant};
+
+use crate::backlog::Stage;
+use crate::contender::for_throughput;
+use crate::options::Options;
+use crate::report;
+use crate::support::connect::{self, Connect};
+use crate::support::dry_run::DryRun;
+use crate::support::{Tail, usage, wait};
+use crate::workload::PLAIN;
+
+pub(crate) fn measure(stage: &Stage, options: &Options) {
+    let rows = options.rows(400_000);
+    report::headline(&format!(
+        "shadow beside Debezium, {rows} rows in one transaction"
+    ));
+    stage.prepare(&PLAIN);
+    let (slot, (prefix, topic)) = (stage.create_slot(), stage.topic("shadow"));
+    let (worker, connector) = stage.files(&PLAIN, &slot, &prefix);
+    let connector = for_throughput(connector).set("extended.headers.enabled", "true");
+    let mut debezium = Connect::start_with(&connect::worker(&stage.scene), &["-Xmx2g"]);
+    debezium.create(&connector);
+    let (mut client, bootstrap) = (stage.connect(), stage.scene.kafka.bootstrap());
+    client.batch_execute(&PLAIN.one(0)).unwrap();
+    Tail::new(&bootstrap, &[&topic]).at_least(1);
+    let watcher: rdkafka::consumer::BaseConsumer = rdkafka::ClientConfig::new()
+        .set("bootstrap.servers", &bootstrap)
+        .create()
+        .unwrap();
+
+    let command = format!("shadow --format json --events {rows} --grace 10m");
+    let mut shadow = DryRun::start(&command, &worker, &connector);
+    client.batch_execute(&PLAIN.fill(rows, rows)).unwrap();
+    let committed = Instant::now();
+    wait::until(
+        "Debezium has delivered the backlog",
+        Duration::from_secs(600),
+        || {
+            let ends = crate::audit::end_offsets(&watcher, &topic, crate::backlog::PARTITIONS);
+            ends.iter().sum::<i64>().cast_unsigned() > rows
+        },
+    );
+    let delivered = committed.elapsed().as_secs_f64();
+    shadow.wait_log("reading the remaining records");
+    let compared = committed.elapsed().as_secs_f64();
+    let peak = usage::peak_memory(shadow.process.pid()) / 1_000_000;
+    let report = shadow.report(0);
+    assert_eq!(report["identical"], rows, "{report}");
+    println!("  Debezium  {:>8.0} events/s", rows as f64 / delivered);
+    println!(
+        "  shadow    {:>8.0} events/s, done {:.1} s later, peak {peak} MB",
+        rows as f64 / compared,
+        compared - delivered
+    );
+    debezium.kill();
+    stage.drop_slot(&slot);
+}
