@@ -190,7 +190,6 @@ fn all_problems_are_told_at_once() {
         ("transforms.x.type", "io.debezium.transforms.Filter"),
         ("transform.y.type", "EventRouter"),
         ("value.converter", "io.confluent.connect.avro.AvroConverter"),
-        ("value.converter.schema.registry.url", "http://x"),
     ]);
     let expected = [
         "f: slot.nmae: no such property; did you mean slot.name?",
