@@ -43,9 +43,7 @@ fn live(language: &str, program: impl FnOnce(String, &Scene) -> Command) {
 
 #[test]
 fn a_client_in_java_leads_a_connector_through_its_life() {
-    let Some(drivers) = services::drivers("java") else {
-        return;
-    };
+    let drivers = services::drivers("java");
     live("java", |address, scene| {
         let mut java = plain("java");
         java.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"])
@@ -64,9 +62,7 @@ fn a_client_in_java_leads_a_connector_through_its_life() {
 
 #[test]
 fn a_client_in_python_leads_a_connector_through_its_life() {
-    let Some(drivers) = services::drivers("python") else {
-        return;
-    };
+    let drivers = services::drivers("python");
     live("python", |address, scene| {
         let config: Value = serde_json::from_str(&scene.connector().json()).unwrap();
         let mut python = plain("python3");

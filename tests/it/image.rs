@@ -33,7 +33,7 @@ fn files(root: &Path) -> BTreeSet<PathBuf> {
 
 #[test]
 fn the_image_adds_one_file_to_its_base_and_has_no_other_program() {
-    let Some(image) = Image::built() else { return };
+    let image = Image::built();
     let (all, base) = (files(image.root()), files(image.base()));
     let added: Vec<_> = all.difference(&base).collect();
     let binary = Path::new("/usr/local/bin/walpost");
@@ -101,7 +101,7 @@ fn run(image: &Image, scene: &Scene, port: u16) -> Command {
 
 #[test]
 fn the_image_runs_as_its_own_user_answers_its_probe_and_stops_cleanly() {
-    let Some(image) = Image::built() else { return };
+    let image = Image::built();
     let user = image.config()["User"].as_str().unwrap();
     assert_eq!(
         user, "65532:65532",
@@ -147,7 +147,7 @@ fn the_image_runs_as_its_own_user_answers_its_probe_and_stops_cleanly() {
 
 #[test]
 fn the_image_ends_with_walposts_exit_codes() {
-    let Some(image) = Image::built() else { return };
+    let image = Image::built();
     let mut command = image.container(&[], &[], &image.words("/Cmd"));
     let output = command.output().unwrap();
     assert_eq!(output.status.code(), Some(2), "{output:?}");
@@ -190,9 +190,7 @@ fn an_image_is_built_from_all_that_the_binary_is_made_of() {
 
 #[test]
 fn the_compose_file_is_valid_and_mounts_files_that_exist() {
-    let Some(tools) = services::drivers("compose") else {
-        return;
-    };
+    let tools = services::drivers("compose");
     let mut command = plain(tools.join("cmd"));
     command.args(["--format", "json", "compose.yaml"]);
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/docker");

@@ -135,9 +135,7 @@ fn with_files(manifests: &[Value], command: &str) -> Finished {
 
 #[test]
 fn every_form_of_the_chart_is_valid_for_kubernetes_and_for_walpost() {
-    let Some(tools) = services::drivers("helm") else {
-        return;
-    };
+    let tools = services::drivers("helm");
     let awkward = json!({
         "worker": {
             "listeners": "http://:9443,http://127.0.0.1:8084",
@@ -216,9 +214,7 @@ fn every_form_of_the_chart_is_valid_for_kubernetes_and_for_walpost() {
 
 #[test]
 fn the_chart_refuses_what_could_not_work() {
-    let Some(tools) = services::drivers("helm") else {
-        return;
-    };
+    let tools = services::drivers("helm");
     let refused = [
         (json!({"connectors": null}), "nothing to run"),
         (
@@ -248,9 +244,7 @@ fn the_chart_refuses_what_could_not_work() {
 
 #[test]
 fn the_plain_manifests_are_those_of_the_chart() {
-    let Some(tools) = services::drivers("helm") else {
-        return;
-    };
+    let tools = services::drivers("helm");
     let mut render = plain(root().join("kubernetes/render"));
     render.env("WALPOST_CACHE", services::cache());
     let output = render.output().unwrap();
@@ -358,9 +352,7 @@ fn here(scene: &Scene) -> Value {
 
 #[test]
 fn a_pod_of_the_chart_runs_and_reads_a_changed_secret() {
-    let (Some(tools), Some(image)) = (services::drivers("helm"), Image::built()) else {
-        return;
-    };
+    let (tools, image) = (services::drivers("helm"), Image::built());
     let mut scene = shop();
     let manifests = rendered(&tools, &here(&scene));
     let secret = |password: &str| BTreeMap::from([("password".to_owned(), password.to_owned())]);

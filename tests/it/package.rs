@@ -133,12 +133,11 @@ struct Machine {
 }
 
 impl Machine {
-    /// Needs root, and a kernel that lets it; says so if not.
-    fn boot(package: &Path) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("not run: only root may boot a machine with systemd-nspawn");
-            return None;
-        }
+    fn boot(package: &Path) -> Self {
+        assert!(
+            rustix::process::geteuid().is_root(),
+            "systemd-nspawn needs root"
+        );
         let mut command = plain("systemd-nspawn");
         command
             .args(["--quiet", "--boot", "--register=no", "--keep-unit"])
@@ -163,10 +162,8 @@ impl Machine {
             let up = String::from_utf8_lossy(&up.stdout).into_owned();
             matches!(up.trim(), "running" | "degraded").then_some(Some(init))
         });
-        if init.is_none() {
-            eprintln!("not run: systemd-nspawn cannot boot a machine here; see above");
-        }
-        init.map(|init| Self { container, init })
+        let init = init.expect("systemd-nspawn boots a machine; see its output above");
+        Self { container, init }
     }
 
     /// Runs a line of shell and gives what it printed, without the end of the last line.
@@ -225,9 +222,7 @@ fn inside(init: &str) -> Command {
 
 #[test]
 fn a_connector_is_a_service_from_the_package_to_its_purge() {
-    let Some(machine) = Machine::boot(&package()) else {
-        return;
-    };
+    let machine = Machine::boot(&package());
     machine.run("dpkg -i /walpost.deb");
     machine.run("systemd-analyze verify --man=no walpost.service walpost@orders.service");
 

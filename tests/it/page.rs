@@ -46,9 +46,7 @@ fn press(browser: &Browser, label: &str) {
 
 #[test]
 fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
-    let Some(browser) = Browser::start() else {
-        return;
-    };
+    let browser = Browser::start();
     let kafka = Kafka::start(&Options::default());
     let scene = Scene::on("page", Postgres::shared(), kafka);
     let mut walpost = scene.start().allowing("kafka");
@@ -84,9 +82,7 @@ fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
 /// What a fleet looks like on a night of that sort. `SCREENSHOTS` names a folder for pictures of it.
 #[test]
 fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
-    let Some(browser) = Browser::start() else {
-        return;
-    };
+    let browser = Browser::start();
     let mut scene = Scene::new("night");
     let fleet = fleet(&mut scene);
     let mut walpost =

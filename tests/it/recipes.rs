@@ -126,9 +126,7 @@ fn failed_once(consumer: &mut Scene) {
 
 #[test]
 fn the_consumer_in_python_applies_each_event_once() {
-    let Some(drivers) = services::drivers("python") else {
-        return;
-    };
+    let drivers = services::drivers("python");
     let mut consumer = consumer();
     let program = program("python", 0, "billing.py", &consumer);
     let mut python = plain("python3");
@@ -139,12 +137,6 @@ fn the_consumer_in_python_applies_each_event_once() {
 
 #[test]
 fn the_consumer_in_java_applies_each_event_once() {
-    // `env` fails where there is no such program.
-    let javac = plain("javac").arg("-version").output().unwrap();
-    if !javac.status.success() {
-        eprintln!("not run: no Java compiler here");
-        return;
-    }
     let mut consumer = consumer();
     let program = program("java", 0, "Billing.java", &consumer);
     let mut java = plain("java");
@@ -157,9 +149,7 @@ fn the_consumer_in_java_applies_each_event_once() {
 
 #[test]
 fn the_consumer_in_go_applies_each_event_once() {
-    let Some(drivers) = services::drivers("go") else {
-        return;
-    };
+    let drivers = services::drivers("go");
     let mut consumer = consumer();
     let program = program("go", 0, "billing.go", &consumer);
     let binary = program.with_extension("");
@@ -182,9 +172,7 @@ fn the_consumer_in_go_applies_each_event_once() {
 
 #[test]
 fn the_consumer_in_node_applies_each_event_once() {
-    let Some(drivers) = services::drivers("node") else {
-        return;
-    };
+    let drivers = services::drivers("node");
     let mut consumer = consumer();
     let program = program("javascript", 0, "billing.mjs", &consumer);
     let modules = program.with_file_name("node_modules");
@@ -209,9 +197,7 @@ const CHARGE: &str = r#"{"amount": 10}"#;
 /// The provider does what it is asked to and dies before it answers.
 #[test]
 fn a_call_that_was_cut_off_is_repeated_with_its_key() {
-    let Some(drivers) = services::drivers("python") else {
-        return;
-    };
+    let drivers = services::drivers("python");
     let provider = TcpListener::bind("127.0.0.1:0").unwrap();
     let place = format!("http://{}/", provider.local_addr().unwrap());
     let (asked, keys) = mpsc::channel();

@@ -47,9 +47,7 @@ fn a_trace_goes_on_from_the_request_to_the_read_model() {
     let authority = Authority::new();
     let identity = authority.sign("collector", "127.0.0.1");
     let port = ports::free();
-    let Some(collector) = Collector::start(port, Some((&identity, &authority))) else {
-        return;
-    };
+    let collector = Collector::start(port, Some((&identity, &authority)));
     let mut scene = sink::scene("traces");
     scene.sql(crate::support::scene::OUTBOX);
     scene.sql("alter table effect add check (status <> 'REFUSED')");
@@ -174,9 +172,7 @@ fn micros(scene: &mut Scene) -> i64 {
 #[test]
 fn a_record_that_kafka_refuses_says_so_in_its_trace() {
     let port = ports::free();
-    let Some(collector) = Collector::start(port, None) else {
-        return;
-    };
+    let collector = Collector::start(port, None);
     let mut scene = Scene::new("traces");
     let limit = [("max.message.bytes", "100000")];
     scene.kafka.create_topic(&scene.topic("loan"), 1, &limit);
@@ -241,10 +237,9 @@ fn a_collector_that_is_away_holds_up_no_event_and_is_said_once() {
         "{complaints:?}"
     );
 
-    if let Some(collector) = Collector::start(port, None) {
-        scene.sql(&event("ON_LOAN", &format!("'{REQUEST}'")));
-        assert_eq!(collector.at_least(1)[0].parent(), REQUEST);
-        walpost.wait_log("takes spans again");
-    }
+    let collector = Collector::start(port, None);
+    scene.sql(&event("ON_LOAN", &format!("'{REQUEST}'")));
+    assert_eq!(collector.at_least(1)[0].parent(), REQUEST);
+    walpost.wait_log("takes spans again");
     walpost.stop();
 }

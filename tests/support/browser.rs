@@ -31,13 +31,12 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts one; without a browser on this machine says so.
-    pub(crate) fn start() -> Option<Self> {
+    pub(crate) fn start() -> Self {
         let installed = checker().exists() && PathBuf::from("/usr/bin/chromedriver").exists();
-        if !installed {
-            eprintln!("not run: no browser here; `tests/services/install.sh browser` installs one");
-            return None;
-        }
+        assert!(
+            installed,
+            "no browser: run `tests/services/install.sh browser`"
+        );
         let port = ports::free();
         let mut command = plain("chromedriver");
         command.arg(format!("--port={port}"));
@@ -58,10 +57,10 @@ impl Browser {
             send("POST", &base, &wanted).ok()
         });
         let session = opened["sessionId"].as_str().expect("a session");
-        Some(Self {
+        Self {
             _driver: driver,
             session: format!("{base}/{session}"),
-        })
+        }
     }
 
     #[track_caller]

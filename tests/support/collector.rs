@@ -28,10 +28,10 @@ pub(crate) struct Span {
 }
 
 impl Collector {
-    /// Listens on `port`; `None`, and says so, where none is installed. With an identity it speaks
+    /// Listens on `port`. With an identity it speaks
     /// TLS, to clients that have one of the same authority.
-    pub(crate) fn start(port: u16, identity: Option<(&Identity, &Authority)>) -> Option<Self> {
-        let mut command = plain(services::collector()?);
+    pub(crate) fn start(port: u16, identity: Option<(&Identity, &Authority)>) -> Self {
+        let mut command = plain(services::collector());
         command.arg(format!("127.0.0.1:{port}"));
         if let Some((identity, authority)) = identity {
             command
@@ -47,10 +47,10 @@ impl Collector {
         wait::until("the collector listens", wait::SOON, || {
             TcpStream::connect(("127.0.0.1", port)).is_ok()
         });
-        Some(Self {
+        Self {
             _service: service,
             output,
-        })
+        }
     }
 
     /// All spans so far.

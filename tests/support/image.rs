@@ -46,16 +46,13 @@ pub(crate) struct Image {
 }
 
 impl Image {
-    /// The image around the binary under test; without buildah or root says so.
-    pub(crate) fn built() -> Option<&'static Self> {
-        static BUILT: LazyLock<Option<Image>> = LazyLock::new(|| {
-            if let Some(missing) = missing() {
-                eprintln!("not run: the container image needs {missing}");
-                return None;
-            }
-            Some(build())
-        });
-        BUILT.as_ref()
+    /// The image around the binary under test.
+    pub(crate) fn built() -> &'static Self {
+        static BUILT: LazyLock<Image> = LazyLock::new(build);
+        if let Some(missing) = missing() {
+            panic!("the container image needs {missing}");
+        }
+        &BUILT
     }
 
     /// What the image says of itself, in Docker's terms.

@@ -34,28 +34,22 @@ pub(crate) fn debian() -> PathBuf {
     folder.join("root")
 }
 
-/// The collector for spans; without one says so.
-pub(crate) fn collector() -> Option<PathBuf> {
-    let program = cache().join("collector").join("collector");
-    let installed = program.exists();
-    if !installed {
-        eprintln!(
-            "not run: no OpenTelemetry collector at {}; `make services` builds it where Go is",
-            program.display()
-        );
-    }
-    installed.then_some(program)
+/// The collector for spans.
+pub(crate) fn collector() -> PathBuf {
+    installed("collector").join("collector")
 }
 
-/// The folder with what is there for a language, or a kind of file; without it says so.
-pub(crate) fn drivers(name: &str) -> Option<PathBuf> {
-    let folder = cache().join("drivers").join(name);
-    let installed = folder.join("complete").exists();
-    if !installed {
-        eprintln!(
-            "not run: nothing in {}; `make services` installs it where its language is",
-            folder.display()
-        );
-    }
-    installed.then_some(folder)
+/// The directory with the libraries of a language or tool.
+pub(crate) fn drivers(name: &str) -> PathBuf {
+    installed(&format!("drivers/{name}"))
+}
+
+fn installed(path: &str) -> PathBuf {
+    let folder = cache().join(path);
+    assert!(
+        folder.join("complete").exists(),
+        "{} is not installed: run `make services`",
+        folder.display()
+    );
+    folder
 }

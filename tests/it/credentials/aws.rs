@@ -34,10 +34,7 @@ impl Aws {
         let log = cleanup::folder("aws").join("aws.log");
         let mut command = plain("python3");
         command
-            .env(
-                "PYTHONPATH",
-                services::drivers("aws").expect("run `tests/services/install.sh aws`"),
-            )
+            .env("PYTHONPATH", services::drivers("aws"))
             .arg(format!("{SERVICES}/aws.py"))
             .args([port, ldap_port, KEY_LIFETIME_SECONDS].map(|number| number.to_string()))
             .stderr(File::create(&log).unwrap());
