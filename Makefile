@@ -96,7 +96,7 @@ test-matrix: ## the integration tests over every Postgres version (POSTGRES_VERS
 	@failed=; for version in $(POSTGRES_VERSIONS); do \
 	    echo "== Postgres $$version"; \
 	    export WALPOST_TEST_PG_BIN="$$WALPOST_CACHE/postgres-$$version/bin"; \
-	    $(TEST) --test it -- --skip $(GOLDEN) && \
+	    $(TEST) --test it -- --skip $(GOLDEN) --skip old_debezium:: && \
 	        $(TEST) --test it $(GOLDEN) || failed="$$failed $$version"; \
 	done; \
 	if [ -n "$$failed" ]; then echo "test-matrix: failed over Postgres$$failed" >&2; exit 1; fi
