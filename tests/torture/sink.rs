@@ -348,7 +348,8 @@ fn url(port: u16, database: &str) -> String {
 
 /// PgBouncer with fewer backends than clients, which it reaches through the relay and uses in turn.
 fn pooler(servers: &Servers) -> PgBouncer {
+    // The relay acknowledges what it drops, so only `query_timeout` frees a silenced backend.
     let settings = "pool_mode = transaction\ndefault_pool_size = 3\nserver_round_robin = 1\n\
-        server_login_retry = 0.2\nserver_connect_timeout = 3";
+        server_login_retry = 0.2\nserver_connect_timeout = 3\nquery_timeout = 8\nserver_check_query =";
     PgBouncer::to(servers.relay(Link::Postgres).port(), settings)
 }
