@@ -86,7 +86,7 @@ impl Fleet {
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         if members.iter().any(|member| member.name == name) {
             return Err(Failure::config(format!(
-                "start connector {name:?}: there is one of this name"
+                "start connector {name:?}: the name is already in use"
             )));
         }
         let (asks, asked) = mpsc::channel(1);

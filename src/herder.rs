@@ -148,7 +148,7 @@ impl Herder {
             apart(async move {
                 let admin = Admin::start(&client, "walpost-rest")?;
                 let id = admin.cluster_id(CLUSTER_PATIENCE);
-                id.ok_or_else(|| Failure::retriable("ask for the cluster's id: no answer"))
+                id.ok_or_else(|| Failure::retriable("fetch the cluster id: timed out"))
             })
         };
         let id = timeout(CLUSTER_PATIENCE, self.cluster_id.get_or_try_init(ask)).await;
@@ -394,7 +394,7 @@ async fn written(
     match carry_out(work).await? {
         true => Ok(()),
         false => Err(Refusal::Failed(
-            "Request timed out: kafka has not confirmed it yet; look before you repeat it"
+            "Request timed out: kafka has not confirmed it yet; check the result before retrying"
                 .to_owned(),
         )),
     }

@@ -51,7 +51,7 @@ impl ConnectorController {
                         tracing::warn!(
                             logger,
                             level,
-                            "ignored an order to log at an unknown level"
+                            "ignored a request for an unknown log level"
                         );
                     }
                 }
@@ -121,7 +121,7 @@ impl ConnectorController {
         if let Some(reason) = taken::refusal(&now.properties) {
             self.remove(name).await;
             if before.is_none_or(|before| before.properties != now.properties) {
-                tracing::info!(connector = name, "left alone: {reason}");
+                tracing::info!(connector = name, "ignored: {reason}");
             }
             return Ok(Verdict::Left(reason));
         }

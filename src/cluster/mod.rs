@@ -129,7 +129,7 @@ impl Cluster {
                 Err(failure) if failure.class() == Class::Retriable => {
                     let text = failure.to_string();
                     if told.as_ref() != Some(&text) {
-                        tracing::warn!("{text}; trying again until it works");
+                        tracing::warn!("{text}; retrying");
                         told = Some(text);
                     }
                     sleep(PAUSE).await;

@@ -91,7 +91,7 @@ async fn workers(worker: &Worker) -> Result<String, Failure> {
     Ok(match workers.is_empty() {
         true => format!("no Connect worker is in group {group:?}"),
         false => format!(
-            "Connect workers are in group {group:?} ({}): would wait until they let go of the slots",
+            "Connect workers are in group {group:?} ({}): would wait until they release the slots",
             workers.join(", ")
         ),
     })
@@ -107,7 +107,7 @@ async fn look(worker: &Definition, name: &str, entry: &Entry) -> Vec<Finding> {
     if let Some(reason) = taken::refusal(&entry.properties) {
         return vec![finding(
             "take-over",
-            Ok(format!("would be left alone: {reason}")),
+            Ok(format!("would be ignored: {reason}")),
         )];
     }
     let loaded = match crate::credentials::resolve(&worker.with(name, &entry.properties.0)).await {

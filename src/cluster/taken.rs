@@ -13,7 +13,7 @@ pub(crate) fn refusal(properties: &Properties) -> Option<String> {
     }
     if !POSTGRES_CLASSES.contains(&class) {
         return Some(format!(
-            "connector.class {class:?} does not run here; what does is Debezium's Postgres connector \
+            "connector.class {class:?} is not supported; walpost runs Debezium's Postgres connector \
              with the Event Router, {}",
             OWN.join(" and ")
         ));

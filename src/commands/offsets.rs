@@ -54,14 +54,14 @@ pub async fn set_offset(config: &Config, at: Lsn) -> Result<String, Failure> {
         Connector::Source(source) => offsets::set_lsn(&config.worker, source, at).await?,
         Connector::Sink(sink) => {
             return Err(Failure::config(format!(
-                "{}: a sink has an offset for each partition, and no position of its own",
+                "{}: a sink has an offset for each partition, not an LSN",
                 sink.origin
             )));
         }
         other => return Err(no_offsets(other)),
     };
     Ok(format!(
-        "{}: stored position was {}, is now {at}\n",
+        "{}: stored offset was {}, is now {at}\n",
         previous.store,
         or_none(previous.lsn)
     ))
@@ -78,7 +78,7 @@ pub async fn reset_offset(config: &Config) -> Result<String, Failure> {
         other => return Err(no_offsets(other)),
     };
     Ok(format!(
-        "{}: stored position was {}, is now none; the next start resumes from the slot, or creates \
+        "{}: stored offset was {}, is now none; the next start resumes from the slot, or creates \
          one if there is none\n",
         previous.store,
         or_none(previous.lsn)

@@ -32,7 +32,7 @@ pub async fn reconcile(
     for connector in &config.connectors {
         let Connector::Reconciliation(reconciliation) = connector else {
             return Err(Failure::config(format!(
-                "{}: is no reconciliation; reconcile.business makes it one",
+                "{}: is not a reconciliation; set reconcile.business",
                 connector.origin()
             )));
         };

@@ -95,7 +95,7 @@ fn check(letter: char, count: usize) -> Result<(), DatePatternError> {
         'y' | 'M' | 'L' | 'd' | 'D' | 'E' | 'u' | 'a' | 'H' | 'k' | 'K' | 'h' | 'm' | 's' | 'S'
         | 'z' | 'Z' => return Ok(()),
         'X' if count <= 3 => return Ok(()),
-        'X' => "X stands at most three times".to_owned(),
+        'X' => "X may appear at most three times".to_owned(),
         'w' | 'W' | 'F' | 'Y' | 'G' => {
             format!("{letter} depends on the country that the JVM believes to be in; leave it out")
         }

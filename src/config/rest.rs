@@ -33,7 +33,7 @@ pub(super) fn login(settings: &Settings, findings: &mut Findings) -> Option<Logi
     {
         view.notice(
             CLASSES,
-            format!("{other} is not offered and has no effect"),
+            format!("{other} is not supported and has no effect"),
             findings,
         );
     }
@@ -46,7 +46,7 @@ pub(super) fn login(settings: &Settings, findings: &mut Findings) -> Option<Logi
         }
         None if is_asked => view.notice(
             CLASSES,
-            "asks for a login, which nobody has: name a file with user=password lines in rest.users.file",
+            "requires authentication, but there are no users: name a file with user=password lines in rest.users.file",
             findings,
         ),
         None => return None,
@@ -91,7 +91,7 @@ pub(super) fn https(settings: &Settings, findings: &mut Findings) -> Option<Serv
     if roots.is_none() && client_auth != ClientAuth::None {
         problem(
             "truststore.location",
-            "is required to tell whose certificates clients may have",
+            "is required to verify client certificates",
         );
     }
     let passwords = ["keystore.password", "key.password", "truststore.password"]

@@ -26,7 +26,7 @@ pub(super) fn read(
         findings.notice(
             settings.origin(),
             "topic.creation.groups",
-            "has no effect: the worker says topic.creation.enable=false",
+            "has no effect: the worker sets topic.creation.enable=false",
         );
         return None;
     }

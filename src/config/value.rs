@@ -160,7 +160,7 @@ pub(super) fn choice(text: &str, allowed: &[&'static str]) -> Result<&'static st
 fn choices(words: &[String], allowed: &[&'static str]) -> Result<(), String> {
     let alone = words.len() == 1;
     match words.iter().any(|word| word.eq_ignore_ascii_case("none")) {
-        true if !alone => Err("none stands alone".to_owned()),
+        true if !alone => Err("none cannot be combined with other values".to_owned()),
         _ if words.is_empty() => Err(format!("some of {} are expected", allowed.join(", "))),
         _ => words
             .iter()

@@ -54,7 +54,7 @@ impl Herder {
             Ok(found)
         });
         timeout(PATIENCE, reading).await.unwrap_or_else(|_| {
-            let text = "kafka has not shown the dead-letter topic in time; \"walpost dlq list\" waits longer";
+            let text = "timed out reading the dead-letter topic; \"walpost dlq list\" waits longer";
             Err(Refusal::Failed(text.to_owned()))
         })
     }

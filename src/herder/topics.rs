@@ -34,7 +34,7 @@ impl Topics {
     pub(super) fn cluster(&self) -> Result<&Cluster, Refusal> {
         self.opened.get().ok_or_else(|| {
             Refusal::Starting(
-                "the cluster's topics are not read yet; if that lasts, the log says why".to_owned(),
+                "the cluster's topics are not read yet; if this persists, see the log".to_owned(),
             )
         })
     }

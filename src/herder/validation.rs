@@ -91,7 +91,7 @@ impl Herder {
             let login = timeout(LOGIN, Session::connect(&database, "validation")).await;
             login.unwrap_or_else(|_| {
                 Err(Failure::retriable(format!(
-                    "connect to the database: no answer within {} s",
+                    "connect to the database: timed out after {} s",
                     LOGIN.as_secs()
                 )))
             })?;

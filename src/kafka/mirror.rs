@@ -175,7 +175,7 @@ impl<C: Content> Mirror<C> {
         match timeout(RETURN, returned).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Failure::retriable(format!(
-                "{attempt}: it was written, and has not come back yet"
+                "{attempt}: it was written, and has not been read back yet"
             ))),
         }
     }

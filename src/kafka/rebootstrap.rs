@@ -127,7 +127,7 @@ impl Rebootstrap {
         {
             if !knows_some && now.duration_since(lost.since) >= LASTS && std::mem::take(known) {
                 tracing::warn!(
-                    "kafka: the cluster has named no broker that is fit for work, asking \
+                    "kafka: the cluster reports no broker as active, asking \
                      bootstrap.servers again until it does"
                 );
             }

@@ -78,7 +78,7 @@ impl Producer {
         };
         let mark = self.tracker.mark(origin);
         if let Err(code) = self.client.send_position(position, mark) {
-            let text = format!("store the position in topic {:?}", position.topic);
+            let text = format!("store the offset in topic {:?}", position.topic);
             return Err(self.cause(code).unwrap_or_else(|| failed_with(&text, code)));
         }
         self.tracker

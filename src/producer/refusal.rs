@@ -100,7 +100,7 @@ impl Refusal {
             .place
             .is_some_and(|place| place.origin.table == TableIndex::POSITION)
         {
-            let attempt = format!("store the position in topic {:?}", self.topic);
+            let attempt = format!("store the offset in topic {:?}", self.topic);
             return position_refused(&attempt, self.code);
         }
         let (class, remedy) = verdict(self.code);

@@ -157,8 +157,8 @@ fn unless_denied(answer: Result<ConfigResource, Code>, of: &str) -> Option<Confi
         .inspect_err(|code| {
             tracing::info!(
                 of,
-                "cannot read the settings that say which records are refused: {}; grant \
-                 DESCRIBE_CONFIGS, or each such record costs an attempt",
+                "cannot read the record limits: {}; grant \
+                 DESCRIBE_CONFIGS, or each rejected record costs a retry",
                 describe(*code)
             );
         })

@@ -265,7 +265,7 @@ impl Transactions {
         let abort = tokio::task::spawn_blocking(move || client.abort_transaction(ABORT));
         match tokio::time::timeout(ABORT * 2, abort).await {
             Ok(Ok(Ok(()))) => tracing::debug!("aborted the open Kafka transaction"),
-            _ => tracing::debug!("left the open Kafka transaction to its time-out"),
+            _ => tracing::debug!("left the open Kafka transaction to time out"),
         }
     }
 

@@ -65,7 +65,7 @@ impl HeartbeatTask {
     /// The task has ended, which it never does by itself.
     pub(super) async fn due(&mut self) -> Result<(), Failure> {
         self.beats.recv().await.ok_or_else(|| {
-            Failure::internal("the task that looks after the database has ended unexpectedly")
+            Failure::internal("the database monitoring task has ended unexpectedly")
         })
     }
 }

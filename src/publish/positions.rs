@@ -180,7 +180,7 @@ impl Positions {
                 if commits.is_first() {
                     warn!(
                         "the existing rows do not fit into one kafka transaction and are committed \
-                         in parts: if the snapshot is interrupted, they come again; raise \
+                         in parts: if the snapshot is interrupted, they are redelivered; raise \
                          transaction.max.records and producer.override.transaction.timeout.ms to \
                          avoid that"
                     );

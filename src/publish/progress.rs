@@ -139,7 +139,7 @@ impl StageProgress {
         };
         if to > bound {
             return Err(Failure::internal(format!(
-                "refusing to move the {stage:?} position to {to}, past the {before} position {bound}"
+                "cannot move the {stage:?} position to {to}, past the {before} position {bound}"
             )));
         }
         *now = to.max(*now);

@@ -296,7 +296,7 @@ impl SlotMonitor {
         // Without a stream the attempts say themselves what is wrong.
         match watched.stream {
             Some(_) => self.tell("blind", &failure.to_string()),
-            None => debug!(error = %failure, "cannot look at the slot"),
+            None => debug!(error = %failure, "cannot query the slot"),
         }
     }
 

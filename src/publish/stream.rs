@@ -141,7 +141,7 @@ impl RunningStream<'_> {
     /// Has the next attempt try another login where ours is out of date.
     fn look_after_login(&self) {
         if self.has_old_login() {
-            info!("kafka: another login is configured by now, connecting with it");
+            info!("kafka: the credentials have changed, reconnecting");
             self.transfer.fail();
         }
     }
@@ -160,11 +160,11 @@ impl RunningStream<'_> {
         }
         let left = self.settle(deadline).await?;
         if self.reader.source.in_transaction() {
-            warn!("stopped inside a transaction, events of it will come again");
+            warn!("stopped inside a transaction, its events will be redelivered");
         } else if left > 0 {
             warn!(
                 events = left,
-                "stopped before kafka had everything, these events will come again"
+                "stopped before kafka had everything, these events will be redelivered"
             );
         }
         self.reader.source.stop().await?;
@@ -200,7 +200,7 @@ impl RunningStream<'_> {
             let _failed_or_late = timeout_at(deadline, self.transfer.note_stop()).await;
         }
         if let Err(second) = self.settle(deadline).await {
-            tracing::debug!(error = %second, "could not store the last position");
+            tracing::debug!(error = %second, "could not store the last offset");
         }
         failure
     }

@@ -334,7 +334,7 @@ fn refuse(context: &mut Context, refused: Refused, failure: &Failure) -> Step {
         return stop_behind_the_rest(context, failure);
     }
     match letters {
-        Some(_) => info!(error = %failure, "kafka rejects an event, reading again to set it aside"),
+        Some(_) => info!(error = %failure, "kafka rejects an event, rereading to dead-letter it"),
         None => {
             error!(error = %failure, "kafka rejects an event, skipping it as errors.tolerance=all asks");
             context.telemetry.dropped("poison", 1);

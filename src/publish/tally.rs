@@ -118,7 +118,7 @@ impl Complaints {
                      see event.converting.failure.handling.mode"
                 }
                 Replaced::Time => {
-                    "kafka has no timestamp for an event's moment, record.timestamp decides \
+                    "an event's timestamp is out of range, record.timestamp decides \
                      instead, see event.timestamp.strict"
                 }
             };

@@ -173,7 +173,7 @@ impl Replication {
         const ATTEMPT: &str = "set client_connection_check_interval";
         let set = "SET client_connection_check_interval = 1000";
         if let Err(failure) = self.connection.query(ATTEMPT, Doing::Anything, set).await {
-            tracing::debug!(error = %failure, "the server's system does not tell it who has gone");
+            tracing::debug!(error = %failure, "the server's platform cannot detect disconnected clients");
         }
         // Its clock starts with a statement, and CREATE_REPLICATION_SLOT is none.
         self.connection

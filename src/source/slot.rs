@@ -163,7 +163,7 @@ impl Session {
         let sql = format!("{POSITION}, {MATCHES}; {SLOT}{}", literal(slot));
         let rows = self.rows_while(&attempt, Doing::ReadingWal, &sql).await?;
         let Some((position, slot)) = rows.split_first() else {
-            return Err(Failure::internal(format!("{attempt}: no answer")));
+            return Err(Failure::internal(format!("{attempt}: no row returned")));
         };
         let slot = slot.first().map(|row| read(&attempt, row));
         let sample = ServerSample {

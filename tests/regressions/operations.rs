@@ -13,7 +13,7 @@ fn sigterm_ends_it_inside_a_large_transaction_and_with_a_frozen_database() {
     let mut scene = Scene::new("sigterm");
     let mut walpost = scene.start();
     walpost.allow("transaction");
-    walpost.allow("come again");
+    walpost.allow("will be redelivered");
     walpost.allow("redelivered");
     scene.sql(
         "insert into outbox (aggregatetype, aggregateid, payload)

@@ -215,7 +215,7 @@ fn a_moment_that_kafka_cannot_date_becomes_the_commits_once_reported() {
                 &format!("{}.{column}", scene.name),
             );
         let mut walpost = stream(&scene, &connector);
-        walpost.allow("has no timestamp for an event's moment");
+        walpost.allow("an event's timestamp is out of range");
         scene.sql(&format!(
             "insert into outbox (aggregatetype, aggregateid, payload, {column})
              select 'order', t, '{{}}', t::timestamp from unnest(array['infinity', '-infinity',

@@ -155,7 +155,7 @@ impl fmt::Display for Settled {
 }
 
 pub(crate) fn none() -> Failure {
-    Failure::config("no dead letter matches; `walpost dlq list --all` shows what there is")
+    Failure::config("no dead letter matches; `walpost dlq list --all` lists every record")
 }
 
 fn letters(count: usize) -> String {

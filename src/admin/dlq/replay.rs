@@ -43,7 +43,7 @@ async fn alone(session: &Session, connector: &SourceConnector) -> Result<(), Fai
     while !session.try_lock_letters(&connector.name).await? {
         if Instant::now() > deadline {
             return Err(Failure::config(format!(
-                "another replay of the dead letters of {:?} is under way; wait for it to end",
+                "another replay of the dead letters of {:?} is in progress; wait for it to end",
                 connector.name
             )));
         }
@@ -120,7 +120,7 @@ impl<'c> Replay<'c> {
             (0, 0) => Err(none()),
             (0, left) => Err(Failure::config(format!(
                 "{} behind an earlier one of the same aggregate: replay the aggregate with \
-                 --aggregate, or discard what is in front",
+                 --aggregate, or discard the earlier record",
                 match left {
                     1 => "the dead letter waits".to_owned(),
                     left => format!("{left} dead letters wait"),

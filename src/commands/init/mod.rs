@@ -201,7 +201,7 @@ fn tell_found(dialogue: &Dialogue, table: Option<&OutboxTable>, stream: &Stream)
     if stream.taken_over {
         dialogue.tell(format!(
             "found slot {}: walpost resumes where its last reader stopped, and waits while there is one. \
-             If you have Debezium's connector file, run that: it also says how events are routed",
+             If you have Debezium's connector file, run that: it also defines how events are routed",
             stream.slot
         ));
     }

@@ -102,7 +102,7 @@ pub(super) async fn outbox(
     match dialogue.choose("Several tables look like an outbox; which one", &labels)? {
         Some(index) => Ok((Some(tables.swap_remove(index)), tables)),
         None => Err(Failure::config(format!(
-            "several tables look like an outbox: {}; say with --table which one",
+            "several tables look like an outbox: {}; choose one with --table",
             labels.join(", ")
         ))),
     }
@@ -185,8 +185,8 @@ fn which(slots: &[String], dialogue: &mut Dialogue) -> Result<Option<String>, Fa
     match dialogue.choose(question, &options)? {
         Some(index) => Ok(slots.get(index).cloned()),
         None => Err(Failure::config(format!(
-            "this outbox may be read from an existing slot: {}; say with --slot which one to \
-             take over, or give a new one its name",
+            "this outbox may be read from an existing slot: {}; use --slot to choose one to \
+             take over, or to name a new one",
             slots.join(", ")
         ))),
     }

@@ -95,7 +95,7 @@ impl ErrorPolicy {
     pub(crate) fn explain(&self, failure: &Failure) -> String {
         let remedy = match failure.class() {
             Class::Poison if !self.tolerate => {
-                "; to go on without the event, set errors.tolerance=all, and \
+                "; to skip the event, set errors.tolerance=all, and \
                  errors.deadletterqueue.topic.name to keep it there"
             }
             _ => "",

@@ -125,7 +125,7 @@ impl RetainedWal {
             Some(status @ ("unreserved" | "lost")) => (
                 "wal_status",
                 format!(
-                    "wal_status of the slot is {status}: the server is about to give it up, or \
+                    "wal_status of the slot is {status}: the server is about to invalidate it, or \
                      has; raise max_slot_wal_keep_size"
                 ),
             ),
