@@ -233,6 +233,9 @@ impl Producer {
     pub async fn progressed(&mut self) -> Result<Moved, Failure> {
         self.dispatch();
         while self.is_committing() && self.in_flight().records > 0 && !self.client.has_failed() {
+            // With the ring full, the offset record's batch stayed open, and an open batch never ends.
+            self.tracker.advance();
+            self.tracker.seal(None);
             self.dispatcher.changed().await;
             self.dispatch();
         }
