@@ -57,6 +57,11 @@ impl Producer {
         Ok(())
     }
 
+    /// Keeps sending the queued records while `work` is awaited.
+    pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        self.dispatcher.during(work).await
+    }
+
     /// Whether `record` could be enqueued, as far as that is known without sending it.
     ///
     /// # Errors

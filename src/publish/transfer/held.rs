@@ -109,12 +109,13 @@ impl Transfer {
         else {
             return Ok(());
         };
-        let mut completing = std::pin::pin!(self.resolver.complete(
+        let completing = std::pin::pin!(self.resolver.complete(
             &mut self.outbox,
             record,
             pending,
             wall_clock_ms()
         ));
+        let mut completing = std::pin::pin!(self.producer.during(completing));
         if let Ok(completed) = tokio::time::timeout(SLOW_REGISTRY, &mut completing).await {
             return Ok(completed??);
         }
