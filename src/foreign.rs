@@ -1,6 +1,7 @@
 //! Calls into C that their crates offer no safe form of: all the `unsafe` code of walpost.
 
 mod create_topic;
+mod headers;
 mod topics;
 
 use std::ffi::{CStr, CString, c_void};
@@ -21,6 +22,7 @@ use rdkafka::client::Client;
 use rdkafka::types::RDKafkaRespErr;
 
 pub(crate) use create_topic::{NewTopic, create_topic};
+pub(crate) use headers::with_utf8_header_names;
 pub(crate) use topics::{TopicDescription, describe_topics};
 
 /// Keeps glibc from giving each thread a heap of its own, of which it returns little: every attempt

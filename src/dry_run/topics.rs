@@ -16,6 +16,7 @@ use rdkafka::{Message, Offset, TopicPartitionList};
 
 use crate::config::SourceConnector;
 use crate::error::Failure;
+use crate::foreign::with_utf8_header_names;
 use crate::kafka::{
     ClientLog, Role, Settings, code_of, failed, look, rebootstrap_if_lost, unless_retried,
 };
@@ -280,7 +281,7 @@ impl Topics {
                 pause(&self.main, &message);
                 Ok(None)
             }
-            Some(Ok(message)) => Ok(Some(read(&record(&message)))),
+            Some(Ok(message)) => Ok(Some(read(&record(&with_utf8_header_names(message))))),
             Some(Err(error)) if code_of(&error) == Code::TopicAuthorizationFailed => {
                 Err(self.unauthorized())
             }
@@ -301,7 +302,7 @@ impl Topics {
         let Some(search) = &self.search else { return };
         let polled = std::iter::from_fn(|| search.consumer.poll(Duration::ZERO));
         // Errors are expected: most of these topics are not ours to read.
-        for message in polled.take(limit).flatten() {
+        for message in polled.take(limit).flatten().map(with_utf8_header_names) {
             let record = record(&message);
             if is_ours(&record) {
                 self.wanted.entry(message.topic().to_owned()).or_default();

@@ -14,6 +14,7 @@ use super::{
     ClientLog, Settings, code_of, describe, failed, failed_with, rebootstrap_if_lost, verdict,
 };
 use crate::error::{Class, Failure};
+use crate::foreign::with_utf8_header_names;
 
 /// How long reading may go without progress. Longer than a producer's transaction may stay open by
 /// default, since a zombie's transaction has to end before the end can be read.
@@ -151,6 +152,7 @@ impl<'a> Reading<'a> {
             match self.consumer.poll(Duration::from_millis(100)) {
                 Some(Ok(message)) => {
                     moved = Instant::now();
+                    let message = with_utf8_header_names(message);
                     take(&message);
                     if self.ends_at(message.partition(), message.offset() + 1) {
                         self.open.remove(&message.partition());

@@ -17,6 +17,7 @@ use super::survey::{complete, list};
 use super::topics;
 use crate::config::SinkConnector;
 use crate::error::{Class, Failure};
+use crate::foreign::with_utf8_header_names;
 use crate::kafka::{Role, Settings, code_of, failed, rebootstrap_if_lost, verdict};
 
 /// The default of `session.timeout.ms`.
@@ -80,7 +81,7 @@ impl Group {
     /// The next record, if one arrives within `timeout`. After an error the consumer is spent.
     pub(super) fn poll(&self, timeout: Duration) -> Result<Option<BorrowedMessage<'_>>, Failure> {
         match self.consumer.poll(timeout) {
-            Some(Ok(record)) => return Ok(Some(record)),
+            Some(Ok(record)) => return Ok(Some(with_utf8_header_names(record))),
             Some(Err(error)) => self
                 .tolerate(&error)
                 .inspect_err(|_| self.notes().is_spent = true)?,
