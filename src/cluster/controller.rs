@@ -48,11 +48,7 @@ impl ConnectorController {
                 let seen = self.configs.borrow_and_update();
                 for (logger, level) in seen.content.levels_after(orders) {
                     if set_logger(logger, level).is_none() {
-                        tracing::warn!(
-                            logger,
-                            level,
-                            "ignored a request for an unknown log level"
-                        );
+                        tracing::warn!(logger, level, "ignored a request for an unknown log level");
                     }
                 }
                 orders = seen.content.orders();

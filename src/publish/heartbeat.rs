@@ -64,9 +64,10 @@ impl HeartbeatTask {
     /// # Errors
     /// The task has ended, which it never does by itself.
     pub(super) async fn due(&mut self) -> Result<(), Failure> {
-        self.beats.recv().await.ok_or_else(|| {
-            Failure::internal("the database monitoring task has ended unexpectedly")
-        })
+        self.beats
+            .recv()
+            .await
+            .ok_or_else(|| Failure::internal("the database monitoring task has ended unexpectedly"))
     }
 }
 
