@@ -107,9 +107,9 @@ impl ClientContext for Reports {
                 self.disconnects.fetch_add(1, Ordering::Relaxed);
                 self.acks.changed.notify_one();
             }
-            return;
+        } else {
+            self.trouble.remark(level, facility, message);
         }
-        self.trouble.remark(level, facility, message);
         kafka::log(level, facility, message);
     }
 
