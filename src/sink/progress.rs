@@ -78,16 +78,12 @@ impl StallClocks {
                 let next = log.map(|log| partition.next(log));
                 let unmoved = before.remove(place).filter(|(was, _)| *was == next);
                 let since = unmoved.map_or_else(Instant::now, |(_, since)| since);
-                let turn = task
-                    .saturated_at
-                    .filter(|_| log.is_some() && partition.blocked.is_none());
-                self.0
-                    .insert(place.clone(), (next, since.max(turn.unwrap_or(since))));
+                self.0.insert(place.clone(), (next, since));
             }
         }
     }
 
-    /// Stalled partitions that have a leader, with their next offsets.
+    /// Partitions that have a leader and have not advanced, with their next offsets.
     pub(super) fn stalled(&self) -> BTreeMap<Place, i64> {
         let stalled = self
             .0
@@ -104,7 +100,13 @@ impl StallClocks {
             .querying_since
             .is_some_and(|since| since.elapsed() > NOTICEABLE / 2);
         let stalls = task.partitions.iter().filter_map(|(place, partition)| {
-            let &(next, since) = self.0.get(place).filter(|(_, since)| since.elapsed() >= NOTICEABLE)?;
+            let &(next, since) = self.0.get(place)?;
+            // A readable partition may only be waiting for its turn in a backlog.
+            let is_readable = next.is_some() && partition.blocked.is_none() && !unstable.contains(place);
+            let since = since.max(task.saturated_at.filter(|_| is_readable).unwrap_or(since));
+            if since.elapsed() < NOTICEABLE {
+                return None;
+            }
             let cause = match partition.blocked.as_deref().or(task.error.as_deref()) {
                 _ if next.is_none() => "the partition has no leader, or its topic is deleted or not authorized",
                 _ if unstable.contains(place) => {
@@ -132,4 +134,27 @@ pub(super) fn unjoined(task: &TaskReport, topics_exist: bool) -> Option<Stall> {
         cause: cause.to_owned(),
         is_certain,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backlog_does_not_hide_a_partition_behind_an_open_transaction() {
+        let place = ("orders".to_owned(), 0);
+        let partition = PartitionReport {
+            position: None,
+            blocked: None,
+        };
+        let task = TaskReport {
+            partitions: [(place.clone(), partition)].into(),
+            saturated_at: Some(Instant::now()),
+            ..TaskReport::default()
+        };
+        let clocks = StallClocks([(place.clone(), (Some(7), Instant::now() - NOTICEABLE))].into());
+        assert!(clocks.stalls(&task, &BTreeSet::new()).is_empty());
+        let stalls = clocks.stalls(&task, &[place].into());
+        assert!(stalls[0].cause.contains("open transaction"));
+    }
 }
