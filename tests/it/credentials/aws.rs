@@ -178,6 +178,10 @@ fn iam_tokens_are_renewed_on_every_client_and_an_sts_outage_is_retried() {
         .set("topics", &scene.topic("order"))
         .set("connection.url", &url)
         .set("connection.username", &role)
+        // A consumer without a token cannot leave its group. Its successor's JoinGroup blocks the
+        // connection until that session ends, which must be sooner than a key expires.
+        .set("consumer.override.session.timeout.ms", "6000")
+        .set("consumer.override.heartbeat.interval.ms", "500")
         .set("consumer.override.security.protocol", "SASL_SSL")
         .set("consumer.override.ssl.truststore.location", authority.certificate().to_str().unwrap())
         .set("consumer.override.sasl.mechanism", "OAUTHBEARER")
