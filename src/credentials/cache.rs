@@ -1,16 +1,19 @@
 //! The background runtime, and the cache of what issuers returned.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use tokio::runtime::{Builder, Handle};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 use crate::error::{Class, Failure};
 
 /// Failures are cached too, so that many connectors do not flood an issuer that is struggling.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the caller that starts a renewal waits for it, if the current value is still valid.
+const RENEWAL_WAIT: Duration = Duration::from_millis(500);
 
 /// Runs `work` off the caller's runtime, which may block on Kafka while others wait for the result.
 pub(crate) fn spawn<T: Send + 'static>(
@@ -42,8 +45,10 @@ pub(super) struct Lease<T> {
     pub(super) expires_at: Option<SystemTime>,
 }
 
+type Outcome<T> = Result<T, (Class, String)>;
+
 struct Entry<T> {
-    outcome: Result<T, (Class, String)>,
+    outcome: Outcome<T>,
     renew_at: Instant,
     expires_at: Option<SystemTime>,
     renewal_failed: bool,
@@ -88,10 +93,59 @@ impl<T> Entry<T> {
     }
 }
 
-type Slot<T> = Arc<tokio::sync::Mutex<Option<Entry<T>>>>;
+struct Slot<T> {
+    entry: Mutex<Option<Entry<T>>>,
+    /// Held during a request to the issuer, while `entry` stays readable.
+    renewal: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl<T: Clone + Send + 'static> Slot<T> {
+    fn entry(&self) -> MutexGuard<'_, Option<Entry<T>>> {
+        self.entry.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn outcome_if(&self, condition: fn(&Entry<T>) -> bool) -> Option<Outcome<T>> {
+        let guard = self.entry();
+        let entry = guard.as_ref()?;
+        condition(entry).then(|| entry.outcome.clone())
+    }
+
+    fn store(&self, fetched: Result<Lease<T>, Failure>) -> Outcome<T> {
+        let mut entry = self.entry();
+        let renewed = Entry::renewed(entry.take(), fetched);
+        entry.insert(renewed).outcome.clone()
+    }
+
+    async fn get(
+        self: Arc<Self>,
+        fetch: impl Future<Output = Result<Lease<T>, Failure>> + Send + 'static,
+    ) -> Result<Outcome<T>, JoinError> {
+        let is_renewing = self.renewal.try_lock().is_err();
+        if is_renewing && let Some(outcome) = self.outcome_if(Entry::is_useful) {
+            return Ok(outcome);
+        }
+        let guard = Arc::clone(&self.renewal).lock_owned().await;
+        if let Some(outcome) = self.outcome_if(Entry::is_fresh) {
+            return Ok(outcome);
+        }
+        let slot = Arc::clone(&self);
+        let mut renewal = tokio::spawn(async move {
+            let _guard = guard;
+            let fetched = fetch.await;
+            slot.store(fetched)
+        });
+        if let Ok(finished) = tokio::time::timeout(RENEWAL_WAIT, &mut renewal).await {
+            return finished;
+        }
+        match self.outcome_if(Entry::is_useful) {
+            Some(outcome) => Ok(outcome),
+            None => renewal.await,
+        }
+    }
+}
 
 /// Concurrent callers with the same key share one request.
-pub(super) struct Cache<K, T>(Mutex<BTreeMap<K, Slot<T>>>);
+pub(super) struct Cache<K, T>(Mutex<BTreeMap<K, Arc<Slot<T>>>>);
 
 impl<K: Ord, T: Clone + Send + 'static> Cache<K, T> {
     pub(super) const fn new() -> Self {
@@ -105,16 +159,10 @@ impl<K: Ord, T: Clone + Send + 'static> Cache<K, T> {
         fetch: impl Future<Output = Result<Lease<T>, Failure>> + Send + 'static,
     ) -> Result<T, Failure> {
         let slot = self.slot(key);
-        let outcome = spawn(async move {
-            let mut slot = slot.lock().await;
-            let entry = match slot.take() {
-                Some(entry) if entry.is_fresh() => entry,
-                previous => Entry::renewed(previous, fetch.await),
-            };
-            slot.insert(entry).outcome.clone()
-        })?;
+        let outcome = spawn(slot.get(fetch))?;
         outcome
             .await
+            .unwrap_or_else(Err)
             .map_err(|_| Failure::internal("a request for credentials panicked"))?
             .map_err(|(class, text)| match class {
                 Class::Config => Failure::config(text).about_access(),
@@ -122,16 +170,18 @@ impl<K: Ord, T: Clone + Send + 'static> Cache<K, T> {
             })
     }
 
-    fn slot(&self, key: K) -> Slot<T> {
+    fn slot(&self, key: K) -> Arc<Slot<T>> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Keys can come from REST requests, so those no longer in use are dropped.
         slots.retain(|_, slot| {
-            Arc::strong_count(slot) > 1
-                || slot
-                    .try_lock()
-                    .is_ok_and(|entry| entry.as_ref().is_some_and(Entry::is_useful))
+            Arc::strong_count(slot) > 1 || slot.entry().as_ref().is_some_and(Entry::is_useful)
         });
-        Arc::clone(slots.entry(key).or_default())
+        Arc::clone(slots.entry(key).or_insert_with(|| {
+            Arc::new(Slot {
+                entry: Mutex::new(None),
+                renewal: Arc::default(),
+            })
+        }))
     }
 }
 
@@ -162,6 +212,17 @@ mod tests {
         );
         assert_eq!(cache.get((), lease(2, HOUR, HOUR)).await.unwrap(), 2);
         assert_eq!(cache.get((), lease(3, HOUR, HOUR)).await.unwrap(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_hanging_issuer_does_not_block_a_valid_value() {
+        let cache = Cache::new();
+        cache.get((), lease(1, Duration::ZERO, HOUR)).await.unwrap();
+        for caller in ["starts the renewal", "finds it running"] {
+            let request = cache.get((), std::future::pending());
+            let value = tokio::time::timeout(Duration::from_secs(60), request).await;
+            assert_eq!(value.expect(caller).unwrap(), 1);
+        }
     }
 
     #[tokio::test]
