@@ -1,6 +1,8 @@
 //! A real Apicurio Registry, in memory. It also serves Confluent's API.
 
 use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{LazyLock, Mutex};
@@ -63,17 +65,23 @@ impl Registry {
             http::get(port, &format!("{CONFLUENT_API}/subjects"))
                 .is_some_and(|answer| answer.status == 200)
         });
-        Self {
+        let registry = Self {
             service: Mutex::new(service),
-            port,
-        }
+            port: serialize_writes(port),
+        };
+        // The first write is slow, and others would queue behind it.
+        registry.register(
+            "warm-up",
+            &json!({"type": "record", "name": "WarmUp", "fields": []}),
+        );
+        registry
     }
 
     pub(crate) fn url(&self, path: &str) -> String {
         format!("http://127.0.0.1:{}{path}", self.port)
     }
 
-    /// The body of a successful request. Concurrent writes can fail with 500, and are repeated.
+    /// The body of a successful request. Server errors are retried.
     pub(crate) fn call(&self, method: &str, path: &str, body: &str) -> String {
         wait::value("the registry responds", wait::SOON, || {
             let request = ureq::http::Request::builder()
@@ -110,6 +118,50 @@ impl Registry {
         let body = json!({ "compatibility": level }).to_string();
         self.call("PUT", &format!("{CONFLUENT_API}/config/{subject}"), &body);
     }
+}
+
+/// The port of a proxy that admits one write at a time: the in-memory store answers concurrent
+/// registrations with conflicts and incomplete responses.
+fn serialize_writes(registry: u16) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            std::thread::spawn(move || proxy(&client, registry));
+        }
+    });
+    port
+}
+
+/// A write holds the lock from the start of its request to the start of its response.
+fn proxy(client: &TcpStream, registry: u16) -> io::Result<()> {
+    // Tokio's guard can be released by another thread.
+    static WRITING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let server = TcpStream::connect(("127.0.0.1", registry))?;
+    server.set_nodelay(true)?;
+    client.set_nodelay(true)?;
+    let held = Mutex::new(None::<tokio::sync::MutexGuard<'static, ()>>);
+    std::thread::scope(|scope| {
+        scope.spawn(|| forward(&server, client, |_| *held.lock().unwrap() = None));
+        forward(client, &server, |bytes| {
+            if bytes.starts_with(b"POST /") || bytes.starts_with(b"PUT /") {
+                let guard = WRITING.blocking_lock();
+                *held.lock().unwrap() = Some(guard);
+            }
+        });
+    });
+    Ok(())
+}
+
+fn forward(mut from: &TcpStream, mut to: &TcpStream, before_write: impl Fn(&[u8])) {
+    let mut buffer = [0; 8192];
+    while let Ok(length @ 1..) = from.read(&mut buffer) {
+        before_write(&buffer[..length]);
+        if to.write_all(&buffer[..length]).is_err() {
+            break;
+        }
+    }
+    let _ = to.shutdown(Shutdown::Both);
 }
 
 impl Connector {
