@@ -7,6 +7,7 @@ mod registry;
 use super::problem::Findings;
 use super::properties::{APICURIO_AVRO, AVRO, CONFLUENT_AVRO, CONVERTER, FRAMEWORK, Family};
 use super::settings::Settings;
+use super::unknown::is_registry_option;
 use super::validated::{Converter, Converters, JsonConverter};
 
 /// The three converter properties.
@@ -39,12 +40,16 @@ fn one(connector: &Settings, worker: &Settings, name: &str, findings: &mut Findi
     let settings = if connector.get(name).is_some() {
         connector
     } else {
-        if let Some((_, stray)) = connector.below(&format!("{name}.")).next() {
-            findings.notice(
-                connector.origin(),
-                &stray.name,
-                format!("has no effect: options of a converter count only beside {name}"),
-            );
+        let prefix = format!("{name}.");
+        let text = format!("has no effect: options of a converter count only beside {name}");
+        // A registry option suggests that consumers expect another record format.
+        if let Some((_, stray)) = connector
+            .below(&prefix)
+            .find(|(_, stray)| is_registry_option(&stray.name))
+        {
+            findings.warn(connector.origin(), &stray.name, text);
+        } else if let Some((_, stray)) = connector.below(&prefix).next() {
+            findings.notice(connector.origin(), &stray.name, text);
         }
         worker
     };

@@ -87,7 +87,7 @@ pub(super) fn is_worker_leftover(file: &Settings, name: &str) -> bool {
     is_debezium(file) && name.starts_with("internal.") && WORKER.find(name).is_some()
 }
 
-fn is_registry_option(name: &str) -> bool {
+pub(super) fn is_registry_option(name: &str) -> bool {
     name.split_once(".converter.").is_some_and(|(_, option)| {
         REGISTRY_OPTIONS
             .iter()
