@@ -119,7 +119,7 @@ async fn look(worker: &Definition, name: &str, entry: &Entry) -> Vec<Finding> {
         }
     };
     for notice in &loaded.notices {
-        tracing::info!("{notice}");
+        notice.log();
     }
     let would = match entry.target {
         Target::Running => "would run",
