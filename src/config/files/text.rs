@@ -83,12 +83,12 @@ pub(super) fn parse(origin: &str, text: &str, findings: &mut Findings) -> Result
 
 fn pitfall(value: &str) -> Option<&'static str> {
     let quoted = |quote| value.len() > 1 && value.starts_with(quote) && value.ends_with(quote);
-    // `#>` and `#-` are JSON operators in SQL.
+    // `#>` and `#-` are JSON operators in SQL, and a JAAS entry ends after its quoted password.
     let comment =
         |(at, _)| value[..at].ends_with([' ', '\t']) && !value[at + 1..].starts_with(['>', '-']);
     if quoted('"') || quoted('\'') {
         Some("the quotes are part of the value in a .properties file; remove them")
-    } else if value.match_indices('#').any(comment) {
+    } else if value.match_indices('#').any(comment) && !value.ends_with("\";") {
         Some(
             "a trailing # comment is part of the value in a .properties file; move it to its own line",
         )
