@@ -1,6 +1,8 @@
 //! Throttling, policies and limits of managed Kafka services, imitated by a gateway.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use crate::support::gateway::{self, Action, Gateway};
 use crate::support::{Connector, Scene, Walpost, Worker, wait};
@@ -176,15 +178,18 @@ fn a_metadata_error_is_not_an_empty_offsets_topic() {
     scene.drop_slot();
     for code in [LEADER_NOT_AVAILABLE, UNKNOWN_TOPIC, UNKNOWN_SERVER_ERROR] {
         // The topic is read after it has been found and described.
-        let (topic, mut described, mut errors) = (scene.offset_topic(), false, 0..6);
+        let (topic, mut described) = (scene.offset_topic(), false);
+        let first_error = Arc::new(OnceLock::new());
+        let since = Arc::clone(&first_error);
         gateway.set(move |request| {
             described |= request.api() == gateway::DESCRIBE_CONFIGS;
             let reads = described && request.api() == gateway::METADATA && request.contains(&topic);
-            match reads && errors.next().is_some() {
+            match reads && since.get_or_init(Instant::now).elapsed() < Duration::from_secs(2) {
                 true => Action::Reject(topic.clone(), code),
                 false => Action::Forward,
             }
         });
         walpost.again().expect_exit(3, &["slot"]);
+        assert!(first_error.get().is_some(), "error {code} was injected");
     }
 }

@@ -157,7 +157,7 @@ fn a_failed_connector_says_why_and_a_restart_revives_it() {
 fn a_distributed_worker_takes_changes_and_gives_up_connectors() {
     let mut scene = Scene::new("rest");
     let name = scene.name.clone();
-    let mut walpost = Walpost::start(&distributed(&scene), &[]);
+    let mut walpost = Walpost::start(&distributed(&scene), &[]).allowing("topics: ignored");
     let path = format!("/connectors/{name}");
     wait::until("the topics are read", wait::SOON, || {
         walpost.get("/connectors").status == 200

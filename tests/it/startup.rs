@@ -179,7 +179,7 @@ fn an_invalidated_slot_is_a_gap_with_the_servers_reason() {
         .set("connection.username", postgres::USER)
         .set("connection.password", postgres::PASSWORD);
     let standing = reconcile(&scene, &[], &file).expect(5);
-    standing.says(&["has given slot", "start its connector"]);
+    standing.says(&["was invalidated", "start its connector"]);
     // Without a stored position it is no better.
     let fresh = scene.connector().named(&format!("{name}_fresh"));
     Walpost::start(&scene.worker(), &[&fresh]).expect_exit(3, &["max_slot_wal_keep_size"]);

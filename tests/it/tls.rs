@@ -210,7 +210,7 @@ fn a_password_of_any_characters_is_sent_as_it_is() {
         .worker()
         .over_tls("SASL_SSL", &cluster.secure_bootstrap(), &authority)
         .sasl("PLAIN", "odd", &quoted);
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing("is not expanded");
     walpost.wait_ready();
     scene.event("k", 1);
     scene.tail("order").at_least(1);

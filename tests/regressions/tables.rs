@@ -107,6 +107,8 @@ fn names_are_taken_exactly_as_the_catalog_has_them() {
         .router("route.by.field", "aggregateType")
         .router("table.field.event.key", "Aggregate\"Id")
         .router("table.field.event.payload", "полезная");
+    // Different keys have an order only within one partition.
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
     let mut walpost = stream(&scene, &connector);
     let mut insert = |table: &str, n: i32| {
         client
