@@ -75,7 +75,7 @@ fn a_trace_goes_on_from_the_request_to_the_read_model() {
             ("OTEL_SERVICE_NAME", "loans-relay"),
         ],
     );
-    walpost.allow("skipped, as errors.tolerance=all asks");
+    walpost.allow("skipped (errors.tolerance=all)");
 
     let before = micros(&mut scene);
     scene.sql(&event("ON_LOAN", &format!("'{REQUEST}'")));
