@@ -11,6 +11,8 @@
 
 pub mod config;
 pub mod error;
+mod file;
+pub mod keystore;
 pub mod lsn;
 pub mod record;
 
