@@ -67,7 +67,7 @@ test: ## unit, golden and integration tests that need only Postgres and Kafka
 
 test-extended: ## the other tests: Debezium, PgBouncer, registry, browser, image, packages
 	$(INSTALL) $(FOR_TESTS)
-	@$(TEST) --test it -- $(EXTENDED)
+	@$(TEST) --lib --test it -- $(EXTENDED)
 
 test-all: test test-extended ## both; installs several GB of tools
 
