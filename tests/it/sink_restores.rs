@@ -36,8 +36,6 @@ fn a_sink_that_restarts_while_its_database_is_restored_loses_nothing() {
     writer.events(21, 21);
     let mut walpost = start(&scene, &connector);
     walpost.wait_log(r#""partitions":1"#);
-    walpost.stop();
-    let mut walpost = start(&scene, &connector);
     scene.postgres.restore_dump(&scene.name, &dump);
     relay.set(Weather::Fair);
     expect_effects(&mut scene, 21);

@@ -273,6 +273,10 @@ fn a_wiped_cluster_at_the_same_address_is_read_from_its_beginning() {
     scene.kafka.wipe();
     Writer::new(&scene, 1).events(11, 30);
     expect_effects(&mut scene, 30);
+    // This time the new log ends before the old offset.
+    scene.kafka.wipe();
+    Writer::new(&scene, 1).events(31, 33);
+    expect_effects(&mut scene, 33);
     walpost.stop();
 }
 
