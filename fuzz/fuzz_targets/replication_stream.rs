@@ -3,7 +3,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use walpost::source::pgoutput::parse;
-use walpost::postgres::protocol::{Frame, parse_frame, split_message};
+use walpost::postgres::protocol::{ReplicationFrame, parse_frame, split_message};
 
 fuzz_target!(|bytes: &[u8]| {
     let mut rest = bytes;
@@ -15,7 +15,7 @@ fuzz_target!(|bytes: &[u8]| {
         assert!(length >= 5);
         let body = &message[5..];
         if tag == b'd'
-            && let Ok(Frame::XLogData { payload, .. }) = parse_frame(body)
+            && let Ok(ReplicationFrame::XLogData { payload, .. }) = parse_frame(body)
         {
             spans.clear();
             let _ = parse(&body[payload..], &mut spans);
