@@ -31,9 +31,18 @@ impl Task {
             .context
             .survey
             .with(&self.context.sink, |survey| survey.logs(places));
-        let Some(logs) = self.unless_unavailable(logs)? else {
+        let Some(mut logs) = self.unless_unavailable(logs)? else {
             return Ok(());
         };
+        // The consumer group is up to a second behind, and a restore may have lost just that second.
+        for (place, ours) in &assignment.group.notes().checkpoints {
+            if let Some(Commit::Marked(mark)) =
+                logs.get_mut(place).and_then(|log| log.commit.as_mut())
+                && mark.position.topic_id == ours.position.topic_id
+            {
+                mark.position.next = mark.position.next.max(ours.position.next);
+            }
+        }
         if logs.len() < count {
             // Partitions without a leader must not slow down the others.
             self.resolving.next = Instant::now() + Duration::from_secs(1);
