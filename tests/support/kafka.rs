@@ -315,6 +315,15 @@ impl Kafka {
         for result in block_on(self.admin().alter_configs(&changes, &options)).unwrap() {
             result.unwrap();
         }
+        // The controller responds before the brokers have applied the change.
+        wait::until("the broker has the new settings", wait::SOON, || {
+            let resources = [ResourceSpecifier::Topic(topic)];
+            let described = block_on(self.admin().describe_configs(&resources, &options)).unwrap();
+            described.iter().flatten().any(|config| {
+                let value = |name| config.get(name)?.value.as_deref();
+                settings.iter().all(|(name, set)| value(name) == Some(*set))
+            })
+        });
     }
 
     /// Gives `topic` this many partitions, more than it has.
