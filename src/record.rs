@@ -73,6 +73,9 @@ impl Record<'_> {
     }
 }
 
+/// A map that is consulted for every row, where SipHash would be a noticeable cost.
+pub(crate) type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+
 /// Where a record came from, so that a refusal by Kafka names the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {

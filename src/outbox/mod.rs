@@ -38,7 +38,6 @@ mod golden;
 mod tests;
 
 use std::borrow::Cow;
-use std::collections::HashMap;
 use std::sync::Arc;
 
 pub(crate) use convert::avro::Pending;
@@ -56,7 +55,7 @@ use value::Value;
 use crate::config::{InvalidOp, RecordTime, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::{CommitInfo, Lsn};
-use crate::record::Record;
+use crate::record::{FastMap, Record};
 use crate::source::row::{Change, LogicalMessage, Operation, Relation, TableFacts};
 
 /// Notices kept until they are taken; later ones are only counted.
@@ -69,7 +68,7 @@ pub struct Outbox {
     context_headers: Vec<(&'static str, String)>,
     context_schema: Arc<Schema>,
     tables: Vec<BoundTable>,
-    by_oid: HashMap<u32, usize>,
+    by_oid: FastMap<u32, usize>,
     notices: Notices,
     avro: AvroWriters,
     transaction: Option<transaction::Metadata>,
@@ -237,7 +236,7 @@ impl Outbox {
             context_headers,
             context_schema: Arc::new(Schema::new(Kind::String)),
             tables: Vec::new(),
-            by_oid: HashMap::new(),
+            by_oid: FastMap::default(),
             notices: Notices::default(),
             avro: AvroWriters::new(&connector.routing.converters),
             transaction: connector
@@ -465,7 +464,7 @@ fn message_topic(connector: &SourceConnector) -> String {
 
 fn described<'a>(
     tables: &'a [BoundTable],
-    by_oid: &HashMap<u32, usize>,
+    by_oid: &FastMap<u32, usize>,
     oid: u32,
 ) -> Option<&'a BoundTable> {
     match tables {

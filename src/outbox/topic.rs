@@ -1,11 +1,10 @@
 //! From routing value to topic name: a Java regular expression and its replacement, run once for
 //! each distinct value.
 
-use std::collections::HashMap;
-
 use super::names;
 use super::problem::RowProblem;
 use crate::config::TopicRewriter;
+use crate::record::FastMap;
 
 /// Distinct routing values whose topic is remembered. Beyond that many all are forgotten: memory
 /// stays bounded, whatever the routing column holds.
@@ -17,7 +16,7 @@ const QUOTED_MAX: usize = 80;
 #[derive(Debug)]
 pub(super) struct TopicCache {
     rewriter: TopicRewriter,
-    known: HashMap<Box<[u8]>, usize>,
+    known: FastMap<Box<[u8]>, usize>,
     topics: Vec<Result<Topic, RowProblem>>,
 }
 
@@ -33,7 +32,7 @@ impl TopicCache {
     pub(super) fn new(rewriter: TopicRewriter) -> Self {
         Self {
             rewriter,
-            known: HashMap::new(),
+            known: FastMap::default(),
             topics: Vec::new(),
         }
     }

@@ -1,6 +1,6 @@
 //! Counting: what was delivered to which topic, and what was left out and why.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use tracing::{error, warn};
 use crate::config::InvalidOp;
 use crate::observability::{Telemetry, TopicCounter};
 use crate::outbox::{Dropped, Notices, Replaced};
-use crate::record::Record;
+use crate::record::{FastMap, Record};
 
 /// Shortest time between two complaints about updates of outbox rows.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(10);
@@ -17,7 +17,7 @@ const COMPLAINT_INTERVAL: Duration = Duration::from_secs(10);
 /// Counts records by topic and shows them once their batch is acknowledged.
 #[derive(Default)]
 pub(super) struct Tally {
-    index: HashMap<String, usize>,
+    index: FastMap<String, usize>,
     topics: Vec<(TopicCounter, Share)>,
     /// Topics with records in the open batch.
     touched: Vec<usize>,

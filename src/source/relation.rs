@@ -1,12 +1,12 @@
 //! Which tables of the stream are ours, and what they look like right now.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::row::Relation;
 use crate::config::TableFilter;
 use crate::error::Failure;
 use crate::offset::{Own, Ownership};
+use crate::record::FastMap;
 
 /// A table's name: schema and table.
 pub(super) type TableName = (String, String);
@@ -23,7 +23,7 @@ pub(super) struct Ancestor {
 pub(super) struct Relations {
     filter: TableFilter,
     ownership: Ownership,
-    known: HashMap<u32, Known>,
+    known: FastMap<u32, Known>,
 }
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl Relations {
         Self {
             filter,
             ownership,
-            known: HashMap::new(),
+            known: FastMap::default(),
         }
     }
 
