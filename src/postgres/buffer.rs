@@ -25,9 +25,12 @@ const USUAL: usize = 1 << 20;
 /// How long the reader of a busy stream lets the kernel collect.
 const NAP: Duration = Duration::from_millis(1);
 
-/// The same while rows pour in. At one row a transaction this takes a third off the processor time
-/// of walpost for a row, and half off the broker's.
-const LONG_NAP: Duration = Duration::from_millis(8);
+/// The same during a backlog. Fewer and larger TCP segments and Produce requests save CPU time in the
+/// walsender, in walpost and in the broker.
+const LONG_NAP: Duration = Duration::from_millis(24);
+
+/// How often a nap is interrupted, so that the producer can follow each acknowledgement with a batch.
+const NAP_STEP: Duration = Duration::from_millis(2);
 
 /// A row a millisecond never waits for a nap.
 const BUSY: Rate = Rate {
@@ -38,7 +41,7 @@ const BUSY: Rate = Rate {
 /// Tens of thousands of rows a second: a backlog, where speed counts and a millisecond does not.
 const POURING: Rate = Rate {
     bytes_per_ms: 16 << 10,
-    burst: 128 << 10,
+    burst: 512 << 10,
 };
 
 /// One message of the server in the buffer.
@@ -57,6 +60,8 @@ pub(crate) struct ReadBuffer {
     end: usize,
     gear: Gear,
     last_read: Instant,
+    /// The end of the current nap.
+    read_at: std::time::Instant,
 }
 
 impl ReadBuffer {
@@ -69,6 +74,7 @@ impl ReadBuffer {
             end: 0,
             gear: Gear::new(now, is_roomy),
             last_read: now,
+            read_at: std::time::Instant::now(),
         }
     }
 
@@ -114,11 +120,13 @@ impl ReadBuffer {
     /// One wake-up: all that has arrived, as far as the buffer has room.
     async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<usize, ReadError> {
         self.make_room()?;
-        if let Some(nap) = self.gear.nap(Instant::now()) {
-            // The thread, not the task: parked in its poll, it would be woken by each message that
-            // comes, which is what the nap is to spare. It is this connector's own thread, and
-            // nothing else on it minds a few milliseconds while rows pour in.
-            std::thread::sleep(nap);
+        while let Some(left) = self
+            .read_at
+            .checked_duration_since(std::time::Instant::now())
+        {
+            // The connector's thread sleeps, because the runtime would wake for each message.
+            std::thread::sleep(left.min(NAP_STEP));
+            tokio::task::yield_now().await;
         }
         let free = self.bytes.get_mut(self.end..).unwrap_or_default();
         let room = free.len();
@@ -126,6 +134,8 @@ impl ReadBuffer {
         self.end += count;
         self.last_read = Instant::now();
         self.gear.note(self.last_read, count, count == room);
+        let nap = self.gear.nap(self.last_read).unwrap_or_default();
+        self.read_at = std::time::Instant::now() + nap;
         Ok(count)
     }
 
@@ -354,12 +364,12 @@ mod tests {
     fn nothing_naps_behind_a_burst_or_before_what_is_there_already() {
         let start = Instant::now();
         let mut gear = Gear::new(start, true);
-        gear.note(start, 500_000, false);
+        gear.note(start, 700_000, false);
         assert_eq!(gear.nap(start), Some(LONG_NAP));
-        gear.note(start, 500_000, true);
+        gear.note(start, 700_000, true);
         assert_eq!(gear.nap(start), None);
-        gear.note(start, 500_000, false);
-        assert_eq!(gear.nap(start + Duration::from_millis(20)), None);
+        gear.note(start, 700_000, false);
+        assert_eq!(gear.nap(start + Duration::from_millis(40)), None);
     }
 
     proptest::proptest! {

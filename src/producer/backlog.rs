@@ -16,8 +16,8 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// This many partitions of a broker get large batches without waiting.
 const FEW_PARTITIONS: u32 = 8;
 
-/// Aims at 1,000 requests per second and broker.
-const LINGER_PER_PARTITION: Duration = Duration::from_millis(1);
+/// Aims at 4,000 requests per second and broker.
+const LINGER_PER_PARTITION: Duration = Duration::from_micros(250);
 const LONGEST_LINGER: Duration = Duration::from_millis(100);
 
 pub(super) struct BacklogDetector {
@@ -67,7 +67,7 @@ mod tests {
     async fn only_old_records_at_a_high_rate_linger() {
         let (old, fresh) = (Some(0), Some(i64::MAX));
         for (committed_us, pause_ms, busy, linger_ms) in [
-            (old, 10, 96, 88),
+            (old, 10, 96, 22),
             (None, 10, 1000, 100),
             (old, 10, 6, 0),
             (old, 1000, 96, 0),

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::message::{Header, OwnedHeaders, OwnedMessage, Timestamp};
+use rdkafka::message::{OwnedMessage, Timestamp};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
-use smallvec::SmallVec;
 
 use super::ack::{Acks, LAST};
 use super::batch_size::BatchSize;
+use super::queued::QueuedRecord;
 use super::refusal::Refusal;
 use super::reports::Reports;
 use super::spans::Spans;
@@ -72,18 +72,6 @@ pub(super) fn complete(
     }
 }
 
-/// A record that waits for a client.
-pub(super) struct QueuedRecord {
-    key: Option<SmallVec<[u8; 40]>>,
-    value: Option<Box<[u8]>>,
-    headers: Option<OwnedHeaders>,
-    timestamp_ms: Option<i64>,
-    pub(super) size: usize,
-    pub(super) mark: usize,
-    /// It must not share a request with other records.
-    pub(super) alone: bool,
-}
-
 /// One client of the pool.
 pub(super) struct Client {
     polled: PolledProducer<Reports>,
@@ -121,31 +109,21 @@ impl Client {
         if let Some(spans) = &self.reports().spans {
             spans.begin(record, origin, mark);
         }
-        QueuedRecord {
-            key: record.key.as_deref().map(SmallVec::from_slice),
-            value: record.value.as_deref().map(Box::from),
-            headers: headers(record),
-            timestamp_ms: record.timestamp_ms,
-            size: record.size(),
-            mark,
-            alone: false,
-        }
+        QueuedRecord::new(record, mark)
     }
 
     /// Hands one record over; never blocks. `false`: it was rejected, and the client has failed.
     pub(super) fn send(
         &self,
         (topic, partition): (&str, i32),
-        record: QueuedRecord,
+        record: &QueuedRecord,
         is_last: bool,
     ) -> bool {
         let mark = record.mark | if is_last { LAST } else { 0 };
         let mut ours = BaseRecord::<[u8], [u8], usize>::with_opaque_to(topic, mark);
         ours.partition = Some(partition);
-        ours.key = record.key.as_deref();
-        ours.payload = record.value.as_deref();
+        (ours.key, ours.payload, ours.headers) = record.parts();
         ours.timestamp = record.timestamp_ms;
-        ours.headers = record.headers;
         let Err((error, unsent)) = self.client().send(ours) else {
             return true;
         };
@@ -297,17 +275,4 @@ impl Client {
             self.batch_bytes
         ))
     }
-}
-
-fn headers(record: &Record<'_>) -> Option<OwnedHeaders> {
-    if record.headers.is_empty() {
-        return None;
-    }
-    let empty = OwnedHeaders::new_with_capacity(record.headers.len());
-    Some(record.headers.iter().fold(empty, |headers, header| {
-        headers.insert(Header {
-            key: &header.name,
-            value: header.value.as_deref(),
-        })
-    }))
 }

@@ -15,11 +15,12 @@ use tokio::time::{Instant, sleep_until};
 use super::ack::Acks;
 use super::backlog::BacklogDetector;
 use super::batch_size::BatchSize;
-use super::client::{Client, QueuedRecord};
+use super::client::Client;
 use super::disconnects::DisconnectDiagnosis;
 use super::partitioner::Partitioner;
 use super::pool::{MAX_CLIENTS, Pool};
 use super::queue::PartitionQueue;
+use super::queued::QueuedRecord;
 use crate::error::Failure;
 use crate::kafka::{Leaders, Settings, detached, leaders_of};
 use crate::record::Record;
@@ -29,7 +30,7 @@ use crate::record::Record;
 const HANDOVER: Duration = Duration::from_millis(1);
 
 /// Bytes in the clients at which no further batch is sent. librdkafka keeps two copies of them.
-const SENT_BYTES: usize = 8 << 20;
+const SENT_BYTES: usize = 6 << 20;
 
 /// The load is averaged over at least this long to size the pool.
 const SAMPLE: Duration = Duration::from_millis(200);
@@ -183,16 +184,17 @@ impl Dispatcher {
             self.brokers[queue.broker].busy += 1;
         }
         queue.push(copy);
-        self.schedule(index, false);
+        self.schedule(index);
         Some(())
     }
 
-    fn schedule(&mut self, index: usize, first: bool) {
+    fn schedule(&mut self, index: usize) {
         let queue = &mut self.queues[index];
         if !queue.is_scheduled && queue.is_ready(false) {
             queue.is_scheduled = true;
-            let ready = &mut self.brokers[queue.broker].ready;
-            ready.insert(if first { 0 } else { ready.len() }, index);
+            let (since, ready) = (queue.since, &mut self.brokers[queue.broker].ready);
+            let older = ready.partition_point(|&other| self.queues[other].since <= since);
+            ready.insert(older, index);
         }
     }
 
@@ -245,8 +247,7 @@ impl Dispatcher {
         broker.in_flight[batch.client] -= 1;
         broker.busy -= u32::from(queue.is_idle());
         self.sent_bytes -= batch.bytes;
-        // The records behind one that went alone have already waited for their turn.
-        self.schedule(index, batch.alone);
+        self.schedule(index);
         Some(())
     }
 

@@ -20,6 +20,7 @@ mod partitioner;
 mod pool;
 mod preparing;
 mod queue;
+mod queued;
 mod refusal;
 mod reports;
 mod rules;

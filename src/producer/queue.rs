@@ -7,17 +7,26 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::client::{Client, QueuedRecord};
+use super::client::Client;
+use super::queued::QueuedRecord;
 
 /// With this many records of a partition in flight, librdkafka sends no more of it, and busy-polls
 /// for as long as it holds any.
 const PIPELINED_RECORDS: usize = 5;
 
 /// A batch ends here. librdkafka splits it into requests of `batch.size`.
-const BATCH_BYTES: usize = 4 << 20;
+const BATCH_BYTES: usize = 3 << 20;
+
+/// This many records are handed over before librdkafka builds their request. It would busy-poll for
+/// any that miss it.
+const BATCH_RECORDS: usize = 1_000;
+
+/// A partition that has had waiting records for this long needs full requests, even at that cost.
+const BEHIND_AFTER: Duration = Duration::from_millis(50);
 
 /// Records handed to a client together.
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +52,7 @@ pub(super) struct PartitionQueue {
     pub(super) broker: usize,
     /// It is in that broker's list of ready partitions.
     pub(super) is_scheduled: bool,
-    /// When the oldest waiting record was queued.
+    /// Since when it has had waiting records.
     pub(super) since: Instant,
     waiting: VecDeque<QueuedRecord>,
     in_flight: VecDeque<Batch>,
@@ -127,15 +136,17 @@ impl PartitionQueue {
             largest: (0, 0),
             disconnects: client.disconnects(),
         };
+        let is_behind = self.since.elapsed() > BEHIND_AFTER;
         while let Some(record) = self.waiting.pop_front() {
             batch.bytes += record.size;
             batch.records += 1;
             batch.alone |= record.alone;
             batch.largest = batch.largest.max((record.size, record.mark));
             let is_last = batch.alone
+                || (batch.records >= BATCH_RECORDS && !is_behind)
                 || batch.bytes >= BATCH_BYTES
                 || self.waiting.front().is_none_or(|next| next.alone);
-            if !client.send((&self.topic, self.partition), record, is_last) || is_last {
+            if !client.send((&self.topic, self.partition), &record, is_last) || is_last {
                 break;
             }
         }
