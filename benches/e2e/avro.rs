@@ -38,10 +38,9 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
             );
             ratios.push(avro.rate / json.rate);
         }
-        ratios.sort_by(f64::total_cmp);
         println!(
             "Avro / JSON: {:.2} (target: at least {TARGET})",
-            ratios[ratios.len() / 2]
+            report::median(ratios)
         );
     }
 }

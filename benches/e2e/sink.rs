@@ -54,14 +54,13 @@ pub(crate) fn measure(options: &Options) {
         of_loopback.push(bench.backlog("5 ms", "none", true) / loopback);
     }
     bench.backlog("loopback, delta", "delta", false);
-    for (name, mut ratios) in [
+    for (name, ratios) in [
         ("loopback / in-server loop", of_loop),
         ("5 ms / loopback", of_loopback),
     ] {
-        ratios.sort_by(f64::total_cmp);
         println!(
             "{name}: {:.2} (median; target 0.80 or more)",
-            ratios[ratios.len() / 2]
+            report::median(ratios)
         );
     }
     bench.latency();
@@ -198,7 +197,7 @@ impl<'o> Bench<'o> {
         println!(
             "{name:<24} {rate:>10.0} {:>10.1} {:>5} MB",
             (usage::cpu(walpost.pid()) - cpu).as_secs_f64() / events * 1e6,
-            usage::peak_memory(walpost.pid()) >> 20,
+            usage::peak_memory(walpost.pid()) / 1_000_000,
         );
         walpost.stop();
         rate

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::backlog::{Delivery, Stage};
 use crate::support::connect::{self, Connect};
-use crate::support::{Connector, Worker, http, random, wait};
+use crate::support::{Connector, Worker, http, random, usage, wait};
 
 pub(super) struct Debezium<'a> {
     /// Its Kafka holds the workers' own topics.
@@ -65,6 +65,12 @@ impl<'a> Debezium<'a> {
                 response.is_ok_and(|response| matches!(response.status().as_u16(), 204 | 404))
             },
         );
+        // Its compiler threads keep running, and would slow down the next contender.
+        wait::until("the worker is idle", Duration::from_secs(120), || {
+            let before = usage::cpu(worker.pid());
+            std::thread::sleep(Duration::from_millis(500));
+            usage::cpu(worker.pid()) - before < Duration::from_millis(50)
+        });
         measured
     }
 }

@@ -52,7 +52,7 @@ struct Row<'a> {
     load: Load,
     prefix: String,
     topics: Vec<String>,
-    time: Duration,
+    options: &'a Options,
 }
 
 pub(super) fn compare(
@@ -64,7 +64,7 @@ pub(super) fn compare(
 ) {
     let replicated = (load.brokers > 1).then(|| Stage::with_brokers(options, load.brokers));
     let stage = replicated.as_ref().unwrap_or(stage);
-    let row = Row::new(stage, load, options.latency_time);
+    let row = Row::new(stage, load, options);
     // A JVM compiles the paths of each kind of load anew, and new brokers all of theirs.
     let warm_up = SETTLE.max(options.warm_up / 3);
     if !load.setup.secure {
@@ -81,19 +81,20 @@ pub(super) fn compare(
             true => warm_up,
             false => warm_up * 3,
         };
-        let measured = debezium.run(load.setup.delivery, files, |pid| row.commit(warm_up, pid));
-        results.add(DEBEZIUM, &measured);
+        debezium.run(load.setup.delivery, files, |pid| {
+            row.rounds(DEBEZIUM, warm_up, pid, results);
+        });
         stage.drop_slot(&slot);
     }
-    results.add(WALPOST, &row.walpost(false));
+    row.walpost(WALPOST, results);
     // With one request in flight, the baseline needs many seconds to visit every partition.
     if options.baseline.is_some() && load.partitions as u64 * load.setup.round_trip_ms < 1000 {
-        results.add(BASELINE, &row.walpost(true));
+        row.walpost(BASELINE, results);
     }
 }
 
 impl<'a> Row<'a> {
-    fn new(stage: &'a Stage, load: Load, time: Duration) -> Self {
+    fn new(stage: &'a Stage, load: Load, options: &'a Options) -> Self {
         let prefix = random::name("cluster");
         let count = load.partitions.min(8);
         let topics: Vec<String> = (0..count).map(|n| format!("{prefix}.{n}")).collect();
@@ -109,13 +110,13 @@ impl<'a> Row<'a> {
             load,
             prefix,
             topics,
-            time,
+            options,
         }
     }
 
-    fn walpost(&self, baseline: bool) -> Vec<(&'static str, f64)> {
+    fn walpost(&self, name: &str, results: &mut Results) {
         let setup = Setup {
-            baseline,
+            baseline: name == BASELINE,
             ..self.load.setup
         };
         let slot = self.stage.create_slot();
@@ -123,10 +124,17 @@ impl<'a> Row<'a> {
         // A name of its own, so that it finds no stored offset.
         let mut walpost = self.stage.start((worker, connector.named(&slot)), setup);
         walpost.wait_streaming();
-        let measured = self.commit(SETTLE, walpost.pid());
+        self.rounds(name, SETTLE, walpost.pid(), results);
         walpost.stop();
         self.stage.drop_slot(&slot);
-        measured
+    }
+
+    /// Several rounds, because one stall of a shared machine decides a round's p99.
+    fn rounds(&self, name: &str, mut warm_up: Duration, pid: u32, results: &mut Results) {
+        for _ in 0..self.options.rounds {
+            results.add(name, &self.commit(warm_up, pid));
+            warm_up = Duration::from_secs(1);
+        }
     }
 
     /// Commits one row per transaction while process `pid` publishes them.
@@ -158,7 +166,7 @@ impl<'a> Row<'a> {
         let pace = Pace {
             rate,
             unmeasured: rate * warm_up.as_secs(),
-            samples: rate * self.time.as_secs(),
+            samples: rate * self.options.latency_time.as_secs(),
         };
         latency::follow(&consumer, pace, |n| {
             let began = Instant::now();

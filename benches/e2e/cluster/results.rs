@@ -5,6 +5,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::report::median;
+
 pub(super) const WALPOST: &str = "walpost";
 pub(super) const DEBEZIUM: &str = "Debezium";
 pub(super) const BASELINE: &str = "baseline";
@@ -103,9 +105,7 @@ impl Results {
     }
 
     pub(super) fn median(&self, contender: &str, figure: &str) -> Option<f64> {
-        let mut rounds = self.figures.get(contender)?.get(figure)?.clone();
-        rounds.sort_by(f64::total_cmp);
-        Some(rounds[rounds.len() / 2])
+        Some(median(self.figures.get(contender)?.get(figure)?.clone()))
     }
 
     /// Prints the targets and replaces this row in `file`.

@@ -35,7 +35,14 @@ fn figures(run: Run) -> [(&'static str, f64); 3] {
 
 pub(super) fn loopback(stage: &Stage, options: &Options, partitions: i32, results: &mut Results) {
     let backlog = backlog(stage, options, partitions);
-    let ceiling = || [("events_per_s", discard(&backlog, Gear::Batched).rate)];
+    // The CPU time covers the bare reader and, if it runs, the bare producer.
+    let ceiling = || {
+        let before = usage::cpu(std::process::id());
+        let rate = discard(&backlog, Gear::Batched).rate;
+        let cpu = usage::cpu(std::process::id()) - before;
+        let cpu_us = cpu.as_secs_f64() * 1e6 / backlog.rows as f64;
+        [("events_per_s", rate), ("cpu_us_per_event", cpu_us)]
+    };
     let (bare, (_, topic)) = (
         Bare::at(&stage.scene.kafka.bootstrap(), None),
         backlog.topic("bare"),
