@@ -10,7 +10,7 @@ use super::{start, variant};
 use crate::support::command::PAYLOAD_MARKER;
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::relay::Weather;
-use crate::support::surroundings::{self, Hosts};
+use crate::support::surroundings::Hosts;
 use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Relay, Scene, Tail, Walpost, ports, wait};
 
@@ -348,9 +348,6 @@ fn a_right_taken_away_turns_readiness_red_and_its_return_is_enough() {
 /// for ever.
 #[test]
 fn brokers_that_move_to_other_addresses_are_found_by_name() {
-    if !surroundings::possible() {
-        return;
-    }
     const NAME: &str = "broker.walpost.test";
     let (own, port) = (ports::free(), ports::free());
     let old = Relay::at(("127.0.0.2", port), own);

@@ -45,9 +45,6 @@ fn sigterm_ends_it_inside_a_large_transaction_and_with_a_frozen_database() {
 /// A container's first process has no default answer to signals.
 #[test]
 fn the_first_process_of_a_container_hears_its_signals() {
-    if !surroundings::possible() {
-        return;
-    }
     let mut scene = Scene::new("first");
     for (round, signal) in [(1, Signal::TERM), (2, Signal::INT)] {
         let (worker, connector) = (scene.worker(), scene.connector());

@@ -1,6 +1,6 @@
 //! What a process sees of the machine, changed for it alone with Linux namespaces.
 //!
-//! `unshare` (util-linux) makes them. Inside a locked container it may not; ask [`possible`].
+//! `unshare` (util-linux) makes them.
 
 use std::path::PathBuf;
 
@@ -8,21 +8,14 @@ use super::plain::plain;
 use super::{cleanup, wait};
 
 fn unshare(options: &[&str]) -> Vec<String> {
+    let probe = ["--map-root-user", "--mount", "--pid", "--fork", "true"];
+    let status = plain("unshare").args(probe).status();
+    assert!(
+        status.is_ok_and(|status| status.success()),
+        "this test needs permission to create namespaces with `unshare`"
+    );
     let words = ["unshare", "--map-root-user"].iter().chain(options);
     words.map(|word| (*word).to_owned()).collect()
-}
-
-/// Whether namespaces can be made here; says so if not.
-pub(crate) fn possible() -> bool {
-    let words = unshare(&["--mount", "--pid", "--fork", "true"]);
-    let made = plain(&words[0])
-        .args(&words[1..])
-        .status()
-        .is_ok_and(|status| status.success());
-    if !made {
-        eprintln!("not run: this machine lets nobody make namespaces with `unshare`");
-    }
-    made
 }
 
 /// A hosts file in place of the machine's, and no name server.
