@@ -138,15 +138,21 @@ pub(crate) fn read_as(bootstrap: &str, topics: &[&str], isolation: Isolation) ->
 }
 
 fn partition_counts(consumer: &BaseConsumer, topics: &[&str]) -> BTreeMap<String, usize> {
-    let metadata = wait::value("Kafka lists its topics", wait::SOON, || {
-        consumer.fetch_metadata(None, Duration::from_secs(5)).ok()
-    });
-    metadata
-        .topics()
+    let count = |topic| {
+        wait::value("Kafka describes a topic", wait::SOON, || {
+            partition_count(consumer, topic)
+        })
+    };
+    topics
         .iter()
-        .filter(|topic| topics.contains(&topic.name()))
-        .map(|topic| (topic.name().to_owned(), topic.partitions().len()))
+        .map(|topic| ((*topic).to_owned(), count(topic)))
         .collect()
+}
+
+/// 0 if the topic does not exist. The shared cluster has too many topics to list them each time.
+fn partition_count(consumer: &BaseConsumer, topic: &str) -> Option<usize> {
+    let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(2));
+    Some(metadata.ok()?.topics().first()?.partitions().len())
 }
 
 /// Follows topics, some of which may not exist yet, and keeps what it has seen in the order of
@@ -256,25 +262,22 @@ impl Tail {
             return;
         }
         self.looked = Some(Instant::now());
-        let Ok(metadata) = self.consumer.fetch_metadata(None, Duration::from_secs(2)) else {
-            return;
-        };
-        for topic in metadata.topics() {
-            let name = topic.name();
-            if !self.topics.iter().any(|wanted| wanted == name)
-                || self.assigned.contains_key(name)
-                || topic.partitions().is_empty()
-            {
+        for name in &self.topics {
+            if self.assigned.contains_key(name) {
                 continue;
             }
+            let count = match partition_count(&self.consumer, name) {
+                None => return,
+                Some(0) => continue,
+                Some(count) => count,
+            };
             let mut list = TopicPartitionList::new();
-            for partition in topic.partitions() {
-                list.add_partition_offset(name, partition.id(), Offset::Beginning)
+            for partition in (0..).take(count) {
+                list.add_partition_offset(name, partition, Offset::Beginning)
                     .unwrap();
             }
             self.consumer.incremental_assign(&list).unwrap();
-            self.assigned
-                .insert(name.to_owned(), topic.partitions().len());
+            self.assigned.insert(name.clone(), count);
         }
     }
 }

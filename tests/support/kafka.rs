@@ -128,6 +128,7 @@ impl Kafka {
         let admin = ClientConfig::new()
             .set("bootstrap.servers", bootstrap.join(","))
             .set("reconnect.backoff.max.ms", "500")
+            .set("allow.auto.create.topics", "false")
             .set("log_level", "2")
             .create()
             .unwrap();
@@ -293,16 +294,16 @@ impl Kafka {
         for result in results {
             result.unwrap_or_else(|(topic, code)| panic!("create topic {topic}: {code}"));
         }
-        wait::until("new topics have leaders", wait::SOON, || {
-            self.metadata().is_some_and(|metadata| {
-                topics.iter().all(|(name, _)| {
-                    let found = metadata.topics().iter().find(|topic| topic.name() == name);
-                    found.is_some_and(|topic| {
-                        topic.partitions().iter().all(|part| part.leader() > 0)
-                    })
+        for (name, _) in topics {
+            wait::until("a new topic has leaders", wait::SOON, || {
+                let client = self.admin().inner();
+                let metadata = client.fetch_metadata(Some(name), Duration::from_secs(2));
+                metadata.iter().flat_map(Metadata::topics).any(|topic| {
+                    let partitions = topic.partitions();
+                    !partitions.is_empty() && partitions.iter().all(|part| part.leader() > 0)
                 })
-            })
-        });
+            });
+        }
     }
 
     /// Gives `topic` these settings in place of all it has.
@@ -406,6 +407,8 @@ pub(crate) fn java() -> Command {
             "-Xmx512m",
             "-XX:+UseSerialGC",
             "-XX:TieredStopAtLevel=1",
+            "-XX:+UnlockDiagnosticVMOptions",
+            "-XX:-BytecodeVerificationRemote",
         ]),
     };
     command

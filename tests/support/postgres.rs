@@ -240,6 +240,17 @@ impl Postgres {
         server
     }
 
+    /// Creates a database without writing its template to the WAL, which every walsender would decode.
+    pub(crate) fn create_database(&self, name: &str) {
+        let strategy = if self.major() >= 15 {
+            "strategy file_copy"
+        } else {
+            ""
+        };
+        let create = format!("create database \"{name}\" {strategy}");
+        self.connect("postgres").batch_execute(&create).unwrap();
+    }
+
     /// Makes a standby a primary.
     pub(crate) fn promote(&self) {
         let promoted = self

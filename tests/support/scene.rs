@@ -47,10 +47,7 @@ impl Scene {
     /// A scene with an empty database.
     pub(crate) fn bare(stem: &str, postgres: Arc<Postgres>, kafka: Arc<Kafka>) -> Self {
         let name = random::name(stem);
-        postgres
-            .connect("postgres")
-            .batch_execute(&format!("create database {name}"))
-            .unwrap();
+        postgres.create_database(&name);
         let client = postgres.connect(&name);
         Self {
             name,

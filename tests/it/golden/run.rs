@@ -103,11 +103,7 @@ impl Stage {
     /// Plays `case` with `properties` (`name=value` words) on top; the first difference, if any.
     pub(super) fn play(&self, case: &Case, properties: &str) -> Result<(), Failure> {
         let database = format!("golden_{}", case.name.replace('-', "_"));
-        let create = format!("create database \"{database}\"");
-        self.postgres
-            .connect("postgres")
-            .batch_execute(&create)
-            .map_err(|error| error.to_string())?;
+        self.postgres.create_database(&database);
         let mut sessions = Sessions {
             postgres: &self.postgres,
             database,

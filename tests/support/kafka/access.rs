@@ -75,7 +75,7 @@ impl Kafka {
     }
 }
 
-trait Succeeds {
+pub(super) trait Succeeds {
     fn output_of_success(&mut self) -> String;
 }
 

@@ -4,7 +4,7 @@ use rdkafka::admin::AdminOptions;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
-use super::{Kafka, block_on, java, wait};
+use super::{Kafka, block_on, settings, wait};
 
 impl Kafka {
     /// Deletes the records of a partition before `offset`, as retention does.
@@ -30,21 +30,8 @@ impl Kafka {
     /// Replaces a single node by an empty cluster with another id, at the same address.
     pub(crate) fn wipe(&self) {
         self.kill_node(0);
-        let file = self.nodes[0].folder.join("server.properties");
-        let text = std::fs::read_to_string(&file).unwrap();
-        let data = text
-            .lines()
-            .find_map(|line| line.trim().strip_prefix("log.dirs="));
-        std::fs::remove_dir_all(data.unwrap()).unwrap();
-        let format = [
-            "kafka.tools.StorageTool",
-            "format",
-            "-t",
-            "YW5vdGhlci10ZXN0LWNsdQ",
-            "-c",
-        ];
-        let output = java().args(format).arg(&file).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        std::fs::remove_dir_all(self.nodes[0].folder.join("data")).unwrap();
+        settings::format_storage(&self.nodes[0], "YW5vdGhlci10ZXN0LWNsdQ");
         self.start_node(0);
     }
 }

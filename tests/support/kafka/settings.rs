@@ -1,19 +1,20 @@
 //! What a broker's file holds.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::Path;
-use std::process::Stdio;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use super::super::ports;
 use super::super::tls::{Authority, Identity};
-use super::{Node, Options, PASSWORD, Secure, USER, java};
+use super::access::Succeeds as _;
+use super::{Node, Options, PASSWORD, Secure, USER, cleanup, java, plain};
 
 /// Begins the properties of the listener that is not plain text.
 const SECURE: &str = "listener.name.secure";
 
 /// Writes the nodes' files and formats their storage.
 pub(super) fn write(nodes: &[Node], options: &Options<'_>) {
-    let cluster = "d2FscG9zdC10ZXN0LWNsdQ";
     let controllers: Vec<u16> = nodes.iter().map(|_| ports::free()).collect();
     let voters: Vec<String> = controllers
         .iter()
@@ -23,41 +24,42 @@ pub(super) fn write(nodes: &[Node], options: &Options<'_>) {
     let identity = options
         .secure
         .map(|secure| secure.authority.sign("localhost", "localhost"));
-    let formatting: Vec<_> = nodes
-        .iter()
-        .enumerate()
-        .map(|(index, node)| {
-            let mut text = properties(node, index + 1, controllers[index], &voters, options);
-            if let (Some(secure), Some(identity)) = (options.secure, &identity) {
-                text.push_str(&secure_properties(secure, identity, options.users));
-            }
-            let file = node.folder.join("server.properties");
-            std::fs::write(&file, text).unwrap();
-            let mut command = java();
-            command
-                .args(["kafka.tools.StorageTool", "format", "-t", cluster, "-c"])
-                .arg(&file);
-            for mechanism in ["SCRAM-SHA-256", "SCRAM-SHA-512"] {
-                command.args([
-                    "--add-scram",
-                    &format!("{mechanism}=[name={USER},password={PASSWORD}]"),
-                ]);
-            }
-            command
-                .stdout(Stdio::piped())
-                .stderr(Stdio::piped())
-                .spawn()
-                .unwrap()
-        })
-        .collect();
-    for child in formatting {
-        let output = child.wait_with_output().unwrap();
-        assert!(
-            output.status.success(),
-            "format Kafka's storage: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+    for (index, node) in nodes.iter().enumerate() {
+        let mut text = properties(node, index + 1, controllers[index], &voters, options);
+        if let (Some(secure), Some(identity)) = (options.secure, &identity) {
+            text.push_str(&secure_properties(secure, identity, options.users));
+        }
+        std::fs::write(node.folder.join("server.properties"), text).unwrap();
+        copy_formatted(node, index);
     }
+}
+
+/// Formatted storage depends only on the node id, and a copy saves starting a JVM.
+fn copy_formatted(node: &Node, index: usize) {
+    static TEMPLATES: Mutex<BTreeMap<usize, PathBuf>> = Mutex::new(BTreeMap::new());
+    let data = node.folder.join("data");
+    let mut templates = TEMPLATES.lock().unwrap();
+    let template = templates.entry(index).or_insert_with(|| {
+        format_storage(node, "d2FscG9zdC10ZXN0LWNsdQ");
+        let template = cleanup::folder("formatted").join("data");
+        std::fs::rename(&data, &template).unwrap();
+        template
+    });
+    plain("cp")
+        .arg("-a")
+        .args([&*template, &data])
+        .output_of_success();
+}
+
+/// Formats a node's storage, with SCRAM credentials for [`USER`].
+pub(super) fn format_storage(node: &Node, cluster_id: &str) {
+    let credentials = [256, 512]
+        .map(|bits| format!("--add-scram=SCRAM-SHA-{bits}=[name={USER},password={PASSWORD}]"));
+    java()
+        .args(["kafka.tools.StorageTool", "format", "-t", cluster_id, "-c"])
+        .arg(node.folder.join("server.properties"))
+        .args(credentials)
+        .output_of_success();
 }
 
 fn properties(
@@ -122,6 +124,7 @@ share.coordinator.state.topic.replication.factor={copies}
 share.coordinator.state.topic.min.isr=1
 group.initial.rebalance.delay.ms=0
 log.retention.ms=-1
+log.cleaner.dedupe.buffer.size=4194304
 controlled.shutdown.max.retries=1
 ",
         voters.join(","),
