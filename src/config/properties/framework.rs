@@ -22,7 +22,7 @@ pub(in super::super) static FRAMEWORK: Family = Family {
         no_effect("header.converter.plugin.version", Kind::Text, "", "Version of the plugin to load.", "there are no plugins"),
         works("transforms", Kind::List, "", "Aliases of the transforms, in order. Without any, the Event Router applies with its defaults."),
         works("predicates", Kind::List, "", "Aliases of the predicates."),
-        no_effect("config.action.reload", Kind::Choice(&["none", "restart"]), "restart", "What to do when a secret changes outside.", "files are read at start; restart the process to read them again"),
+        no_effect("config.action.reload", Kind::Choice(&["none", "restart"]), "restart", "Action when an external secret changes.", "credentials and addresses are reread on reconnection; other values need a restart"),
         works("errors.tolerance", Kind::Choice(&["none", "all"]), "none", "`none`: a poison event stops the connector. `all`: it goes to the dead-letter topic or, without one, is skipped, counted and logged."),
         works("errors.retry.timeout", Kind::Number(-1, i64::MAX), "0", "Milliseconds to retry transient errors, such as an unavailable broker or database. 0 and -1 are unlimited."),
         works("errors.retry.delay.max.ms", Kind::Millis(0), "60000", "Maximum retry backoff, if below `retriable.restart.connector.wait.ms`; 0 uses that property."),
@@ -50,8 +50,8 @@ pub(in super::super) static TRANSFORM: Family = Family {
     prefix: "transforms.<alias>.",
     properties: &[
         works("type", Kind::Class, "", "Class of the transform, full or short."),
-        works("predicate", Kind::Text, "", "Apply it only to records for which this predicate holds."),
-        works("negate", Kind::Flag, "false", "Apply it where the predicate does not hold."),
+        works("predicate", Kind::Text, "", "Apply the transform only to records that match this predicate."),
+        works("negate", Kind::Flag, "false", "Apply the transform to records that do not match the predicate."),
     ],
 };
 
@@ -73,11 +73,11 @@ pub(in super::super) static PREDICATE: Family = Family {
 #[rustfmt::skip] // one row per property
 pub(in super::super) static CONVERTER: Family = Family {
     title: "Converters",
-    intro: "Options below `key.converter.`, `value.converter.`, `header.converter.`, and once more \
-            below `delegate.converter.type.`. Supported classes: Connect's `StringConverter`, \
+    intro: "Options prefixed with `key.converter.`, `value.converter.` or `header.converter.`, and for a \
+            delegate also with `delegate.converter.type.`. Supported classes: Connect's `StringConverter`, \
             `JsonConverter`, `ByteArrayConverter`, `SimpleHeaderConverter` (headers), `BooleanConverter`, \
-            `ShortConverter`, `IntegerConverter`, `LongConverter`, `FloatConverter`, \
-            `DoubleConverter`, Debezium's `BinaryDataConverter`, and the [Avro converters](#avro-converters).",
+            `ShortConverter`, `IntegerConverter`, `LongConverter`, `FloatConverter`, `DoubleConverter`, \
+            Debezium's `BinaryDataConverter`, and the [Avro converters](#avro-converters).",
     prefix: "<key|value|header>.converter.",
     properties: &[
         works("schemas.enable", Kind::Flag, "true", "`JsonConverter`: wrap each value in its schema."),
@@ -100,7 +100,7 @@ pub(in super::super) static TOPIC_GROUP: Family = Family {
     prefix: "topic.creation.<group>.",
     properties: &[
         works("replication.factor", Kind::Number(-1, 32767), "-1", "Replication factor; -1 uses the broker default."),
-        works("partitions", Kind::Number(-1, i32::MAX as i64), "-1", "Partitions; -1 is the broker's default."),
+        works("partitions", Kind::Number(-1, i32::MAX as i64), "-1", "Number of partitions; -1 uses the broker default."),
         works("include", Kind::Regexes, "", "Topics of the group."),
         works("exclude", Kind::Regexes, "", "Topics excluded from the group."),
         works("<topic setting…>", Kind::Text, "", "Any topic configuration, for example `cleanup.policy` or `retention.ms`."),

@@ -36,9 +36,8 @@ pub(in super::super) static OWN: Family = Family {
             "slot.wal.sender.timeout.ms",
             Kind::Number(0, i32::MAX as i64),
             "",
-            "`wal_sender_timeout` of the replication connection; 0 disables it. It is also how long \
-             a standby waits for the slot of a host that has vanished. When absent: the server's \
-             setting, capped at 15 s.",
+            "`wal_sender_timeout` of the replication connection; 0 disables it. It is also how long a \
+             standby waits for the slot of a lost host. When absent: the server's setting, capped at 15 s.",
         ),
         works(
             "slot.retained.wal.warn.bytes",

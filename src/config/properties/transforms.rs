@@ -8,7 +8,7 @@ const NULL_TO_DEFAULT: Property = works(
     "replace.null.with.default",
     Kind::Flag,
     "true",
-    "Take a column's default where the value is NULL.",
+    "Use a column's default where the value is NULL.",
 );
 
 /// In the order of the documentation.
@@ -62,9 +62,9 @@ pub(in crate::config) static HEADER_FROM: Family = Family {
     intro: "Options of `org.apache.kafka.connect.transforms.HeaderFrom$Value` and `$Key`.",
     prefix: PREFIX,
     properties: &[
-        works("fields", Kind::List, "", "Fields to take. Required."),
+        works("fields", Kind::List, "", "Fields to move or copy to headers. Required."),
         works("headers", Kind::List, "", "Header names, one for each field. Required."),
-        works("operation", Kind::Choice(&["move", "copy"]), "", "Whether the field stays. Required."),
+        works("operation", Kind::Choice(&["move", "copy"]), "", "Whether to move or copy the fields. Required."),
         NULL_TO_DEFAULT,
     ],
 };
@@ -72,8 +72,8 @@ pub(in crate::config) static HEADER_FROM: Family = Family {
 #[rustfmt::skip] // one row per property
 pub(in crate::config) static FILTER: Family = Family {
     title: "Filter",
-    intro: "`org.apache.kafka.connect.transforms.Filter` drops every record that its predicate holds for, and has no options of \
-            its own. Without a predicate it drops everything.",
+    intro: "`org.apache.kafka.connect.transforms.Filter` drops every record that matches its predicate, and \
+            has no options of its own. Without a predicate it drops everything.",
     prefix: PREFIX,
     properties: &[],
 };
@@ -85,8 +85,8 @@ pub(in crate::config) static REPLACE_FIELD: Family = Family {
             expanded payload.",
     prefix: PREFIX,
     properties: &[
-        works("exclude", Kind::List, "", "Fields to leave out, also those that `include` names."),
-        works("include", Kind::List, "", "Fields to keep; without it, all."),
+        works("exclude", Kind::List, "", "Fields to exclude; takes precedence over `include`."),
+        works("include", Kind::List, "", "Fields to include; by default all."),
         works("renames", Kind::List, "", "Fields to rename, as `old:new`. `exclude` and `include` mean the old names."),
         NULL_TO_DEFAULT,
     ],
@@ -113,8 +113,9 @@ pub(in crate::config) static TIMESTAMP_ROUTER: Family = Family {
     prefix: PREFIX,
     properties: &[
         works("topic.format", Kind::Text, "${topic}-${timestamp}", "New topic; `${topic}` and `${timestamp}` are replaced."),
-        works("timestamp.format", Kind::DatePattern, "yyyyMMdd", "How the timestamp is written, in UTC: a pattern of Java's \
-               `SimpleDateFormat`. Letters that depend on a country's weeks (`w`, `W`, `F`, `Y`) are rejected."),
+        works("timestamp.format", Kind::DatePattern, "yyyyMMdd", "How the timestamp is written, in UTC: a \
+               pattern of Java's `SimpleDateFormat`. Locale-dependent week letters (`w`, `W`, `F`, `Y`) are \
+               rejected."),
     ],
 };
 
