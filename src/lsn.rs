@@ -48,9 +48,7 @@ impl fmt::Debug for Lsn {
 
 /// The text is not an LSN.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "expected a log position as Postgres prints it, two hexadecimal numbers like 16/B374D848, greater than 0/0"
-)]
+#[error("expected an LSN: two hexadecimal numbers like 16/B374D848, greater than 0/0")]
 pub struct ParseLsnError;
 
 impl FromStr for Lsn {

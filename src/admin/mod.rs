@@ -15,6 +15,6 @@ use crate::error::Failure;
 pub(crate) fn single(config: &Config) -> Result<&Connector, Failure> {
     match config.connectors.as_slice() {
         [connector] => Ok(connector),
-        _ => Err(Failure::config("give exactly one connector file")),
+        _ => Err(Failure::config("specify exactly one connector file")),
     }
 }

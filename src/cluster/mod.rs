@@ -148,8 +148,8 @@ impl Cluster {
         let partitions = admin.find(&topics.configs.name, Duration::ZERO).await?;
         if partitions.is_some_and(|partitions| partitions != 1) {
             return Err(Failure::config(format!(
-                "{} {:?} has several partitions, so that changes have no order; as Connect does, name one \
-                 with a single partition in config.storage.topic",
+                "{} {:?} has several partitions, so changes are unordered; set config.storage.topic to a \
+                 topic with a single partition, as Connect requires",
                 CONFIGS.what, topics.configs.name
             )));
         }

@@ -94,8 +94,8 @@ fn refuse_disagreement(connectors: &[Settings], findings: &mut Findings) {
                     settings.origin(),
                     &setting.name,
                     format!(
-                        "differs from {}; a worker property holds for all connectors of the \
-                         process, so set it once, or run two processes",
+                        "differs from {}; a worker property applies to all connectors of the process, so set \
+                         it once, or run two processes",
                         earlier.origin()
                     ),
                 );

@@ -252,8 +252,7 @@ fn target(url: &Url, view: &View<'_>, findings: &mut Findings) -> SessionTarget 
         Some("read-write") => SessionTarget::ReadWrite,
         Some("primary" | "master") => SessionTarget::Primary,
         Some(_) => {
-            let text =
-                "asks for a server that may be a standby, which takes no writes; ask for primary";
+            let text = "allows a standby, which is read-only; use primary";
             view.problem(URL, text, findings);
             SessionTarget::Primary
         }

@@ -41,7 +41,7 @@ fn one(connector: &Settings, worker: &Settings, name: &str, findings: &mut Findi
         connector
     } else {
         let prefix = format!("{name}.");
-        let text = format!("has no effect: options of a converter count only beside {name}");
+        let text = format!("has no effect: converter options apply only together with {name}");
         // A registry option suggests that consumers expect another record format.
         if let Some((_, stray)) = connector
             .below(&prefix)

@@ -97,9 +97,9 @@ fn check(letter: char, count: usize) -> Result<(), DatePatternError> {
         'X' if count <= 3 => return Ok(()),
         'X' => "X may appear at most three times".to_owned(),
         'w' | 'W' | 'F' | 'Y' | 'G' => {
-            format!("{letter} depends on the country that the JVM believes to be in; leave it out")
+            format!("{letter} depends on the JVM's locale; remove it")
         }
-        _ => format!("{letter} means nothing in a date; put text between single quotes"),
+        _ => format!("{letter} is not a date pattern letter; put literal text in single quotes"),
     };
     Err(DatePatternError(refusal))
 }

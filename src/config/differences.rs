@@ -51,8 +51,8 @@ pub(super) fn tell(settings: &Settings, worker: &Settings, findings: &mut Findin
         findings.notice(
             settings.origin(),
             "record.timestamp",
-            "the record timestamp is the commit's time here and the clock in Debezium; \
-             `processing` restores that",
+            "the record timestamp is the commit time here and the processing time in Debezium; `processing` \
+             restores that",
         );
     }
     if settings
@@ -62,8 +62,8 @@ pub(super) fn tell(settings: &Settings, worker: &Settings, findings: &mut Findin
         findings.notice(
             settings.origin(),
             "publication.autocreate.mode",
-            "a missing publication is created for the outbox tables here and for all tables in \
-             Debezium; create it beforehand to have another",
+            "a missing publication is created for the outbox tables here and for all tables in Debezium; \
+             create it beforehand to choose its tables",
         );
     }
     if settings.get("transforms").is_none() {

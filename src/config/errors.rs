@@ -43,7 +43,7 @@ fn dead_letters(settings: &Settings, findings: &mut Findings) -> Option<DeadLett
             findings.problem(
                 settings.origin(),
                 "errors.deadletterqueue.order",
-                format!("needs {TOPIC} beside it: without a topic there is nothing to follow"),
+                format!("requires {TOPIC}"),
             );
         }
         return None;

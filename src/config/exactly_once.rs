@@ -29,8 +29,8 @@ pub(super) fn read(
         findings.problem(
             worker_settings.origin_of(WORKER_SWITCH),
             WORKER_SWITCH,
-            "enabled needs the positions in a topic, since a file is no part of a Kafka \
-             transaction; set offset.storage.topic instead of offset.storage.file.filename",
+            "enabled needs an offsets topic, because a file cannot join a Kafka transaction; set \
+             offset.storage.topic instead of offset.storage.file.filename",
         );
     }
     let timeout = producer

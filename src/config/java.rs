@@ -281,7 +281,7 @@ impl Translator {
 
     fn code_point(&mut self, code: u32) -> Result<(), RegexError> {
         if char::from_u32(code).is_none() {
-            return refuse("a numeric escape that is no character");
+            return refuse("a numeric escape that is not a valid character");
         }
         self.out.push_str(&format!("\\x{{{code:X}}}"));
         Ok(())

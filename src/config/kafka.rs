@@ -93,7 +93,7 @@ pub(super) fn client(worker: &Settings, findings: &mut Findings) -> KafkaPropert
             findings.notice(
                 &setting.origin,
                 name,
-                format!("has no effect: producers read it below producer. (producer.{name})"),
+                format!("has no effect: producers need the prefix producer. (producer.{name})"),
             );
         }
     }
@@ -182,8 +182,8 @@ fn of_connector<'a>(
             connector.origin(),
             &format!("{overriding}security.protocol"),
             format!(
-                "the {word} uses the worker's own security settings; Connect would not, and would \
-                 need them once more below {word}."
+                "the {word} uses the worker's own security settings; Connect would not, and would need them \
+                 repeated with the prefix {word}."
             ),
         );
         properties.0.extend(
@@ -260,7 +260,7 @@ fn refuse_reordering(
     refuse(
         "enable.idempotence",
         &|value| value::flag(value) == Ok(false),
-        "a repeated request could double or reorder events",
+        "a retried request could duplicate or reorder events",
     );
     refuse(
         "max.in.flight.requests.per.connection",

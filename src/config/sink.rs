@@ -126,7 +126,7 @@ pub(super) fn topics(
         {
             view.problem(
                 "topics",
-                format!("{topic:?} is where this sink writes its dead letters; leave it out"),
+                format!("{topic:?} is where this sink writes its dead letters; remove it"),
                 findings,
             );
         }
@@ -143,8 +143,7 @@ fn versions(view: &View<'_>, topics: &Topics, findings: &mut Findings) -> Versio
     if !matches!(topics, Topics::Named(names) if names.len() == 1) {
         view.problem(
             "apply.versions",
-            "needs exactly one topic, since versions are counted in one: give each topic a file of \
-             its own",
+            "needs exactly one topic, because versions are counted per topic; use one sink per topic",
             findings,
         );
     }

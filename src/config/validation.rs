@@ -223,7 +223,7 @@ impl Field {
             required: false,
             default_value: None,
             importance: "LOW",
-            documentation: "Not known here.".to_owned(),
+            documentation: "Unknown property.".to_owned(),
             group: "Others",
             order_in_group: 1,
             width: "MEDIUM",

@@ -130,7 +130,7 @@ where
         let seen = tokio::task::spawn_blocking(look.clone())
             .await
             .map_err(|error| {
-                Failure::internal(format!("look at topic {topic:?}")).caused_by(error)
+                Failure::internal(format!("describe topic {topic:?}")).caused_by(error)
             })?;
         let waited = began.elapsed();
         match seen {

@@ -85,7 +85,7 @@ impl ClientTrouble {
             let mut held = self.held();
             self.any.store(false, Ordering::Release);
             if std::mem::take(&mut *held).noted.is_some() {
-                tracing::info!("kafka: answering again");
+                tracing::info!("kafka: reachable again");
             }
         }
     }

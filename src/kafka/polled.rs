@@ -59,7 +59,7 @@ impl<C: ProducerContext + Rebootstraps + 'static> PolledProducer<C> {
             .name("kafka-reports".to_owned())
             .spawn(move || take_reports(&watched.0, &until))
             .map_err(|error| {
-                Failure::retriable("start the thread that takes delivery reports").caused_by(error)
+                Failure::retriable("start the delivery report thread").caused_by(error)
             })?;
         let thread = thread.thread().clone();
         Ok(Self {

@@ -220,7 +220,7 @@ pub(super) fn translate(name: &str, value: &str, role: Role, out: &mut Translati
         out.set(name, name, value);
     } else {
         out.notice(format!(
-            "{name} has no effect: the Kafka client used here has no such property"
+            "{name} has no effect: librdkafka has no such property"
         ));
     }
 }
@@ -280,8 +280,8 @@ fn assignment(name: &str, value: &str, out: &mut Translation) {
             "CooperativeStickyAssignor" | "cooperative-sticky" => "cooperative-sticky",
             _ => {
                 return out.problem(format!(
-                    "{name}={value} cannot be used: RangeAssignor, RoundRobinAssignor and \
-                     CooperativeStickyAssignor can"
+                    "{name}={value} is not supported; use RangeAssignor, RoundRobinAssignor or \
+                     CooperativeStickyAssignor"
                 ));
             }
         });
@@ -337,7 +337,7 @@ fn in_flight(name: &str, value: &str, out: &mut Translation) {
     match number(name, value, out) {
         Some(count @ 1..=5) => out.set("max.in.flight", name, &count.to_string()),
         Some(_) => out.notice(format!(
-            "{name}={value} is taken as 5, the most with which order is kept"
+            "{name}={value} is capped at 5, the maximum that preserves order"
         )),
         None => {}
     }
@@ -351,8 +351,7 @@ fn batch_size(name: &str, value: &str, out: &mut Translation) {
             out.set("batch.size", name, &bytes.to_string());
         }
         Some(_) => out.notice(format!(
-            "{name}={value} has no effect: batches hold up to {} bytes, and only a larger \
-             value counts",
+            "{name}={value} has no effect: batches hold up to {} bytes, and only a larger value applies",
             BATCH_BYTES
         )),
         None => {}

@@ -308,7 +308,7 @@ fn settled(
             return Err(Failure::retriable(waiting));
         }
         if began.elapsed() > OPEN && !std::mem::replace(&mut told, true) {
-            tracing::info!("{waiting}; waiting for its end");
+            tracing::info!("{waiting}; waiting for it to end");
         }
         std::thread::sleep(PAUSE);
     }

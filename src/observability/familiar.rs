@@ -94,7 +94,7 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
     );
     add(
         "debezium_metrics_MilliSecondsBehindSource",
-        "Age of the oldest commit that Kafka does not have; 0 when there is none",
+        "Age of the oldest commit that Kafka has not acknowledged; 0 when there is none",
         "streaming",
         board.lag(Stage::Delivered, now).seconds.map(millis),
     );

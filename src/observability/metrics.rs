@@ -412,7 +412,7 @@ impl Series<'_> {
         );
         self.gauge(
             "walpost_renamed_tables",
-            "Outbox tables that table.include.list has under a former name",
+            "Outbox tables that table.include.list names under a former name",
             None,
             Some(board.renamed_tables),
         );

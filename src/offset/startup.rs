@@ -265,8 +265,7 @@ impl Case<'_> {
             Decision::Adopt { at } | Decision::Resume { at, .. } if self.always() => {
                 Decision::SnapshotAgain {
                     slot: SlotFate::Keep(at.lsn()),
-                    reason: "publishing the existing rows first, as snapshot.mode=always asks"
-                        .to_owned(),
+                    reason: "publishing the existing rows first (snapshot.mode=always)".to_owned(),
                 }
             }
             decision => decision,
@@ -311,9 +310,9 @@ impl Case<'_> {
         if self.policy.over_existing_slot && self.takes_snapshot() {
             return Ok(Decision::SnapshotAgain {
                 slot: SlotFate::PassOver,
-                reason: "the slot exists and no offset is stored: publishing the existing rows \
-                         first, as snapshot.existing.slot asks; rows that were deleted since the \
-                         slot was created are not published"
+                reason: "the slot exists and no offset is stored: publishing the existing rows first \
+                         (snapshot.existing.slot); rows that were deleted since the slot was created are not \
+                         published"
                     .to_owned(),
             });
         }

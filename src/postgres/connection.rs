@@ -65,7 +65,7 @@ impl Connection {
         attempts.succeeded();
         let settings = super::session_settings(connection.server_major);
         connection
-            .query("fix the session's settings", Doing::Anything, &settings)
+            .query("configure the session", Doing::Anything, &settings)
             .await?;
         Ok(connection)
     }
@@ -77,7 +77,7 @@ impl Connection {
     /// Checks that the server is what it has to be.
     async fn serve(&mut self, role: Option<Role<'_>>) -> Result<(), Failure> {
         let Some(role) = role else { return Ok(()) };
-        let attempt = "ask the server for its role";
+        let attempt = "query the server's role";
         let rows = self.query(attempt, Doing::Anything, Role::QUERY).await?;
         let answer = |column: usize| rows.first()?.get(column)?.as_deref();
         role.check(answer(0), answer(1))
@@ -218,7 +218,7 @@ impl Connection {
                 Err(Failure::retriable(format!("write to {}", self.peer)).caused_by(error))
             }
             Err(_) => Err(Failure::retriable(format!(
-                "write to {}: the server has taken nothing for {} s",
+                "write to {}: timed out after {} s",
                 self.peer,
                 WRITE_TIMEOUT.as_secs()
             ))),
@@ -373,7 +373,7 @@ fn scram_start(
         (SCRAM_SHA_256, binding)
     } else {
         return Err(Failure::config(format!(
-            "{attempt}: the server offers no SASL mechanism that walpost has (SCRAM-SHA-256)"
+            "{attempt}: the server offers no supported SASL mechanism (SCRAM-SHA-256)"
         )));
     };
     let password = password(db, attempt)?;
@@ -389,7 +389,7 @@ fn scram_failure(attempt: &str, error: std::io::Error) -> Failure {
 }
 
 fn unexpected(attempt: &str) -> Failure {
-    Failure::internal(format!("{attempt}: the server's answers are out of order"))
+    Failure::internal(format!("{attempt}: the server's messages are out of order"))
 }
 
 pub(crate) fn unexpected_tag(attempt: &str, tag: u8) -> Failure {

@@ -99,7 +99,7 @@ impl Session {
     /// Checks that the server is what it has to be.
     async fn serve(&self, role: Option<Role<'_>>) -> Result<(), Failure> {
         let Some(role) = role else { return Ok(()) };
-        let row = self.row("ask the server for its role", Role::QUERY).await?;
+        let row = self.row("query the server's role", Role::QUERY).await?;
         role.check(row.get(0), row.get(1))
     }
 
@@ -126,7 +126,7 @@ impl Session {
         let field = |index| {
             rows.first()
                 .and_then(|row| row.get(index))
-                .ok_or_else(|| Failure::internal(format!("{ATTEMPT}: answer {index} is missing")))
+                .ok_or_else(|| Failure::internal(format!("{ATTEMPT}: result {index} is missing")))
         };
         let timeout: u64 = number(ATTEMPT, field(6)?)?;
         Ok(ServerIdentity {
@@ -190,7 +190,7 @@ impl Session {
         let rows = self.rows(attempt, sql).await?;
         rows.into_iter()
             .next()
-            .ok_or_else(|| Failure::internal(format!("{attempt}: the server answered no row")))
+            .ok_or_else(|| Failure::internal(format!("{attempt}: no row returned")))
     }
 }
 
@@ -207,7 +207,7 @@ const SERVER_STATE: &str = "current_setting('server_version_num'), current_datab
 pub(crate) fn number<T: std::str::FromStr>(attempt: &str, text: &str) -> Result<T, Failure> {
     text.parse().map_err(|_| {
         Failure::internal(format!(
-            "{attempt}: the server answered what is not a {}",
+            "{attempt}: the result is not a {}",
             std::any::type_name::<T>()
         ))
     })
@@ -273,7 +273,7 @@ async fn log_in(
         return Ok(session);
     }
     let settings = super::session_settings(server_major);
-    session.run("fix the session's settings", &settings).await?;
+    session.run("configure the session", &settings).await?;
     Ok(session)
 }
 
@@ -286,7 +286,9 @@ fn login_failure(db: &Database, attempt: &str, error: &tokio_postgres::Error) ->
     }
     let advice = match db.password {
         None => "the server requires a password; set database.password",
-        Some(_) => "the server's way to authenticate is none of SCRAM-SHA-256, MD5 and password",
+        Some(_) => {
+            "the server requires an authentication method other than SCRAM-SHA-256, MD5 and password"
+        }
     };
     Failure::config(format!("{attempt}: {advice}")).about_access()
 }

@@ -252,8 +252,8 @@ impl Role<'_> {
         let read_only = standby || read_only == Some("on");
         let (will_do, is) = match self.target {
             SessionTarget::Any | SessionTarget::PreferStandby => (true, ""),
-            SessionTarget::ReadWrite => (!read_only, "it takes no writes"),
-            SessionTarget::ReadOnly => (read_only, "it takes writes"),
+            SessionTarget::ReadWrite => (!read_only, "it is read-only"),
+            SessionTarget::ReadOnly => (read_only, "it is writable"),
             SessionTarget::Primary => (!standby, "it is a standby"),
             SessionTarget::Standby => (standby, "it is a primary"),
         };
@@ -297,7 +297,10 @@ async fn addresses(host: &Host) -> Result<Vec<Host>, Failure> {
         })
         .collect();
     if found.is_empty() {
-        let nothing = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let nothing = io::Error::new(
+            io::ErrorKind::NotFound,
+            "the host name does not resolve to an address",
+        );
         return Err(reach(nothing));
     }
     Ok(found)

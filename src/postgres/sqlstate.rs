@@ -203,7 +203,7 @@ static RULES: &[Rule] = &[
         Doing::Applying,
         "25006",
         Class::Retriable,
-        "nothing may be written here now",
+        "the database is currently read-only",
     ),
     during(Doing::Applying, "0A", Class::Retriable, ""),
     during(
@@ -289,8 +289,8 @@ static RULES: &[Rule] = &[
     rule_of("40", Class::Retriable, ""),
     access(
         "25006",
-        "nothing may be written here: either the server is a standby, then name its primary in \
-         database.hostname, or default_transaction_read_only is on for the role or the database",
+        "the database is read-only; if the server is a standby, name its primary in database.hostname; \
+         otherwise turn off default_transaction_read_only for the role or the database",
     ),
     rule_of(
         "53400",
@@ -304,11 +304,15 @@ static RULES: &[Rule] = &[
         "too many connections; see max_connections and \
          max_wal_senders",
     ),
-    rule_of("53", Class::Retriable, "the server is short of resources"),
+    rule_of(
+        "53",
+        Class::Retriable,
+        "the server has insufficient resources",
+    ),
     rule_of(
         TOO_LARGE,
         Class::Config,
-        "a row holds a value that is larger than the server can send: from 500 MB on, as its type is",
+        "a row holds a value that is larger than the server can send (500 MB or more, depending on its type)",
     ),
     rule_of(SLOT_HELD, Class::Retriable, "another process holds it"),
     rule_of("55P03", Class::Retriable, ""),
@@ -326,8 +330,7 @@ static RULES: &[Rule] = &[
     rule_of(
         "22021",
         Class::Config,
-        "a row holds bytes that are no UTF-8, which a database with the encoding SQL_ASCII takes \
-         and the server does not send",
+        "a row contains invalid UTF-8, which a SQL_ASCII database stores but cannot send",
     ),
     rule_of("22", Class::Config, ""),
     rule_of("23", Class::Config, ""),

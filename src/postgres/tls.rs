@@ -87,7 +87,7 @@ impl Client {
             // X509_V_ERR_* of x509_vfy.h.
             let advice = match verdict.as_raw() {
                 2 | 18..=21 => {
-                    "the server's certificate is not signed by a root of database.sslrootcert"
+                    "the server's certificate is not signed by a root CA in database.sslrootcert"
                 }
                 10 => "the server's certificate has expired",
                 _ => "the server's certificate is invalid",
@@ -263,8 +263,8 @@ fn roots(tls: &Tls) -> Result<Vec<CertificateDer<'static>>, Failure> {
     let system = rustls_native_certs::load_native_certs().certs;
     if system.is_empty() {
         return Err(Failure::config(
-            "database.sslmode verifies the server, but neither database.sslrootcert is set nor \
-             has the system any root certificates",
+            "database.sslmode verifies the server, but database.sslrootcert is not set and the system has no \
+             CA certificates",
         ));
     }
     Ok(system)

@@ -38,7 +38,7 @@ impl<'c> Attempt<'c> {
             biased;
             begun = self.begin() => begun?,
             () = stop.cancelled() => {
-                info!("asked to stop before the stream had begun");
+                info!("shutdown requested before streaming started");
                 None
             }
         };
@@ -57,8 +57,8 @@ impl<'c> Attempt<'c> {
         match ready.outdated {
             Some((until, _)) if decision.streams() => info!(
                 %until,
-                "the database no longer has what the file names: reading what was written before, \
-                 then stopping"
+                "the database no longer matches the configuration; delivering the earlier rows, then \
+                 stopping"
             ),
             Some((_, failure)) if !matches!(decision, Decision::Stop(_)) => return Err(failure),
             _ => {}
@@ -78,7 +78,7 @@ impl<'c> Attempt<'c> {
             }
             Decision::Done => {
                 info!(
-                    "the snapshot was taken before, nothing is left to do in snapshot.mode=initial_only"
+                    "the snapshot is already complete; nothing is left to do in snapshot.mode=initial_only"
                 );
                 Ok(None)
             }
@@ -97,7 +97,7 @@ impl<'c> Attempt<'c> {
                 advance_slot_to,
             } => {
                 if let Some(to) = advance_slot_to {
-                    warn!(lsn = %to, "advancing the slot to the stored offset, as offset.mismatch.strategy asks");
+                    warn!(lsn = %to, "advancing the slot to the stored offset (offset.mismatch.strategy)");
                     ready.session.advance_slot(slot, to).await?;
                 }
                 let store = ready.store.describe();
@@ -106,7 +106,7 @@ impl<'c> Attempt<'c> {
             }
             Decision::Stop(failure) => Err(failure),
             Decision::Wait { .. } => {
-                Err(Failure::internal("start-up ended while the slot was taken"))
+                Err(Failure::internal("startup ended while the slot was in use"))
             }
         }
     }
@@ -124,8 +124,8 @@ impl<'c> Attempt<'c> {
         if resumes && !report.statements.is_empty() {
             warn!(
                 statements = report.statements.join("; "),
-                "changed the publication although the slot was there: rows that were written while \
-                 it lacked their table are not sent, insert them again if they are needed"
+                "changed the publication of an existing slot: rows that were written while it lacked their \
+                 table are not sent, insert them again if they are needed"
             );
         }
         self.look_at_stop(&mut ready, at).await?;
@@ -184,7 +184,7 @@ impl<'c> Attempt<'c> {
             }
         }
         if connector.snapshot.mode == SnapshotMode::InitialOnly {
-            info!("the snapshot is complete, stopping as snapshot.mode=initial_only asks");
+            info!("the snapshot is complete; stopping (snapshot.mode=initial_only)");
             return Ok(None);
         }
         if slot == SlotFate::PassOver {
@@ -333,8 +333,8 @@ async fn announce(slot: &Slot, at: Lsn, session: &Session) -> Result<(), Failure
     if slot.drop_on_stop {
         warn!(
             slot = slot.name,
-            "slot.drop.on.stop is true: the slot is dropped at every orderly stop, and events \
-             written until the next start are lost"
+            "slot.drop.on.stop is true: the slot is dropped at every clean shutdown, and events written \
+             until the next start are lost"
         );
     }
     Ok(())

@@ -54,7 +54,7 @@ impl<'c> Turn<'c> {
             SlotHolder::SameConnector => {}
             SlotHolder::Unidentified => warn!(slot, %holder, "{UNIDENTIFIED_HOLDER}"),
         }
-        info!(slot, %holder, "waiting as standby while the slot is taken");
+        info!(slot, %holder, "waiting as standby while the slot is in use");
         self.context.monitor.stands_by(true);
         self.context.telemetry.state(State::Standby {
             holder: holder.clone(),
@@ -66,7 +66,7 @@ impl<'c> Turn<'c> {
     /// Nobody streams from the slot, and another instance has the lock of its set-up: no standby,
     /// since nothing flows that one could take over.
     pub(super) fn queue(&mut self) {
-        const BEHIND: &str = "another instance sets up the slot";
+        const BEHIND: &str = "another instance is setting up the slot";
         if self.told.as_deref() == Some(BEHIND) {
             return;
         }

@@ -38,8 +38,8 @@ pub(super) async fn of(
         let names: Vec<String> = holders.iter().map(ToString::to_string).collect();
         let why = match names.is_empty() {
             false => format!("the server waits for the end of {}", names.join(", ")),
-            true => "the server has not come to a point where no transaction is open; for a \
-                     standby, run pg_log_standby_snapshot() on its primary"
+            true => "the server has not reached a consistent point; for a standby, run \
+                     pg_log_standby_snapshot() on its primary"
                 .to_owned(),
         };
         let text = format!("slot {slot:?} is not created yet: {why}");

@@ -200,7 +200,10 @@ impl DeadLetterQueue {
                 .map_err(|full| Failure::poison(format!("{}: {full}", letter.describe())))?;
             self.tell();
             if admitted == Admission::Known {
-                debug!("{}: its dead letter was written before", letter.describe());
+                debug!(
+                    "{}: its dead-letter record already exists",
+                    letter.describe()
+                );
                 return Ok(None);
             }
         }
@@ -306,7 +309,9 @@ impl Order {
                 .map_err(full)?;
         }
         if !waiting.is_idle() {
-            info!("dead letters wait, and later events of their aggregates follow them");
+            info!(
+                "dead-letter records are pending; later events of their aggregates also go to the dead-letter topic"
+            );
         }
         Ok(Self {
             waiting,

@@ -34,9 +34,8 @@ pub(super) async fn follow(
             warn!(
                 before = %format_args!("{}.{}", table.before.0, table.before.1),
                 now = %format_args!("{}.{}", table.now.0, table.now.1),
-                "an outbox table was renamed; its rows are still taken: put the new name into \
-                 table.include.list, or take the table out of the publication if it is no outbox \
-                 any more"
+                "an outbox table was renamed; its rows are still published: put the new name into \
+                 table.include.list, or remove the table from the publication if it is no longer an outbox"
             );
         }
     }

@@ -212,7 +212,7 @@ impl SlotMonitor {
         match slot.active_pid {
             None => session.drop_slot(name).await.map(|()| last),
             pid if pid == our_stream => Err(Failure::retriable(format!(
-                "slot {name:?} is still in use by our own stream"
+                "slot {name:?} is still in use by this connector's stream"
             ))),
             Some(_) => Err(Failure::config(format!(
                 "slot {name:?} is in use by another process"
@@ -326,8 +326,8 @@ fn dropped(name: &str, reason: &str, last: &ServerSample) -> Failure {
         None => format!("the server is at {}", last.wal_position),
     };
     Failure::gap(format!(
-        "dropped slot {name:?} as slot.retained.wal.drop.bytes asks, so that the server does not \
-         run out of disk: {reason}; {missing}; publish every row of the table again with \
+        "dropped slot {name:?} at the limit slot.retained.wal.drop.bytes, so that the server does not run \
+         out of disk: {reason}; {missing}; publish every row of the table again with \
          snapshot.mode=when_needed, or continue without these rows with \"walpost offsets reset\" and \
          snapshot.mode=no_data"
     ))

@@ -106,7 +106,7 @@ impl EventSource for SlotReader<'_> {
                 done = &mut work => return done,
                 () = &mut stopped => {
                     return Err(Failure::retriable(
-                        "asked to stop while waiting for kafka or postgres",
+                        "shutdown requested while waiting for kafka or postgres",
                     ));
                 }
                 () = sleep_until(self.source.status_due()) => self.source.report().await?,

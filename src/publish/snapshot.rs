@@ -64,7 +64,7 @@ async fn read(
         tokio::select! {
             biased;
             () = context.control.stop.cancelled() => {
-                info!("asked to stop during the snapshot, it will be taken again at the next start");
+                info!("shutdown requested during the snapshot; it will be taken again at the next start");
                 return Ok(None);
             }
             () = control.pause_changed() => tell_state(context),
@@ -146,7 +146,7 @@ impl<'c> Views<'c> {
                 rows = view.rows,
                 estimated_rows = view.estimated_rows,
                 rows_per_second = view.rows_per_second as u64,
-                "snapshot under way"
+                "snapshot in progress"
             );
         }
     }

@@ -70,7 +70,7 @@ impl RunningStream<'_> {
             tokio::select! {
                 biased;
                 () = stop.cancelled(), if runs => {
-                    info!("asked to stop");
+                    info!("shutdown requested");
                     self.context.telemetry.state(State::Stopping);
                     stop_by = Some(self.context.stop_by());
                 }
@@ -164,7 +164,7 @@ impl RunningStream<'_> {
         } else if left > 0 {
             warn!(
                 events = left,
-                "stopped before kafka had everything, these events will be redelivered"
+                "stopped before kafka acknowledged all events; the rest will be redelivered"
             );
         }
         self.reader.source.stop().await?;
@@ -173,7 +173,7 @@ impl RunningStream<'_> {
             self.session.drop_slot(slot).await?;
             warn!(
                 slot,
-                "dropped the slot as slot.drop.on.stop asks, rows written from now on are not seen"
+                "dropped the slot (slot.drop.on.stop); rows written from now on are not streamed"
             );
         }
         Ok(())

@@ -257,7 +257,7 @@ async fn attempts(context: &mut Context) -> Result<(), Failure> {
                 class: None,
                 error: None,
             });
-            info!("stopped while waiting to start again");
+            info!("stopped while waiting to retry");
             return Ok(());
         }
     }
@@ -313,7 +313,7 @@ fn stop_behind_the_rest(context: &mut Context, failure: &Failure) -> Step {
     let Some(until) = context.received.take() else {
         return Step::GiveUp;
     };
-    info!("an event stops the connector; delivering what is before it first");
+    info!("an event stops the connector; delivering the earlier events first");
     context.apart = Some(Apart { event, until });
     Step::Again
 }
@@ -336,7 +336,7 @@ fn refuse(context: &mut Context, refused: Refused, failure: &Failure) -> Step {
     match letters {
         Some(_) => info!(error = %failure, "kafka rejects an event, rereading to dead-letter it"),
         None => {
-            error!(error = %failure, "kafka rejects an event, skipping it as errors.tolerance=all asks");
+            error!(error = %failure, "kafka rejects an event, skipping it (errors.tolerance=all)");
             context.telemetry.dropped("poison", 1);
         }
     }

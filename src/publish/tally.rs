@@ -114,12 +114,12 @@ impl Complaints {
         for notice in &notices.kept {
             let text = match notice.what {
                 Replaced::Value => {
-                    "a value has no form in its column's Connect schema and is published as null, \
+                    "a value cannot be converted to its column's Connect schema and is published as null, \
                      see event.converting.failure.handling.mode"
                 }
                 Replaced::Time => {
-                    "an event's timestamp is out of range, record.timestamp decides \
-                     instead, see event.timestamp.strict"
+                    "an event's timestamp is out of range, record.timestamp applies instead, see \
+                     event.timestamp.strict"
                 }
             };
             let column = (

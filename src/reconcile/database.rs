@@ -120,7 +120,7 @@ impl ComparedDatabase {
 
 /// A standby may lack what the primary has committed, and so show differences that there are none.
 async fn refuse_standby(session: &Session) -> Result<(), Failure> {
-    let attempt = "ask the server for its role";
+    let attempt = "query the server's role";
     let row = session.row(attempt, "SELECT pg_is_in_recovery()").await?;
     match row.get(0) {
         Some("t") => Err(Failure::config(format!(
@@ -133,7 +133,7 @@ async fn refuse_standby(session: &Session) -> Result<(), Failure> {
 
 /// The order of the keys' bytes in UTF-8, in which they arrive.
 async fn key_order(session: &Session) -> Result<&'static str, Failure> {
-    let attempt = "ask for the database's encoding";
+    let attempt = "read the database's encoding";
     let row = session.row(attempt, "SHOW server_encoding").await?;
     Ok(match row.get(0) {
         Some("UTF8") => "key COLLATE \"C\"",

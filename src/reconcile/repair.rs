@@ -104,7 +104,7 @@ impl RepairStatement {
     ) -> Result<Self, Failure> {
         let Some((database, Some(statement))) = configured else {
             return Err(Failure::config(format!(
-                "repair what differs: {property} is not set"
+                "repair differences: {property} is not set"
             )));
         };
         let session = Session::connect(database, "reconcile").await?;

@@ -81,7 +81,7 @@ impl RunReport {
             "SELECT clock_timestamp(), {since}, {}",
             ago(reconciliation.keep)
         );
-        let row = session.row("ask the server for the time", &sql).await?;
+        let row = session.row("read the server's time", &sql).await?;
         let text = |index| row.get(index).unwrap_or_default().to_owned();
         Ok(Self {
             started: text(0),
@@ -204,9 +204,7 @@ async fn lock(session: &Session, name: &str, patient: bool) -> Result<(), Failur
     );
     let began = Instant::now();
     loop {
-        let row = session
-            .row("take the lock of the reconciliation", &sql)
-            .await?;
+        let row = session.row("acquire the reconciliation lock", &sql).await?;
         if row.get(0) == Some("t") {
             return Ok(());
         }

@@ -204,7 +204,7 @@ impl ReadModel {
             self.db.commit().await?;
             self.db.begin(async {}).await?;
             if crate::sabotage::interrupts() {
-                return Err(Failure::retriable("the connection ended in between").into());
+                return Err(Failure::retriable("the connection was lost").into());
             }
         }
         let due = due(&rows, events)?;

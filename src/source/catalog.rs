@@ -21,7 +21,7 @@ impl Session {
     /// A query fails.
     pub async fn facts(&self, relation: &Relation) -> Result<TableFacts, Failure> {
         let attempt = format!(
-            "read the catalog about {}.{}",
+            "read the catalog for {}.{}",
             relation.schema, relation.table
         );
         let types = self.types(&attempt, relation).await?;
@@ -101,7 +101,7 @@ impl Session {
         publication: &str,
     ) -> Result<Vec<Ancestor>, Failure> {
         let attempt = format!(
-            "look up what {}.{} is a partition of",
+            "look up the parent table of {}.{}",
             relation.schema, relation.table
         );
         let sql = ANCESTORS.replace("$1", &relation.oid.to_string());
@@ -136,8 +136,8 @@ impl Session {
             tracing::info!(
                 schema = relation.schema,
                 table = relation.table,
-                "rows of a table that was dropped or detached since are taken as those of the \
-                 partitioned table with the same columns"
+                "rows of a dropped or detached table are attributed to the partitioned table with the same \
+                 columns"
             );
         }
         found.extend(namesakes(relation, roots));

@@ -44,7 +44,7 @@ impl Session {
         let session = self.clone();
         let beats = tokio::spawn(async move {
             // Whoever uses the session next is told why it ended.
-            while session.run("keep the session awake", "").await.is_ok() {
+            while session.run("keep the session alive", "").await.is_ok() {
                 sleep(BEAT).await;
             }
         });

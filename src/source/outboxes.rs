@@ -116,7 +116,7 @@ impl Session {
         let mut tables = self.tables_with_columns(&condition).await?;
         let Some((schema, name, columns)) = tables.pop() else {
             return Err(Failure::config(format!(
-                "this database has no table {wanted}; give its schema, too, and mind the case"
+                "this database has no table {wanted}; use schema.table, which is case-sensitive"
             )));
         };
         match OutboxColumns::find(&columns) {
@@ -138,7 +138,7 @@ impl Session {
         &self,
         condition: &str,
     ) -> Result<Vec<(String, String, Vec<String>)>, Failure> {
-        const ATTEMPT: &str = "look for tables like an outbox";
+        const ATTEMPT: &str = "look for outbox tables";
         let sql = format!("{TABLES} AND {condition} GROUP BY 1, 2 ORDER BY 1, 2");
         let rows = self.rows(ATTEMPT, &sql).await?;
         let table = |row: &tokio_postgres::SimpleQueryRow| {

@@ -61,7 +61,7 @@ impl Session {
 
     /// Every table that could be published.
     pub(super) async fn all_tables(&self) -> Result<Vec<CatalogTable>, Failure> {
-        const ATTEMPT: &str = "list the tables that table.include.list takes";
+        const ATTEMPT: &str = "list the tables that match table.include.list";
         let rows = self.rows(ATTEMPT, TABLES).await?;
         rows.iter()
             .map(|row| {

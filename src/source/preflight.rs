@@ -160,7 +160,7 @@ impl<'a> Check<'a> {
         let (names, tables) = self.tables().await?;
         for table in &self.connector.tables.renamed {
             self.notes.push(format!(
-                "{}.{} is now {}.{}; its rows are taken, put the new name into table.include.list",
+                "{}.{} is now {}.{}; its rows are still published; put the new name into table.include.list",
                 table.before.0, table.before.1, table.now.0, table.now.1
             ));
         }
@@ -303,8 +303,8 @@ impl<'a> Check<'a> {
             .collect();
         let text = ours.first().map(|first| {
             format!(
-                "table.include.list takes what is unlogged ({}): such rows are not in the WAL and \
-                 never arrive; run: ALTER TABLE {first} SET LOGGED",
+                "table.include.list matches unlogged tables ({}): such rows are not in the WAL and never \
+                 arrive; run: ALTER TABLE {first} SET LOGGED",
                 ours.join(", ")
             )
         });
@@ -316,7 +316,7 @@ impl<'a> Check<'a> {
         let found = self.session.outbox_tables().await?;
         let found: Vec<String> = found.iter().take(20).map(OutboxTable::label).collect();
         let hint = if found.is_empty() {
-            "no table of it has the columns of an outbox".to_owned()
+            "none of its tables has the columns of an outbox".to_owned()
         } else {
             format!("these look like an outbox: {}", found.join(", "))
         };
@@ -343,7 +343,7 @@ impl<'a> Check<'a> {
         let user = identifier(&self.connector.database.user);
         for table in tables.iter().filter(|table| !table.may_select) {
             self.problem(format!(
-                "the snapshot may not read {}; run: GRANT USAGE ON SCHEMA {} TO {user}; \
+                "permission denied: the snapshot cannot read {}; run: GRANT USAGE ON SCHEMA {} TO {user}; \
                  GRANT SELECT ON {} TO {user} (or set snapshot.mode=no_data)",
                 table.label(),
                 identifier(&table.schema),
@@ -390,7 +390,7 @@ impl<'a> Check<'a> {
             });
             if let Some(problem) = problem {
                 let text = format!(
-                    "{property} wants column \"{wanted}\" of {}, but {problem}",
+                    "{property} requires column \"{wanted}\" of {}, but {problem}",
                     table.label()
                 );
                 match column {

@@ -200,7 +200,7 @@ impl Replication {
             return Ok(());
         }
         Err(Failure::retriable(format!(
-            "{ATTEMPT}: it is system {}, timeline {}, but the session beside it is with system {}, \
+            "{ATTEMPT}: it is system {}, timeline {}, but the SQL session is connected to system {}, \
              timeline {}; name the servers themselves in database.hostname",
             system_id.unwrap_or_default(),
             timeline.unwrap_or_default(),
@@ -302,7 +302,7 @@ fn past_timelines(history: &str) -> Vec<(u32, Lsn)> {
 }
 
 fn created(attempt: &str, rows: Vec<TextRow>) -> Result<CreatedSlot, Failure> {
-    let missing = || Failure::internal(format!("{attempt}: the server's answer is incomplete"));
+    let missing = || Failure::internal(format!("{attempt}: the server's response is incomplete"));
     let consistent_point = first(&rows, 1)
         .and_then(|text| text.parse().ok())
         .ok_or_else(missing)?;

@@ -128,7 +128,7 @@ impl Session {
     /// # Errors
     /// The query fails.
     pub async fn slot_creation_waits_for(&self, slot: &str) -> Result<Vec<Holder>, Failure> {
-        const ATTEMPT: &str = "look for what the creation of the slot waits for";
+        const ATTEMPT: &str = "find the transaction that blocks slot creation";
         let sql = format!(
             "SELECT DISTINCT h.pid, a.usename, \
              extract(epoch FROM clock_timestamp() - a.xact_start)::bigint \
@@ -184,7 +184,7 @@ impl Session {
             "SELECT pg_try_advisory_lock(hashtext('walpost dead letters'), hashtext({}))",
             literal(connector)
         );
-        let row = self.row("take the lock of a replay", &sql).await?;
+        let row = self.row("acquire the replay lock", &sql).await?;
         Ok(row.get(0) == Some("t"))
     }
 

@@ -270,7 +270,10 @@ impl Source {
         let drained = tokio::time::timeout(STOP_TIMEOUT, self.drain()).await;
         if !matches!(drained, Ok(Ok(()))) {
             // Everything that matters was said; the server frees the slot when the line ends.
-            tracing::debug!("{}: the server did not end it politely", self.attempt);
+            tracing::debug!(
+                "{}: the server did not close the stream cleanly",
+                self.attempt
+            );
         }
         self.connection.terminate().await;
         Ok(())

@@ -124,7 +124,7 @@ impl Session {
         &self,
         (schema, table): &TableName,
     ) -> Result<Option<TableState>, Failure> {
-        let attempt = format!("read the catalog about {schema}.{table}");
+        let attempt = format!("read the catalog for {schema}.{table}");
         let sql = format!(
             "{TABLE} n.nspname = {} AND c.relname = {}",
             literal(schema),
@@ -143,7 +143,7 @@ impl Session {
             "SELECT to_jsonb(t)::text FROM pg_publication_tables t WHERE pubname = {}",
             literal(publication)
         );
-        self.json("read what the publication holds", &sql).await
+        self.json("list the publication's tables", &sql).await
     }
 
     /// Whether the publication holds all tables of the schema.
@@ -158,7 +158,7 @@ impl Session {
             literal(publication),
             literal(schema)
         );
-        let rows = self.rows("read what the publication holds", &sql).await?;
+        let rows = self.rows("list the publication's tables", &sql).await?;
         Ok(!rows.is_empty())
     }
 

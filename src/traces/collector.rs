@@ -32,7 +32,7 @@ impl Collector {
             .build()
             // The library quotes the address, which may hold a password.
             .map_err(|_| {
-                "the address of the collector is no URL like http://collector:4318; see \
+                "the collector's address is not a URL like http://collector:4318; see \
                  OTEL_EXPORTER_OTLP_ENDPOINT and OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"
             })?;
         Ok(Self {
@@ -61,7 +61,7 @@ impl Connection {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| format!("start the runtime for them: {error}"))?;
+            .map_err(|error| format!("start the exporter's runtime: {error}"))?;
         Ok(Self {
             client: HttpClient::new(options(environment)?)
                 .map_err(|failure| failure.to_string())?,

@@ -58,7 +58,7 @@ pub fn start() {
             // The process starts once.
             let _ = EXPORT.set(export);
         }
-        Err(problem) => warn!("traces stay off: {problem}"),
+        Err(problem) => warn!("tracing is disabled: {problem}"),
     }
 }
 
@@ -111,9 +111,8 @@ impl Environment<'_> {
             .is_some_and(|name| name == "grpc")
         {
             return Err("spans are sent over HTTP, not gRPC; set \
-                 OTEL_EXPORTER_OTLP_TRACES_PROTOCOL=http/protobuf, and \
-                 OTEL_EXPORTER_OTLP_TRACES_ENDPOINT to where the collector takes that, usually \
-                 http://<collector>:4318/v1/traces"
+                 OTEL_EXPORTER_OTLP_TRACES_PROTOCOL=http/protobuf, and OTEL_EXPORTER_OTLP_TRACES_ENDPOINT to \
+                 the collector's HTTP endpoint, usually http://<collector>:4318/v1/traces"
                 .to_owned());
         }
         Ok(true)

@@ -130,11 +130,10 @@ impl SpanExporter for Counting {
         spans.waiting.fetch_sub(number, Ordering::Relaxed);
         match (arrived, spans.stuck.swap(!arrived, Ordering::Relaxed)) {
             (false, false) => warn!(
-                "{}; events are delivered all the same, and spans are dropped until the collector \
-                 takes them",
+                "{}; events are still delivered, and spans are dropped until the collector accepts them",
                 self.collector.trouble()
             ),
-            (true, true) => info!(dropped, "the collector takes spans again"),
+            (true, true) => info!(dropped, "the collector accepts spans again"),
             _ => {}
         }
         // The library would say it again for each batch.

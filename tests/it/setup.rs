@@ -58,7 +58,7 @@ fn a_host_that_vanishes_while_it_sets_up_the_slot_is_replaced() {
     let mut second = Walpost::start(&scene.worker(), &[&scene.connector()])
         .allowing("snapshot")
         .allowing("slot");
-    let behind = "another instance sets up the slot";
+    let behind = "another instance is setting up the slot";
     second.wait_log(behind);
     let health = second.get("/health/ready");
     assert!(

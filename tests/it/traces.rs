@@ -213,7 +213,7 @@ fn a_collector_that_is_away_holds_up_no_event_and_is_said_once() {
             ("OTEL_BSP_MAX_QUEUE_SIZE", "50"),
         ],
     );
-    let away = "spans are dropped until the collector takes them";
+    let away = "spans are dropped until the collector accepts them";
     walpost.allow(away);
     let many = format!(
         "insert into outbox (aggregatetype, aggregateid, payload, traceparent)
@@ -240,6 +240,6 @@ fn a_collector_that_is_away_holds_up_no_event_and_is_said_once() {
     let collector = Collector::start(port, None);
     scene.sql(&event("ON_LOAN", &format!("'{REQUEST}'")));
     assert_eq!(collector.at_least(1)[0].parent(), REQUEST);
-    walpost.wait_log("takes spans again");
+    walpost.wait_log("accepts spans again");
     walpost.stop();
 }

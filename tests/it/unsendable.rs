@@ -26,7 +26,7 @@ fn what_the_server_cannot_send_is_named_with_the_command_that_goes_on() {
              select 'order', 'k', p from (values {payloads}) v (p)"
         ));
     }
-    walpost.expect_exit(2, &["public.outbox", "no UTF-8"]);
+    walpost.expect_exit(2, &["public.outbox", "invalid UTF-8"]);
     let complaints = walpost.complaints().join("\n");
     let (_, command) = complaints.split_once("walpost offsets set FILE ").unwrap();
     let files = write_files(&scene.worker(), &[&scene.connector()]);

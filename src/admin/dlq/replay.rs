@@ -111,8 +111,8 @@ impl<'c> Replay<'c> {
         }
         if stays > 0 {
             return Err(Failure::retriable(format!(
-                "{text}, but the running connector has not released {stays} of their aggregates within \
-                 {} s; it keeps the order, replay again",
+                "{text}, but the running connector has not released {stays} of their aggregates within {} s; \
+                 order is preserved, so replay again",
                 ANSWER.as_secs()
             )));
         }
@@ -122,8 +122,8 @@ impl<'c> Replay<'c> {
                 "{} behind an earlier one of the same aggregate: replay the aggregate with \
                  --aggregate, or discard the earlier record",
                 match left {
-                    1 => "the dead letter waits".to_owned(),
-                    left => format!("{left} dead letters wait"),
+                    1 => "the dead-letter record is blocked".to_owned(),
+                    left => format!("{left} dead-letter records are blocked"),
                 }
             ))),
             (count, blocked) => Ok(Settled::Replayed { count, blocked }),

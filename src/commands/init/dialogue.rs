@@ -58,9 +58,8 @@ impl Dialogue {
             return Ok(None);
         }
         let stdin = io::stdin();
-        let attempt = |error: rustix::io::Errno| {
-            Failure::internal("keep the terminal from showing a password").caused_by(error)
-        };
+        let attempt =
+            |error: rustix::io::Errno| Failure::internal("disable terminal echo").caused_by(error);
         let before = tcgetattr(&stdin).map_err(attempt)?;
         let mut silent = before.clone();
         silent.local_modes.remove(LocalModes::ECHO);

@@ -152,7 +152,9 @@ impl Plan {
             let verifier = literal(&scram_sha_256(password.as_bytes()));
             sql.push_str(&format!("ALTER ROLE {role} PASSWORD {verifier};"));
         }
-        session.run("install what the database lacks", &sql).await
+        session
+            .run("install the missing database objects", &sql)
+            .await
     }
 }
 

@@ -279,8 +279,8 @@ async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 
             && failure.class() == Class::Retriable
         {
             dialogue.tell(format!(
-                "Kafka cannot be reached from here ({failure}); the file is written all the same, and \
-                 `run` waits for it"
+                "Kafka cannot be reached from here ({failure}); the file is written anyway, and `run` waits \
+                 for it"
             ));
             kafka = late();
         }

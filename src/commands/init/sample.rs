@@ -77,7 +77,7 @@ fn script(place: &Place, login: &Login, table: &OutboxTable) -> String {
     format!(
         r#"#!/bin/sh
 # Places an order as your application would: its event is a row of the outbox, written in the transaction of
-# the change that it tells of. Then waits until the read model has it. Needs psql.
+# the change that it describes. Then waits until the read model has it. Needs psql.
 set -eu
 {password}shop() {{ psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 {url} "$@"; }}
 
@@ -97,7 +97,7 @@ for second in $(seq 60); do
     fi
     sleep 1
 done
-echo "it did not arrive within a minute: does walpost run?" >&2
+echo "it did not arrive within a minute: is walpost running?" >&2
 exit 1
 "#,
         url = quoted(&address(&login.database, Some(&login.database.user))),

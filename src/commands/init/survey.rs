@@ -181,7 +181,7 @@ async fn slots(session: &Session) -> Result<Vec<String>, Failure> {
 fn which(slots: &[String], dialogue: &mut Dialogue) -> Result<Option<String>, Failure> {
     let question = "Which slot is this outbox read from";
     let mut options = slots.to_vec();
-    options.push("none of these: make a new one".to_owned());
+    options.push("none of these: create a new one".to_owned());
     match dialogue.choose(question, &options)? {
         Some(index) => Ok(slots.get(index).cloned()),
         None => Err(Failure::config(format!(
@@ -195,7 +195,7 @@ fn which(slots: &[String], dialogue: &mut Dialogue) -> Result<Option<String>, Fa
 /// `name`, or else the first of `name_2`, `name_3`, … that the catalog does not have.
 async fn free(session: &Session, name: &str, catalog: &str) -> Result<String, Failure> {
     let sql = format!("SELECT {catalog}");
-    let rows = session.rows("look for a name that is free", &sql).await?;
+    let rows = session.rows("find an unused name", &sql).await?;
     let taken: Vec<&str> = rows.iter().filter_map(|row| row.get(0)).collect();
     let others = (2..).map(|number| format!("{name}_{number}"));
     let mut names = std::iter::once(name.to_owned()).chain(others);

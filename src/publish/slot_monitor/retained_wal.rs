@@ -162,7 +162,7 @@ impl RetainedWal {
         let waited = now.duration_since(above.since);
         (waited >= self.limits.drop_after).then(|| {
             format!(
-                "{}, and had not come down for {} s",
+                "{}, and had not decreased for {} s",
                 beyond(retained, "slot.retained.wal.drop.bytes", limit),
                 waited.as_secs()
             )

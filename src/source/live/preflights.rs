@@ -54,7 +54,7 @@ async fn a_publication_that_could_never_deliver_is_refused_with_its_remedy() {
         ),
         (
             "CREATE PUBLICATION p FOR TABLE outbox (id, aggregatetype, aggregateid)",
-            "wants column \"payload\" of public.outbox, but the publication's column list",
+            "requires column \"payload\" of public.outbox, but the publication's column list",
         ),
     ] {
         sql.execute("DROP PUBLICATION IF EXISTS p").await.unwrap();

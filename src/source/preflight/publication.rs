@@ -133,9 +133,8 @@ impl Check<'_> {
         let passed_over = leaves.iter().filter(|leaf| !takes(leaf)).count();
         if passed_over > 0 {
             self.notes.push(format!(
-                "rows of {passed_over} partitions of {} are skipped, since the publication \
-                 sends them under names that table.include.list does not take and \
-                 include.partitions is false",
+                "rows of {passed_over} partitions of {} are skipped, since the publication sends them under \
+                 names that table.include.list does not match and include.partitions is false",
                 table.label()
             ));
         }

@@ -155,8 +155,8 @@ impl Source {
                 Failure::internal(format!("{} at {at}", self.attempt)).caused_by(error)
             }
             ParseError::Unasked(..) | ParseError::Unknown(_) => Failure::config(format!(
-                "{}; if something between the server and walpost sends this, name the server itself \
-                 in database.hostname; if the server is newer than walpost, look for a newer walpost",
+                "{}; if a proxy sends this, name the server itself in database.hostname; if the server is \
+                 newer than walpost, upgrade walpost",
                 self.way_past()
             ))
             .caused_by(error),
@@ -272,8 +272,8 @@ impl Source {
         match self.relations.describe(relation, ancestors.as_deref()) {
             Described::Ours(relation) => Ok(Handled::Event(EventParts::Relation(relation))),
             Described::Foreign if self.foreign == Foreign::Stop => Err(Failure::config(format!(
-                "table.include.list names no table that exists, and rows of {name} come next; name \
-                 it there if they are events, else take it out of the publication"
+                "table.include.list names no table that exists, and rows of {name} come next; name it there \
+                 if they are events, otherwise remove it from the publication"
             ))),
             Described::Foreign => Ok(Handled::Nothing),
             Described::AskCatalog(relation) => {
