@@ -58,7 +58,7 @@ BEGIN
         RETURN;
     END IF;
     IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'resend') THEN
-        RAISE EXCEPTION 'outbox is of an earlier version; run outbox.sql again first';
+        RAISE EXCEPTION 'table outbox is outdated; run outbox.sql again first';
     END IF;
     IF to_regclass(home || '.' || name) IS NULL THEN
         LOCK outbox IN SHARE UPDATE EXCLUSIVE MODE;
@@ -127,7 +127,7 @@ BEGIN
         SELECT FROM pg_attribute
         WHERE attrelid = TG_RELID AND attname = TG_ARGV[1] AND attgenerated = 'v'
     ) THEN
-        RAISE EXCEPTION 'argument 2 of outbox_expect, column "%" of "%", is generated when it is read, which a trigger does not see',
+        RAISE EXCEPTION 'argument 2 of outbox_expect, column "%" of "%", is a virtual generated column, which a trigger cannot read',
                 TG_ARGV[1], TG_TABLE_NAME
             USING ERRCODE = 'invalid_parameter_value', HINT = 'Make it STORED.';
     END IF;

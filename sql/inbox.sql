@@ -32,7 +32,7 @@ CREATE TABLE IF NOT EXISTS inbox (
     PRIMARY KEY (consumer, event_id)
 );
 
-COMMENT ON TABLE inbox IS 'Events that took effect, or came too late to.';
+COMMENT ON TABLE inbox IS 'Events that were applied, or skipped as outdated.';
 
 -- Both statements would lock the table even with IF NOT EXISTS, and so block consumers behind a long
 -- transaction. If the lock times out, run this file again.
@@ -108,8 +108,8 @@ BEGIN
     SELECT digest INTO known FROM inbox WHERE consumer = me AND event_id = id;
     IF NOT FOUND THEN
         -- Cleaned up in this very moment, or out of sight behind a policy.
-        RAISE EXCEPTION 'event "%" is in the inbox but cannot be seen there', id
-            USING ERRCODE = 'serialization_failure', HINT = 'Repeat the transaction.';
+        RAISE EXCEPTION 'event "%" is in the inbox but not visible to this transaction', id
+            USING ERRCODE = 'serialization_failure', HINT = 'Retry the transaction.';
     ELSIF known IS DISTINCT FROM its_digest THEN
         RAISE EXCEPTION 'event "%" is known to consumer "%" with other content', id, me
             USING ERRCODE = 'WP001';
@@ -190,7 +190,7 @@ BEGIN
     IF me IS NULL OR id IS NULL AND (key IS NULL OR content IS NOT NULL OR its IS NOT NULL) THEN
         RAISE EXCEPTION 'consumer and event_id must not be null'
             USING ERRCODE = 'invalid_parameter_value',
-                  HINT = 'To ask for what is due, give the aggregate and nothing else.';
+                  HINT = 'To fetch the events that are due, pass only consumer and aggregate.';
     ELSIF its < 1 OR its IS NOT NULL AND key IS NULL THEN
         RAISE EXCEPTION 'version must be at least 1 and come with its aggregate'
             USING ERRCODE = 'invalid_parameter_value';

@@ -42,7 +42,7 @@ BEGIN
             USING ERRCODE = 'invalid_parameter_value';
     END IF;
     IF id IS NULL THEN
-        RAISE EXCEPTION 'id must not be null: consumers recognise a repetition by it'
+        RAISE EXCEPTION 'id must not be null: consumers use it to detect duplicates'
             USING ERRCODE = 'invalid_parameter_value';
     END IF;
     IF prefix IS NULL OR prefix = '' THEN

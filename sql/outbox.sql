@@ -56,7 +56,7 @@ BEGIN
 END
 $$;
 
-COMMENT ON TABLE outbox IS 'Events on their way to Kafka. Insert only; see cleanup.sql.';
+COMMENT ON TABLE outbox IS 'Events to publish to Kafka. Insert only; see cleanup.sql.';
 
 -- Indexes: none but the primary key. walpost reads the write-ahead log, never this table (the
 -- initial snapshot reads all of it once), so an index would only slow your inserts down. The index

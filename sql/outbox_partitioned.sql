@@ -36,7 +36,7 @@ BEGIN
 END
 $$;
 
-COMMENT ON TABLE outbox IS 'Events on their way to Kafka. Insert only; see cleanup.sql.';
+COMMENT ON TABLE outbox IS 'Events to publish to Kafka. Insert only; see cleanup.sql.';
 
 -- Catches what no other partition takes, so that a late job never makes an insert fail.
 CREATE TABLE IF NOT EXISTS outbox_default PARTITION OF outbox DEFAULT;

@@ -66,10 +66,10 @@ fn main() {
         reports.sink.stop();
         cleanup::finish();
         println!(
-            "\nstopped, nothing left running; all of it took {}",
+            "\nstopped, nothing left running; total time {}",
             seconds(begun)
         );
-        println!("`KEEP=1 make demo` leaves everything up to look at");
+        println!("`KEEP=1 make demo` leaves everything running");
     }
 }
 
@@ -150,22 +150,22 @@ fn backlog(shop: &mut Shop, mut walpost: Walpost) -> Walpost {
     let time = walpost.started().elapsed();
     let rate = f64::from(STOCK) / time.as_secs_f64();
     println!(
-        "  delivered in {:.2} s, {} events a second, start included",
+        "  delivered in {:.2} s, {} events per second, start included",
         time.as_secs_f64(),
         thousands(rate as usize)
     );
     let records = consumer::read(&shop.bootstrap(), &[BACKLOG]).len();
     assert_eq!(
         records, STOCK as usize,
-        "a clean restart neither loses nor repeats"
+        "a clean restart neither loses nor duplicates events"
     );
     println!(
-        "  {} records in Kafka: each event once, none repeated by the clean restart",
+        "  {} records in Kafka: each event once, no duplicates from the clean restart",
         thousands(records)
     );
     let lag =
         |walpost: &mut Walpost, name: &str| walpost.metrics().get(name, &[("stage", "confirmed")]);
-    wait::until("the slot is told", wait::SOON, || {
+    wait::until("the slot is confirmed", wait::SOON, || {
         lag(&mut walpost, "walpost_lag_bytes").is_some_and(|bytes| bytes < 100_000.0)
     });
     println!(

@@ -70,7 +70,7 @@ impl fmt::Display for Proof {
         )?;
         writeln!(
             f,
-            "  repeated after the SIGKILL {}   with the same id header, which tells a consumer",
+            "  duplicates after SIGKILL   {}   consumers detect them by the id header",
             row(self.repeated)
         )?;
         write!(

@@ -49,7 +49,7 @@ impl Reports {
             .metrics()
             .sum("walpost_duplicate_events_total", &[]);
         println!(
-            "  {} orders there after {}; {} that came twice took effect once",
+            "  {} orders there after {}; {} duplicates skipped",
             thousands(shop.orders() as usize),
             seconds(started),
             thousands(repeated as usize)
@@ -59,9 +59,11 @@ impl Reports {
 
     fn wait_for(&mut self, orders: i64) {
         let count = "select count(*) from order_view";
-        wait::until("the read model has all", Duration::from_secs(120), || {
-            self.client.query_one(count, &[]).unwrap().get::<_, i64>(0) == orders
-        });
+        wait::until(
+            "the read model has all orders",
+            Duration::from_secs(120),
+            || self.client.query_one(count, &[]).unwrap().get::<_, i64>(0) == orders,
+        );
     }
 
     /// Does damage at both ends, and has it found and repaired.

@@ -222,7 +222,7 @@ impl Shop {
             self.postgres.socket_folder().display(),
             self.postgres.port(),
         );
-        println!("\nleft running; look at it:");
+        println!("\nleft running; to inspect it:");
         println!(
             "  psql -h {socket} -p {port} -U postgres {DATABASE}     also {}",
             reports::DATABASE

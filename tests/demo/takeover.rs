@@ -144,7 +144,7 @@ pub(crate) fn run(connectors: usize) {
     }
     java.stop();
     println!(
-        "  {} events over two changes of hands: none missing, each key in order",
+        "  {} events over takeover and rollback: none missing, each key in order",
         thousands(events)
     );
     for ((before, now), count) in repeated {
@@ -157,12 +157,12 @@ pub(crate) fn run(connectors: usize) {
         |what: &str, java: String, walpost: String| println!("  {what:<22}{java:>13}{walpost:>13}");
     line("start to all running", secs(theirs.start), secs(ours.start));
     line(
-        "events a second",
+        "events per second",
         format!("{:.0}", theirs.events),
         format!("{:.0}", ours.events),
     );
     line(
-        "processor cores",
+        "CPU cores",
         format!("{:.3}", theirs.cores),
         format!("{:.3}", ours.cores),
     );
@@ -264,7 +264,7 @@ impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "  all running {} after its start; then {:.0} events a second with {:.3} cores and {}",
+            "  all running {} after its start; then {:.0} events per second with {:.3} cores and {}",
             secs(self.start),
             self.events,
             self.cores,

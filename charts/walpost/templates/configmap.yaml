@@ -16,7 +16,7 @@
 {{- range $config := concat (list $worker) (values $connectors) }}
 {{- $stop := index $config "task.shutdown.graceful.timeout.ms" | default 10000 | int64 }}
 {{- if le (mul $.Values.terminationGracePeriodSeconds 1000) $stop }}
-{{- fail (printf "terminationGracePeriodSeconds: %v s end a stop that may take %d ms (task.shutdown.graceful.timeout.ms): make it longer" $.Values.terminationGracePeriodSeconds $stop) }}
+{{- fail (printf "terminationGracePeriodSeconds: %v s is too short for a shutdown that may take %d ms (task.shutdown.graceful.timeout.ms); raise it" $.Values.terminationGracePeriodSeconds $stop) }}
 {{- end }}
 {{- end -}}
 apiVersion: v1
