@@ -245,7 +245,7 @@ fn refuse_reordering(
                 &setting.origin,
                 &setting.name,
                 format!(
-                    "{:?} is rejected: {harm}; remove it, or accept that with \
+                    "{:?} is rejected: {harm}; remove it, or have it ignored with \
                      allow.reordering=true",
                     setting.written
                 ),

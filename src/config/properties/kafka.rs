@@ -19,9 +19,9 @@ pub(in super::super) static KAFKA: Family = Family {
     properties: &[
         works("bootstrap.servers", Kind::List, "", "Brokers of the producer; the worker's when absent."),
         works("client.id", Kind::Text, "", "Name in the broker's logs and quotas; `connector-producer-<name>-0` when absent."),
-        works("acks", Kind::Choice(&["all", "-1", "0", "1"]), "all", "Acknowledgements; anything but `all` needs `allow.reordering=true`."),
-        works("enable.idempotence", Kind::Flag, "true", "Idempotence; `false` needs `allow.reordering=true`."),
-        works("max.in.flight.requests.per.connection", Kind::Number(1, 1_000_000), "5", "Maximum unacknowledged requests per broker connection. More than 5 requires `allow.reordering=true`."),
+        works("acks", Kind::Choice(&["all", "-1", "0", "1"]), "all", "Acknowledgements; anything but `all` is rejected, or ignored with `allow.reordering=true`."),
+        works("enable.idempotence", Kind::Flag, "true", "Idempotence; `false` is rejected, or ignored with `allow.reordering=true`."),
+        works("max.in.flight.requests.per.connection", Kind::Number(1, 1_000_000), "5", "Maximum unacknowledged requests per broker connection. More than 5 is rejected, or capped with `allow.reordering=true`."),
         works("pool.max.clients", Kind::Number(1, 32), "8", "Maximum Kafka clients of a source connector, each with its own broker connections. Clients are added while many partitions are busy. Exactly-once delivery uses one. Specific to walpost."),
         no_effect("retries", Kind::Number(0, i32::MAX as i64), "2147483647", "Maximum send retries.", "a record is retried until it is delivered or rejected"),
         works("retry.backoff.ms", Kind::Millis(1), "100", "Initial retry backoff."),

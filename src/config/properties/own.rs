@@ -105,7 +105,7 @@ pub(in super::super) static OWN: Family = Family {
             "allow.reordering",
             Kind::Flag,
             "false",
-            "Allow producer settings that can reorder or lose events: `acks` below `all`, no \
+            "Ignore, instead of rejecting, producer settings that can reorder or lose events: `acks` below `all`, no \
              idempotence, more than five requests in flight.",
         ),
         works(
