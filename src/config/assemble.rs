@@ -9,7 +9,7 @@ use super::problem::{Findings, Notice, Problem};
 use super::settings::Settings;
 use super::unknown::Unknown;
 use super::validated::{Connector, Worker};
-use super::{check, differences, pitfalls, reconcile, sink, source, worker};
+use super::{check, differences, pitfalls, precedence, reconcile, sink, source, worker};
 
 /// From resolved settings to worker and connectors. `layers` are the worker's, the weakest first.
 pub(super) fn assemble(
@@ -39,6 +39,7 @@ pub(super) fn assemble(
     for settings in connectors {
         let unknown = Unknown::of(&[settings, &worker_settings], is_debezium(settings));
         check::connector(settings, unknown, &mut findings);
+        precedence::warn_of_overrides(settings, &worker_settings, &mut findings);
         differences::tell(settings, &worker_settings, &mut findings);
     }
     for setting in connectors.iter().flat_map(Settings::iter) {

@@ -18,7 +18,7 @@ use super::secret::Secret;
 use super::settings::{Setting, Settings};
 use super::validated::{Connector, Worker};
 use super::written::{Properties, is_secret};
-use super::{files, legacy};
+use super::{files, legacy, precedence};
 
 /// Everything one process runs: the worker's settings and one or more connectors.
 #[derive(Debug, Clone)]
@@ -128,6 +128,7 @@ impl Definition {
                 connectors.push((origin, pairs));
             }
         }
+        precedence::drop_leftover_offset_file(&mut worker, &mut connectors, findings);
         let clustered = connectors.is_empty();
         if clustered {
             worker.insert(0, as_connect(&worker));

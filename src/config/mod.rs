@@ -24,6 +24,7 @@ mod legacy;
 mod pitfalls;
 mod placeholder;
 mod plugins;
+mod precedence;
 mod problem;
 pub mod properties;
 mod reconcile;

@@ -6,27 +6,27 @@ use walpost::config::{self, LoadRequest, SourceConnector, TransformKind};
 use crate::support::command::{Finished, run, run_with};
 use crate::support::{Scene, Walpost, cleanup, postgres};
 
-const STRIMZI: &str = include_str!("../../connector-configs/strimzi.yaml");
-const EXPORT: &str = include_str!("../../connector-configs/connect-export.json");
-const SERVER: &str = include_str!("../../connector-configs/debezium-server.properties");
-const VERSION_1: &str = include_str!("../../connector-configs/debezium-1.9.json");
-const MINIMAL: &str =
+pub(crate) const STRIMZI: &str = include_str!("../../connector-configs/strimzi.yaml");
+pub(crate) const EXPORT: &str = include_str!("../../connector-configs/connect-export.json");
+pub(crate) const SERVER: &str = include_str!("../../connector-configs/debezium-server.properties");
+pub(crate) const VERSION_1: &str = include_str!("../../connector-configs/debezium-1.9.json");
+pub(crate) const MINIMAL: &str =
     "database.hostname=db\ndatabase.user=u\ndatabase.dbname=d\ntable.include.list=public.outbox\n";
 const DEBEZIUM: &str =
     "connector.class=PostgresConnector\ntransforms=outbox\ntransforms.outbox.type=EventRouter\n";
 const PASSWORD: (&str, &str) = ("DEBEZIUM_PASSWORD", postgres::PASSWORD);
 
-fn write(content: impl AsRef<[u8]>) -> String {
+pub(crate) fn write(content: impl AsRef<[u8]>) -> String {
     let path = cleanup::folder("file").join("orders");
     std::fs::write(&path, content).unwrap();
     path.display().to_string()
 }
 
-fn validate(content: impl AsRef<[u8]>) -> Finished {
+pub(crate) fn validate(content: impl AsRef<[u8]>) -> Finished {
     run_with(&["validate", &write(content)], &[PASSWORD])
 }
 
-fn debezium(more: &str) -> String {
+pub(crate) fn debezium(more: &str) -> String {
     format!("{MINIMAL}{DEBEZIUM}{more}\n")
 }
 
@@ -38,7 +38,7 @@ fn request(content: impl AsRef<[u8]>) -> LoadRequest {
     }
 }
 
-fn source(content: impl AsRef<[u8]>) -> SourceConnector {
+pub(crate) fn source(content: impl AsRef<[u8]>) -> SourceConnector {
     match &config::load(&request(content)).unwrap().config.connectors[..] {
         [config::Connector::Source(source)] => (**source).clone(),
         other => panic!("{other:?}"),
@@ -46,7 +46,7 @@ fn source(content: impl AsRef<[u8]>) -> SourceConnector {
 }
 
 #[track_caller]
-fn assert_warns(finished: Finished, text: &str) {
+pub(crate) fn assert_warns(finished: Finished, text: &str) {
     let log = finished.expect(0).stderr;
     assert!(
         log.lines()

@@ -17,6 +17,7 @@ mod cli;
 mod clients;
 mod cluster;
 mod config_files;
+mod config_leftovers;
 mod credentials;
 mod dead_letters;
 mod delivery;

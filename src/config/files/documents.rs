@@ -5,6 +5,7 @@ use std::collections::HashSet;
 
 use super::text::{self, Pairs};
 use super::tree::Node;
+use crate::config::check::belongs_to_worker;
 use crate::config::connector::is_connector_property;
 use crate::config::problem::Findings;
 
@@ -85,10 +86,16 @@ fn strimzi(origin: &str, resource: &Node) -> Entry {
 /// A member of the response to `GET /connectors?expand=info`, with or without `&expand=status`.
 fn listed(origin: &str, connector: &Node) -> Entry {
     let state = connector.get("status").get("connector").get("state").text();
-    Entry {
-        halted_by: matches!(state, Some("PAUSED" | "STOPPED")).then_some("status"),
-        ..wrapped(origin, connector.get("info"))
+    let mut entry = wrapped(origin, connector.get("info"));
+    entry.halted_by = matches!(state, Some("PAUSED" | "STOPPED")).then_some("status");
+    for (name, _) in entry
+        .pairs
+        .extract_if(.., |(name, _)| belongs_to_worker(name))
+    {
+        let text = "ignored: Connect does not read it from a connector; set it in the worker file";
+        entry.findings.warn(origin, &name, text);
     }
+    entry
 }
 
 /// `{"name": …, "config": {…}}`.

@@ -1,0 +1,33 @@
+//! Leftovers and mistakes in real files: which are ignored, which warn, and which are errors.
+
+use crate::config_files::*;
+use crate::support::command::{Finished, run};
+
+fn with_worker(worker: &str, connector: &str) -> Finished {
+    run(&["validate", "-w", &write(worker), &write(connector)])
+}
+
+#[test]
+fn worker_properties_in_a_debezium_connector_warn() {
+    let over = |worker| with_worker(worker, &debezium("group.id=a"));
+    assert_warns(over("group.id=b"), "group.id: overrides a different value");
+    assert!(!over("group.id=a").expect(0).stderr.contains("group.id"));
+    let export = EXPORT.replace(
+        "\"plugin.name\"",
+        "\"bootstrap.servers\": \"old:1\", \"plugin.name\"",
+    );
+    assert_warns(validate(&export), "bootstrap.servers: ignored");
+    assert_eq!(
+        source(export).delivery.producer.get("bootstrap.servers"),
+        Some("localhost:9092")
+    );
+}
+
+#[test]
+fn a_leftover_offsets_file_yields_to_the_workers_topic() {
+    let (file, topic) = ("offset.storage.file.filename=f", "offset.storage.topic=t");
+    assert_warns(with_worker(topic, &debezium(file)), "filename: ignored");
+    let distributed = format!("{file}\n{topic}\nconfig.storage.topic=c");
+    assert_warns(with_worker(&distributed, MINIMAL), "filename: ignored");
+    with_worker(topic, &format!("{MINIMAL}{file}")).expect(2);
+}
