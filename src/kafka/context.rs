@@ -111,6 +111,12 @@ impl ClientTrouble {
             .map_or(String::new(), |text| format!(" ({text})"))
     }
 
+    /// Whether the newest error is a throttle. A consumer's poll returns only the misleading code.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.current()
+            .is_some_and(|(text, _)| text.contains(THROTTLED))
+    }
+
     /// The error, if only an operator can end it.
     pub(crate) fn hopeless(&self) -> Option<(RDKafkaErrorCode, String)> {
         self.held()
@@ -183,6 +189,9 @@ impl ProducerContext for ClientLog {
 /// How librdkafka begins to say that a token could not be had; the endpoint's answer follows.
 const NO_TOKEN: &str = "Failed to acquire SASL OAUTHBEARER token";
 
+/// MSK reports its connection rate limit as an authentication failure with this text.
+pub(crate) const THROTTLED: &str = "Too many connects";
+
 /// Notes an error that was reported outside any record.
 pub(crate) fn hear(trouble: &ClientTrouble, error: &KafkaError, reason: &str) {
     // A reader has to name a group, but no group is ever joined: its coordinator may be away.
@@ -205,7 +214,10 @@ pub(crate) fn hear(trouble: &ClientTrouble, error: &KafkaError, reason: &str) {
         }
         return;
     }
-    trouble.note(code_of(error), reason);
+    match reason.contains(THROTTLED) {
+        true => trouble.note(RDKafkaErrorCode::ThrottlingQuotaExceeded, reason),
+        false => trouble.note(code_of(error), reason),
+    }
 }
 
 /// librdkafka reports what matters as an error too; its log lines repeat it in other words and per
@@ -233,6 +245,24 @@ mod tests {
         let (text, _) = trouble.current().unwrap();
         assert!(!text.contains("secret"), "{text}");
         assert!(trouble.hopeless().is_none(), "it is asked again");
+    }
+
+    #[test]
+    fn a_connection_throttle_is_retriable() {
+        let trouble = ClientTrouble::default();
+        let error = KafkaError::Global(RDKafkaErrorCode::Authentication);
+        hear(
+            &trouble,
+            &error,
+            "SASL authentication error: [1]: Too many connects",
+        );
+        assert!(trouble.current().is_some() && trouble.hopeless().is_none());
+        hear(
+            &trouble,
+            &error,
+            "SASL authentication error: [1]: Access denied",
+        );
+        assert!(trouble.hopeless().is_some());
     }
 
     #[test]

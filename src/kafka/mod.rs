@@ -29,7 +29,7 @@ use cluster::ANY_TOPIC;
 pub(crate) use cluster::{
     Admin, Leaders, answers, detached, find, leaders_of, list_topics, look, reach,
 };
-pub(crate) use context::{ClientLog, ClientTrouble, hear, log};
+pub(crate) use context::{ClientLog, ClientTrouble, THROTTLED, hear, log};
 pub(crate) use creation::{NotCreated, Plan};
 use credentials::{ClientCredentials, KafkaClient};
 pub(crate) use errors::{

@@ -166,6 +166,9 @@ impl<'a> Reading<'a> {
                     rebootstrap_if_lost(self.consumer.client());
                     self.look_for_ends(moved)?;
                 }
+                Some(Err(_)) if self.consumer.context().trouble().is_throttled() => {
+                    return Err(failed_with(&self.attempt, Code::ThrottlingQuotaExceeded));
+                }
                 Some(Err(error)) => unless_retried(&self.attempt, &error)?,
             }
             if moved.elapsed() > STALLED {

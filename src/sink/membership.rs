@@ -16,7 +16,7 @@ use tracing::info;
 
 use super::access::Door;
 use super::position::{Checkpoint, Place};
-use crate::kafka::{ClientLog, Rebootstrap, Rebootstraps, code_of};
+use crate::kafka::{ClientLog, Rebootstrap, Rebootstraps, THROTTLED, code_of};
 
 /// The consumer's context.
 #[derive(Default)]
@@ -152,6 +152,7 @@ impl ClientContext for Membership {
         }
         // The text of an authentication error may quote a token endpoint's response.
         let text = match code {
+            Code::Authentication if reason.contains(THROTTLED) => THROTTLED.to_owned(),
             Code::Authentication => error.to_string(),
             _ => reason.to_owned(),
         };

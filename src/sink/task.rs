@@ -21,6 +21,7 @@ use super::read_model::{Fenced, ReadModel};
 use super::{Context, resume, store};
 use crate::backoff::Backoff;
 use crate::error::{Class, Failure};
+use crate::kafka::THROTTLED;
 use crate::observability::State;
 use crate::postgres::{Transactional, sqlstate};
 use crate::traces::{Operation, Tracer};
@@ -121,6 +122,7 @@ impl Task {
                     &group,
                     Decoder::new(&self.context.sink),
                 ));
+                let consumed = consumed.map_err(|failure| unless_throttled(failure, &group));
                 group.leave(self.context.worker.shutdown_timeout);
                 consumed
             });
@@ -374,5 +376,15 @@ impl Task {
         });
         self.progress.get().querying_since = None;
         done
+    }
+}
+
+/// Only the text of the client's error tells a connection throttle from wrong credentials.
+fn unless_throttled(failure: Failure, group: &Group) -> Failure {
+    match group.recent_error() {
+        Some(text) if failure.is_about_access() && text.contains(THROTTLED) => {
+            Failure::retriable(format!("connect to Kafka: {text}"))
+        }
+        _ => failure,
     }
 }
