@@ -1,10 +1,13 @@
 //! `walpost check`: try all that `run` needs, change nothing, say what is wrong and what to do.
 
+use std::time::Duration;
+
 use crate::config::{
     Config, Connector, DeadLetters, SinkConnector, SnapshotMode, SourceConnector, Worker,
 };
 use crate::deadletter::Log;
 use crate::error::Failure;
+use crate::kafka::Admin;
 use crate::offset::{Decision, OffsetStore, Policy, decide};
 use crate::postgres::{ServerIdentity, Session, Transactional};
 use crate::producer::{BatchSize, Producer};
@@ -93,6 +96,9 @@ pub(crate) async fn look(
 ) {
     let kafka_answers = kafka.is_ok();
     report("kafka", kafka);
+    if kafka_answers && let Some(warning) = topic_creation_warning(connector).await {
+        report("topics", Ok(warning));
+    }
     let session = match Session::connect(&connector.database, "check").await {
         Ok(session) => session,
         Err(failure) => return report("postgres", Err(failure)),
@@ -173,6 +179,26 @@ pub(crate) async fn probe(worker: &Worker, connector: &SourceConnector) -> Resul
     let options = publish::producer_options(worker, connector, BatchSize::default());
     Producer::open(&options)?.probe().await?;
     Ok("connected to a broker".to_owned())
+}
+
+/// A warning if nothing creates missing topics. Brokers need not reveal their settings.
+async fn topic_creation_warning(connector: &SourceConnector) -> Option<String> {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    if connector.delivery.topic_creation.is_some() {
+        return None;
+    }
+    let admin = Admin::start(&connector.delivery.producer, "walpost-check").ok()?;
+    let settings = tokio::time::timeout(TIMEOUT, admin.broker_settings())
+        .await
+        .ok()?
+        .ok()?;
+    let enabled = settings.get("auto.create.topics.enable")?.value.as_ref()?;
+    (enabled == "false").then(|| {
+        "warning: the broker has auto.create.topics.enable=false, so a missing topic blocks delivery; \
+         create the topics, or set topic.creation.default.partitions and \
+         topic.creation.default.replication.factor"
+            .to_owned()
+    })
 }
 
 /// Whether the dead-letter topic is there; nothing is created.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::support::command::run_files;
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
@@ -24,6 +25,12 @@ fn topics_are_created_as_the_groups_say() {
             &format!("{}\\.wide.*", scene.name),
         )
         .set("topic.creation.wide.partitions", "7");
+    for (connector, warns) in [(&scene.connector(), true), (&connector, false)] {
+        let report = run_files(&["check"], &scene.worker(), &[connector])
+            .expect(0)
+            .stdout;
+        assert_eq!(report.contains("auto.create.topics"), warns, "{report}");
+    }
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_ready();
     scene.events("order", "k", 1, 1);
