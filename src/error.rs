@@ -65,6 +65,7 @@ pub struct Failure {
     access: bool,
     server_stopping: bool,
     denied: bool,
+    kafka_authentication: bool,
     slot_held: bool,
     message: String,
     source: Option<Box<dyn StdError + Send + Sync>>,
@@ -82,6 +83,7 @@ impl Failure {
             access: false,
             server_stopping: false,
             denied: false,
+            kafka_authentication: false,
             slot_held: false,
             message: message.into(),
             source: None,
@@ -182,6 +184,17 @@ impl Failure {
     /// Whether a right on the Kafka cluster is missing.
     pub fn is_about_rights(&self) -> bool {
         self.denied
+    }
+
+    /// Marks a failed SASL or TLS handshake with Kafka, which is also about access.
+    #[must_use]
+    pub(crate) fn about_kafka_authentication(mut self) -> Self {
+        self.kafka_authentication = true;
+        self.about_access()
+    }
+
+    pub(crate) fn is_about_kafka_authentication(&self) -> bool {
+        self.kafka_authentication
     }
 
     /// Marks a refusal of access: password, database, right, certificate, folder. Wrong from the start it

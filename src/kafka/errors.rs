@@ -135,9 +135,12 @@ fn is_about_access(code: Code) -> bool {
 
 pub(crate) fn of_code(code: Code, class: Class, message: String) -> Failure {
     let failure = Failure::new(class, message);
-    match is_about_access(code) {
-        true => failure.about_access(),
-        false => failure,
+    match code {
+        Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL => {
+            failure.about_kafka_authentication()
+        }
+        _ if is_about_access(code) => failure.about_access(),
+        _ => failure,
     }
 }
 

@@ -86,6 +86,15 @@ pub(super) fn user(java: &KafkaProperties) -> Option<String> {
     login.as_ref().and_then(named).or(own)
 }
 
+/// Whether two clients connect to the same brokers with the same security settings.
+pub(crate) fn authenticate_alike(one: &KafkaProperties, other: &KafkaProperties) -> bool {
+    const PREFIXES: [&str; 4] = ["bootstrap.", "security.", "sasl.", "ssl."];
+    let names = one.0.keys().chain(other.0.keys());
+    names
+        .filter(|name| PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
+        .all(|name| one.get(name) == other.get(name))
+}
+
 /// Java's default, except for Azure Event Hubs, which silently drops connections after 240 s idle.
 fn max_idle_ms(java: &KafkaProperties) -> &'static str {
     match java.get("bootstrap.servers") {

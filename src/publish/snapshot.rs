@@ -32,6 +32,9 @@ pub(super) async fn take(
     at: ResumePoint,
 ) -> Result<Option<Stored>, Failure> {
     let taken = read(context, ready, snapshot_name, at).await;
+    if ready.transfer.has_found_topic() {
+        context.kafka_authenticated.set(true);
+    }
     if let Ok(Some(_)) = &taken {
         ready.transfer.tell_telemetry();
         context.telemetry.snapshot_completed();

@@ -10,7 +10,7 @@ use super::heartbeat::HeartbeatTask;
 use super::ownership;
 use super::supervisor::Context;
 use super::transfer::Transfer;
-use crate::config::SourceConnector;
+use crate::config::{OffsetStorage, SourceConnector};
 use crate::control::Seat;
 use crate::error::{Class, Failure};
 use crate::lsn::{Lsn, ResumePoint};
@@ -157,6 +157,11 @@ async fn check(context: &Context, session: &Session) -> Result<(Preflight, Offse
         let slot = preflight.slot.clone();
         unless_lost(failure, slot, &preflight.identity, &policy(context))
     })?;
+    if matches!(context.worker.offsets, OffsetStorage::Topic(_))
+        && crate::kafka::authenticate_alike(&context.worker.client, &connector.delivery.producer)
+    {
+        context.kafka_authenticated.set(true);
+    }
     context.telemetry.awaits(Awaited::Postgres);
     Ok((preflight, store))
 }
@@ -310,7 +315,8 @@ pub(crate) fn not_promoted(
 /// A refused login is a mistake in the file only until the connector has worked once, and only if the
 /// file still says the same: a standby may have waited for days.
 pub(super) fn first_time_only(context: &Context, failure: Failure) -> Failure {
-    if context.has_worked || context.access.may_differ_from(&context.logins) {
+    let was_accepted = context.kafka_authenticated.get() && failure.is_about_kafka_authentication();
+    if context.has_worked || was_accepted || context.access.may_differ_from(&context.logins) {
         failure.once_worked()
     } else {
         failure

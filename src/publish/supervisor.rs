@@ -52,6 +52,8 @@ pub(super) struct Context {
     pub(super) run_id: String,
     /// The connector has streamed: a refused login is no longer a mistake in the file.
     pub(super) has_worked: bool,
+    /// Kafka has accepted the producer's credentials, possibly hours before streaming begins.
+    pub(super) kafka_authenticated: Cell<bool>,
     /// Events that Kafka refused and the policy tolerates, each with the reason.
     pub(super) refused: HashMap<Refused, String>,
     /// The largest batch that the brokers take, learned from refusals.
@@ -137,6 +139,7 @@ pub(crate) async fn run(
         stop_by: OnceLock::new(),
         run_id: uuid::Uuid::new_v4().to_string(),
         has_worked: false,
+        kafka_authenticated: Cell::new(false),
         refused: HashMap::new(),
         batch_size: BatchSize::default(),
         wary: false,

@@ -40,6 +40,10 @@ impl Tally {
         self.index.get(topic).copied()
     }
 
+    pub(super) fn has_topics(&self) -> bool {
+        !self.topics.is_empty()
+    }
+
     pub(super) fn add_topic(&mut self, topic: &str, counter: TopicCounter) -> usize {
         if let Some(known) = self.find(topic) {
             return known;

@@ -7,7 +7,7 @@ use crate::sink::{self, expect_effects};
 use crate::sql;
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::tls::{Authority, Identity};
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 fn text(path: &Path) -> String {
     path.display().to_string()
@@ -275,6 +275,34 @@ fn a_kafka_password_that_changes_is_an_outage_and_no_end() {
     expect_effects(&mut scene, 3);
     walpost.wait_ready();
     assert!(walpost.is_running());
+}
+
+#[test]
+fn a_kafka_password_rejected_in_the_first_snapshot_is_retried() {
+    let authority = Authority::new();
+    let cluster = sasl_cluster(&authority, &[]);
+    let mut scene = Scene::on("tls", Postgres::private(&[]), Arc::clone(&cluster));
+    scene.event("k", 1);
+    let worker = scene
+        .worker()
+        .over_tls("SASL_SSL", &cluster.secure_bootstrap(), &authority)
+        .sasl("SCRAM-SHA-512", kafka::USER, kafka::PASSWORD);
+    // An open transaction delays the slot, and with it the snapshot.
+    let mut blocker = scene.connect();
+    blocker
+        .batch_execute("begin; select txid_current()")
+        .unwrap();
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing("");
+    wait::until("slot creation has begun", wait::SOON, || {
+        scene.number("select count(*) from pg_replication_slots") == Some(1)
+    });
+    cluster.set_password("SCRAM-SHA-512", kafka::USER, "planted-rotated");
+    cluster.stop_node(0);
+    cluster.start_node(0);
+    blocker.batch_execute("commit").unwrap();
+    walpost.wait_complaint(&["interrupted", "sasl.jaas.config"]);
+    cluster.set_password("SCRAM-SHA-512", kafka::USER, kafka::PASSWORD);
+    scene.tail("order").at_least(1);
 }
 
 #[test]

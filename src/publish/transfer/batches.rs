@@ -197,6 +197,11 @@ impl Transfer {
         self.producer.abandon().await;
     }
 
+    /// Whether the producer has looked up a topic, and so has authenticated.
+    pub(in crate::publish) fn has_found_topic(&self) -> bool {
+        self.tally.has_topics()
+    }
+
     /// From now on topics are asked what they refuse.
     pub(in crate::publish) fn be_wary(&mut self) {
         self.producer.be_wary();
