@@ -389,7 +389,8 @@ fn settings(
             continue;
         }
         for text in problems {
-            findings.problem(origin, name, text);
+            findings.problem_of_name(origin, name, text);
+            findings.skip_value(origin, name);
         }
         if placeholders.is_deferred(written) {
             findings.defer(origin, name);

@@ -74,7 +74,7 @@ impl fmt::Display for Notice {
 pub(super) struct Findings {
     pub(super) problems: Vec<Problem>,
     pub(super) notices: Vec<Notice>,
-    /// Origin and name of the properties whose values cannot be checked offline.
+    /// Origin and name of the properties whose values are unknown.
     deferred: Vec<(String, String)>,
 }
 
@@ -86,6 +86,11 @@ impl Findings {
             property,
             "not validated: its config provider is not contacted offline",
         );
+        self.skip_value(origin, property);
+    }
+
+    /// Suppresses further problems with the value of `property`.
+    pub(super) fn skip_value(&mut self, origin: &str, property: &str) {
         self.deferred.push((origin.to_owned(), property.to_owned()));
     }
 

@@ -31,3 +31,12 @@ fn a_leftover_offsets_file_yields_to_the_workers_topic() {
     assert_warns(with_worker(&distributed, MINIMAL), "filename: ignored");
     with_worker(topic, &format!("{MINIMAL}{file}")).expect(2);
 }
+
+#[test]
+fn an_unresolved_placeholder_causes_no_further_errors() {
+    let unset = ["hostname", "port", "user", "dbname"]
+        .map(|name| format!("database.{name}=${{env:UNSET}}\n"));
+    let log = validate(debezium(&unset.concat())).expect(2).stderr;
+    assert_eq!(log.lines().count(), 4, "{log}");
+    assert_eq!(log.matches("cannot be resolved").count(), 4, "{log}");
+}
