@@ -41,7 +41,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             Ok(0)
         }
         Command::Init(told) => block_on(commands::init(&told.into(), answer)),
-        Command::Validate(files) => with(config::load(&files.request()), |loaded| {
+        Command::Validate(files) => with(commands::validate(&files.request()), |loaded| {
             answer(
                 &loaded
                     .config

@@ -5,8 +5,10 @@
 pub(crate) mod check;
 pub(crate) mod dlq;
 pub(crate) mod offsets;
+mod validate;
 
 pub use check::{Finding, check};
+pub use validate::validate;
 
 use crate::config::{Config, Connector};
 use crate::error::Failure;

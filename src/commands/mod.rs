@@ -6,7 +6,7 @@ mod offsets;
 mod reconcile;
 
 pub use crate::admin::dlq::{LetterFilter, waiting_letters};
-pub use crate::admin::{Finding, check};
+pub use crate::admin::{Finding, check, validate};
 pub use dlq::{
     ListFormat, discard_letters, list_letters, replay_letters, show_letters, user_of_shell,
 };

@@ -29,7 +29,14 @@ pub struct Notice {
 /// Starts the text of a notice about a probable mistake.
 const WARNING: &str = "warning: ";
 
+const DEFERRED: &str = "not validated: its config provider is not contacted offline";
+
 impl Notice {
+    /// The property, if this notice reports that its value is unknown offline.
+    pub(crate) fn deferred_property(&self) -> Option<&str> {
+        self.property.as_deref().filter(|_| self.text == DEFERRED)
+    }
+
     /// Logs it: a probable mistake as a warning, anything else as information.
     pub fn log(&self) {
         match self.text.strip_prefix(WARNING).map(str::to_owned) {
@@ -81,11 +88,7 @@ pub(super) struct Findings {
 impl Findings {
     /// Marks the value of `property` as a stand-in, whose problems mean nothing.
     pub(super) fn defer(&mut self, origin: &str, property: &str) {
-        self.notice(
-            origin,
-            property,
-            "not validated: its config provider is not contacted offline",
-        );
+        self.notice(origin, property, DEFERRED);
         self.skip_value(origin, property);
     }
 

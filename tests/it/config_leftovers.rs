@@ -40,3 +40,31 @@ fn an_unresolved_placeholder_causes_no_further_errors() {
     assert_eq!(log.lines().count(), 4, "{log}");
     assert_eq!(log.matches("cannot be resolved").count(), 4, "{log}");
 }
+
+#[test]
+fn validate_rejects_sasl_settings_that_run_rejects() {
+    let sasl = |rest: &str| {
+        with_worker(
+            &format!("security.protocol=SASL_SSL\nsasl.mechanism={rest}"),
+            MINIMAL,
+        )
+    };
+    for (rest, cause) in [
+        ("OAUTHBEARER", "token.endpoint.url is required"),
+        (
+            "PLAIN\nsasl.jaas.config=PlainLoginModule required username=a password=planted-",
+            "semicolon",
+        ),
+        ("PLAIN\nsasl.jaas.config=planted-", "sasl.jaas.config"),
+    ] {
+        assert_eq!(
+            sasl(rest).expect(2).says(&[cause]).stderr.lines().count(),
+            1
+        );
+    }
+    let provider = "config.providers.s.class=io.strimzi.kafka.KubernetesSecretConfigProvider";
+    sasl(&format!(
+        "PLAIN\nsasl.jaas.config=${{s:a/b:c}}\nconfig.providers=s\n{provider}"
+    ))
+    .expect(0);
+}

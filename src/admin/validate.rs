@@ -1,0 +1,66 @@
+//! `walpost validate`: everything that can be checked offline.
+
+use crate::config::{
+    self, Config, Connector, KafkaProperties, LoadRequest, Loaded, Notice, OffsetStorage, Problem,
+};
+use crate::kafka::{Role, Settings};
+
+/// Loads a configuration, and translates the settings of its Kafka clients without creating one.
+///
+/// # Errors
+/// Every problem found, none of which shows a secret.
+pub fn validate(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
+    let loaded = config::load(request)?;
+    let mut problems: Vec<Problem> = Vec::new();
+    for (origin, properties, role) in clients(&loaded.config) {
+        let mut deferred = loaded.notices.iter().filter_map(Notice::deferred_property);
+        if deferred.any(|name| properties.0.keys().any(|key| name.ends_with(key))) {
+            continue;
+        }
+        if let Err(failure) = Settings::translate(properties, role, "walpost") {
+            let text = failure.to_string();
+            // Clients inherit the worker's mistakes.
+            if problems.iter().all(|known| known.text != text) {
+                problems.push(Problem {
+                    origin: origin.to_owned(),
+                    property: None,
+                    text,
+                });
+            }
+        }
+    }
+    match problems.is_empty() {
+        true => Ok(loaded),
+        false => Err(problems),
+    }
+}
+
+/// The clients that `run` needs. Settings of other clients may be leftovers.
+fn clients(config: &Config) -> Vec<(&str, &KafkaProperties, Role)> {
+    let worker = ("worker", &config.worker.client, Role::Admin);
+    let has_offsets_topic = matches!(config.worker.offsets, OffsetStorage::Topic(_));
+    let mut clients = Vec::from_iter(config.connectors.is_empty().then_some(worker));
+    for connector in &config.connectors {
+        let origin = connector.origin();
+        match connector {
+            Connector::Source(source) => {
+                if has_offsets_topic && source.own_offset_topic.is_none() {
+                    clients.push(worker);
+                }
+                clients.push((origin, &source.delivery.producer, Role::Producer));
+            }
+            Connector::Sink(sink) => {
+                clients.push((origin, &sink.consumer, Role::Consumer));
+                if sink.errors.letters_in_use().is_some() {
+                    clients.push((origin, &sink.producer, Role::Producer));
+                }
+            }
+            Connector::Reconciliation(reconciliation) => {
+                if let Some(read) = &reconciliation.read {
+                    clients.push((origin, &read.consumer, Role::Consumer));
+                }
+            }
+        }
+    }
+    clients
+}
