@@ -331,7 +331,7 @@ fn check_login_handler(found: &BTreeMap<&str, &Setting>, findings: &mut Findings
     }
 }
 
-/// Opens the JKS and PKCS#12 stores that exist: `validate` may run where they are not mounted.
+/// Opens the stores that exist: `validate` may run where they are not mounted.
 fn check_stores(found: &BTreeMap<&str, &Setting>, findings: &mut Findings) {
     let value = |name: &str| Some(found.get(name)?.value.trim());
     let uses_tls =
@@ -345,11 +345,8 @@ fn check_stores(found: &BTreeMap<&str, &Setting>, findings: &mut Findings) {
     }
     for store in ["truststore", "keystore"] {
         let location = format!("{store}.location");
-        let is_pem = value(&format!("ssl.{store}.type"))
-            .is_some_and(|kind| kind.eq_ignore_ascii_case("PEM"));
         let setting = found.get(&*format!("ssl.{location}"));
-        let Some(setting) = setting.filter(|it| !is_pem && Path::new(it.value.trim()).is_file())
-        else {
+        let Some(setting) = setting.filter(|it| Path::new(it.value.trim()).is_file()) else {
             continue;
         };
         let stores = Stores::new(setting.name.trim_end_matches(&location), |name| {

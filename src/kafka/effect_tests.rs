@@ -10,6 +10,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "enable.idempotence",
         "config rejects values that could reorder events",
     ),
+    ("ssl.truststore.type", "keystore detects the format"),
+    ("ssl.keystore.type", "keystore detects the format"),
     ("transaction.timeout.ms", "the producer reads it"),
     ("pool.max.clients", "the producer reads it"),
 ];

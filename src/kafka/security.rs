@@ -1,5 +1,7 @@
 //! TLS and SASL: Java's `security.protocol`, `ssl.*` and `sasl.*`.
 
+use std::path::Path;
+
 use super::{Translation, jaas, oauth};
 use crate::config::KafkaProperties;
 use crate::keystore::Stores;
@@ -83,39 +85,28 @@ fn tls(java: &KafkaProperties, out: &mut Translation) {
     }
 }
 
-/// librdkafka reads PEM files itself. Everything else is decoded when a client is created.
+/// Stores are decoded when a client is created. Only a CA directory is left to librdkafka.
 fn stores(java: &KafkaProperties, out: &mut Translation) {
     let given = |name: &str| {
         java.get(&format!("ssl.{name}"))
             .filter(|value| !value.is_empty())
     };
-    let pem_file = |store: &str, inline: &str| {
-        let is_pem = given(&format!("{store}.type"))?.eq_ignore_ascii_case("PEM");
-        given(&format!("{store}.location")).filter(|_| is_pem && given(inline).is_none())
-    };
     let has_own_ca = given("ca.location").or(given("ca.pem")).is_some();
-    let ca_file = pem_file("truststore", "truststore.certificates");
+    let ca_directory = given("truststore.location")
+        .filter(|path| given("truststore.certificates").is_none() && Path::new(path).is_dir());
     if !has_own_ca {
         // A statically linked OpenSSL does not know the system's CA directory.
         out.set(
             "ssl.ca.location",
             "ssl.truststore.location",
-            ca_file.unwrap_or("probe"),
+            ca_directory.unwrap_or("probe"),
         );
-    }
-    let key_file = pem_file("keystore", "keystore.key");
-    if let Some(file) = key_file {
-        out.set("ssl.key.location", "ssl.keystore.location", file);
-        out.set("ssl.certificate.location", "ssl.keystore.location", file);
     }
     if let Some(password) = given("key.password") {
         out.set("ssl.key.password", "ssl.key.password", password);
     }
     out.credentials.broker_stores = Some(Stores::new("ssl.", |name| {
-        let is_handled = match name.starts_with("truststore.") {
-            true => has_own_ca || ca_file.is_some(),
-            false => key_file.is_some(),
-        };
+        let is_handled = name.starts_with("truststore.") && (has_own_ca || ca_directory.is_some());
         given(name).filter(|_| !is_handled)
     }));
 }

@@ -135,21 +135,21 @@ fn producer_properties_do_not_reach_other_clients() {
 }
 
 #[test]
-fn pem_files_are_left_to_librdkafka() {
+fn only_a_ca_directory_is_left_to_librdkafka() {
     let settings = translated(&[("security.protocol", "ssl")]);
     assert_eq!(settings.get("ssl.ca.location"), Some("probe"));
     let settings = translated(&[
         ("security.protocol", "SSL"),
         ("ssl.truststore.type", "PEM"),
-        ("ssl.truststore.location", "/ca"),
+        ("ssl.truststore.location", "/"),
         ("ssl.keystore.type", "PEM"),
         ("ssl.keystore.location", "/both"),
         ("ssl.key.password", "geheim"),
         ("ssl.endpoint.identification.algorithm", ""),
     ]);
-    assert_eq!(settings.get("ssl.ca.location"), Some("/ca"));
-    assert_eq!(settings.get("ssl.key.location"), Some("/both"));
-    assert_eq!(settings.get("ssl.certificate.location"), Some("/both"));
+    assert_eq!(settings.get("ssl.ca.location"), Some("/"));
+    assert_eq!(settings.get("ssl.key.location"), None);
+    assert_eq!(settings.get("ssl.certificate.location"), None);
     assert_eq!(settings.get("ssl.key.password"), Some("geheim"));
     assert_eq!(
         settings.get("ssl.endpoint.identification.algorithm"),

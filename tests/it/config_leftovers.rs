@@ -68,3 +68,17 @@ fn validate_rejects_sasl_settings_that_run_rejects() {
     ))
     .expect(0);
 }
+
+#[test]
+fn a_pem_store_has_the_size_limit_and_need_not_exist() {
+    let trusting = |path: &str| {
+        let worker = format!(
+            "security.protocol=SSL\nssl.truststore.type=PEM\nssl.truststore.location={path}"
+        );
+        with_worker(&worker, MINIMAL)
+    };
+    trusting(&write("#".repeat(17 << 20)))
+        .expect(2)
+        .says(&["the limit is 16 MiB"]);
+    trusting("/no/such/file").expect(0);
+}

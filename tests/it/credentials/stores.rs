@@ -91,6 +91,12 @@ fn kafka_accepts_every_store_format() {
         ("keystore.certificate.chain", &one_line(&client.certificate)),
     ];
     run("check", &inline).expect(0);
+    let joined = crate::config_files::write(one_line(&ca));
+    run(
+        "check",
+        &[("truststore.type", "PEM"), ("truststore.location", &joined)],
+    )
+    .expect(0);
 
     run("validate", &jks[..2])
         .expect(2)
