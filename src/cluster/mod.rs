@@ -117,7 +117,7 @@ pub async fn run(
 /// The worker's way to Kafka, as its files say it by now.
 fn access(config: &Config) -> Access {
     let initial = Credentials::of_worker(&config.worker);
-    Arc::new(CredentialSource::new(config.definition.clone(), initial))
+    CredentialSource::new(config.definition.clone(), initial)
 }
 
 impl Cluster {

@@ -2,7 +2,7 @@
 //! they were at the start.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use tokio::task::JoinHandle;
@@ -15,6 +15,15 @@ use crate::config::{
 
 /// How often credentials that do not work are compared with the configured ones.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long callers wait for one reload, counted from its start: a mount may hang.
+const RELOAD_WAIT: Duration = Duration::from_millis(500);
+
+/// A shorter reload may merely be short of CPU time.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
+
+/// Invalid values can become valid without changing, when the key store that they open is replaced.
+const REVALIDATION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What new connections are made with.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -115,74 +124,93 @@ impl Credentials {
     }
 }
 
-/// Follows the placeholders of a definition with at most one connector. Never waits for the network.
+/// Follows the placeholders of a definition with at most one connector. Never waits for the network,
+/// and only briefly for files.
 #[derive(Debug)]
 pub(crate) struct CredentialSource {
     definition: Definition,
-    /// Used until the definition has been resolved once more.
-    initial: Credentials,
     is_remote: bool,
     state: Mutex<State>,
+    reloaded: Condvar,
 }
 
+/// Never locked during I/O.
 #[derive(Debug, Default)]
 struct State {
-    /// The last valid configuration, and the values of the placeholders that it was made from.
-    config: Option<(Arc<Config>, Option<Vec<Secret>>)>,
-    /// Why there is no newer one; logged once.
-    problem: Option<String>,
+    current: Resolved,
+    /// When the running reload began. There is one at a time, so a hung mount costs one thread.
+    reloading: Option<Instant>,
+    /// The running reload was logged as hanging.
+    warned: bool,
     refresh: Option<(Instant, JoinHandle<()>)>,
 }
 
+#[derive(Debug, Clone, Default)]
+struct Resolved {
+    credentials: Credentials,
+    /// The last valid configuration.
+    config: Option<Arc<Config>>,
+    /// The values of the placeholders at the last validation, whatever its outcome.
+    values: Option<Vec<Secret>>,
+    /// Why and when that validation failed.
+    problem: Option<(String, Instant)>,
+}
+
+impl Resolved {
+    /// Reads files, and may block indefinitely.
+    fn reload(&mut self, definition: &Definition) {
+        let values = definition.placeholder_values();
+        let is_due = |(_, at): &(_, Instant)| at.elapsed() >= REVALIDATION_INTERVAL;
+        if self.values.as_ref() != Some(&values) || self.problem.as_ref().is_some_and(is_due) {
+            self.validate(definition);
+            // A file that was being rewritten may have been read in two versions.
+            self.values = (values == definition.placeholder_values()).then_some(values);
+        }
+        if let Some(config) = &self.config {
+            self.credentials = Credentials::of(config);
+        }
+    }
+
+    fn validate(&mut self, definition: &Definition) {
+        let logged = self.problem.take().map(|(text, _)| text);
+        match definition.resolve() {
+            Ok(loaded) => self.config = Some(Arc::new(loaded.config)),
+            Err(problems) => {
+                let texts: Vec<String> = problems.iter().map(ToString::to_string).collect();
+                let text = texts.join("; ");
+                if logged.as_ref() != Some(&text) {
+                    tracing::warn!("keeping the last valid credentials and addresses: {text}");
+                }
+                self.problem = Some((text, Instant::now()));
+            }
+        }
+    }
+}
+
 impl CredentialSource {
-    pub(crate) fn new(definition: Definition, initial: Credentials) -> Self {
-        Self {
+    pub(crate) fn new(definition: Definition, initial: Credentials) -> Arc<Self> {
+        let mut state = State::default();
+        state.current.credentials = initial;
+        Arc::new(Self {
             is_remote: !definition.remote_references().is_empty(),
             definition,
-            initial,
-            state: Mutex::default(),
-        }
+            state: Mutex::new(state),
+            reloaded: Condvar::new(),
+        })
     }
 
     /// The current credentials, or the last valid ones.
-    pub(crate) fn now(&self) -> Credentials {
-        match self.config() {
-            Some(config) => Credentials::of(&config),
-            None => self.initial.clone(),
-        }
+    pub(crate) fn now(self: &Arc<Self>) -> Credentials {
+        self.reload().current.credentials.clone()
     }
 
-    /// The last valid configuration. It is validated again only when a placeholder's value changes.
-    pub(crate) fn config(&self) -> Option<Arc<Config>> {
-        let mut state = self.state();
-        self.refresh_in_background(&mut state);
-        let values = Some(self.definition.placeholder_values());
-        let unchanged = state
-            .config
-            .as_ref()
-            .is_some_and(|(_, known)| *known == values);
-        match (!unchanged).then(|| self.definition.resolve()) {
-            None => state.problem = None,
-            Some(Ok(loaded)) => {
-                // A file that was being rewritten may have been read in two versions.
-                let stable = values == Some(self.definition.placeholder_values());
-                state.config = Some((Arc::new(loaded.config), values.filter(|_| stable)));
-                state.problem = None;
-            }
-            Some(Err(problems)) => {
-                let texts: Vec<String> = problems.iter().map(ToString::to_string).collect();
-                let text = texts.join("; ");
-                if state.problem.as_ref() != Some(&text) {
-                    tracing::warn!("keeping the last valid credentials and addresses: {text}");
-                    state.problem = Some(text);
-                }
-            }
-        }
-        state.config.as_ref().map(|(config, _)| Arc::clone(config))
+    /// The last valid configuration.
+    pub(crate) fn config(self: &Arc<Self>) -> Option<Arc<Config>> {
+        self.reload().current.config.clone()
     }
 
     /// The current credentials for the server that an attempt has chosen.
-    pub(crate) fn database(&self, chosen: &Database) -> Database {
+    pub(crate) fn database(self: &Arc<Self>, chosen: &Database) -> Database {
         Database {
             hosts: chosen.hosts.clone(),
             ..self.now().database_or(chosen)
@@ -190,13 +218,13 @@ impl CredentialSource {
     }
 
     /// Whether `used` may have been replaced: a remote provider's values can be days old.
-    pub(crate) fn may_differ_from(&self, used: &Credentials) -> bool {
+    pub(crate) fn may_differ_from(self: &Arc<Self>, used: &Credentials) -> bool {
         let is_stale = self.is_remote && self.definition.remote_values().age() > MAX_AGE;
         self.now() != *used || is_stale
     }
 
     /// Resolves when the credentials differ from `used`.
-    pub(crate) async fn change(&self, used: &Credentials) {
+    pub(crate) async fn change(self: &Arc<Self>, used: &Credentials) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             if self.now() != *used {
@@ -209,6 +237,44 @@ impl CredentialSource {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Starts or joins a reload, and returns the state after it or after [`RELOAD_WAIT`].
+    fn reload(self: &Arc<Self>) -> MutexGuard<'_, State> {
+        let mut state = self.state();
+        self.refresh_in_background(&mut state);
+        if state.reloading.is_none() {
+            self.reload_in_background(&mut state);
+        }
+        let Some(began) = state.reloading else {
+            return state;
+        };
+        if began.elapsed() > HUNG_AFTER && !std::mem::replace(&mut state.warned, true) {
+            tracing::warn!(
+                "keeping the last valid credentials and addresses: reading their files timed out"
+            );
+        }
+        let left = RELOAD_WAIT.saturating_sub(began.elapsed());
+        let waited = self
+            .reloaded
+            .wait_timeout_while(state, left, |state| state.reloading == Some(began));
+        waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    /// On its own thread, since the shared one also renews the tokens of other connectors.
+    fn reload_in_background(self: &Arc<Self>, state: &mut State) {
+        let (source, mut next) = (Arc::clone(self), state.current.clone());
+        let span = tracing::Span::current();
+        let thread = std::thread::Builder::new().name("reload".to_owned());
+        let started = thread.spawn(move || {
+            span.in_scope(|| next.reload(&source.definition));
+            let mut state = source.state();
+            state.current = next;
+            state.reloading = None;
+            source.reloaded.notify_all();
+        });
+        state.reloading = started.is_ok().then(Instant::now);
+        state.warned = false;
+    }
+
     fn refresh_in_background(&self, state: &mut State) {
         let is_due = |(started, task): &(Instant, JoinHandle<()>)| {
             task.is_finished() && started.elapsed() >= POLL_INTERVAL
@@ -219,5 +285,40 @@ impl CredentialSource {
             let task = super::spawn(async move { drop(providers::fetch(&definition).await) });
             state.refresh = task.ok().map(|task| (Instant::now(), task));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{LoadRequest, load};
+
+    #[test]
+    fn invalid_values_are_validated_again_only_after_a_change_or_the_interval() {
+        let directory = tempfile::tempdir().unwrap();
+        let [port, connector] = ["port", "orders"].map(|name| directory.path().join(name));
+        let text = format!(
+            "database.hostname=h\ndatabase.user=u\ndatabase.dbname=d\ntable.include.list=a.b\n\
+             database.port=${{dir:{}:port}}",
+            directory.path().display()
+        );
+        std::fs::write(&connector, text).unwrap();
+        std::fs::write(&port, "1").unwrap();
+        let request = LoadRequest {
+            connector_files: vec![connector],
+            ..LoadRequest::default()
+        };
+        let definition = load(&request).unwrap().config.definition;
+        let failed_at = |resolved: &mut Resolved, value| {
+            std::fs::write(&port, value).unwrap();
+            resolved.reload(&definition);
+            resolved.problem.as_ref().map(|(_, at)| *at)
+        };
+        let mut resolved = Resolved::default();
+        let first = failed_at(&mut resolved, "x");
+        assert_eq!(failed_at(&mut resolved, "x"), first);
+        resolved.problem.as_mut().unwrap().1 -= REVALIDATION_INTERVAL;
+        assert!(failed_at(&mut resolved, "x") > first);
+        assert_eq!(failed_at(&mut resolved, "2"), None);
     }
 }

@@ -120,7 +120,7 @@ pub(crate) async fn run(
     control: Control,
 ) -> Result<(), Failure> {
     let logins = Credentials::of_source(&worker, &connector);
-    let access = Arc::new(CredentialSource::new(definition, logins.clone()));
+    let access = CredentialSource::new(definition, logins.clone());
     let (monitor, handle) = SlotMonitor::new(
         &connector,
         Arc::clone(&access),

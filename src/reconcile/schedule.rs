@@ -95,7 +95,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-fn current(source: &CredentialSource) -> Option<Arc<Reconciliation>> {
+fn current(source: &Arc<CredentialSource>) -> Option<Arc<Reconciliation>> {
     match &source.config()?.connectors[..] {
         [Connector::Reconciliation(current)] => Some(Arc::clone(current)),
         _ => None,

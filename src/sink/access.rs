@@ -22,7 +22,7 @@ impl Access {
     pub(super) fn new(definition: Definition, sink: &SinkConnector) -> Self {
         let used = Credentials::of_sink(sink);
         Self {
-            source: Arc::new(CredentialSource::new(definition, used.clone())),
+            source: CredentialSource::new(definition, used.clone()),
             used,
             postgres: Door::default(),
             kafka: Door::default(),

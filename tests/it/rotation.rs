@@ -52,6 +52,14 @@ fn a_postgres_password_that_changes_is_read_again() {
     write("planted-third");
     tail.at_least(3);
     walpost.wait_ready();
+
+    // A FIFO without a writer blocks its reader, as a hung mount does.
+    fs::remove_file(&file).unwrap();
+    rustix::fs::mkfifoat(rustix::fs::CWD, &file, rustix::fs::Mode::RUSR).unwrap();
+    end_sessions(&mut scene);
+    scene.event("k", 4);
+    let position = scene.position();
+    scene.wait_confirmed(position);
     walpost.stop();
 }
 
