@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::Observability;
 use super::board::Board;
 use super::clock::Now;
+use super::obstacles::waits_for_registry;
 use super::reports::{Awaited, State};
 use super::status::state_label;
 use super::telemetry::Reporter;
@@ -227,7 +228,7 @@ fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
 
 fn stalls(board: &Board, now: Now, reasons: &mut Vec<String>) {
     let waited = board.undelivered_for(now);
-    if waited > STALL_MAX {
+    if waited > STALL_MAX && !waits_for_registry(board) {
         reasons.push(format!(
             "records have waited {} s without an acknowledgement from kafka",
             waited.as_secs()

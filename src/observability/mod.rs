@@ -32,6 +32,7 @@ pub(crate) use health::{Health, summary};
 pub use loggers::{Logger, loggers, set_logger};
 pub use logging::{LogFormat, init_logging};
 pub(crate) use metrics::render;
+pub(crate) use reports::REGISTRY_WAIT;
 pub use reports::{
     About, Awaited, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
 };

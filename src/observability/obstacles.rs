@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::board::Board;
 use super::clock::Now;
-use super::reports::{Awaited, State, Trouble};
+use super::reports::{Awaited, REGISTRY_WAIT, State, Trouble};
 use super::telemetry::Reporter;
 use crate::error::Class;
 
@@ -17,6 +17,8 @@ const NOTICEABLE: Duration = Duration::from_secs(3);
 /// Without it nothing is lost, and nobody has to start anything again.
 const OF_KAFKA: &str = "events stay in postgres, and delivery resumes automatically; check the \
                         brokers in bootstrap.servers and the network";
+const OF_REGISTRY: &str = "events stay in postgres, and delivery resumes automatically; check the \
+                           schema registry and the network";
 const OF_POSTGRES: &str = "resumes automatically; check the database server and the network";
 const OF_OFFSETS: &str = "resumes once the offset can be stored; until then a restart causes \
                           duplicates";
@@ -154,8 +156,20 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
     (lasted >= NOTICEABLE).then(|| Obstacle::new(what, lasted, cause, remedy))
 }
 
-/// The first of the three that a source may wait for; the others follow from it.
+pub(super) fn waits_for_registry(board: &Board) -> bool {
+    board.trouble_with(Trouble::Kafka) == Some(REGISTRY_WAIT)
+}
+
+/// The first thing that a source waits for; the others follow from it.
 fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
+    if waits_for_registry(board) {
+        return Some(Obstacle::new(
+            REGISTRY_WAIT,
+            board.undelivered_for(now),
+            None,
+            OF_REGISTRY,
+        ));
+    }
     let kafka = board.trouble_with(Trouble::Kafka).map(without_time);
     let stored = match reporter.about.offsets.starts_with("topic") {
         true => ("waiting for kafka to store the offset", kafka, OF_KAFKA),

@@ -7,7 +7,7 @@ use super::{EventSource, Transfer, end_of, wall_clock_ms};
 use crate::deadletter::Letter;
 use crate::error::{Class, Failure};
 use crate::lsn::ResumePoint;
-use crate::observability::Trouble;
+use crate::observability::{REGISTRY_WAIT, Trouble};
 use crate::outbox::{Conversion, Item, Pending};
 use crate::publish::dead_letters::Unpublishable;
 use crate::record::{Origin, Record};
@@ -119,11 +119,11 @@ impl Transfer {
         if let Ok(completed) = tokio::time::timeout(SLOW_REGISTRY, &mut completing).await {
             return Ok(completed??);
         }
-        self.telemetry.trouble(
-            Trouble::Kafka,
-            Some("waiting for the schema registry".to_owned()),
-        );
-        Ok(completing.await??)
+        self.telemetry
+            .trouble(Trouble::Kafka, Some(REGISTRY_WAIT.to_owned()));
+        let completed = completing.await;
+        self.telemetry.trouble(Trouble::Kafka, None);
+        Ok(completed??)
     }
 
     async fn enqueue_held(&mut self) -> Result<(), Failure> {

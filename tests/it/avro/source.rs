@@ -127,6 +127,11 @@ fn an_outage_inside_a_transaction_only_delays_events() {
         tail.at_least(2);
         insert(&mut scene, "k", &events[2..]);
         walpost.wait_readiness(503);
+        let shown = walpost.get("/status").body;
+        assert!(
+            shown.contains("check the schema registry") && !shown.contains("waiting for kafka"),
+            "{shown}"
+        );
         relay.set(Weather::Down);
         walpost.wait_complaint(&["schema registry"]);
         for (code, text) in [
