@@ -30,7 +30,7 @@ pub(super) fn connectors(
     findings: &mut Findings,
 ) -> Vec<(String, Pairs)> {
     let origin = path.display().to_string();
-    let entries = read(path).and_then(|bytes| entries(&origin, &bytes, environment));
+    let entries = read(path).and_then(|bytes| entries(&origin, &bytes, environment, findings));
     entries
         .and_then(|entries| select(&origin, entries, findings))
         .unwrap_or_else(|text| {
@@ -63,6 +63,7 @@ fn entries(
     origin: &str,
     bytes: &[u8],
     environment: &[(String, String)],
+    findings: &mut Findings,
 ) -> Result<Vec<Entry>, String> {
     let decoded = text::decode(bytes);
     let (Ok(text) | Err(text)) = &decoded;
@@ -74,7 +75,7 @@ fn entries(
         if decoded.is_err() {
             return Err("is neither UTF-8 nor UTF-16; save it as UTF-8".to_owned());
         }
-        return Ok(documents::connectors(origin, &tree?));
+        return Ok(documents::connectors(origin, &tree?, findings));
     }
     let mut entry = Entry::default();
     entry.pairs = text::parse(origin, text, &mut entry.findings)?;

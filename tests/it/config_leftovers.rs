@@ -82,3 +82,11 @@ fn a_pem_store_has_the_size_limit_and_need_not_exist() {
         .says(&["the limit is 16 MiB"]);
     trusting("/no/such/file").expect(0);
 }
+
+#[test]
+fn a_kafka_connect_resource_warns() {
+    assert_warns(
+        validate(format!("kind: KafkaConnect\n---\n{STRIMZI}")),
+        "KafkaConnect: ignored",
+    );
+}

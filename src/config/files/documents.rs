@@ -20,15 +20,19 @@ pub(super) struct Entry {
 }
 
 /// The connectors in `node`. Anything else, such as other Kubernetes resources, yields none.
-pub(super) fn connectors(origin: &str, node: &Node) -> Vec<Entry> {
+pub(super) fn connectors(origin: &str, node: &Node, findings: &mut Findings) -> Vec<Entry> {
     let members = node.members();
     if let (Node::Array(items), _) | (_, Node::Array(items)) = (node, node.get("items")) {
         items
             .iter()
-            .flat_map(|item| connectors(origin, item))
+            .flat_map(|item| connectors(origin, item, findings))
             .collect()
     } else if node.get("kind").text() == Some("KafkaConnector") {
         vec![strimzi(origin, node)]
+    } else if node.get("kind").text() == Some("KafkaConnect") {
+        let text = "ignored: put its brokers, credentials and spec.config in a worker file (-w)";
+        findings.warn(origin, "KafkaConnect", text);
+        Vec::new()
     } else if members
         .iter()
         .any(|(_, listed)| has_config(listed.get("info")))
