@@ -90,3 +90,26 @@ fn a_kafka_connect_resource_warns() {
         "KafkaConnect: ignored",
     );
 }
+
+#[test]
+fn debezium_server_typos_are_errors_and_unused_sink_settings_warn() {
+    for name in [
+        "sink.kafka.produser.security.protocol",
+        "sorce.slot.name",
+        "format.valeu",
+        "source.offset.storage.file.filenam",
+    ] {
+        let file = format!("{SERVER}debezium.{name}=x\n");
+        validate(&file).expect(2).says(&[name, "did you mean"]);
+        assert_warns(
+            validate(file + "debezium.source.unknown.properties=warn"),
+            name,
+        );
+    }
+    for name in ["sink.kafka.wait.ms", "sink.pubsub.project.id"] {
+        assert_warns(
+            validate(format!("{SERVER}debezium.{name}=${{UNSET}}")),
+            name,
+        );
+    }
+}

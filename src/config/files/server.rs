@@ -12,6 +12,8 @@ type Map = BTreeMap<String, String>;
 /// What follows `debezium.` in the properties that describe the connector.
 const SECTIONS: [&str; 5] = ["source", "sink", "format", "transforms", "predicates"];
 const PARTS: [&str; 3] = ["key", "value", "header"];
+const PRODUCER: &str = "sink.kafka.producer.";
+const FILE: &str = "offset.storage.file.filename";
 
 /// Whether `pairs` configure Debezium Server.
 pub(super) fn matches(pairs: &Pairs) -> bool {
@@ -59,6 +61,65 @@ fn below<'a>(map: &'a Map, prefix: &'a str) -> impl Iterator<Item = (String, Str
     })
 }
 
+/// `name` without `debezium.`, if it is translated.
+fn used(name: &str) -> Option<&str> {
+    name.strip_prefix("debezium.")
+        .filter(|rest| match section(rest) {
+            "sink" => *rest == "sink.type" || rest.starts_with(PRODUCER),
+            other => SECTIONS.contains(&other),
+        })
+}
+
+/// The intended name, if `name` has a typo that the translation would hide from later checks.
+fn correction(name: &str) -> Option<String> {
+    let levels: [(&str, &[&str]); 7] = [
+        ("", &["debezium"]),
+        ("debezium.", &SECTIONS),
+        ("debezium.sink.", &["kafka", "type"]),
+        ("debezium.sink.kafka.", &["producer"]),
+        ("debezium.format.", &PARTS),
+        ("debezium.source.offset.storage.", &["file"]),
+        ("debezium.source.offset.storage.file.", &["filename"]),
+    ];
+    levels.into_iter().find_map(|(prefix, known)| {
+        let rest = name.strip_prefix(prefix)?;
+        let word = section(rest);
+        let meant = known.iter().find(|known| {
+            // Two edits turn a short word into an unrelated one.
+            let edits = if known.len() > 4 { 2 } else { 1 };
+            word.len().abs_diff(known.len()) <= edits
+                && (1..=edits).contains(&strsim::osa_distance(word, known))
+        })?;
+        Some(format!("{prefix}{meant}{}", &rest[word.len()..]))
+    })
+}
+
+fn report_unused(origin: &str, file: &Pairs, sources: &Sources<'_>, findings: &mut Findings) {
+    let policy = sources.raw("debezium.source.unknown.properties");
+    let lenient = policy.is_some_and(|policy| policy.trim().eq_ignore_ascii_case("warn"));
+    for (name, _) in file {
+        if let Some(meant) = correction(name) {
+            let text = format!("no such property; did you mean {meant}?");
+            match lenient {
+                true => findings.warn(origin, name, format!("ignored: {text}")),
+                false => findings.problem(origin, name, text),
+            }
+        } else if used(name).is_none() {
+            match section(name) {
+                "debezium" if name.starts_with("debezium.sink.") => {
+                    let text = "ignored: of the sink's settings, only kafka.producer.* apply";
+                    findings.warn(origin, name, text);
+                }
+                "debezium" => findings.warn(origin, name, "ignored: no such property"),
+                "quarkus" => {
+                    findings.notice(origin, name, "has no effect: use listeners and --log-level")
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
 /// The properties of [`SECTIONS`], without `debezium.`.
 fn expand(
     origin: &str,
@@ -66,28 +127,16 @@ fn expand(
     environment: &[(String, String)],
     findings: &mut Findings,
 ) -> Map {
-    let described = |name: &str| {
-        let rest = name.strip_prefix("debezium.")?;
-        SECTIONS.contains(&section(rest)).then(|| rest.to_owned())
-    };
-    for (name, _) in file.iter().filter(|(name, _)| described(name).is_none()) {
-        match section(name) {
-            "debezium" => findings.warn(origin, name, "ignored: no such property"),
-            "quarkus" => {
-                findings.notice(origin, name, "has no effect: use listeners and --log-level")
-            }
-            _ => {}
-        }
-    }
     let sources = Sources::new(file, environment);
+    report_unused(origin, file, &sources, findings);
     let mut server = Map::new();
     for name in sources.names() {
-        let Some(rest) = described(&name) else {
+        let Some(rest) = used(&name) else {
             continue;
         };
         let text = match sources.get(&name) {
             Ok(value) => {
-                server.insert(rest, value);
+                server.insert(rest.to_owned(), value);
                 continue;
             }
             Err(ExpansionError::Unbounded) => {
@@ -96,7 +145,7 @@ fn expand(
             Err(ExpansionError::Undefined(variable)) => {
                 let mut expression = format!("${{{variable}}}");
                 // It may be a piece of a password that happens to contain `${`.
-                if conceals(&rest) && sources.raw(&name) != Some(&expression) {
+                if conceals(rest) && sources.raw(&name) != Some(&expression) {
                     "${…}".clone_into(&mut expression);
                 }
                 format!(
@@ -142,16 +191,15 @@ fn converter(part: &str, server: &Map, connector: &mut Map) -> Result<(), &'stat
 
 /// `debezium.sink.kafka.producer.*`.
 fn producer(origin: &str, server: &Map, connector: &mut Map, findings: &mut Findings) {
-    const PREFIX: &str = "sink.kafka.producer.";
     let own_offsets_cluster = connector.contains_key("bootstrap.servers");
-    for (name, value) in below(server, PREFIX) {
+    for (name, value) in below(server, PRODUCER) {
         if name.ends_with(".serializer") {
             let class = value
                 .trim()
                 .strip_prefix("org.apache.kafka.common.serialization.");
             if !matches!(class, Some("StringSerializer" | "ByteArraySerializer")) {
                 let text = "only StringSerializer and ByteArraySerializer are supported";
-                findings.problem(origin, &format!("debezium.{PREFIX}{name}"), text);
+                findings.problem(origin, &format!("debezium.{PRODUCER}{name}"), text);
             }
             continue;
         }
@@ -167,7 +215,6 @@ fn producer(origin: &str, server: &Map, connector: &mut Map, findings: &mut Find
 
 /// `debezium.source.offset.*`, and the name under which offsets are stored.
 fn offsets(origin: &str, connector: &mut Map, findings: &mut Findings) {
-    const FILE: &str = "offset.storage.file.filename";
     let store = connector.remove("offset.storage");
     let class = store
         .as_deref()
