@@ -113,3 +113,19 @@ fn debezium_server_typos_are_errors_and_unused_sink_settings_warn() {
         );
     }
 }
+
+#[test]
+fn harmless_json_and_yaml_variations_load() {
+    let yaml = format!(
+        "{STRIMZI}    plugin.name: pgoutput\n    slot.failover: yes\n    slot.name: no\n  pause: off\n"
+    );
+    validate(&yaml).expect(0).says(&["slot \"no\""]);
+    assert!(source(yaml).slot.failover);
+    validate(format!("{STRIMZI}    slot.failover: 'yes'")).expect(2);
+    for key in ["description", "$schema"] {
+        assert_warns(
+            validate(VERSION_1.replacen('{', &format!("{{\"{key}\": \"x\","), 1)),
+            key,
+        );
+    }
+}

@@ -1,13 +1,14 @@
 //! Connectors in a JSON or YAML tree: bodies and responses of Connect's REST API, and Strimzi's
 //! `KafkaConnector` resources.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use super::text::{self, Pairs};
 use super::tree::Node;
 use crate::config::check::belongs_to_worker;
 use crate::config::connector::is_connector_property;
 use crate::config::problem::Findings;
+use crate::config::properties::{Kind, families};
 
 /// One connector of a file.
 #[derive(Default)]
@@ -76,10 +77,12 @@ fn strimzi(origin: &str, resource: &Node) -> Entry {
             entry.pairs.push((name.to_owned(), value.to_owned()));
         }
     }
-    let paused = spec
-        .get("pause")
-        .text()
-        .is_some_and(|pause| !pause.eq_ignore_ascii_case("false"));
+    let paused = match spec.get("pause") {
+        Node::Switch(_, on) => *on,
+        other => other
+            .text()
+            .is_some_and(|pause| !pause.eq_ignore_ascii_case("false")),
+    };
     entry.halted_by = match spec.get("state") {
         Node::Null => paused.then_some("spec.pause"),
         state => (!is_running(state)).then_some("spec.state"),
@@ -106,7 +109,11 @@ fn listed(origin: &str, connector: &Node) -> Entry {
 fn wrapped(origin: &str, node: &Node) -> Entry {
     let mut entry = flat(origin, node.get("config"));
     for (name, _) in members(origin, node, &mut entry.findings) {
-        if !["config", "name", "tasks", "type", "initial_state"].contains(&name.as_str()) {
+        if ["description", "$schema"].contains(&name.as_str()) {
+            entry
+                .findings
+                .warn(origin, name, "ignored: it is outside of \"config\"");
+        } else if !["config", "name", "tasks", "type", "initial_state"].contains(&name.as_str()) {
             entry
                 .findings
                 .problem(origin, name, "is outside of \"config\"; move it inside");
@@ -133,7 +140,12 @@ fn flat(origin: &str, node: &Node) -> Entry {
     let mut entry = Entry::default();
     for (name, node) in members(origin, node, &mut entry.findings) {
         match node {
-            Node::Scalar(text) => entry.pairs.push((name.clone(), text.clone())),
+            Node::Switch(_, on) if is_flag(name) => {
+                entry.pairs.push((name.clone(), on.to_string()))
+            }
+            Node::Scalar(text) | Node::Switch(text, _) => {
+                entry.pairs.push((name.clone(), text.clone()))
+            }
             Node::Null => {}
             Node::Array(_) => {
                 entry
@@ -150,7 +162,16 @@ fn flat(origin: &str, node: &Node) -> Entry {
     entry
 }
 
-/// The members of an object without comment keys. Duplicates are problems.
+/// Whether `name` is a boolean property, with or without a prefix.
+fn is_flag(name: &str) -> bool {
+    families()
+        .flat_map(|family| family.properties)
+        .filter(|property| property.kind == Kind::Flag)
+        .filter_map(|property| name.strip_suffix(property.name))
+        .any(|prefix| prefix.is_empty() || prefix.ends_with('.'))
+}
+
+/// The members of an object without comment keys and duplicates. Conflicting ones are problems.
 fn members<'a>(origin: &str, node: &'a Node, findings: &mut Findings) -> Vec<&'a (String, Node)> {
     if let Err(text) = text::limit(node.members().len()) {
         findings.problem_of_file(origin, text);
@@ -161,15 +182,12 @@ fn members<'a>(origin: &str, node: &'a Node, findings: &mut Findings) -> Vec<&'a
             .iter()
             .any(|mark| name.starts_with(mark))
     };
-    let members: Vec<_> = node
-        .members()
-        .iter()
-        .filter(|(name, _)| !is_comment(name))
-        .collect();
-    let mut seen = HashSet::new();
-    for (name, _) in &members {
-        if !seen.insert(name) {
-            findings.problem(origin, name, "is set twice; keep one");
+    let (mut members, mut seen) = (Vec::new(), HashMap::new());
+    for member @ (name, value) in node.members().iter().filter(|(name, _)| !is_comment(name)) {
+        match seen.insert(name, value) {
+            None => members.push(member),
+            Some(earlier) if earlier == value => {}
+            Some(_) => findings.problem(origin, name, "is set twice; keep one"),
         }
     }
     members

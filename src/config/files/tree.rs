@@ -11,10 +11,12 @@ const MAX_DEPTH: usize = 64;
 const MAX_COPIED: usize = 16 << 20;
 
 /// A value. Scalars stay text, and objects keep duplicate keys.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(super) enum Node {
     Null,
     Scalar(String),
+    /// A plain `yes`, `no`, `on` or `off`, which YAML 1.1, and so Kubernetes, reads as a boolean.
+    Switch(String, bool),
     Array(Vec<Node>),
     Object(Vec<(String, Node)>),
 }
@@ -36,7 +38,7 @@ impl Node {
 
     pub(super) fn text(&self) -> Option<&str> {
         match self {
-            Node::Scalar(text) => Some(text),
+            Node::Scalar(text) | Node::Switch(text, _) => Some(text),
             _ => None,
         }
     }
@@ -46,7 +48,7 @@ impl Node {
         let below = (depth < MAX_DEPTH).then_some(depth + 1)?;
         let content: Option<usize> = match self {
             Node::Null => Some(0),
-            Node::Scalar(text) => Some(text.len()),
+            Node::Scalar(text) | Node::Switch(text, _) => Some(text.len()),
             Node::Array(items) => items.iter().map(|item| item.size(below)).sum(),
             Node::Object(members) => members
                 .iter()
@@ -105,10 +107,8 @@ impl YamlReader<'_> {
             let (event, span) = event
                 .map_err(|error| format!("{} at line {}", error.info(), error.marker().line()))?;
             let (node, anchor) = match event {
-                Event::Scalar(text, ScalarStyle::Plain, anchor, None)
-                    if matches!(&*text, "" | "~" | "null" | "Null" | "NULL") =>
-                {
-                    (Node::Null, anchor)
+                Event::Scalar(text, ScalarStyle::Plain, anchor, None) => {
+                    (plain(text.into_owned()), anchor)
                 }
                 Event::Scalar(text, _, anchor, _) => (Node::Scalar(text.into_owned()), anchor),
                 Event::SequenceStart(anchor, _) => (Node::Array(self.nodes(depth + 1)?), anchor),
@@ -132,6 +132,16 @@ impl YamlReader<'_> {
             nodes.push(node);
         }
         Ok(nodes)
+    }
+}
+
+/// A YAML scalar without quotes or a tag.
+fn plain(text: String) -> Node {
+    match &*text {
+        "" | "~" | "null" | "Null" | "NULL" => Node::Null,
+        "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Node::Switch(text, true),
+        "no" | "No" | "NO" | "off" | "Off" | "OFF" => Node::Switch(text, false),
+        _ => Node::Scalar(text),
     }
 }
 
