@@ -22,11 +22,7 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
             .map(str::to_owned)
     };
     let word = |name: &str| get(name).unwrap_or_default().trim().to_ascii_lowercase();
-    let seconds = |name: &str| {
-        Some(Duration::from_secs(
-            settings.get(name)?.trim().parse().ok()?,
-        ))
-    };
+    let seconds = |name: &str| Some(Duration::from_secs(get(name)?.trim().parse().ok()?));
     let mode = SslMode::of_word(&word("sslmode")).unwrap_or(match &*word("ssl") {
         "true" => SslMode::VerifyFull,
         _ => SslMode::Prefer,
@@ -56,9 +52,8 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
         tls,
         tcp_keepalive: word("tcpKeepAlive") != "false",
         initial_statements: value::statements(&view.text("database.initial.statements")),
-        query_timeout: seconds("driver.socketTimeout")
-            .unwrap_or(view.millis("database.query.timeout.ms")),
-        connect_timeout: ["driver.loginTimeout", "driver.connectTimeout"]
+        query_timeout: seconds("socketTimeout").unwrap_or(view.millis("database.query.timeout.ms")),
+        connect_timeout: ["loginTimeout", "connectTimeout"]
             .into_iter()
             .filter_map(seconds)
             .find(|limit| !limit.is_zero())

@@ -129,3 +129,28 @@ fn harmless_json_and_yaml_variations_load() {
         );
     }
 }
+
+#[test]
+fn leftover_client_and_driver_settings_load() {
+    let kerberos = "sasl.kerberos.service.name=kafka";
+    with_worker(kerberos, MINIMAL).expect(0);
+    for mechanism in ["", "sasl.mechanism=GSSAPI"] {
+        let worker = format!("{kerberos}\nsecurity.protocol=SASL_SSL\n{mechanism}");
+        with_worker(&worker, MINIMAL).expect(2).says(&["Kerberos"]);
+    }
+    let database = source(format!(
+        "{MINIMAL}database.connectTimeout=7\ndatabase.socketTimeout=8"
+    ))
+    .database;
+    assert_eq!(
+        [database.connect_timeout, database.query_timeout].map(|it| it.as_secs()),
+        [7, 8]
+    );
+    validate(format!(
+        "{MINIMAL}value.converter=io.confluent.connect.avro.AvroConverter\n\
+         value.converter.schema.registry.url=http://127.0.0.1:1\n\
+         value.converter.schema.registry.ssl.protocol=TLSv1.2"
+    ))
+    .expect(0)
+    .says(&["ssl.protocol: has no effect"]);
+}

@@ -58,6 +58,7 @@ pub(in super::super) static CONFLUENT_AVRO: Family = Family {
         works("schema.registry.ssl.key.password", Kind::Secret, "", "Password of the private key."),
         no_effect("schema.registry.ssl.truststore.type", Kind::Text, "", "Format of the trust store.", DETECTED),
         no_effect("schema.registry.ssl.keystore.type", Kind::Text, "", "Format of the key store.", DETECTED),
+        no_effect("schema.registry.ssl.protocol", Kind::Text, "", "Version of TLS.", "TLS 1.2 and 1.3 are always enabled"),
         works("schema.registry.ssl.truststore.certificates", Kind::Text, "", "CA certificates as PEM text."),
         works("schema.registry.ssl.keystore.certificate.chain", Kind::Text, "", "Client certificate as PEM text."),
         works("schema.registry.ssl.keystore.key", Kind::Secret, "", "Private key as PEM text."),

@@ -71,7 +71,7 @@ pub(in super::super) static KAFKA: Family = Family {
         works("sasl.login.callback.handler.class", Kind::Class, "", "Source of OAUTHBEARER tokens: Kafka's `OAuthBearerLoginCallbackHandler`, Strimzi's `JaasClientOauthLoginCallbackHandler` or MSK's `IAMOAuthBearerLoginCallbackHandler`."),
         works("sasl.client.callback.handler.class", Kind::Choice(&["software.amazon.msk.auth.iam.IAMClientCallbackHandler", "software.amazon.msk.auth.iam.IAMOAuthBearerLoginCallbackHandler", ""]), "", "Callback handler of MSK IAM authentication."),
         refused("sasl.login.class", Kind::Class, "", "SASL login class.", JAVA),
-        refused("sasl.kerberos.service.name", Kind::Text, "", "Kerberos service.", "Kerberos is not built in"),
+        no_effect("sasl.kerberos.service.name", Kind::Text, "", "Kerberos service.", "Kerberos is not built in"),
         no_effect("sasl.kerberos.<setting…>", Kind::Text, "", "Kerberos.", "Kerberos is not built in"),
         no_effect("sasl.login.refresh.<setting…>", Kind::Text, "", "Credential refresh.", SELF_MANAGED),
         no_effect("sasl.login.retry.<setting…>", Kind::Text, "", "Authentication retries.", SELF_MANAGED),
