@@ -150,8 +150,9 @@ impl Store {
     }
 
     fn from_pkcs12(store: &Pkcs12, password: &str) -> Result<Self> {
-        let parsed =
-            decrypt(password, || store.parse2(password).ok()).ok_or(StoreError::StorePassword)?;
+        // Given a password, OpenSSL 3.0 requires a MAC, which Java's passwordless stores lack.
+        let parse = || store.parse2(password).or_else(|_| store.parse2("")).ok();
+        let parsed = decrypt(password, parse).ok_or(StoreError::StorePassword)?;
         let certificates = parsed
             .cert
             .into_iter()

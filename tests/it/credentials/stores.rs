@@ -98,6 +98,8 @@ fn kafka_accepts_every_store_format() {
     )
     .expect(0);
 
+    let without_mac = authority.pkcs12(&client, PASSWORD, "-nokeys -nomac -certpbe NONE");
+    run("validate", &[("truststore.location", &without_mac)]).expect(0);
     run("validate", &jks[..2])
         .expect(2)
         .says(&["check ssl.key.password"]);
