@@ -1,8 +1,9 @@
 //! Looks up topics, log offsets and the consumer group's commits, without joining the group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -15,14 +16,20 @@ use super::topics;
 use crate::config::SinkConnector;
 use crate::error::Failure;
 use crate::foreign::{TopicDescription, describe_topics};
-use crate::kafka::{ClientLog, failed, failed_with, rebootstrap_if_lost};
+use crate::kafka::{ClientLog, Settings, code_of, failed, failed_with, rebootstrap_if_lost};
 
 /// Timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A poll without a timeout ends at the first log line, before any error behind it.
+const EVENT_WAIT: Duration = Duration::from_millis(20);
+
 /// A client for lookups. Its methods block.
 pub(super) struct Survey {
     consumer: Arc<BaseConsumer<ClientLog>>,
+    group: String,
+    /// librdkafka reports a missing group ACL once, as an event, and lets requests time out.
+    group_denied: AtomicBool,
 }
 
 impl Survey {
@@ -30,15 +37,19 @@ impl Survey {
     pub(super) fn new(sink: &SinkConnector) -> Result<Self, Failure> {
         let mut settings = settings(sink, "survey")?;
         settings.force("isolation.level", "read_uncommitted");
-        Ok(Self {
-            consumer: settings.create(ClientLog::default())?,
-        })
+        Self::create(sink, &settings)
     }
 
     /// Sees partitions as far as the sink's `isolation.level` lets it read.
     pub(super) fn with_isolation(sink: &SinkConnector) -> Result<Self, Failure> {
+        Self::create(sink, &settings(sink, "survey")?)
+    }
+
+    fn create(sink: &SinkConnector, settings: &Settings) -> Result<Self, Failure> {
         Ok(Self {
-            consumer: settings(sink, "survey")?.create(ClientLog::default())?,
+            consumer: settings.create(ClientLog::default())?,
+            group: sink.group().to_owned(),
+            group_denied: AtomicBool::new(false),
         })
     }
 
@@ -53,14 +64,22 @@ impl Survey {
     }
 
     /// Serves the client's events, which would pile up, and reconnects it if necessary.
-    fn serve(&self) {
-        while self.consumer.poll(Duration::ZERO).is_some() {}
+    fn serve(&self, wait: Duration) {
+        let until = Instant::now() + wait;
+        while let Some(event) = self
+            .consumer
+            .poll(until.saturating_duration_since(Instant::now()))
+        {
+            if event.is_err_and(|error| code_of(&error) == Code::GroupAuthorizationFailed) {
+                self.group_denied.store(true, Ordering::Relaxed);
+            }
+        }
         rebootstrap_if_lost(self.consumer.client());
     }
 
     /// Every existing partition of the sink's topics.
     pub(super) fn partitions(&self, sink: &SinkConnector) -> Result<Vec<Place>, Failure> {
-        self.serve();
+        self.serve(Duration::ZERO);
         let topics = topics::existing(&sink.topics, self.consumer.client());
         let topics = topics.map_err(|error| failed("look up the topics", &error))?;
         let places = topics
@@ -79,7 +98,7 @@ impl Survey {
         if topics.is_empty() {
             return Ok(existing);
         }
-        self.serve();
+        self.serve(Duration::ZERO);
         let described = describe_topics(self.consumer.client(), topics.iter().copied(), TIMEOUT);
         for topic in described.map_err(|code| failed_with(ATTEMPT, code))? {
             match topic.error {
@@ -115,7 +134,15 @@ impl Survey {
             .consumer
             .committed_offsets(list(places, Offset::Invalid), TIMEOUT)
             .and_then(complete);
-        let found = found.map_err(|error| failed("fetch the consumer group's offsets", &error))?;
+        let found = found.map_err(|error| {
+            self.serve(EVENT_WAIT);
+            let attempt = format!("fetch the offsets of consumer group {:?}", self.group);
+            match self.group_denied.load(Ordering::Relaxed) {
+                true => failed_with(&attempt, Code::GroupAuthorizationFailed),
+                false => failed(&attempt, &error),
+            }
+        })?;
+        self.group_denied.store(false, Ordering::Relaxed);
         let commits = found
             .elements()
             .into_iter()

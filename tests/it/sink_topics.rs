@@ -292,7 +292,7 @@ fn an_inbox_that_cannot_be_cleaned_without_describe_configs_is_reported() {
         acls: true,
         ..kafka::Options::default()
     });
-    kafka.allow(&["--consumer", "--topic", "*", "--group", "*"]);
+    kafka.allow(&["--consumer", "--topic", "*", "--group", "granted"]);
     let mut scene = with("acl", Postgres::shared(), kafka);
     Writer::new(&scene, 1).events(1, 10);
     let jaas = format!(
@@ -307,6 +307,10 @@ fn an_inbox_that_cannot_be_cleaned_without_describe_configs_is_reported() {
         .set("sasl.mechanism", "PLAIN")
         .set("sasl.jaas.config", &jaas);
     let connector = sink(&scene, EFFECT);
+    run_files(&["check"], &worker, &[&connector])
+        .expect(2)
+        .says(&["READ on its consumer group"]);
+    let connector = connector.set("consumer.override.group.id", "granted");
     let mut walpost = Walpost::start(&worker, &[&connector]).allowing("");
     expect_effects(&mut scene, 10);
     walpost.wait_log("DescribeConfigs");
