@@ -6,16 +6,16 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use crate::error::{Class, Failure};
 
+pub(super) const GRANT_WRITE: &str =
+    "grant the producer's principal WRITE and DESCRIBE on the topic";
+
 /// The class of a code and, where an operator can do something, what.
 pub(crate) fn verdict(code: Code) -> (Class, Option<&'static str>) {
     use Class::{Config, Poison, Retriable};
     match code {
         // Rights and topics come after their first event often enough: waiting for them loses
         // nothing, and needs nobody to start us again.
-        Code::TopicAuthorizationFailed => (
-            Retriable,
-            Some("grant the producer's principal WRITE and DESCRIBE on the topic"),
-        ),
+        Code::TopicAuthorizationFailed => (Retriable, Some(GRANT_WRITE)),
         Code::ClusterAuthorizationFailed => (
             Config,
             Some(

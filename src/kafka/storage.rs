@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::errors::GRANT_WRITE;
 use super::{
     Admin, ClientLog, ClientTrouble, NotCreated, Plan, PolledProducer, Role, Settings, describe,
     failed_with,
@@ -26,10 +27,20 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
+    /// Whether the topic exists. A principal that may not describe it lacks all its ACLs.
+    pub(crate) async fn exists(admin: &Admin, topic: &str) -> Result<bool, Failure> {
+        const GRANT: &str = "grant the client's principal READ, WRITE and DESCRIBE on the topic, and \
+                             CREATE if it does not exist";
+        match admin.find(topic, Duration::ZERO).await {
+            Ok(partitions) => Ok(partitions.is_some()),
+            Err(failure) => Err(failure.in_words(&[(GRANT_WRITE, GRANT)])),
+        }
+    }
+
     /// Sees to it that the topic is there and keeps the newest value of each key.
     pub(crate) async fn ensure(&self, admin: &Admin, plan: &StorageTopic) -> Result<(), Failure> {
         let (what, topic) = (self.what, &plan.name);
-        if admin.find(topic, Duration::ZERO).await?.is_some() {
+        if Self::exists(admin, topic).await? {
             return self.keeps_newest(admin, topic).await;
         }
         let mut settings = plan.settings.clone();

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use rdkafka::Message as _;
 use serde_json::{Map, Value};
@@ -64,7 +63,7 @@ impl KafkaStore {
         let (home, _, fallback) = places(worker, connector)?;
         for (index, place) in std::iter::once(&home).chain(&fallback).enumerate() {
             let admin = Admin::start(&place.properties, &client_id(&connector.name))?;
-            if admin.find(&place.topic, Duration::ZERO).await?.is_some() {
+            if Storage::exists(&admin, &place.topic).await? {
                 let (name, prefix) = (&connector.name, &connector.topic_prefix);
                 let mut store = Self::connect(home, fallback, name, prefix)?;
                 store.home_is_missing = index > 0;
@@ -84,7 +83,7 @@ impl KafkaStore {
             &home.topic,
             Admin::start(&home.properties, &client_id(&connector.name))?,
         );
-        if admin.find(topic, Duration::ZERO).await?.is_none() {
+        if !Storage::exists(&admin, topic).await? {
             return Ok(format!("would create topic {topic:?}"));
         }
         POSITIONS.keeps_newest(&admin, topic).await?;
@@ -123,9 +122,9 @@ impl KafkaStore {
             return Ok(None);
         };
         let admin = Admin::start(&fallback.properties, &self.client_id())?;
-        match admin.find(&fallback.topic, Duration::ZERO).await? {
-            Some(_) => self.read_from(fallback).await,
-            None => Ok(None),
+        match Storage::exists(&admin, &fallback.topic).await? {
+            true => self.read_from(fallback).await,
+            false => Ok(None),
         }
     }
 
@@ -193,7 +192,7 @@ impl KafkaStore {
     pub(super) async fn forget(&self, of_all: bool) -> Result<(), Failure> {
         if let Some(fallback) = &self.fallback {
             let admin = Admin::start(&fallback.properties, &self.client_id())?;
-            if admin.find(&fallback.topic, Duration::ZERO).await?.is_some() {
+            if Storage::exists(&admin, &fallback.topic).await? {
                 self.forget_in(fallback, of_all).await?;
             }
         }

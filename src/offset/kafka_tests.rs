@@ -1,6 +1,8 @@
 //! Reading and writing against librdkafka's mock broker, which knows nothing of topic settings;
 //! and, where `WALPOST_TEST_KAFKA` names a real broker, the topic itself.
 
+use std::time::Duration;
+
 use rdkafka::ClientConfig;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext, Producer};

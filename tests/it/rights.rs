@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::support::command::run_files;
 use crate::support::kafka::{Options, Secure};
 use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Scene, Tail, Walpost, Worker, wait};
@@ -72,6 +73,9 @@ fn each_right_of_the_list_is_enough_and_its_absence_is_named() {
             .kafka
             .allow_users(&users, &[&["--operation", operation][..], &on[..]].concat());
     }
+    let denied = worker(&scene, &authority, "whole").set("offset.storage.topic", "denied");
+    run_files(&["check"], &denied, &[&scene.connector()])
+        .says(&["READ, WRITE and DESCRIBE", "CREATE if"]);
     scene.event("k", 1);
     for (user, lack) in USERS {
         let own = format!("{}_{user}", scene.name);
