@@ -11,7 +11,7 @@ use tokio_postgres::{Column, Row, RowStream, Statement as Handle};
 
 use super::Session;
 use super::literal;
-use super::session::{failure_while, within};
+use super::session::within;
 use super::sqlstate::Doing;
 use crate::config::{SqlType, Statement};
 use crate::error::Failure;
@@ -39,7 +39,7 @@ impl Session {
         Ok(Prepared {
             session: self.clone(),
             attempt: attempt.to_owned(),
-            handle: handle.map_err(|error| failure_while(attempt, &error, Doing::Anything))?,
+            handle: handle.map_err(|error| self.failure(attempt, &error, Doing::Anything))?,
             doing: Doing::Anything,
         })
     }
@@ -90,7 +90,7 @@ impl Session {
                 timeout = Some(std::time::Duration::ZERO);
             }
             answers.push(
-                answer.and_then(|it| it.map_err(|error| failure_while(attempt, &error, doing))),
+                answer.and_then(|it| it.map_err(|error| self.failure(attempt, &error, doing))),
             );
         }
         answers
@@ -199,7 +199,7 @@ impl Prepared {
     ) -> Result<T, Failure> {
         within(self.session.query_timeout, &self.attempt, answer)
             .await?
-            .map_err(|error| failure_while(&self.attempt, &error, self.doing))
+            .map_err(|error| self.session.failure(&self.attempt, &error, self.doing))
     }
 }
 

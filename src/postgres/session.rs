@@ -27,6 +27,8 @@ pub struct Session {
     pub(super) client: Arc<Client>,
     host: Host,
     pub(super) query_timeout: Option<Duration>,
+    /// See [`Database::words`].
+    words: &'static [(&'static str, &'static str)],
 }
 
 /// Which server this is, and where it stands.
@@ -175,7 +177,7 @@ impl Session {
         sql: &str,
     ) -> Result<Vec<SimpleQueryRow>, Failure> {
         let answer = within(self.query_timeout, attempt, self.client.simple_query(sql)).await?;
-        let messages = answer.map_err(|error| failure_while(attempt, &error, doing))?;
+        let messages = answer.map_err(|error| self.failure(attempt, &error, doing))?;
         Ok(messages
             .into_iter()
             .filter_map(|message| match message {
@@ -183,6 +185,16 @@ impl Session {
                 _ => None,
             })
             .collect())
+    }
+
+    /// Classifies an error of the driver, in the property names of this connection.
+    pub(super) fn failure(
+        &self,
+        attempt: &str,
+        error: &tokio_postgres::Error,
+        doing: Doing,
+    ) -> Failure {
+        failure_while(attempt, error, doing).in_words(self.words)
     }
 
     /// Runs a query that answers exactly one row.
@@ -268,6 +280,7 @@ async fn log_in(
         client: Arc::new(client),
         host,
         query_timeout: (!db.query_timeout.is_zero()).then_some(db.query_timeout),
+        words: db.words(),
     };
     if !configure {
         return Ok(session);
@@ -299,7 +312,7 @@ fn failure(attempt: &str, error: &tokio_postgres::Error) -> Failure {
 }
 
 /// The same, for what depends on the circumstances.
-pub(super) fn failure_while(attempt: &str, error: &tokio_postgres::Error, doing: Doing) -> Failure {
+fn failure_while(attempt: &str, error: &tokio_postgres::Error, doing: Doing) -> Failure {
     if let Some(db) = error.as_db_error() {
         let position = match db.position() {
             Some(ErrorPosition::Original(position)) => Some(*position),

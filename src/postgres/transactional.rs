@@ -10,7 +10,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, SimpleQueryRow};
 
 use super::prepared::{Text, types};
-use super::session::{ReadyTls, failure_while, within};
+use super::session::{ReadyTls, within};
 use super::sqlstate::{Doing, sqlstate};
 use super::{Prepared, Session, number, session_settings};
 use crate::config::{Database, Parameter, SqlType, Statement};
@@ -256,5 +256,5 @@ async fn answer<T>(
     request: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> Result<T, Failure> {
     let answer = within(session.query_timeout, attempt, request).await?;
-    answer.map_err(|error| failure_while(attempt, &error, Doing::Applying))
+    answer.map_err(|error| session.failure(attempt, &error, Doing::Applying))
 }

@@ -140,3 +140,16 @@ fn a_statement_that_no_longer_fits_the_database_ends_the_sink() {
     walpost.expect_exit(2, &["apply.statement", "42P01"]);
     run_files(&["check"], &scene.worker(), &[&sink(&scene, EFFECT)]).expect(2);
 }
+
+#[test]
+fn a_missing_privilege_names_the_user_property_of_a_sink() {
+    let mut scene = scene("denied");
+    let role = scene.name.clone();
+    scene.sql(&format!("create role {role} login password 'planted-role'"));
+    let connector = sink(&scene, EFFECT)
+        .set("connection.username", &role)
+        .set("connection.password", "planted-role");
+    run_files(&["check"], &scene.worker(), &[&connector])
+        .expect(2)
+        .says(&["privilege to connection.username"]);
+}
