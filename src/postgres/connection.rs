@@ -152,7 +152,9 @@ impl Connection {
                 Message::BackendKeyData(_) | Message::NoticeResponse(_) => None,
                 Message::ReadyForQuery(_) => return Ok(()),
                 Message::ErrorResponse(body) => {
-                    return Err(server_error(body.fields())?.into_failure(attempt, Doing::Anything));
+                    return Err(
+                        server_error(body.fields())?.into_failure(attempt, Doing::login(db))
+                    );
                 }
                 _ => {
                     return Err(Failure::config(format!(

@@ -295,7 +295,7 @@ fn login_failure(db: &Database, attempt: &str, error: &tokio_postgres::Error) ->
     let of_the_line =
         error.is_closed() || cause(error).is_some_and(|cause| cause.is::<io::Error>());
     if of_the_server || of_the_line {
-        return failure(attempt, error);
+        return failure_while(attempt, error, Doing::login(db));
     }
     let advice = match db.password {
         None => "the server requires a password; set database.password",
@@ -307,11 +307,6 @@ fn login_failure(db: &Database, attempt: &str, error: &tokio_postgres::Error) ->
 }
 
 /// An error of the driver, classified; texts that may carry row data stay out.
-fn failure(attempt: &str, error: &tokio_postgres::Error) -> Failure {
-    failure_while(attempt, error, Doing::Anything)
-}
-
-/// The same, for what depends on the circumstances.
 fn failure_while(attempt: &str, error: &tokio_postgres::Error, doing: Doing) -> Failure {
     if let Some(db) = error.as_db_error() {
         let position = match db.position() {

@@ -3,6 +3,7 @@
 //! The server's texts can quote row data ("Key (id)=(..)", "invalid input syntax .. \"..\""), so
 //! DETAIL and CONTEXT are never read, and the message only where its SQLSTATE cannot quote values.
 
+use crate::config::Database;
 use crate::error::{Class, Failure};
 
 /// What was being done when the server refused. The same SQLSTATE means different things.
@@ -20,6 +21,17 @@ pub(crate) enum Doing {
     Streaming,
     /// What an operator wants done with an event.
     Applying,
+    /// Logging in with an RDS IAM token.
+    IamLogin,
+}
+
+impl Doing {
+    pub(super) fn login(db: &Database) -> Self {
+        match db.iam {
+            Some(_) => Doing::IamLogin,
+            None => Doing::Anything,
+        }
+    }
 }
 
 /// An error as the server sent it, without what may carry data.
@@ -274,6 +286,14 @@ static RULES: &[Rule] = &[
          accept this connection; name the server's own address in database.hostname",
     ),
     rule_of("08", Class::Retriable, ""),
+    Rule {
+        doing: Doing::IamLogin,
+        ..access(
+            "28",
+            "IAM authentication failed; check the rds-db:connect permission, the token's host and \
+             region, database.sslmode, and that database.user has the role rds_iam",
+        )
+    },
     access("28P01", "check database.user and database.password"),
     access(
         "28",

@@ -175,9 +175,17 @@ impl AwsIdentity {
                 return Ok(keys);
             }
         }
-        Err(Failure::config(
-            "no AWS credentials in the environment, web identity, profile, container or instance",
-        ))
+        let named = self
+            .profile
+            .iter()
+            .map(|name| format!("; check profile {name:?}"));
+        let variable = context
+            .env_var("AWS_PROFILE")
+            .map(|name| format!("; check AWS_PROFILE={name}"));
+        Err(Failure::config(format!(
+            "no AWS credentials in the environment, web identity, profile, container or instance{}",
+            named.chain(variable).collect::<String>()
+        )))
     }
 
     /// Presigns `GET url`, and returns it with its expiry.

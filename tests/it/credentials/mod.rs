@@ -127,3 +127,31 @@ fn validate_defers_remote_values_and_rejects_what_is_not_supported() {
         .says(&[name, message]);
     }
 }
+
+#[test]
+fn iam_errors_name_iam_and_the_profile() {
+    let scene = Scene::new("iam");
+    let connector = connector_from("aws-iam", scene.connector(), "database.connection.");
+    let check = |more: &[(&'static str, &str)]| {
+        let local = [
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
+            ("AWS_CONFIG_FILE", "/dev/null"),
+            ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
+            ("AWS_REGION", "eu-west-1"),
+        ];
+        let pairs = local
+            .iter()
+            .chain(more)
+            .map(|(name, value)| (*name, (*value).to_owned()));
+        Environment(pairs.collect())
+            .run("check", &scene.worker(), &connector)
+            .expect(2)
+    };
+    check(&[("AWS_PROFILE", "absent")]).says(&["no AWS credentials", "AWS_PROFILE=absent"]);
+    check(&[
+        ("AWS_ACCESS_KEY_ID", "AKIDEXAMPLE"),
+        ("AWS_SECRET_ACCESS_KEY", "planted-key"),
+    ])
+    .says(&["IAM authentication failed"]);
+}
