@@ -182,8 +182,8 @@ fn of_connector<'a>(
             connector.origin(),
             &format!("{overriding}security.protocol"),
             format!(
-                "the {word} uses the worker's own security settings; Connect would not, and would need them \
-                 repeated with the prefix {word}."
+                "is not set, so the {word} inherits the worker's own security settings; Kafka Connect would \
+                 need them repeated as {word}.* properties"
             ),
         );
         properties.0.extend(
