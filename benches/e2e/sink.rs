@@ -152,7 +152,7 @@ impl<'o> Bench<'o> {
                    insert into inbox (consumer, event_id, digest, key_hash) values ('{name}',
                        '{ID_PREFIX}' || lpad(n::text, 12, '0'), sha256(convert_to(event::text, 'UTF8')), n);
                    {upsert};
-                   if n % 5000 = 4999 then commit; end if;
+                   if n % 4000 = 3999 then commit; end if;
                end loop; end $$"#
         ));
         let rate = rows as f64 / began.elapsed().as_secs_f64();

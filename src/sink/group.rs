@@ -278,9 +278,9 @@ pub(super) fn settings(sink: &SinkConnector, task: &str) -> Result<Settings, Fai
         ("check.crcs", "true"),
         // A topic or a partition that comes later is soon found.
         ("topic.metadata.refresh.interval.ms", "5000"),
-        // What is fetched ahead is memory, and a batch is soon applied.
-        ("queued.min.messages", "20000"),
-        ("queued.max.messages.kbytes", "8192"),
+        // About one batch is prefetched. The byte limit also becomes the default of fetch.max.bytes.
+        ("queued.min.messages", "5000"),
+        ("queued.max.messages.kbytes", "2048"),
         // By default, a full queue stops fetching for a second.
         ("fetch.queue.backoff.ms", "20"),
     ] {

@@ -15,6 +15,9 @@ use crate::postgres::literal;
 /// What is attempted by all of them.
 pub(super) const ATTEMPT: &str = "query the inbox (sql/inbox.sql)";
 
+/// A generous estimate of an event's JSON without its payload.
+const MEMBER_BYTES: usize = 256;
+
 /// A batch as `inbox_accept_all` takes it. The member `event` is what digests are made of, and must never
 /// change. Values that only `apply.statement` needs are named like its parameters.
 pub(super) fn batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Result<String, Failure> {
@@ -30,7 +33,10 @@ pub(super) fn batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Result<Strin
     }
     let (key, version) = members(sink);
     let uses_topic = sink.uses("topic");
-    let mut json = b"[".to_vec();
+    // Growing by doubling would take several times the memory.
+    let size = |event: &&Event<'_>| event.payload.as_deref().map_or(0, str::len) + MEMBER_BYTES;
+    let mut json = Vec::with_capacity(events.iter().map(size).sum());
+    json.push(b'[');
     let written = events.iter().try_for_each(|event| {
         let json = &mut json;
         json.extend_from_slice(if json.len() == 1 { b"{" } else { b",{" });

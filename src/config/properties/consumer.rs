@@ -23,7 +23,7 @@ pub(in super::super) static CONSUMER: Family = Family {
         no_effect("max.poll.records", Kind::Number(1, i32::MAX as i64), "500", "Records per poll.", "use `batch.size`"),
         works("fetch.min.bytes", Kind::Number(1, 100_000_000), "1", "Minimum fetch size."),
         works("fetch.max.wait.ms", Kind::Millis(0), "500", "Maximum wait for `fetch.min.bytes`."),
-        works("fetch.max.bytes", Kind::Number(0, 2_147_483_135), "52428800", "Maximum fetch size."),
+        works("fetch.max.bytes", Kind::Number(0, 2_147_483_135), "2097152", "Maximum fetch size per broker. A larger record batch is still fetched."),
         works("max.partition.fetch.bytes", Kind::Number(1, 1_000_000_000), "1048576", "Maximum fetch size per partition."),
         works("partition.assignment.strategy", Kind::List, "", "How partitions are shared: Java's `RangeAssignor`, `RoundRobinAssignor` or `CooperativeStickyAssignor`."),
         refused("group.protocol", Kind::Choice(&["classic", "consumer"]), "classic", "Consumer group protocol.", "only the classic protocol is supported"),

@@ -125,13 +125,13 @@ pub(in super::super) static OWN: Family = Family {
         works(
             "in.flight.max.bytes",
             Kind::Number(65_536, 4_294_967_296),
-            "33554432",
+            "16777216",
             "Maximum unacknowledged bytes; reading pauses at the limit.",
         ),
         works(
             "in.flight.max.records",
             Kind::Number(1, 10_000_000),
-            "40000",
+            "32000",
             "Maximum unacknowledged records.",
         ),
         works(

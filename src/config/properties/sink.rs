@@ -24,7 +24,7 @@ pub(in super::super) static SINK: Family = Family {
         works("apply.inbox.keep.ms", Kind::Millis(1), "", "Inbox retention for unversioned events; a later duplicate is applied again. At least the topics' `retention.ms`; by default one day longer."),
         works("apply.foreign.key.timeout.ms", Kind::Millis(0), "30000", "How long an event that violates a foreign key is retried, while other partitions advance, before it is poison."),
         works("offset.gap.strategy", Kind::Choice(&["stop", "skip"]), "stop", "What to do when Kafka has deleted records that were not applied: exit with code 3, or log the range and continue."),
-        works("batch.size", Kind::Number(1, 100_000), "5000", "Maximum events per transaction. Batches exceed 500 only while transactions are short."),
+        works("batch.size", Kind::Number(1, 100_000), "4000", "Maximum events per transaction. Batches exceed 500 only while transactions are short."),
         works("tasks.max", Kind::Number(1, 1000), "1", "Number of consumers, each with its own database connection."),
         ERRORS_MAX_RETRIES,
         RESTART_WAIT,
