@@ -55,7 +55,7 @@ demo: ## orders in Postgres, Kafka and a read model, a SIGKILL in between; KEEP=
 	$(INSTALL)
 	@$(TEST) --test demo
 
-demo-takeover: ## a Connect cluster with CONNECTORS=20 goes to walpost and back; what both take, side by side
+demo-takeover: ## migrate a Connect cluster (CONNECTORS=20) to walpost and back; compare resource use
 	$(INSTALL) debezium
 	@$(TEST) --test demo -- takeover
 
@@ -71,7 +71,7 @@ test-extended: ## the other tests: Debezium, PgBouncer, registry, browser, image
 
 test-all: test test-extended ## both; installs several GB of tools
 
-torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); MODE=sink: of a read model; MODE=reconcile: comparisons while all moves (SEED, FROM, PROFILE=release)
+torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); MODE=sink: test a sink; MODE=reconcile: reconcile under load (SEED, FROM, PROFILE=release)
 	$(INSTALL) faketime debezium pgbouncer
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    reconcile_read::what_only_moves,$(TORTURE))
@@ -79,12 +79,12 @@ torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); M
 	@$(if $(FROM)$(filter sink reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
 	    --nocapture takeover::a_cluster takeover::a_killed)
 
-torture-check: ## checker and tests find a walpost that breaks its promises (ROUNDS for longer)
+torture-check: ## verify that the tests detect injected bugs (ROUNDS for longer)
 	$(INSTALL) faketime
 	@$(SABOTAGED) --test torture -- check
 	@$(if $(filter sink,$(MODE)),,$(SABOTAGED) --test it -- --nocapture sabotage::)
 
-mutants: ## changes the modules that hold the promises, and expects their tests to notice (MUTANTS="--shard 0/4")
+mutants: ## mutation tests of the modules behind the delivery guarantees (MUTANTS="--shard 0/4")
 	nice tests/mutants/run $(MUTANTS)
 
 soak: ## steady load with reconnects for SOAK_SECONDS; memory and descriptors stay flat
@@ -101,7 +101,7 @@ test-matrix: ## the integration tests over every Postgres version (POSTGRES_VERS
 	done; \
 	if [ -n "$$failed" ]; then echo "test-matrix: failed over Postgres$$failed" >&2; exit 1; fi
 
-bench: ## throughput, processor time, memory, latency; BENCH_DEBEZIUM=1 compares
+bench: ## throughput, CPU time, memory, latency; BENCH_DEBEZIUM=1 compares
 	benches/run.sh
 
 lint: ## format, clippy, documentation, and dependencies when cargo-deny is installed
@@ -122,7 +122,7 @@ fuzz: ## every fuzz target for FUZZ_SECONDS each; needs cargo-fuzz and a nightly
 	        -max_total_time=$(FUZZ_SECONDS) -verbosity=0; \
 	done
 
-fuzz-keep: ## what `make fuzz` has found since, as few inputs as reach it, into fuzz/corpus
+fuzz-keep: ## merge new fuzz inputs into fuzz/corpus
 	@set -e; for target in $$($(CARGO) +nightly fuzz list); do \
 	    mkdir -p "fuzz/found/$$target"; \
 	    $(CARGO) +nightly fuzz run "$$target" "fuzz/corpus/$$target" "fuzz/found/$$target" -- -merge=1; \
@@ -141,7 +141,7 @@ release: ## archives and Debian packages for x86-64 and arm64, with checksums an
 	    --target-dir target $(MACHINES:%=--target %-unknown-linux-gnu.$(GLIBC))
 	packaging/release $(MACHINES:%=target/%-unknown-linux-gnu/release/walpost)
 
-services: ## installs at once all that these targets need
+services: ## install all test dependencies
 	$(INSTALL) $(FOR_TESTS) faketime
 
 clean: ## removes build results; downloads in $WALPOST_CACHE stay

@@ -227,7 +227,7 @@ impl Client {
             return kafka::failed_with(&format!("produce to Kafka: {text}"), code);
         }
         if reports.ended.load(Ordering::Acquire) {
-            return Failure::retriable("the thread that takes delivery reports has ended");
+            return Failure::retriable("the delivery report thread has ended");
         }
         let aside = reports.trouble.aside();
         Failure::retriable(format!("produce to Kafka: the producer has ended{aside}"))

@@ -96,7 +96,7 @@ impl Rules {
             && size + REQUEST_OVERHEAD > most
         {
             return Some(format!(
-                "larger than a request may be; raise socket.request.max.bytes of the brokers ({most})"
+                "larger than the request size limit; raise socket.request.max.bytes of the brokers ({most})"
             ));
         }
         let rules = self.topics.get(record.topic.as_ref())?;
@@ -127,7 +127,7 @@ impl TopicRules {
             && size + BATCH_OVERHEAD > most
         {
             return Some(format!(
-                "larger than the topic takes; raise its max.message.bytes ({most})"
+                "larger than the topic's limit; raise its max.message.bytes ({most})"
             ));
         }
         if self.wants_key && record.key.is_none() {

@@ -288,7 +288,7 @@ fn explain(id: &str, timeout: Duration, attempt: &str, code: Code, words: &str) 
     if is_fence(code) {
         return Failure::retriable(format!(
             "{attempt}: fenced: another producer has begun with transactional id {id:?}, or the \
-             transaction was open for longer than transaction.timeout.ms ({} ms): {}; letting go of \
+             transaction was open for longer than transaction.timeout.ms ({} ms): {}; releasing \
              the slot",
             timeout.as_millis(),
             describe(code)

@@ -138,7 +138,7 @@ async fn a_fence_is_told_apart_and_leaves_the_sink_useless() {
         producer.seal(None);
         let failure = commit(&mut producer, 1).await.unwrap_err();
         assert_eq!(failure.class(), Class::Retriable, "{failure}");
-        for word in ["fenced", "\"group-connector-0\"", "letting go of the slot"] {
+        for word in ["fenced", "\"group-connector-0\"", "releasing the slot"] {
             assert!(
                 failure.to_string().contains(word),
                 "{api:?} {answer:?}: {failure}"

@@ -198,7 +198,7 @@ fn another_producer_with_the_same_transactional_id_fences_and_is_told_of() {
     rival.flush(wait::SOON).unwrap();
     scene.event("k", 2);
     let told = walpost.wait_log("transactional id");
-    assert!(told.contains("letting go of the slot"), "{told}");
+    assert!(told.contains("releasing the slot"), "{told}");
     // Nobody took the slot, so it goes on, and the rival's open transaction is aborted.
     scene.event("k", 3);
     let mut tail = scene.tail("order");

@@ -235,7 +235,7 @@ debian() {
 prometheus() {
     local folder=$cache/prometheus
     [ -e "$folder/complete" ] && return
-    have apt-get || die "no apt-get here; put prometheus and promtool into $folder/usr/bin, and an empty file $folder/complete"
+    have apt-get || die "apt-get not found; put prometheus and promtool into $folder/usr/bin, and an empty file $folder/complete"
     say "apt: prometheus into $folder"
     rm -rf "$folder"
     mkdir -p "$folder"
@@ -354,7 +354,7 @@ drivers_for_helm() {
 zig() {
     have pip3 || apt_install python3-pip
     driver zig pip3 "ziglang==$zig_version" "cargo-zigbuild==$zigbuild_version"
-    [ -e "$cache/drivers/zig/complete" ] || die "no releases without zig"
+    [ -e "$cache/drivers/zig/complete" ] || die "could not install zig, which releases require"
     ! have rustup || rustup --quiet target add {x86_64,aarch64}-unknown-linux-gnu
 }
 
@@ -363,7 +363,7 @@ drivers_for_zig() { drivers_for_python "$@"; }
 postgres() {
     local major=$1 version machine work
     version=${postgres_versions[$major]:-}
-    [ -n "$version" ] || die "no Postgres $major here; known: ${!postgres_versions[*]}"
+    [ -n "$version" ] || die "unsupported Postgres version $major; supported: ${!postgres_versions[*]}"
     local folder=$cache/postgres-$major
     [ "$(cat "$folder/complete" 2>/dev/null)" = "$version" ] && return
     case $(uname -m) in
@@ -395,6 +395,6 @@ for part in "$@"; do
         old_debezium | aws | kubernetes) "$part" ;;
         registry) registry ;;
         [0-9]*) postgres "$part" ;;
-        *) die "no part is called $part; there are debezium, registry, aws, kubernetes, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from debezium, old_debezium, registry, aws, kubernetes, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, and versions of Postgres" ;;
     esac
 done

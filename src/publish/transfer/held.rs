@@ -93,7 +93,7 @@ impl Transfer {
     }
 
     /// Looks up (or creates) the topic that the held record waits for, and enqueues the record.
-    /// It may take as long as Kafka is away.
+    /// It may take as long as Kafka is unavailable.
     pub(super) async fn release(&mut self, events: &mut impl EventSource) -> Result<(), Failure> {
         self.tell_telemetry();
         events.beside(self.enqueue_held()).await

@@ -147,5 +147,5 @@ pub(super) fn refusal<'m>(
 pub(super) fn skip(telemetry: &Telemetry, why: &impl std::fmt::Display) {
     telemetry.error(Class::Poison);
     telemetry.dropped("poison", 1);
-    error!(error = %why, "skipping an event, as errors.tolerance=all asks");
+    error!(error = %why, "skipping an event (errors.tolerance=all)");
 }
