@@ -689,7 +689,7 @@ fn a_file_with_topics_is_a_sink() {
     assert!(matches!(&sink.topics, Topics::Named(names) if names == &["a", "b"]));
     assert_eq!(
         (sink.group(), sink.batch_size, sink.tasks),
-        ("connect-view", 5000, 1)
+        ("connect-view", 4000, 1)
     );
     assert_eq!(sink.consumer.get("bootstrap.servers"), Some("kafka:9092"));
     assert_eq!((sink.versions, sink.inbox_keep), (Versions::None, None));
