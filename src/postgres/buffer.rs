@@ -148,8 +148,10 @@ impl ReadBuffer {
         self.end -= self.start;
         self.start = 0;
         if self.bytes.len() != wanted && self.end <= wanted {
-            self.bytes.resize(wanted, 0);
-            self.bytes.shrink_to(wanted);
+            // Unlike `resize`, this leaves the pages that a quiet stream never uses untouched.
+            let mut bytes = vec![0; wanted];
+            bytes[..self.end].copy_from_slice(&self.bytes[..self.end]);
+            self.bytes = bytes;
         }
         Ok(())
     }
