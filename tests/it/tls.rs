@@ -230,7 +230,10 @@ fn a_kafka_password_that_changes_is_an_outage_and_no_end() {
     let mut scene = Scene::on("tls", Postgres::shared(), Arc::clone(&cluster));
     scene.sql(&sql::file("inbox.sql"));
     scene.sql(sink::VIEW);
-    let sink = sink::sink(&scene, sink::EFFECT).set("topics", &scene.topic("order"));
+    // A locked-out consumer cannot leave its group, so its successor waits for the session timeout.
+    let sink = sink::sink(&scene, sink::EFFECT)
+        .set("topics", &scene.topic("order"))
+        .set("consumer.override.session.timeout.ms", "6000");
     let folder = crate::support::cleanup::folder("secrets");
     let file = folder.join("password");
     std::fs::write(&file, kafka::PASSWORD).unwrap();

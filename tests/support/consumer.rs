@@ -77,14 +77,15 @@ pub(crate) enum Isolation {
     Uncommitted,
 }
 
-fn consumer(bootstrap: &str, isolation: Isolation) -> BaseConsumer {
+/// The end of a partition shows after `fetch_wait_ms`; an idle consumer sends a request that often.
+fn consumer(bootstrap: &str, isolation: Isolation, fetch_wait_ms: u32) -> BaseConsumer {
     ClientConfig::new()
         .set("bootstrap.servers", bootstrap)
         .set("group.id", "walpost-tests")
         .set("enable.auto.commit", "false")
         .set("enable.partition.eof", "true")
         .set("allow.auto.create.topics", "false")
-        .set("fetch.wait.max.ms", "20")
+        .set("fetch.wait.max.ms", fetch_wait_ms.to_string())
         .set("fetch.error.backoff.ms", "50")
         .set("reconnect.backoff.max.ms", "500")
         .set("log_level", "2")
@@ -107,7 +108,7 @@ pub(crate) fn read(bootstrap: &str, topics: &[&str]) -> Vec<Record> {
 
 /// As [`read`], with the given isolation.
 pub(crate) fn read_as(bootstrap: &str, topics: &[&str], isolation: Isolation) -> Vec<Record> {
-    let consumer = consumer(bootstrap, isolation);
+    let consumer = consumer(bootstrap, isolation, 20);
     let counts = partition_counts(&consumer, topics);
     let mut open: usize = counts.values().sum();
     let mut list = TopicPartitionList::new();
@@ -170,7 +171,7 @@ impl Tail {
     pub(crate) fn new(bootstrap: &str, topics: &[&str]) -> Self {
         Self {
             bootstrap: bootstrap.to_owned(),
-            consumer: consumer(bootstrap, Isolation::Committed),
+            consumer: consumer(bootstrap, Isolation::Committed, 100),
             topics: topics.iter().map(|topic| (*topic).to_owned()).collect(),
             assigned: HashMap::new(),
             looked: None,

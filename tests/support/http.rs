@@ -25,6 +25,9 @@ pub(crate) fn agent(limit: Duration) -> ureq::Agent {
     let config = ureq::Agent::config_builder()
         .http_status_as_error(false)
         .timeout_global(Some(limit))
+        // An unoptimised build takes milliseconds to zero the default buffers.
+        .input_buffer_size(16 << 10)
+        .output_buffer_size(16 << 10)
         .proxy(None);
     ureq::Agent::new_with_config(config.build())
 }

@@ -1,6 +1,7 @@
 //! A Kafka of our own: KRaft, one node or several.
 
 mod access;
+mod class_archive;
 mod delayed;
 mod losses;
 mod settings;
@@ -96,7 +97,11 @@ struct Node {
 impl Kafka {
     /// The cluster shared by all tests of the run.
     pub(crate) fn shared() -> Arc<Kafka> {
-        static SHARED: LazyLock<Arc<Kafka>> = LazyLock::new(|| Kafka::start(&Options::default()));
+        static SHARED: LazyLock<Arc<Kafka>> =
+            LazyLock::new(|| match class_archive::path().exists() {
+                true => Kafka::start(&Options::default()),
+                false => class_archive::start_and_archive(),
+            });
         Arc::clone(&SHARED)
     }
 
@@ -411,6 +416,10 @@ pub(crate) fn java() -> Command {
             "-XX:-BytecodeVerificationRemote",
         ]),
     };
+    let archive = class_archive::path();
+    if archive.exists() && !PRODUCTION_JVM.load(Ordering::Relaxed) {
+        command.arg(format!("-XX:SharedArchiveFile={}", archive.display()));
+    }
     command
         .args(["-Xshare:auto", "-XX:-UsePerfData"])
         .arg("-cp")

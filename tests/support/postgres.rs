@@ -63,8 +63,13 @@ pub(crate) struct Postgres {
 impl Postgres {
     /// The server shared by all tests of the run.
     pub(crate) fn shared() -> Arc<Postgres> {
-        static SHARED: LazyLock<Arc<Postgres>> = LazyLock::new(|| Postgres::private(&[]));
+        static SHARED: LazyLock<Arc<Postgres>> = LazyLock::new(Postgres::for_many_databases);
         Arc::clone(&SHARED)
+    }
+
+    /// Autovacuum would start a worker for each of hundreds of databases every minute.
+    pub(crate) fn for_many_databases() -> Arc<Postgres> {
+        Self::private(&[("autovacuum", "off")])
     }
 
     /// A server for one test, which may stop or kill it; `settings` override the kit's.

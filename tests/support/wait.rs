@@ -10,17 +10,17 @@ pub(crate) const SOON: Duration = Duration::from_secs(60);
 
 /// Polls until `probe` gives a value; panics with `what` after `limit`.
 pub(crate) fn value<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + limit;
+    let began = Instant::now();
     loop {
         if let Some(value) = probe() {
             return value;
         }
         assert!(
-            Instant::now() < deadline,
+            began.elapsed() < limit,
             "waited {} s in vain: {what}",
             limit.as_secs_f32()
         );
-        std::thread::sleep(POLL);
+        pause(began);
     }
 }
 
@@ -31,9 +31,14 @@ pub(crate) fn until(what: &str, limit: Duration, mut probe: impl FnMut() -> bool
 
 /// Checks for the whole of `time` that `probe` stays true.
 pub(crate) fn throughout(what: &str, time: Duration, mut probe: impl FnMut() -> bool) {
-    let end = Instant::now() + time;
-    while Instant::now() < end {
+    let began = Instant::now();
+    while began.elapsed() < time {
         assert!(probe(), "{what}");
-        std::thread::sleep(POLL);
+        pause(began);
     }
+}
+
+/// Long waits poll less often, because the probes take CPU time from other tests.
+fn pause(began: Instant) {
+    std::thread::sleep((began.elapsed() / 20).clamp(POLL, 5 * POLL));
 }

@@ -71,7 +71,7 @@ fn every_case_is_written_as_debezium_wrote_it() {
             assert!(names.contains(name.as_str()), "{name} is no case");
         }
     }
-    let postgres = Postgres::private(&[("max_connections", "200")]);
+    let postgres = Postgres::for_many_databases();
     let older = postgres.major() < RECORDED;
     let stage = Stage::new(postgres, Kafka::shared());
     let next = AtomicUsize::new(0);

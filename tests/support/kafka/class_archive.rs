@@ -1,0 +1,41 @@
+//! A class data sharing archive, which nearly halves the CPU time that a broker needs to start.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Kafka, Options, Service, VERSION, cache, cleanup, java};
+
+/// A JVM ignores the archive if another Java version has written it.
+pub(super) fn path() -> PathBuf {
+    cache().join(format!("kafka-{VERSION}/classes.jsa"))
+}
+
+/// Starts a default cluster, and archives the classes that it has loaded in the background.
+pub(super) fn start_and_archive() -> Arc<Kafka> {
+    let directory = cleanup::folder("classes");
+    let [loaded, listed] = ["loaded", "listed"].map(|name| directory.join(name));
+    let kafka = Kafka::start(&Options {
+        java_options: &[&format!("-XX:DumpLoadedClassList={}", loaded.display())],
+        ..Options::default()
+    });
+    kafka.create_topic("loads-log-classes", 1, &[]);
+    // The broker is still writing the list.
+    let classes = std::fs::read_to_string(loaded).unwrap();
+    std::fs::write(&listed, &classes[..=classes.rfind('\n').unwrap()]).unwrap();
+    std::thread::spawn(move || {
+        let partial = path().with_extension(std::process::id().to_string());
+        let mut dump = java();
+        dump.arg("-Xshare:dump")
+            .arg(format!("-XX:SharedClassListFile={}", listed.display()))
+            .arg(format!("-XX:SharedArchiveFile={}", partial.display()))
+            .stdout(Stdio::null());
+        let status =
+            Service::start(&mut dump, "KILL").wait("the class archive", Duration::from_secs(600));
+        if status.success() {
+            std::fs::rename(partial, path()).unwrap();
+        }
+    });
+    kafka
+}
