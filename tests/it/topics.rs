@@ -199,7 +199,11 @@ fn a_deleted_topic_comes_back_exactly_once() {
 fn deleted_topics_come_back(exactly_once: bool) {
     let mut scene = Scene::new("deleted");
     let worker = scene.worker_for(exactly_once);
-    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing("");
+    // librdkafka can keep adding a deleted partition to its transaction until that times out.
+    let connector = scene
+        .connector()
+        .set("producer.override.transaction.timeout.ms", "10000");
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing("");
     walpost.wait_streaming();
     let topic = scene.topic("order");
     scene.event("k", 1);

@@ -32,7 +32,7 @@ mod tally;
 
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use act::Act;
 use plan::Plan;
@@ -44,6 +44,9 @@ use tally::Tally;
 
 /// Rounds that share a database, topics and offsets.
 const ACT: u64 = 50;
+
+/// A longer recovery passes, but is shown with the logs: it may not be reproducible.
+const SLOW: Duration = Duration::from_secs(45);
 
 fn main() -> ExitCode {
     let command = std::env::args().nth(1);
@@ -115,6 +118,9 @@ fn torture(settings: &Settings) -> Result<Tally, String> {
         if !found.is_empty() {
             return Err(report(settings, act, &plan, &found));
         }
+        if recovery > SLOW {
+            println!("torture: slow recovery in {plan}\n{}", logs(act));
+        }
         let after = act.sums();
         let came = (after.0 - before.0, after.1 - before.1);
         tally.add(&plan, begun.elapsed(), recovery, came);
@@ -137,6 +143,11 @@ fn report(settings: &Settings, act: &mut dyn Act, plan: &Plan, found: &[Violatio
     if found.len() > 20 {
         text.push_str(&format!("  and {} more\n", found.len() - 20));
     }
+    text + &logs(act) + &settings.again(plan.round)
+}
+
+fn logs(act: &mut dyn Act) -> String {
+    let mut text = String::new();
     for walpost in &act.stage().walposts {
         let log = walpost.log();
         let lines: Vec<&str> = log.lines().collect();
@@ -145,6 +156,5 @@ fn report(settings: &Settings, act: &mut dyn Act, plan: &Plan, found: &[Violatio
             text.push_str(&format!("  {line}\n"));
         }
     }
-    text.push_str(&settings.again(plan.round));
     text
 }
