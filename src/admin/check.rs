@@ -7,7 +7,7 @@ use crate::config::{
 };
 use crate::deadletter::Log;
 use crate::error::Failure;
-use crate::kafka::Admin;
+use crate::kafka::{Admin, ReadEnd};
 use crate::offset::{Decision, OffsetStore, Policy, decide};
 use crate::postgres::{ServerIdentity, Session, Transactional};
 use crate::producer::{BatchSize, Producer};
@@ -124,7 +124,9 @@ pub(crate) async fn look(
         );
     }
     let following = match kafka_answers {
-        true => ownership::look(&session, worker, connector).await.ok(),
+        true => ownership::look(&session, worker, connector, ReadEnd::HighWatermark)
+            .await
+            .ok(),
         false => None,
     };
     let connector = following.as_ref().unwrap_or(connector);

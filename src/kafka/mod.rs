@@ -40,7 +40,9 @@ pub(crate) use mirror::{Access, Content, Mirror, Record, Seen};
 use polled::Acknowledged;
 pub(crate) use polled::PolledProducer;
 pub(crate) use properties::{BATCH_BYTES, RECORD_BYTES, REQUEST_OVERHEAD};
-pub(crate) use reading::{EndOffsets, IfMissing, follow_topic, read_topic, unless_retried};
+pub(crate) use reading::{
+    EndOffsets, IfMissing, ReadEnd, follow_topic, read_topic, read_topic_to, unless_retried,
+};
 pub(crate) use rebootstrap::{LOOK, Rebootstrap, Rebootstraps, rebootstrap_if_lost};
 pub(crate) use storage::{Storage, writer};
 

@@ -51,10 +51,38 @@ pub(crate) enum IfMissing {
     Fail,
 }
 
+/// How far a topic is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadEnd {
+    /// Waits for open transactions, since a zombie may be about to commit.
+    HighWatermark,
+    /// Stops at the first open transaction, so the result may be stale.
+    LastStableOffset,
+}
+
 /// Reads what is committed in a topic, in the order of each partition, up to the ends it has now,
 /// which are returned. `what` names the topic in errors; `group` is never joined, partitions are
 /// assigned by hand. Blocks.
 pub(crate) fn read_topic(
+    settings: Settings,
+    group: &str,
+    place: (&str, &str),
+    if_missing: IfMissing,
+    take: impl FnMut(&BorrowedMessage<'_>),
+) -> Result<EndOffsets, Failure> {
+    read_topic_to(
+        ReadEnd::HighWatermark,
+        settings,
+        group,
+        place,
+        if_missing,
+        take,
+    )
+}
+
+/// As [`read_topic`], up to `end`.
+pub(crate) fn read_topic_to(
+    end: ReadEnd,
     mut settings: Settings,
     group: &str,
     (what, topic): (&str, &str),
@@ -64,9 +92,10 @@ pub(crate) fn read_topic(
     for (name, value) in SETTINGS {
         settings.force(name, value);
     }
-    // A committed reader would be told ends before open transactions, and miss what a zombie is
-    // about to commit. Without a group this client needs no connection to a coordinator.
-    settings.force("isolation.level", "read_uncommitted");
+    if end == ReadEnd::HighWatermark {
+        settings.force("isolation.level", "read_uncommitted");
+    }
+    // Without a group this client needs no connection to a coordinator.
     let ends = settings.create::<_, BaseConsumer<ClientLog>>(ClientLog::default())?;
     let attempt = format!("read {what} {topic:?}");
     settings.force("isolation.level", "read_committed");

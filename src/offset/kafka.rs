@@ -11,8 +11,8 @@ use super::value::KeyMatch;
 use crate::config::{KafkaProperties, OffsetStorage, SourceConnector, StorageTopic, Worker};
 use crate::error::Failure;
 use crate::kafka::{
-    Admin, ClientLog, ClientTrouble, IfMissing, PolledProducer, Role, Settings, Storage,
-    position_refused, read_topic, writer,
+    Admin, ClientLog, ClientTrouble, IfMissing, PolledProducer, ReadEnd, Role, Settings, Storage,
+    position_refused, read_topic_to, writer,
 };
 use crate::lsn::ResumePoint;
 use crate::producer::PositionRecord;
@@ -39,6 +39,7 @@ pub(super) struct KafkaStore {
     home_is_missing: bool,
     /// The worker's topic, when the connector has its own: read where the own one has nothing.
     fallback: Option<Place>,
+    pub(super) read_end: ReadEnd,
     producer: PolledProducer<ClientLog>,
     trouble: Arc<ClientTrouble>,
 }
@@ -105,6 +106,7 @@ impl KafkaStore {
             trouble,
             home,
             home_is_missing: false,
+            read_end: ReadEnd::HighWatermark,
             fallback,
         })
     }
@@ -151,9 +153,10 @@ impl KafkaStore {
             return Ok(Found::default());
         }
         let settings = Settings::translate(&place.properties, Role::Consumer, &self.client_id())?;
-        let topic = place.topic.clone();
+        let (topic, end) = (place.topic.clone(), self.read_end);
         let (connector, prefix) = (self.connector.clone(), self.topic_prefix.clone());
-        let read = tokio::task::spawn_blocking(move || find(settings, &topic, &connector, &prefix));
+        let read =
+            tokio::task::spawn_blocking(move || find(end, settings, &topic, &connector, &prefix));
         read.await.map_err(|error| {
             Failure::internal(format!("read offsets topic {:?}", place.topic)).caused_by(error)
         })?
@@ -235,10 +238,17 @@ struct Found {
     former: BTreeSet<Vec<u8>>,
 }
 
-fn find(settings: Settings, topic: &str, connector: &str, prefix: &str) -> Result<Found, Failure> {
+fn find(
+    end: ReadEnd,
+    settings: Settings,
+    topic: &str,
+    connector: &str,
+    prefix: &str,
+) -> Result<Found, Failure> {
     let mut found = Found::default();
     let place = ("offsets topic", topic);
-    read_topic(
+    read_topic_to(
+        end,
         settings,
         "walpost-offsets",
         place,

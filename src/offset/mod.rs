@@ -154,6 +154,13 @@ impl OffsetStore {
             .transpose()
     }
 
+    /// Sets how far an offsets topic is read. Never resume from less than the default, the high watermark.
+    pub(crate) fn read_to(&mut self, end: crate::kafka::ReadEnd) {
+        if let Backend::Kafka(store) = &mut self.backend {
+            store.read_end = end;
+        }
+    }
+
     /// What stands before the event that stopped the connector, in its transaction, if the position
     /// loaded says so. None of it is delivered.
     pub fn stopped_behind(&self) -> Option<Partial> {

@@ -5,6 +5,7 @@ use tracing::{info, warn};
 use super::startup::identity;
 use crate::config::{SourceConnector, Worker};
 use crate::error::Failure;
+use crate::kafka::ReadEnd;
 use crate::observability::Telemetry;
 use crate::offset::{OffsetStore, Ownership};
 use crate::postgres::Session;
@@ -47,10 +48,12 @@ pub(crate) async fn look(
     session: &Session,
     worker: &Worker,
     connector: &SourceConnector,
+    end: ReadEnd,
 ) -> Result<SourceConnector, Failure> {
     let Some(mut store) = OffsetStore::open_existing(worker, connector).await? else {
         return Ok(connector.clone());
     };
+    store.read_to(end);
     let stored = store.load().await?;
     let ownership = Ownership::default();
     store.identify(identity(
@@ -68,15 +71,19 @@ pub(super) async fn preflight(
     worker: &Worker,
     connector: &SourceConnector,
 ) -> Result<Preflight, Vec<Failure>> {
-    let found = session.preflight(connector).await;
-    if matches!(&found, Ok(preflight) if preflight.outdated.is_empty()) {
-        return found;
-    }
-    match look(session, worker, connector).await {
-        Ok(following) if !following.tables.renamed.is_empty() => {
-            session.preflight(&following).await
+    let mut found = session.preflight(connector).await;
+    // A killed predecessor is not fenced yet, and its open transaction would block the full read.
+    for end in [ReadEnd::LastStableOffset, ReadEnd::HighWatermark] {
+        if matches!(&found, Ok(preflight) if preflight.outdated.is_empty()) {
+            break;
         }
-        // Without the stored position, what was found stands; whoever needs it says so.
-        _ => found,
+        // Without the stored offset, the findings stand; startup reports the error if it needs the offset.
+        let Ok(following) = look(session, worker, connector, end).await else {
+            break;
+        };
+        if !following.tables.renamed.is_empty() {
+            found = session.preflight(&following).await;
+        }
     }
+    found
 }

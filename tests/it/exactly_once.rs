@@ -521,3 +521,30 @@ fn a_kafka_that_dies_and_comes_back_doubles_nothing() {
     wait_delivered(&scene, &committed);
     check_once(&scene.records("order"), &committed);
 }
+
+#[test]
+fn a_start_after_a_rename_fences_an_open_transaction_without_waiting_for_it() {
+    let mut scene = Scene::new("once");
+    let mut walpost = start(&scene);
+    scene.event("k", 1);
+    let end = scene.position();
+    scene.wait_confirmed(end);
+    walpost.stop();
+    scene.sql("alter table outbox rename to renamed");
+
+    let (killed, topic) = (rival(&scene), scene.offset_topic());
+    killed.begin_transaction().unwrap();
+    killed
+        .send(BaseRecord::to(&topic).key("k").payload("{}"))
+        .unwrap();
+    killed.flush(wait::SOON).unwrap();
+
+    let mut walpost =
+        Walpost::start(&worker(&scene), &[&connector(&scene)]).allowing("was renamed");
+    wait::until("the offset is read", wait::SOON, || {
+        let log = walpost.log();
+        assert!(!log.contains("waiting for it to end"), "{log}");
+        log.contains("resuming from the stored offset")
+    });
+    walpost.wait_streaming();
+}
