@@ -171,19 +171,23 @@ fn thirty_kills_under_load_lose_nothing_and_keep_each_key_in_order() {
 /// Progress that is only in memory at the stop comes again.
 #[test]
 fn a_clean_stop_repeats_nothing() {
-    let mut scene = Scene::new("restart");
+    let scene = Scene::new("restart");
     let mut walpost = scene.start();
-    for round in 0..4 {
-        scene.events("order", "k", round * 250 + 1, round * 250 + 250);
-        // Right after the first of them arrived: most are still on their way.
-        let mut tail = scene.tail("order");
-        tail.at_least(usize::try_from(round * 250).unwrap() + 1);
+    // Under continuous load, a stop finds events that are delivered but not yet covered by the offset.
+    let load = Load::with_pauses(&scene, 2, 0.02);
+    let mut tail = scene.tail("order");
+    for _ in 0..6 {
+        let seen = tail.now().len();
+        tail.at_least(seen + 100);
         walpost.stop();
         walpost = walpost.again();
         walpost.wait_ready();
     }
-    let mut tail = scene.tail("order");
-    tail.exactly(1000, Duration::from_secs(1));
+    let committed = load.finish();
+    wait_delivered(&scene, &committed);
+    let events: i64 = committed.values().map(|last| last + 1).sum();
+    let records = tail.exactly(usize::try_from(events).unwrap(), Duration::from_secs(1));
+    check(records, &committed);
 }
 
 #[test]
