@@ -19,10 +19,10 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo build --release --locked --bin walpost \
     && cp target/release/walpost /walpost
-# File positions need a folder that the final image's user may write to.
+# An offsets file needs a directory that the final image's user may write to.
 RUN mkdir /offsets
 
-# glibc and libgcc, CA certificates, time zones, and nothing to log in to.
+# glibc and libgcc, CA certificates, time zones, and no shell.
 FROM gcr.io/distroless/cc-debian12:nonroot
 LABEL org.opencontainers.image.title="walpost" \
       org.opencontainers.image.description="Committed outbox rows from Postgres to Kafka" \
@@ -34,10 +34,10 @@ USER 65532:65532
 # Outside a container the default is loopback; probes and scrapers come from outside this one.
 ENV CONNECT_LISTENERS=http://:8083
 EXPOSE 8083
-# Only with offset.storage.file.filename below it; positions in a topic need no volume.
+# Needed only if offset.storage.file.filename points here; an offsets topic needs no volume.
 VOLUME /var/lib/walpost
 STOPSIGNAL SIGTERM
-# There is no shell and no curl to ask with, so the binary asks itself.
+# The image has no shell or curl, so the binary queries the health endpoint.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 \
     CMD ["/usr/local/bin/walpost", "probe", "http://127.0.0.1:8083/health/live"]
 ENTRYPOINT ["/usr/local/bin/walpost"]

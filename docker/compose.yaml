@@ -9,7 +9,7 @@
 #     --property print.key=true --property print.headers=true
 #   curl http://localhost:8083/status
 #
-# The passwords below are for trying out.
+# The passwords below are for local testing only.
 
 name: walpost
 
@@ -20,7 +20,7 @@ services:
       - postgres
       - -c
       - wal_level=logical
-      # A connector that stays away must not fill the disk; see docs/wal-retention.md.
+      # The slot of a stopped connector must not fill the disk; see docs/wal-retention.md.
       - -c
       - max_slot_wal_keep_size=10GB
     environment:
@@ -50,7 +50,7 @@ services:
       KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
       KAFKA_CONTROLLER_QUORUM_VOTERS: 1@kafka:9093
       KAFKA_LOG_DIRS: /var/lib/kafka/data
-      # One broker, so one replica of everything.
+      # One broker, so every replication factor is 1.
       KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: "1"
       KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: "1"
       KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: "1"

@@ -5,7 +5,7 @@
 #   configMapGenerator:
 #     - { name: walpost, behavior: merge, files: [shop.json, worker.properties] }
 #
-# walpost.yaml is the chart's output for values.yaml: `make manifests` writes it anew.
+# walpost.yaml is the chart's output for values.yaml: `make manifests` regenerates it.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [walpost.yaml]

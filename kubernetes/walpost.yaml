@@ -14,7 +14,7 @@ spec:
       app.kubernetes.io/instance: walpost
   # Not minAvailable: with a single replica that would block every drain.
   maxUnavailable: 1
-  # Pods are not ready while Kafka or Postgres are away; that is no reason to keep a node.
+  # Pods are unready while Kafka or Postgres is unavailable; that must not block a node drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
 ---
 apiVersion: v1
@@ -53,7 +53,7 @@ spec:
   selector:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-  # For metrics, status and tools: most wanted of a pod that is not ready.
+  # Metrics, status and the REST API must stay reachable while a pod is not ready.
   publishNotReadyAddresses: true
   ports:
     - { name: http, port: 8083, targetPort: http }
@@ -72,7 +72,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: walpost
       app.kubernetes.io/instance: walpost
-  # The new pod stands by, ready, before an old one ends.
+  # A new pod is ready as a standby before an old one stops.
   strategy:
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:
@@ -130,7 +130,7 @@ spec:
             requests:
               cpu: 100m
               memory: 128Mi
-          # Whole folders: Kubernetes does not renew single files (subPath).
+          # Mounted as directories: Kubernetes does not update subPath mounts.
           volumeMounts:
             - { name: config, mountPath: /etc/walpost, readOnly: true }
             - { name: secret-0, mountPath: /run/secrets/shop-db, readOnly: true }

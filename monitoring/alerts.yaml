@@ -1,6 +1,6 @@
-# Alert rules for Prometheus. What each asks of you stands behind its runbook_url, a path in this
-# repository: put the address of your copy before it. `promtool test rules monitoring/alerts_test.yaml`
-# tests them, and the thresholds are meant to be changed.
+# Alert rules for Prometheus. Each runbook_url is a path in this repository: prefix it with the URL
+# of your copy. Adjust the thresholds as needed, and test the rules with `promtool test rules
+# monitoring/alerts_test.yaml`.
 groups:
   - name: walpost
     rules:
@@ -24,7 +24,7 @@ groups:
           runbook_url: docs/alerts.md#walpostnobodyactive
 
       - alert: WalpostGone
-        # No process has it any more, though others answer.
+        # No process reports the connector any more, although other processes are still scraped.
         expr: |
           max by (connector) (last_over_time(walpost_role[2h]))
             unless on (connector) walpost_role

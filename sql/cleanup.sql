@@ -3,10 +3,9 @@
 -- Requires: outbox.sql or outbox_partitioned.sql.
 -- Run as:   the owner of the table. This file only installs; run what it installs from a job.
 --
--- Once the slot exists, no event can be lost by this. walpost reads the write-ahead log, and the slot
--- keeps the log of everything that was not delivered; whether the row still exists does not matter.
--- Rows are worth keeping for as long as you want to look at them, or send them again (outbox_resend,
--- or a snapshot).
+-- Once the slot exists, cleanup cannot lose events: walpost reads the WAL, which the slot retains
+-- until the events are delivered. Keep rows for as long as you want to inspect or resend them
+-- (outbox_resend, or a snapshot).
 
 -- The index for batched deletes; guards.sql uses it too. Building it blocks inserts, so on a large
 -- table create it first with CREATE INDEX CONCURRENTLY, under the same name. Behind a long transaction
@@ -76,7 +75,7 @@ $$;
 GRANT EXECUTE ON FUNCTION outbox_record_cutoff TO PUBLIC;
 
 -- Deletes rows older than max_age, batch_size at a time, each batch in its own transaction, so
--- that neither locks nor snapshots last. Locked rows are left for the next run.
+-- that locks and snapshots are short-lived. Locked rows are left for the next run.
 --
 --   CALL outbox_delete_older_than(interval '3 days');
 --

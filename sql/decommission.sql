@@ -1,7 +1,7 @@
--- Taking walpost away from a database: the slot first, since it holds back WAL until the disk is
--- full, whether anybody reads from it or not.
+-- Uninstalls walpost from a database. The slot is dropped first, because an unused slot retains WAL
+-- and can fill the disk.
 --
--- Requires: nothing; what is not there is passed over. Can be repeated.
+-- Requires: nothing; missing objects are skipped. Safe to run again.
 -- Run as:   superuser, or a role with REPLICATION that owns the publication, in the database that
 --           the slot belongs to.
 --
@@ -34,10 +34,10 @@ $$;
 
 DROP PUBLICATION IF EXISTS dbz_publication;
 
--- What remains, when nobody else needs it:
+-- Drop the remaining objects if nothing else uses them:
 --
 --   DROP TABLE IF EXISTS outbox, walpost_cleanup;
 --   DROP OWNED BY walpost;
 --   DROP ROLE walpost;
 --
--- and on the Kafka side the stored position: walpost offsets reset.
+-- Before dropping the role, delete the stored offset: walpost offsets reset.

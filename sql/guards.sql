@@ -3,9 +3,9 @@
 -- Requires: nothing for the first of them, outbox.sql or outbox_partitioned.sql for the second.
 -- Run as:   the owner of the outbox, if there is one. This file only installs; the triggers are yours to create.
 --
--- 1. Transitions. The arguments are the column and what may follow what; everything else is refused
---    with SQLSTATE WP002. To stay in a state is always allowed, and a state that nothing follows is
---    terminal.
+-- 1. Transitions. The arguments are the column and the allowed transitions; any other is rejected
+--    with SQLSTATE WP002. Keeping the same state is always allowed, and a state without an outgoing
+--    transition is terminal.
 --
 --      CREATE TRIGGER loan_states BEFORE UPDATE OF status ON loan FOR EACH ROW
 --        EXECUTE FUNCTION state_guard('status', 'CREATED>APPROVED', 'CREATED>CANCELLED',
@@ -20,11 +20,11 @@
 --    report (the default) adds an event of aggregate type missing-event to the transaction, with the
 --    same key and {"table": "orders", "operation": "INSERT"}; one for each aggregate. refuse fails
 --    the commit with SQLSTATE WP003. Either needs the event's row to be there until the commit, with
---    created_at left to its default. Each changed row costs the writer a look into the outbox:
+--    created_at left to its default. Each changed row costs the writer one outbox lookup:
 --    disable the trigger for bulk loads.
 
--- The row is the one that is about to change, under its lock: of two writers at once the second is
--- held to what the first one left.
+-- The row is locked, so the second of two concurrent writers is checked against the first one's
+-- result.
 CREATE OR REPLACE FUNCTION state_guard()
 RETURNS trigger
 LANGUAGE plpgsql
@@ -75,9 +75,9 @@ BEGIN
 END
 $$;
 
--- It runs with its owner's rights, since whoever forgets the event may know nothing of the outbox. So
--- nothing in it may lead to somebody else's function: no cast of the key, whose type may be theirs,
--- and no name that a better match in an open schema could take.
+-- SECURITY DEFINER, because the writer may have no privileges on the outbox. It must therefore
+-- never call another role's function: it does not cast the key, whose type that role may own, and
+-- uses no name that an overload in a writable schema could capture.
 CREATE OR REPLACE FUNCTION outbox_expect()
 RETURNS trigger
 LANGUAGE plpgsql
@@ -156,11 +156,11 @@ BEGIN
 END
 $$;
 
--- Only whom the outbox's owner trusts may bind it to a table: GRANT EXECUTE to other tables' owners.
+-- Only trusted roles may use it in a trigger: GRANT EXECUTE to the owners of other tables.
 REVOKE EXECUTE ON FUNCTION outbox_expect FROM PUBLIC;
 
--- It finds the outbox whatever search_path the writer has, and keeps to the index although a session
--- that began with an empty table has its plans made for that.
+-- Makes the function independent of the writer's search_path, and forces index scans even if a
+-- session cached its plans while the table was empty.
 DO $$
 BEGIN
     EXECUTE format(

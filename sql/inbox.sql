@@ -1,7 +1,7 @@
 -- The inbox: each event takes effect once in each consumer, in the order of its aggregate's
 -- versions.
 --
--- Requires: nothing. It belongs into the consumer's database, beside what the consumer writes.
+-- Requires: nothing. Install it in the database that the consumer writes to.
 -- Run as:   the owner of the consumer's tables. A consumer that is another role needs
 --
 --   GRANT SELECT, INSERT, UPDATE, DELETE ON inbox, inbox_aggregate, inbox_waiting TO billing;
@@ -14,9 +14,9 @@
 --   -- one INSERT, UPDATE, … of yours for each row: none, one, or several
 --   COMMIT;
 --
--- A rollback takes the inbox back with everything else, so the event comes again. Use READ COMMITTED,
--- the default; under REPEATABLE READ a session that met another one gets SQLSTATE 40001 and has to
--- repeat its transaction.
+-- A rollback also undoes the inbox entry, so the event is applied when it is redelivered. Use READ
+-- COMMITTED, the default; under REPEATABLE READ, a conflict with a concurrent session raises
+-- SQLSTATE 40001 and the transaction must be retried.
 --
 -- A walpost sink also keeps its Kafka offsets in the table inbox, under the consumer name
 -- '__walpost.offsets:<name>'. Deleting those rows makes it read its topics again.
@@ -111,7 +111,7 @@ BEGIN
         RAISE EXCEPTION 'event "%" is in the inbox but not visible to this transaction', id
             USING ERRCODE = 'serialization_failure', HINT = 'Retry the transaction.';
     ELSIF known IS DISTINCT FROM its_digest THEN
-        RAISE EXCEPTION 'event "%" is known to consumer "%" with other content', id, me
+        RAISE EXCEPTION 'event "%" was already received by consumer "%" with different content', id, me
             USING ERRCODE = 'WP001';
     END IF;
     RETURN false;
@@ -154,16 +154,17 @@ BEGIN
 END
 $$;
 
--- Takes an event in and returns the events to apply now, in order:
+-- Records an event and returns the events to apply now, in order:
 --
 --   the event itself    when it is new and has no version, or the next one of its aggregate;
 --                       then all that waited for that one
 --   nothing             when it is known, or no newer than its aggregate
 --   nothing for now     when an earlier version is still missing
 --
--- SQLSTATE WP001 means that the event's id is known with another event, or that another event has
--- its version. The event may be any text, as long as it is the same at each delivery. One with
--- snapshot => true holds the whole aggregate, so the versions before it are not waited for.
+-- SQLSTATE WP001 means that the id was already received with different content, or that another
+-- event has the same version. The event may be any text, as long as it is the same at each
+-- delivery. With snapshot => true it holds the aggregate's full state and does not wait for earlier
+-- versions.
 --
 -- Without an event, inbox_accept('billing', NULL, aggregate => '4711') returns what is due.
 CREATE OR REPLACE FUNCTION inbox_accept(
@@ -262,12 +263,12 @@ AS $$
     FROM jsonb_array_elements(events) WITH ORDINALITY AS elements (e, place)
 $$;
 
--- As inbox_accept for one event after the other, but several times faster. The events are an array of
+-- Batch form of inbox_accept, several times faster. The events are an array of
 --
 --   {"id": "E1", "event": {…}, "key": "4711", "version": 1}
 --
--- the last two where an event has them. Each row to apply says which event of the array it is, counted
--- from 1, or which one has released it; only one that had waited comes with its text. An optional
+-- "key" and "version" are optional. Each returned row has the 1-based array index of its event, or
+-- of the event that released it; only an event that had waited includes its text. An optional
 -- integer "key_hash" distinguishes events with the same id and content: a mismatch raises WP001.
 CREATE OR REPLACE FUNCTION inbox_accept_all(consumer text, events jsonb, snapshot boolean DEFAULT false)
 RETURNS TABLE (place bigint, event_id text, version bigint, event text)
@@ -341,7 +342,7 @@ BEGIN
     LOOP
         SELECT * INTO known FROM inbox WHERE consumer = me AND event_id = hashed.id;
         IF known.key_hash <> hashed.key_hash THEN
-            RAISE EXCEPTION 'event "%" is known to consumer "%" with another key', hashed.id, me
+            RAISE EXCEPTION 'event "%" was already received by consumer "%" with a different key', hashed.id, me
                 USING ERRCODE = 'WP001';
         ELSIF known.key_hash IS NULL AND known.applied_at = now() THEN
             UPDATE inbox SET key_hash = hashed.key_hash WHERE consumer = me AND event_id = hashed.id;
@@ -393,12 +394,12 @@ BEGIN
 END
 $$;
 
--- Deletes what a consumer took in longer than max_age ago, batch_size rows at a time, each batch in
--- its own transaction. An event that is delivered again after that takes effect again, unless it has
--- a version: the aggregates' versions are kept. So max_age should exceed what Kafka keeps
--- (retention.ms).
+-- Deletes a consumer's inbox rows older than max_age, batch_size at a time, each batch in its own
+-- transaction. An event that is redelivered after that is applied again, unless it has a version:
+-- the aggregates' versions are kept. So max_age should exceed the topic's retention.ms plus
+-- segment.ms.
 --
---   CALL inbox_delete_older_than('billing', interval '8 days');
+--   CALL inbox_delete_older_than('billing', interval '15 days');
 --
 -- Not inside a transaction block, since it commits.
 CREATE OR REPLACE PROCEDURE inbox_delete_older_than(
@@ -447,8 +448,8 @@ BEGIN
 END
 $$;
 
--- The functions find their tables whatever search_path the caller has, and keep to the indexes
--- although a session that began with empty tables has its plans made for those.
+-- Makes the functions independent of the caller's search_path, and forces index scans even if a
+-- session cached its plans while the tables were empty.
 DO $$
 DECLARE
     name text;

@@ -3,19 +3,19 @@
 -- Requires: nothing.
 -- Run as:   the owner of your application's functions.
 --
--- Nothing is stored but the log, so there is nothing to clean up, and nothing that a snapshot or a
--- person could read later. walpost must be told to take messages: transform
--- DecodeLogicalDecodingMessageContent in front of the router, as in Debezium.
+-- Events exist only in the WAL, so they need no cleanup, and no snapshot or query can read them
+-- later. Configure the transform DecodeLogicalDecodingMessageContent before the router, as in
+-- Debezium.
 --
 --   BEGIN;
 --   UPDATE orders SET state = 'paid' WHERE id = 4711;
 --   SELECT walpost_emit('order', '4711', 'OrderPaid', '{"id": 4711, "state": "paid"}');
 --   COMMIT;
 
--- Emits one event and returns its id. The event belongs to the transaction: a rollback takes it
--- back. Arguments are checked here, in the transaction that can still be rolled back, rather than
--- behind the commit, where a bad event could only stop the stream. A payload of NULL is a tombstone
--- and needs fields.null.include=true at the transform, which else leaves the member out.
+-- Emits one event and returns its id. The event is transactional: a rollback discards it. Arguments
+-- are validated here, because after the commit an invalid event would stop the connector. A NULL
+-- payload is a tombstone and needs fields.null.include=true on the transform, which otherwise omits
+-- the field.
 CREATE OR REPLACE FUNCTION walpost_emit(
     aggregatetype text,
     aggregateid   text,
@@ -49,8 +49,8 @@ BEGIN
         RAISE EXCEPTION 'prefix must not be empty'
             USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    -- Kafka's default limit is 1 MiB for the whole record. A larger one needs
-    -- message.max.bytes on the topic and max.request.size here, and this line changed.
+    -- Kafka's default limit is 1 MiB for the whole record. For larger payloads, raise
+    -- max.message.bytes of the topic and the limit below.
     IF octet_length(payload::text) > 1000000 THEN
         RAISE EXCEPTION 'payload has % bytes, more than 1000000', octet_length(payload::text)
             USING ERRCODE = 'program_limit_exceeded';

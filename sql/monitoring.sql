@@ -1,15 +1,15 @@
--- What to look at on the database's side. Every query stands alone and works on Postgres 14 to 18,
--- on a primary and on a standby.
+-- Monitoring queries for Postgres. Each is independent and works on Postgres 14 to 18, on a primary
+-- and on a standby.
 --
 -- Requires: nothing.
 -- Run as:   any role; without pg_monitor the rows of other roles' sessions show less.
 
--- 1. Each logical slot: who uses it, how far it is behind, how much WAL it holds back.
---    lag_bytes grows without end          nobody reads, or Kafka does not take: see /status
---    wal_status extended                  more than max_wal_size is held back: look soon
+-- 1. Each logical slot: its client, lag and retained WAL.
+--    lag_bytes keeps growing              no reader, or delivery to Kafka is stalled: see /status
+--    wal_status extended                  more than max_wal_size is retained: investigate
 --    wal_status unreserved                at the next checkpoint the slot may be lost: act now
 --    wal_status lost                      rows are missing: see docs/troubleshooting.md#gaps-exit-code-3
---    safe_wal_size                        bytes until then; NULL without max_slot_wal_keep_size
+--    safe_wal_size                        bytes left; NULL without max_slot_wal_keep_size
 --    inactive_since, invalidation_reason  from Postgres 17 on
 WITH server AS (
     SELECT CASE WHEN pg_is_in_recovery()
@@ -32,7 +32,7 @@ FROM pg_replication_slots s, server
 WHERE s.slot_type = 'logical'
 ORDER BY retained_bytes DESC NULLS FIRST;
 
--- 2. Each session that streams: what was sent, and what it says it has.
+-- 2. Each replication connection: the LSNs sent to the client and confirmed by it.
 SELECT pid,
        application_name,
        client_addr,
@@ -44,8 +44,8 @@ SELECT pid,
 FROM pg_stat_replication
 ORDER BY pid;
 
--- 3. Transactions that hold the slot back: its restart position cannot pass the oldest open one,
---    and creating a slot waits for it.
+-- 3. Open transactions: the slot's restart_lsn cannot advance past the oldest one, and slot
+--    creation waits for it.
 SELECT pid,
        usename,
        state,
@@ -56,7 +56,7 @@ WHERE backend_xid IS NOT NULL
   AND now() - xact_start > interval '1 minute'
 ORDER BY xact_start;
 
--- 4. Transactions so large that decoding them went to disk. Much of it: raise
+-- 4. Transactions that spilled to disk during decoding. If that is frequent, raise
 --    logical_decoding_work_mem.
 SELECT slot_name,
        spill_txns,

@@ -3,7 +3,7 @@
 -- Requires: nothing.
 -- Run as:   the owner of your application's tables.
 --
--- Write to it in the same transaction as the change that the event tells of:
+-- Write to it in the same transaction as the change that the event describes:
 --
 --   BEGIN;
 --   UPDATE orders SET state = 'paid' WHERE id = 4711;
@@ -15,20 +15,20 @@
 -- order, and carries the row's id in header "id".
 
 CREATE TABLE IF NOT EXISTS outbox (
-    -- Identifies the event; consumers recognise a repetition by it. Times run through UUID version
-    -- 7, which keeps the primary key dense: generate that one in the application if you can, or
-    -- change the default to uuidv7() on Postgres 18.
+    -- Identifies the event; consumers use it to detect duplicates. UUIDv7 is time-ordered, which
+    -- keeps the primary key index compact: generate it in the application if you can, or change the
+    -- default to uuidv7() on Postgres 18.
     id            uuid         NOT NULL DEFAULT gen_random_uuid(),
-    -- Becomes part of the topic name, so it is held to what Kafka accepts.
+    -- Becomes part of the topic name, so it is restricted to what Kafka accepts.
     aggregatetype varchar(200) NOT NULL CHECK (aggregatetype ~ '^[A-Za-z0-9._-]+$'),
-    -- The record's key: what must stay in order shares one.
+    -- The record's key: events with the same key stay in order.
     aggregateid   varchar(255) NOT NULL,
     -- Sent only if table.fields.additional.placement names it, for example type:header:eventType.
     type          varchar(255) NOT NULL,
     -- The record's value. NULL is a tombstone: "the aggregate is gone". jsonb orders members and
     -- drops white space; use json or text where every byte counts, bytea for what is not text.
     payload       jsonb,
-    -- Leave it to its default: cleanup.sql and guards.sql go by it.
+    -- Keep the default: cleanup.sql and guards.sql depend on it.
     created_at    timestamptz  NOT NULL DEFAULT now(),
     -- The aggregate's version after the change, from 1 on, for consumers that must miss none. Sent
     -- like type: version:header:version.
@@ -62,9 +62,8 @@ COMMENT ON TABLE outbox IS 'Events to publish to Kafka. Insert only; see cleanup
 -- initial snapshot reads all of it once), so an index would only slow your inserts down. The index
 -- on created_at that deleting in batches needs comes with cleanup.sql.
 
--- Rows come and go without ever being updated: fill pages to the brim, and let vacuum follow the
--- deletions closely by count instead of by a share of a table that never grows. A vacuum of a
--- table this small costs next to nothing, so it need not pause.
+-- Rows are never updated, so pages are filled completely. Autovacuum is triggered by a fixed row
+-- count instead of a scale factor, and runs without a cost delay because the table stays small.
 ALTER TABLE outbox SET (
     fillfactor = 100,
     autovacuum_vacuum_scale_factor = 0,
@@ -78,8 +77,8 @@ ALTER TABLE outbox SET (
 
 -- Sends an event again, under the same id: the row is deleted and inserted as it was, with resend
 -- true, and takes its place in the order of commits. Returns the id, or NULL when there is no such
--- row. Consumers that have the event know it by its id; those that never had it get it now. WHERE
--- chooses, ORDER BY is the order in the topic, LIMIT the rate:
+-- row. Consumers that already have the event detect the duplicate by its id. Use WHERE to select
+-- events, ORDER BY for their order in the topic, and LIMIT to throttle:
 --
 --   SELECT outbox_resend(id) FROM outbox WHERE aggregateid = '4711' ORDER BY version;
 CREATE OR REPLACE FUNCTION outbox_resend(event_id outbox.id%TYPE)

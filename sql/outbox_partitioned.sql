@@ -1,5 +1,5 @@
--- The outbox table in daily partitions: old events go by dropping a table, which leaves nothing
--- for vacuum to do. Take this one from some hundred events a second on.
+-- The outbox table in daily partitions: old events are deleted by dropping a partition, which needs
+-- no vacuum. Use it above a few hundred events per second.
 --
 -- Requires: nothing. An alternative to outbox.sql, not an addition.
 -- Run as:   the owner of your application's tables.
@@ -20,7 +20,7 @@ CREATE TABLE IF NOT EXISTS outbox (
     PRIMARY KEY (id, created_at)
 ) PARTITION BY RANGE (created_at);
 
--- A table from before these columns gets them; see outbox.sql.
+-- Adds these columns to an older table; see outbox.sql.
 DO $$
 BEGIN
     IF (SELECT count(*) < 2 FROM pg_attribute
@@ -41,8 +41,8 @@ COMMENT ON TABLE outbox IS 'Events to publish to Kafka. Insert only; see cleanup
 -- Catches what no other partition takes, so that a late job never makes an insert fail.
 CREATE TABLE IF NOT EXISTS outbox_default PARTITION OF outbox DEFAULT;
 
--- Creates the partitions of today and of the days after it (UTC), as far as they are missing, and
--- says how many it created. Run it daily from whatever runs your jobs.
+-- Creates the missing partitions for today and the following days (UTC), and returns their number.
+-- Run it daily from your job scheduler.
 --
 --   SELECT outbox_create_partitions(7);
 --
@@ -127,8 +127,8 @@ $$;
 
 -- Sends an event again, under the same id: the row is deleted and inserted as it was, with resend
 -- true, and takes its place in the order of commits. Returns the id, or NULL when there is no such
--- row. Consumers that have the event know it by its id; those that never had it get it now. WHERE
--- chooses, ORDER BY is the order in the topic, LIMIT the rate:
+-- row. Consumers that already have the event detect the duplicate by its id. Use WHERE to select
+-- events, ORDER BY for their order in the topic, and LIMIT to throttle:
 --
 --   SELECT outbox_resend(id) FROM outbox WHERE aggregateid = '4711' ORDER BY version;
 CREATE OR REPLACE FUNCTION outbox_resend(event_id outbox.id%TYPE)

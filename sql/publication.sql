@@ -3,9 +3,9 @@
 -- Requires: outbox.sql or outbox_partitioned.sql.
 -- Run as:   the owner of the table, with CREATE on the database.
 --
--- walpost can create it by itself if its role owns the table (publication.autocreate.mode). Made
--- here, its role needs no right on your tables but SELECT. Create it before the first start: a
--- slot that is older than its publication fails on the changes in between.
+-- walpost can create it if its role owns the table (publication.autocreate.mode). If you create it
+-- with this file, the role needs only the SELECT privilege on the table. Create it before the first
+-- start: a slot cannot decode changes that are older than its publication.
 --
 -- dbz_publication is the default of publication.name.
 

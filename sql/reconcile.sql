@@ -1,10 +1,10 @@
 -- The table of reports: what a comparison of business rows, events and read model found, and when.
 --
--- Requires: nothing; where role.sql has run before, its role may write here.
+-- Requires: nothing; if role.sql was run first, its role is granted access to this table.
 -- Run as:   the owner of your application's tables, in the database that the events come from.
 --
--- One row a finished run. Each finding is an object with class, key, and the version and state that
--- business, log and read have, or null. Since when is a key different?
+-- One row per completed run. Each finding is an object with class, key, and the version and state
+-- (or null) in business, log and read. To find when a key began to differ:
 --
 --   SELECT min(started_at)
 --   FROM reconcile_report
@@ -19,7 +19,7 @@ CREATE TABLE IF NOT EXISTS reconcile_report (
     name        text        NOT NULL,
     started_at  timestamptz NOT NULL,
     finished_at timestamptz NOT NULL,
-    -- What changed before was not looked at; -infinity for all.
+    -- Earlier changes were not compared; -infinity for a full comparison.
     since       timestamptz NOT NULL,
     keys        bigint      NOT NULL,
     differences bigint      NOT NULL,

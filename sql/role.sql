@@ -4,9 +4,9 @@
 -- Run as:   the owner of the outbox, with CREATEROLE. If that role cannot grant the replication
 --           privilege, a warning names the one statement that is left for an administrator.
 --
--- Then give it a password, which does not belong into a file:  \password walpost
--- and let it in (pg_hba.conf). A logical replication connection names its database, so the keyword
--- "replication" is not the one to use:
+-- Then set its password interactively, so that no file contains it:  \password walpost
+-- and add a pg_hba.conf entry. A logical replication connection matches the database name, not the
+-- keyword "replication":
 --
 --   hostssl  shop  walpost  10.0.0.0/8  scram-sha-256
 
@@ -30,8 +30,8 @@ BEGIN
 END
 $$;
 
--- Streaming reads the log and needs neither of these. They serve the initial snapshot and the
--- look at the table's columns at start.
+-- Streaming reads the WAL and needs neither privilege. They are for the initial snapshot and the
+-- column check at startup.
 GRANT USAGE ON SCHEMA public TO walpost;
 GRANT SELECT ON outbox TO walpost;
 

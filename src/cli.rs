@@ -91,7 +91,7 @@ pub(crate) struct Logging {
 /// A log level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Level {
-    /// Failures that stop a connector.
+    /// Failures, including skipped events.
     Error,
     /// Conditions that need attention.
     Warn,
@@ -184,7 +184,7 @@ pub(crate) enum Command {
         /// Worker file, as for `run`.
         #[arg(short, long, value_name = "WORKER.properties")]
         worker: Option<PathBuf>,
-        /// Files with reconcile.business.
+        /// Connector files that set reconcile.business or, in cluster mode, connector names.
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
@@ -250,8 +250,8 @@ pub(crate) enum Offsets {
     Show(OneFile),
     /// Set the offset from which the next run resumes. Stop the connector first.
     ///
-    /// Events before it are skipped. Events after it are published, even if they were published
-    /// before.
+    /// Events before it are skipped. The slot cannot be rewound: by default, an LSN before its
+    /// confirmed LSN stops the next run with exit code 3.
     #[command(after_help = "Example:\n  walpost offsets set orders.json 16/B374D848")]
     Set {
         #[command(flatten)]

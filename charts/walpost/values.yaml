@@ -1,4 +1,4 @@
-# Two processes with the same files are a pair: one reads a slot, the other stands by.
+# For high availability: one pod reads each slot, and the other is a standby.
 replicas: 2
 
 image:
@@ -13,7 +13,7 @@ imagePullSecrets: []
 worker:
   listeners: http://:8083,http://127.0.0.1:8084
 
-# Connector files by name, each with what its "config" holds:
+# Connector files by name, each with the properties of its "config" object:
 #   orders:
 #     database.hostname: postgres
 #     database.user: walpost
@@ -28,14 +28,14 @@ connectors: {}
 # and paths in the properties above. Changed Secrets take effect without a restart.
 secrets: []
 
-# What Kubernetes calls env and envFrom. CONNECT_* variables are worker properties, too.
+# The container's env and envFrom. CONNECT_* variables are worker properties, too.
 env: []
 envFrom: []
 
 # Further options of `walpost run`, such as [--log-format, json].
 extraArgs: []
 
-# A connector takes some 40 MB beside its in.flight.max.bytes (32 MiB) while it is busy, 4 MB while idle.
+# A busy source needs in.flight.max.bytes (16 MiB) plus overhead; see docs/benchmarks.md.
 resources:
   requests: { cpu: 100m, memory: 128Mi }
   limits: { memory: 512Mi }
@@ -56,7 +56,7 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 
-# For the Prometheus operator. `labels` are those that its selectors ask for.
+# For the Prometheus operator. `labels` must match its selectors.
 serviceMonitor:
   enabled: false
   interval: 15s

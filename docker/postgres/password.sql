@@ -1,2 +1,2 @@
--- For trying out only; a real password does not belong into a file.
+-- For local testing only; do not store a real password in this file.
 ALTER ROLE walpost PASSWORD 'walpost';

@@ -115,7 +115,7 @@ pub(crate) async fn look(
     let replication = Replication::connect(&connector.database).await;
     report(
         "replication",
-        replication.map(|_| "a replication connection opens".to_owned()),
+        replication.map(|_| "opened a replication connection".to_owned()),
     );
     if let Ok(true) = session.would_be_synchronous_standby().await {
         report(

@@ -155,7 +155,7 @@ impl ConnectorController {
         let loaded = definition.resolve().map_err(|problems| {
             let problems: Vec<_> = problems.iter().map(Problem::to_string).collect();
             let text = problems.join("; ");
-            tracing::error!(connector = name, "its configuration is not valid: {text}");
+            tracing::error!(connector = name, "invalid connector configuration: {text}");
             text
         })?;
         for notice in loaded.notices.iter().filter(|_| tell) {
@@ -165,7 +165,7 @@ impl ConnectorController {
         let connector = config.connectors.pop();
         Ok(Assignment {
             worker: Arc::new(config.worker),
-            connector: connector.ok_or("there is no connector in it")?,
+            connector: connector.ok_or("the configuration defines no connector")?,
             definition,
         })
     }

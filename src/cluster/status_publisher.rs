@@ -223,7 +223,10 @@ impl StatusPublisher {
             // What passes by itself has changed nothing in the group.
             Err(failure) => {
                 if failure.class() != Class::Retriable && !std::mem::replace(&mut self.told, true) {
-                    tracing::warn!("{failure}; if any run, their states may be overwritten");
+                    tracing::warn!(
+                        "{failure}; if Connect workers are running, their connector \
+                        states may be overwritten"
+                    );
                 }
                 return;
             }

@@ -143,7 +143,7 @@ fn alias_scope(settings: &Settings, kind: &str, rest: &str) -> Scope {
         .max_by_key(|alias| alias.len());
     let Some(alias) = alias else {
         return Scope::Undeclared(format!(
-            "{kind} does not name it; it names {}",
+            "its alias is not listed in {kind}, which lists {}",
             if aliases.is_empty() {
                 "nothing".to_owned()
             } else {
@@ -174,7 +174,7 @@ fn topic_group_scope(settings: &Settings, rest: &str) -> Scope {
     match group {
         Some(group) => Scope::Families(format!("topic.creation.{group}."), vec![&TOPIC_GROUP]),
         None => Scope::Undeclared(format!(
-            "topic.creation.groups does not name it; known groups are {}",
+            "its group is not listed in topic.creation.groups; known groups are {}",
             groups.join(", ")
         )),
     }

@@ -212,7 +212,7 @@ fn unanswered(
     }
     if late {
         let aside = trouble.aside();
-        let attempt = format!("{attempt}: no broker of bootstrap.servers answers{aside}");
+        let attempt = format!("{attempt}: no broker of bootstrap.servers is reachable{aside}");
         return Err(failed_with(&attempt, code));
     }
     Ok(())

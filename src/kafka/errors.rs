@@ -100,7 +100,7 @@ pub(crate) fn verdict(code: Code) -> (Class, Option<&'static str>) {
         }
         Code::UnsupportedCompressionType => (
             Config,
-            Some("the broker does not know this compression.type"),
+            Some("the broker does not support this compression.type"),
         ),
         // For a configured replication factor, see `Plan::failure`.
         Code::InvalidReplicationFactor => (

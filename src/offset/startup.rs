@@ -417,7 +417,7 @@ impl Case<'_> {
         if self.policy.snapshot == SnapshotMode::WhenNeeded || self.always() {
             return Ok(Decision::SnapshotAgain {
                 slot: self.fate(),
-                reason: format!("{what}; snapshot.mode takes a new snapshot"),
+                reason: format!("{what}; taking a new snapshot (snapshot.mode)"),
             });
         }
         Err(Failure::gap(format!("{what}; {}", gap.remedy())))

@@ -30,7 +30,7 @@ pub(super) fn half_expanded(schema: &Schema, value: &Value<'_>) -> Option<&'stat
              table.expand.json.payload=false",
         ),
         (Value::String(_), Kind::Struct(_)) => Some(
-            "the payload holds a number beyond 64 bits, or items of one array that differ too much, \
+            "the payload holds a number beyond 64 bits, or array elements of incompatible types, \
              and cannot be expanded; change it, or set table.expand.json.payload=false",
         ),
         _ => None,

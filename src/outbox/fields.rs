@@ -111,7 +111,10 @@ impl FieldTransform {
             let old = self.name_before(&name);
             let part = self.member(members, old)?;
             if !value::fits(&field.schema, &part.value) {
-                return Err(RowProblem::column(old, "ReplaceField mixes up two members"));
+                return Err(RowProblem::column(
+                    old,
+                    "ReplaceField renames cause a type mismatch",
+                ));
             }
             fields.push(Field {
                 name: Arc::clone(&name),

@@ -356,14 +356,14 @@ fn version(
 fn does_not_fit(options: &config::Router, column: &str) -> RowProblem {
     let reason = match &options.schema_version {
         Some(version) => format!(
-            "its type or its members are not those of the first event with this schema version, \
-             which has fixed the envelope's schema; give events of another shape another number in \
-             column {version:?}"
+            "its type or fields differ from the first event with this schema version, which \
+             defined the envelope's schema; give each event structure its own version in column \
+             {version:?}"
         ),
         None => {
-            "its type is not that of the first event with this payload schema, which has fixed \
-                 the envelope's schema; give events of another shape a version of their own, see \
-                 table.field.event.schema.version"
+            "its type differs from the first event with this payload schema, which defined the \
+             envelope's schema; give each event structure its own version with \
+             table.field.event.schema.version"
                 .to_owned()
         }
     };

@@ -253,10 +253,7 @@ fn a_payload_of_another_shape_than_its_version_s_first_is_told_of_the_version() 
         ("transforms.outbox.table.field.event.schema.version", "p"),
     ]);
     let reason = refused(&mut outbox, &["{\"n\": 1}", "{\"n\": \"one\"}"]);
-    assert!(
-        reason.contains("another number in column \"p\""),
-        "{reason}"
-    );
+    assert!(reason.contains("own version in column \"p\""), "{reason}");
 }
 
 #[test]

@@ -167,7 +167,7 @@ impl ReadBuffer {
 pub(crate) enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("the server's bytes are not the Postgres protocol: {0}")]
+    #[error("invalid Postgres protocol message: {0}")]
     Malformed(#[from] Malformed),
 }
 

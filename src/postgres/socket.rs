@@ -331,7 +331,7 @@ async fn open_stream(
             return Ok((Stream::Tcp(tcp), None));
         }
         return Err(Failure::config(format!(
-            "connect to {host}: database.sslmode requires TLS, but the server has none"
+            "connect to {host}: database.sslmode requires TLS, but the server does not support it"
         ))
         .about_access());
     }

@@ -222,10 +222,9 @@ static RULES: &[Rule] = &[
         Doing::Streaming,
         "42704",
         Class::Retriable,
-        "the publication or the slot does not exist at the slot's position; a publication that is \
-         newer than that position is unknown there although it exists now. Rows before it cannot \
-         be decoded: drop the slot and take a new snapshot, or wait if the publication was just \
-         created elsewhere",
+        "the publication or the slot does not exist at the slot's LSN. Changes written before the \
+         publication was created cannot be decoded, even if it exists now: drop the slot and take \
+         a new snapshot, or wait if the publication was just created elsewhere",
     ),
     during(
         Doing::Streaming,
@@ -334,7 +333,7 @@ static RULES: &[Rule] = &[
         Class::Config,
         "a row holds a value that is larger than the server can send (500 MB or more, depending on its type)",
     ),
-    rule_of(SLOT_HELD, Class::Retriable, "another process holds it"),
+    rule_of(SLOT_HELD, Class::Retriable, "in use by another process"),
     rule_of("55P03", Class::Retriable, ""),
     rule_of("57014", Class::Retriable, "the statement was cancelled"),
     rule_of("57P01", Class::Retriable, "the server is shutting down"),

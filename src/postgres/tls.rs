@@ -70,8 +70,8 @@ impl Client {
         if self.mode == SslMode::VerifyFull && !certificate.is_some_and(|own| is_for(&own, host)) {
             return Err(rejected(
                 host,
-                "the server's certificate is for another host name than database.hostname; use that \
-                 name, or verify-ca, which does not compare names",
+                "the server's certificate does not match database.hostname; use the host name in \
+                 the certificate, or verify-ca, which does not compare names",
             ));
         }
         Ok(stream)

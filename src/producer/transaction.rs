@@ -123,7 +123,7 @@ impl Transactions {
 
     /// Fences off every producer that used this transactional id before, and ends its transaction.
     pub(super) async fn fence(&self, producer: &Client) -> Result<(), Failure> {
-        let attempt = format!("begin with transactional id {:?}", self.id);
+        let attempt = format!("initialize transactional id {:?}", self.id);
         let began = Instant::now();
         loop {
             let client = Arc::clone(producer.client());
@@ -287,7 +287,7 @@ impl Transactions {
 fn explain(id: &str, timeout: Duration, attempt: &str, code: Code, words: &str) -> Failure {
     if is_fence(code) {
         return Failure::retriable(format!(
-            "{attempt}: fenced: another producer has begun with transactional id {id:?}, or the \
+            "{attempt}: fenced: another producer has initialized transactional id {id:?}, or the \
              transaction was open for longer than transaction.timeout.ms ({} ms): {}; releasing \
              the slot",
             timeout.as_millis(),

@@ -217,7 +217,7 @@ impl DeadLetterQueue {
                     None => "",
                 }
             ),
-            Cause::Order => debug!("{} follows a dead letter", letter.describe()),
+            Cause::Order => debug!("{} is dead-lettered to keep order", letter.describe()),
         }
         self.telemetry.dead_letter(letter.cause.label());
         let described = self.topics.context_headers.then_some(raw_topic);

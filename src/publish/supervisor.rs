@@ -293,7 +293,8 @@ fn next_step(context: &mut Context, failure: &Failure) -> Step {
             }
             // Known beforehand, it stops the stream right there, with all before it delivered.
             _ if failure.topic().is_some() && !std::mem::replace(&mut context.wary, true) => {
-                info!(error = %failure, "kafka rejects an event, reading again to stop before it");
+                info!(error = %failure, "kafka rejects an event, rereading to deliver the earlier \
+                    events before stopping");
                 Step::Again
             }
             _ => stop_behind_the_rest(context, failure),
@@ -362,7 +363,8 @@ fn finish_stopping(context: &Context, failure: Failure) -> Result<(), Failure> {
     if failure.class() != Class::Retriable {
         return give_up(context, failure);
     }
-    warn!(error = %failure, "stopped without a last confirmation, the events since the stored offset will be redelivered");
+    warn!(error = %failure, "stopped without confirming the final LSN; the events since the stored \
+        offset will be redelivered");
     context.telemetry.state(State::Stopped {
         class: None,
         error: None,

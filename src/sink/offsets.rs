@@ -115,10 +115,13 @@ pub(crate) async fn set(sink: &SinkConnector, offsets: Offsets) -> Result<(), Fa
         let known = offsets.into_iter().map(|((topic, partition), offset)| {
             let offset = offset.unwrap_or(0);
             let log = logs.get(&(topic.clone(), partition));
-            let offset = log.filter(|log| (0..=log.end).contains(&offset)).map(|log| offset.max(log.first));
+            let offset = log
+                .filter(|log| (0..=log.end).contains(&offset))
+                .map(|log| offset.max(log.first));
             let offset = offset.ok_or_else(|| {
                 Failure::config(format!(
-                    "set the offsets of {}: it reads no such offset of topic {topic:?}, partition {partition}",
+                    "set the offsets of {}: topic {topic:?}, partition {partition}: the offset is \
+                     out of range, or the sink does not read this partition",
                     sink.name
                 ))
             })?;

@@ -85,7 +85,7 @@ pub enum Message {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// A message of a later version of the protocol, which only comes when it was asked for.
-    #[error("pgoutput message \"{0}\", of {1}, although walpost asks for neither")]
+    #[error("unexpected pgoutput message \"{0}\" for {1}, which walpost did not request")]
     Unasked(char, &'static str),
     /// A message that no version of the protocol has.
     #[error("unknown pgoutput message byte 0x{0:02x}")]

@@ -162,7 +162,7 @@ impl Source {
             return Ok(());
         }
         Err(Failure::retriable(format!(
-            "{}: timed out: the server has not answered for {} s",
+            "{}: timed out after {} s without a message from the server",
             self.attempt,
             self.status.patience.as_secs()
         )))

@@ -27,7 +27,7 @@ pub(super) struct Reports {
 impl Reports {
     /// Starts a sink over the orders so far.
     pub(super) fn follow(shop: &mut Shop) -> Self {
-        headline("the other half: a read model in which each event takes effect once");
+        headline("the sink: a read model in which each event takes effect once");
         let mut client = shop.create_database(DATABASE);
         client.batch_execute(&file("inbox.sql")).unwrap();
         client
@@ -49,7 +49,7 @@ impl Reports {
             .metrics()
             .sum("walpost_duplicate_events_total", &[]);
         println!(
-            "  {} orders there after {}; {} duplicates skipped",
+            "  {} orders applied after {}; {} duplicates skipped",
             thousands(shop.orders() as usize),
             seconds(started),
             thousands(repeated as usize)

@@ -148,7 +148,7 @@ pub(crate) fn run(connectors: usize) {
         thousands(events)
     );
     for ((before, now), count) in repeated {
-        println!("  {count} of them came from {before} and again from {now}");
+        println!("  {count} duplicates: published by {before} and again by {now}");
     }
 
     headline("side by side");

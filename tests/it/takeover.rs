@@ -119,7 +119,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     let (mut scene, mut neighbour) = (Scene::new("takeover"), Scene::new("takeover"));
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));
     let name = scene.name.clone();
-    let mut walpost = Walpost::start(&worker, &[]).allowing("its configuration is not valid");
+    let mut walpost = Walpost::start(&worker, &[]).allowing("invalid connector configuration");
     walpost.wait_log("created the status topic");
     let (mut tail, mut others) = (scene.tail("order"), neighbour.tail("order"));
     let connector = scene.connector();

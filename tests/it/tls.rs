@@ -112,7 +112,7 @@ fn postgres_version_1_certificates_and_common_names_work_in_every_mode() {
         streams(&mut scene, &connector);
     }
     let by_address = connector.clone().set("database.hostname", "127.0.0.1");
-    refused(&scene, &by_address, &["another host name"]);
+    refused(&scene, &by_address, &["use the host name"]);
     let wrong_key = connector.clone().set("database.sslkey", &text(&server.key));
     refused(&scene, &wrong_key, &["database.sslkey", "does not match"]);
     let stranger = text(&Authority::new().certificate());
@@ -147,7 +147,7 @@ fn postgres_reports_a_wrong_password_and_not_the_rejected_fallback() {
         .set("database.hostname", "localhost")
         .set("database.sslmode", "verify-full")
         .set("database.sslrootcert", &text(&authority.certificate()));
-    refused(&scene, &verified, &["another host name"]);
+    refused(&scene, &verified, &["use the host name"]);
 }
 
 /// The channel is bound by the digest that the certificate's own signature uses.

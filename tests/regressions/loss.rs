@@ -53,7 +53,7 @@ fn a_publication_younger_than_its_slot_is_explained_and_nothing_is_passed_over()
         .connector()
         .set("publication.autocreate.mode", "disabled");
     let mut walpost = crate::support::Walpost::start(&scene.worker(), &[&connector]).allowing("");
-    walpost.wait_log("publication that is newer than that position");
+    walpost.wait_log("written before the publication was created");
     wait::throughout("it waits", Duration::from_secs(3), || walpost.is_running());
     assert!(walpost.complaints().len() < 10, "it does not spin");
     assert_eq!(walpost.get("/health/ready").status, 503);

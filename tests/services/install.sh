@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs what tests, demo and benchmarks need beside Rust, and nothing that is there.
+# Installs the missing dependencies of tests, demo and benchmarks, except Rust.
 #
-#   install.sh [PART...]     build tools, Postgres, Java, Kafka, and of further parts those named:
+#   install.sh [PART...]     build tools, Postgres, Java, Kafka, and the named optional components:
 #
 #       debezium             Debezium, to run on Kafka Connect
 #       old_debezium         Debezium 1.9 and 2.7, Kafka Connect 3.7, and the decoderbufs plugin

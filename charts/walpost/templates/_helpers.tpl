@@ -94,7 +94,7 @@ envFrom:
 {{- end }}
 resources:
   {{- toYaml .Values.resources | nindent 2 }}
-# Whole folders: Kubernetes does not renew single files (subPath).
+# Mounted as directories: Kubernetes does not update subPath mounts.
 volumeMounts:
   - { name: config, mountPath: /etc/walpost, readOnly: true }
   {{- range $index, $name := .Values.secrets }}

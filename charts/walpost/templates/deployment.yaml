@@ -11,7 +11,7 @@ spec:
   selector:
     matchLabels:
       {{- include "walpost.selector" . | nindent 6 }}
-  # The new pod stands by, ready, before an old one ends.
+  # A new pod is ready as a standby before an old one stops.
   strategy:
     rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:

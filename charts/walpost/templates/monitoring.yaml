@@ -19,7 +19,7 @@ spec:
       interval: {{ .interval }}
       {{- if eq $listener.scheme "https" }}
       scheme: https
-      # Pods are asked by address, which no certificate names.
+      # Pods are scraped by IP address, which the certificate does not contain.
       tlsConfig: { insecureSkipVerify: true }
       {{- end }}
 {{- end }}

@@ -11,6 +11,6 @@ spec:
       {{- include "walpost.selector" . | nindent 6 }}
   # Not minAvailable: with a single replica that would block every drain.
   maxUnavailable: 1
-  # Pods are not ready while Kafka or Postgres are away; that is no reason to keep a node.
+  # Pods are unready while Kafka or Postgres is unavailable; that must not block a node drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
 {{- end }}

@@ -12,7 +12,7 @@ metadata:
 spec:
   selector:
     {{- include "walpost.selector" . | nindent 4 }}
-  # For metrics, status and tools: most wanted of a pod that is not ready.
+  # Metrics, status and the REST API must stay reachable while a pod is not ready.
   publishNotReadyAddresses: true
   ports:
     - { name: http, port: {{ $listener.port }}, targetPort: http }

@@ -58,7 +58,7 @@ impl<'c> Queue<'c> {
         };
         queue.ok_or_else(|| {
             Failure::config(format!(
-                "connector {name:?} has no dead letters: set errors.deadletterqueue.topic.name"
+                "connector {name:?} has no dead-letter topic: set errors.deadletterqueue.topic.name"
             ))
         })
     }
@@ -146,7 +146,7 @@ impl fmt::Display for Settled {
             Settled::Replayed { count, blocked: 0 } => write!(f, "replayed {}", letters(count)),
             Settled::Replayed { count, blocked } => write!(
                 f,
-                "replayed {}\nleft {} behind earlier ones of their aggregates",
+                "replayed {}\nleft {} blocked by earlier records of the same aggregate",
                 letters(count),
                 letters(blocked)
             ),

@@ -82,7 +82,7 @@ impl Place {
         let first = if text.starts_with(' ') { "\\" } else { "" };
         self.write_as(&self.secret, &format!("password={first}{text}\n"), 0o600)?;
         share(&self.secret)
-            .map_err(|error| Failure::config(format!("share {path}")).caused_by(error))?;
+            .map_err(|error| Failure::config(format!("chown or chmod {path}")).caused_by(error))?;
         Ok(Some(format!("${{file:{path}:password}}")))
     }
 

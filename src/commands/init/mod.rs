@@ -147,7 +147,7 @@ impl InitRequest {
             return Ok(());
         }
         Err(Failure::config(format!(
-            "there is no terminal to ask on; give {}, or --yes to take the defaults",
+            "cannot prompt without a terminal; give {}, or --yes to accept the defaults",
             missing.join(" and ")
         )))
     }
@@ -200,8 +200,9 @@ fn tell_found(dialogue: &Dialogue, table: Option<&OutboxTable>, stream: &Stream)
     dialogue.tell(format!("found outbox table {}", table.label()));
     if stream.taken_over {
         dialogue.tell(format!(
-            "found slot {}: walpost resumes where its last reader stopped, and waits while there is one. \
-             If you have Debezium's connector file, run that: it also defines how events are routed",
+            "found slot {}: walpost resumes where its last reader stopped, and waits while the \
+             slot is in use. If you have Debezium's connector file, run that: it also defines how \
+             events are routed",
             stream.slot
         ));
     }
@@ -273,7 +274,7 @@ async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 
             continue;
         };
         let answer = tokio::time::timeout(KAFKA, probe(&config.worker, source)).await;
-        let late = || Err(Failure::retriable("no broker answers"));
+        let late = || Err(Failure::retriable("timed out"));
         let mut kafka = answer.unwrap_or_else(|_| late());
         if let Err(failure) = &kafka
             && failure.class() == Class::Retriable

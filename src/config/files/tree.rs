@@ -74,7 +74,7 @@ pub(super) fn json(text: &str) -> Option<Result<Node, String>> {
     }
     Some(match (serde_json::from_slice(&stripped), outcome) {
         (Err(error), _) => Err(format!("is not valid JSON: {error}")),
-        (Ok(_), Err(_)) => Err("is not valid JSON: a / starts no comment".to_owned()),
+        (Ok(_), Err(_)) => Err("is not valid JSON: unexpected / outside a comment".to_owned()),
         (Ok(node), Ok(())) => Ok(node),
     })
 }

@@ -6,7 +6,7 @@ const NO_COUNTERPART: &str = "the client library has no such setting";
 const SERVER_SIDE: &str = "only a broker uses it";
 const JAVA: &str = "Java classes cannot be loaded";
 const REBOOTSTRAPS: &str =
-    "a client that reaches no broker for ten seconds, or knows none, returns to bootstrap.servers";
+    "a client falls back to bootstrap.servers if it has no known broker, or reaches none for 10 s";
 const SELF_MANAGED: &str = "the client library refreshes credentials itself";
 
 /// Settings of Kafka's Java clients.
@@ -44,7 +44,7 @@ pub(in super::super) static KAFKA: Family = Family {
         no_effect("partitioner.adaptive.partitioning.enable", Kind::Flag, "true", "Prefer fast brokers for records without a key.", NO_COUNTERPART),
         no_effect("partitioner.availability.timeout.ms", Kind::Millis(0), "0", "When a broker counts as slow.", NO_COUNTERPART),
         works("metadata.max.age.ms", Kind::Millis(1), "300000", "Metadata refresh interval."),
-        no_effect("metadata.max.idle.ms", Kind::Millis(0), "300000", "When unused topics are forgotten.", NO_COUNTERPART),
+        no_effect("metadata.max.idle.ms", Kind::Millis(0), "300000", "Metadata expiry of idle topics.", NO_COUNTERPART),
         no_effect("metadata.recovery.strategy", Kind::Choice(&["none", "rebootstrap"]), "rebootstrap", "What to do when no broker is left.", REBOOTSTRAPS),
         no_effect("metadata.recovery.rebootstrap.trigger.ms", Kind::Millis(0), "300000", "Delay before rebootstrapping.", REBOOTSTRAPS),
         works("connections.max.idle.ms", Kind::Number(-1, i64::MAX), "540000", "Idle connection timeout."),
@@ -87,11 +87,11 @@ pub(in super::super) static KAFKA: Family = Family {
         no_effect("sasl.oauthbearer.header.urlencode", Kind::Flag, "false", "Encoding of the credentials.", NO_COUNTERPART),
         works("ssl.truststore.location", Kind::Path, "", "PEM, JKS or PKCS#12 file with the CA certificates of the brokers."),
         works("ssl.truststore.password", Kind::Secret, "", "Password of a JKS or PKCS#12 trust store."),
-        works("ssl.truststore.type", Kind::Choice(&["PEM", "JKS", "PKCS12"]), "PEM", "Format of the trust store. Each is accepted under any type, since the content decides."),
+        works("ssl.truststore.type", Kind::Choice(&["PEM", "JKS", "PKCS12"]), "PEM", "Format of the trust store. The actual format is detected from the content."),
         works("ssl.truststore.certificates", Kind::Text, "", "Trusted CA certificates, as inline PEM."),
         works("ssl.keystore.location", Kind::Path, "", "PEM, JKS or PKCS#12 file with the client's key and certificates."),
         works("ssl.keystore.password", Kind::Secret, "", "Password of a JKS or PKCS#12 key store."),
-        works("ssl.keystore.type", Kind::Choice(&["PEM", "JKS", "PKCS12"]), "PEM", "Format of the key store. Each is accepted under any type, since the content decides."),
+        works("ssl.keystore.type", Kind::Choice(&["PEM", "JKS", "PKCS12"]), "PEM", "Format of the key store. The actual format is detected from the content."),
         works("ssl.keystore.key", Kind::Secret, "", "Client key, as inline PEM."),
         works("ssl.keystore.certificate.chain", Kind::Text, "", "Client certificate chain, as inline PEM."),
         works("ssl.key.password", Kind::Secret, "", "Password of the client's key."),

@@ -17,7 +17,7 @@ pub(in super::super) static RECONCILE: Family = Family {
         works("reconcile.read", Kind::Text, "", "Query for the read model, in its database. Without it business rows and events are compared."),
         works("reconcile.repair.log", Kind::Text, "", "Statement that `--repair log` runs on the source for each `MISSING_EVENT`. Parameters: the business row's `:key`, `:state` (text) and `:version`, and `:observed`, the version in the log (bigint)."),
         works("reconcile.repair.read", Kind::Text, "", "Statement that `--repair read` runs on the read model for each `MISMATCH_READ`. Parameters: the expected `:key`, `:state` and `:version`, and `:observed`, the read model's version."),
-        works("reconcile.window.ms", Kind::Millis(1), "86400000", "Age of `:since`. Outbox retention must be longer."),
+        works("reconcile.window.ms", Kind::Millis(1), "86400000", "How far back changes are compared: `:since` is the current time minus this. Outbox retention must be longer."),
         works("reconcile.wait.ms", Kind::Millis(0), "60000", "Maximum wait for events to reach the read model; the rest count as in flight."),
         works("reconcile.interval.ms", Kind::Millis(1), "300000", "Time between two runs under `walpost run`."),
         works("reconcile.all.interval.ms", Kind::Millis(0), "0", "Interval of full comparisons under `walpost run`, typically a week; 0 disables them. The last one is looked up in `reconcile_report`."),

@@ -18,7 +18,7 @@ pub(in super::super) static WORKER: Family = Family {
     prefix: "",
     properties: &[
         works("bootstrap.servers", Kind::List, "localhost:9092", "Kafka brokers."),
-        works("group.id", Kind::Text, "walpost", "Worker group name."),
+        works("group.id", Kind::Text, "walpost", "Connect group; prefixes transactional ids."),
         works("offset.storage.topic", Kind::Text, "walpost-offsets", "Compacted offsets topic, in Connect's format."),
         works("offset.storage.partitions", Kind::Number(-1, i32::MAX as i64), "25", "Partitions of the offsets topic; -1 uses the broker default."),
         works("offset.storage.replication.factor", Kind::Number(-1, 32767), "-1", "Replication factor of the offsets topic; -1 uses the broker default. Connect's default is 3."),
@@ -79,7 +79,7 @@ pub(in super::super) static WORKER: Family = Family {
         no_effect("admin.listeners.https.<setting…>", Kind::Secret, "", "TLS of the administration listener.", REST),
         no_effect("connect.protocol", Kind::Text, "sessioned", "Protocol of the worker group.", GROUP),
         no_effect("session.timeout.ms", Kind::Millis(0), "10000", "Worker session timeout.", GROUP),
-        no_effect("heartbeat.interval.ms", Kind::Millis(0), "3000", "Heartbeats of a worker, in a worker file; in a connector's file it is the connector's.", GROUP),
+        no_effect("heartbeat.interval.ms", Kind::Millis(0), "3000", "Worker heartbeat interval. In a connector file, the name means Debezium's heartbeat interval.", GROUP),
         no_effect("rebalance.timeout.ms", Kind::Millis(0), "60000", "Rebalance timeout.", GROUP),
         no_effect("scheduled.rebalance.max.delay.ms", Kind::Millis(0), "300000", "Rebalance delay after a worker leaves.", GROUP),
         no_effect("worker.sync.timeout.ms", Kind::Millis(0), "3000", "Time to catch up with the group.", GROUP),

@@ -157,7 +157,7 @@ fn warnings(figures: &Figures) -> Vec<Note> {
         if near.is_some() || at_risk {
             let left = near.map_or(String::new(), |left| format!(" in {}", lasting(left)));
             notes.push(look(
-                &format!("The slot reaches its limit{left}"),
+                &format!("The slot will reach its WAL retention limit{left}"),
                 None,
                 "Postgres then invalidates the slot and events are lost. Restore delivery, or \
                  raise max_slot_wal_keep_size."

@@ -125,8 +125,8 @@ impl RetainedWal {
             Some(status @ ("unreserved" | "lost")) => (
                 "wal_status",
                 format!(
-                    "wal_status of the slot is {status}: the server is about to invalidate it, or \
-                     has; raise max_slot_wal_keep_size"
+                    "wal_status of the slot is {status}: the server has invalidated it or is about \
+                     to; raise max_slot_wal_keep_size"
                 ),
             ),
             status => match (reached(self.limits.warn, retained), status) {
@@ -136,7 +136,8 @@ impl RetainedWal {
                 ),
                 (None, Some("extended")) => (
                     "extended",
-                    "the slot retains more WAL than max_wal_size; deliver faster or raise it"
+                    "the slot retains more WAL than max_wal_size; check the connector's lag, or \
+                     raise max_wal_size"
                         .to_owned(),
                 ),
                 (None, _) => return None,

@@ -71,7 +71,7 @@ async fn each_mode_verifies_what_it_promises() {
         (SslMode::Require, &other, None),
         (SslMode::VerifyCa, &root, None),
         (SslMode::VerifyCa, &other, Some("not signed by a root")),
-        (SslMode::VerifyFull, &root, Some("another host name")),
+        (SslMode::VerifyFull, &root, Some("use the host name")),
         (SslMode::VerifyFull, &missing, Some("cannot be read")),
     ] {
         database.tls.mode = mode;
@@ -133,7 +133,7 @@ async fn hosts_are_tried_in_order_and_sockets_have_no_tls() {
     database.tls.mode = SslMode::VerifyFull;
     database.tls.root_cert = None;
     let text = refused(&database).await.to_string();
-    assert!(text.contains("the server has none"), "{text}");
+    assert!(text.contains("does not support it"), "{text}");
 }
 
 #[tokio::test]

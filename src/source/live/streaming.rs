@@ -487,7 +487,7 @@ async fn a_server_that_stops_answering_is_noticed() {
     let failure = noticed.unwrap_err();
     assert_eq!(failure.class(), Class::Retriable);
     assert!(
-        failure.to_string().contains("has not answered for 3 s"),
+        failure.to_string().contains("3 s without a message"),
         "{failure}"
     );
 }

@@ -272,8 +272,9 @@ impl Source {
         match self.relations.describe(relation, ancestors.as_deref()) {
             Described::Ours(relation) => Ok(Handled::Event(EventParts::Relation(relation))),
             Described::Foreign if self.foreign == Foreign::Stop => Err(Failure::config(format!(
-                "table.include.list names no table that exists, and rows of {name} come next; name it there \
-                 if they are events, otherwise remove it from the publication"
+                "table.include.list matches no existing table, and the slot has rows of {name}; \
+                 add that table to the list if it is an outbox, otherwise remove it from the \
+                 publication"
             ))),
             Described::Foreign => Ok(Handled::Nothing),
             Described::AskCatalog(relation) => {

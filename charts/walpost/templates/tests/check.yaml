@@ -1,4 +1,4 @@
-# `helm test`: tries all that `run` needs, from where it runs, and changes nothing.
+# `helm test`: runs `walpost check` in the cluster; it changes nothing.
 apiVersion: v1
 kind: Pod
 metadata:
