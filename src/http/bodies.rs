@@ -82,6 +82,7 @@ pub fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
     if bytes.trim_ascii().is_empty() {
         return Ok(filter);
     }
+    let mut has_list = false;
     for (name, value) in object(bytes)? {
         // An unknown condition that is passed over would take in more than was meant.
         let list = match name.as_str() {
@@ -99,6 +100,13 @@ pub fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
         };
         *list = serde_json::from_value(value)
             .map_err(|_| invalid("\"events\" and \"aggregates\" must be arrays of strings"))?;
+        has_list = true;
+    }
+    // A script whose selection came out empty must not discard every record.
+    if has_list && filter.events.is_empty() && filter.aggregates.is_empty() {
+        return Err(invalid(
+            "the list of ids is empty; omit \"events\" and \"aggregates\" to select all records",
+        ));
     }
     Ok(filter)
 }

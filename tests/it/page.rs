@@ -340,7 +340,15 @@ fn dead_letters_are_listed_replayed_and_discarded_over_http() {
             answer.json()["message"].as_str().unwrap().to_owned(),
         )
     };
-    let one = json!({ "events": ["00000000-0000-0000-0000-000000000001"] });
+    for empty in [
+        json!({ "events": [] }),
+        json!({ "events": [], "aggregates": [] }),
+        json!({ "aggregates": [], "until": "2999-01-01T00:00:00Z" }),
+    ] {
+        let (status, message) = send("discard", empty);
+        assert!(status == 400 && message.contains("empty"), "{message}");
+    }
+    let one = json!({ "aggregates": [], "events": ["00000000-0000-0000-0000-000000000001"] });
     assert_eq!(
         send("discard", one.clone()),
         (200, "discarded 1 dead letter".to_owned())
