@@ -322,7 +322,9 @@ impl Log {
             Ok(message) => self.audit(message.payload()).map(Ok),
             Err(error) => {
                 let attempt = format!("follow {AUDIT} {:?}", self.topics.audit_topic());
-                unless_retried(&attempt, &error).err().map(Err)
+                unless_retried(consumer.context(), &attempt, &error)
+                    .err()
+                    .map(Err)
             }
         }
     }

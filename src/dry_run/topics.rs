@@ -134,7 +134,7 @@ impl Topics {
             // Polling delivers the reason, such as failed authentication.
             let consumer = &topics.main.consumer;
             while let Some(Err(reason)) = consumer.poll(Duration::from_millis(20)) {
-                unless_retried("connect to Kafka", &reason)?;
+                unless_retried(consumer.context(), "connect to Kafka", &reason)?;
             }
             if began.elapsed() > CONNECT_TIMEOUT {
                 let aside = consumer.context().trouble().aside();
@@ -246,7 +246,7 @@ impl Topics {
         if self.refreshed.elapsed() > silent.map_or(METADATA_AGE, |_| FRESH)
             && let Err(error) = self.refresh()
         {
-            unless_retried(ATTEMPT, &error)?;
+            unless_retried(self.main.consumer.context(), ATTEMPT, &error)?;
         }
         if silent.is_none_or(|time| time < SEARCH_AFTER) {
             self.search = None;
@@ -285,7 +285,9 @@ impl Topics {
             Some(Err(error)) if code_of(&error) == Code::TopicAuthorizationFailed => {
                 Err(self.unauthorized())
             }
-            Some(Err(error)) => unless_retried(ATTEMPT, &error).map(|()| None),
+            Some(Err(error)) => {
+                unless_retried(self.main.consumer.context(), ATTEMPT, &error).map(|()| None)
+            }
             None => Ok(None),
         }
     }

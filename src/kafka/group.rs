@@ -240,7 +240,7 @@ impl ConsumerGroup {
                         }
                     }
                 }
-                Some(Err(error)) => unless_retried(&self.attempt, &error)?,
+                Some(Err(error)) => unless_retried(self.reader.context(), &self.attempt, &error)?,
             }
             // An open transaction may hide what is left.
             if Instant::now() > until {

@@ -253,7 +253,7 @@ impl<C: Content> Follower<C> {
                     continue;
                 }
                 Some(Err(error)) => {
-                    if let Err(failure) = unless_retried(&attempt, &error) {
+                    if let Err(failure) = unless_retried(consumer.context(), &attempt, &error) {
                         tell(&failure);
                     }
                 }

@@ -198,7 +198,7 @@ impl<'a> Reading<'a> {
                 Some(Err(_)) if self.consumer.context().trouble().is_throttled() => {
                     return Err(failed_with(&self.attempt, Code::ThrottlingQuotaExceeded));
                 }
-                Some(Err(error)) => unless_retried(&self.attempt, &error)?,
+                Some(Err(error)) => unless_retried(self.consumer.context(), &self.attempt, &error)?,
             }
             if moved.elapsed() > STALLED {
                 return Err(Failure::retriable(format!(
@@ -350,15 +350,41 @@ fn settled(
 ///
 /// # Errors
 /// It does not, or would without a word.
-pub(crate) fn unless_retried(attempt: &str, error: &KafkaError) -> Result<(), Failure> {
+pub(crate) fn unless_retried(
+    log: &ClientLog,
+    attempt: &str,
+    error: &KafkaError,
+) -> Result<(), Failure> {
     let code = code_of(error);
     match verdict(code).0 {
         // Retried by the client too, but in silence.
         _ if code == Code::TopicAuthorizationFailed => Err(unreadable(attempt, code)),
         // Retried by the client.
         Class::Retriable => Ok(()),
+        _ if code == Code::Authentication && log.trouble().is_throttled() => Ok(()),
         // Asked for by whoever reads to the end; the other is about the group, which is never joined.
         _ if matches!(code, Code::PartitionEOF | Code::GroupAuthorizationFailed) => Ok(()),
         _ => Err(failed(&format!("{attempt} (needs READ)"), error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rdkafka::ClientContext as _;
+
+    use super::*;
+
+    #[test]
+    fn a_reader_retries_a_connection_throttle_but_not_rejected_credentials() {
+        for (reason, retried) in [("Too many connects", true), ("Access denied", false)] {
+            let log = ClientLog::default();
+            log.error(KafkaError::Global(Code::Authentication), reason);
+            let polled = KafkaError::MessageConsumption(Code::Authentication);
+            assert_eq!(
+                unless_retried(&log, "read", &polled).is_ok(),
+                retried,
+                "{reason}"
+            );
+        }
     }
 }
