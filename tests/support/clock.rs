@@ -17,14 +17,14 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// A clock that is right; `None` where libfaketime is not installed.
-    pub(crate) fn new() -> Option<Self> {
+    /// A clock that is right.
+    pub(crate) fn new() -> Self {
         let clock = Self {
-            library: library()?,
+            library: library().expect("libfaketime is not installed: run `make services`"),
             file: cleanup::folder("clock").join("offset"),
         };
         clock.jump(0);
-        Some(clock)
+        clock
     }
 
     /// What a process needs to see this clock.

@@ -130,7 +130,7 @@ impl Stage {
 
     /// Lets walposts that are started from now on see a wall clock that jumps.
     pub(crate) fn fake_clock(&mut self) {
-        self.clock = Clock::new();
+        self.clock = Some(Clock::new());
     }
 
     /// Starts so many walposts with the same files.
