@@ -10,7 +10,7 @@ use crate::support::command::run_with;
 use crate::support::kafka::{Options, Secure};
 use crate::support::scene::file;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, postgres, wait};
+use crate::support::{Kafka, Postgres, Record, Scene, Walpost, cleanup, postgres, wait};
 
 const KAFKA_PASSWORD: &str = "planted-manual-password";
 
@@ -75,6 +75,36 @@ fn grant_documented_acls(kafka: &Kafka) {
     {
         kafka.allow_users(&["walpost"], &arguments.split(' ').collect::<Vec<_>>());
     }
+}
+
+#[test]
+fn the_snapshot_query_sorts_rows() {
+    let mut scene = Scene::bare("sorted", Postgres::shared(), Kafka::shared());
+    scene.sql(&file("outbox.sql"));
+    scene.sql(
+        "INSERT INTO outbox (aggregatetype, aggregateid, type, payload, version)
+         SELECT 'order', 'k', 'T', to_jsonb(n), n FROM unnest(ARRAY[3, 1, 2]) n",
+    );
+    let mut connector = scene.connector();
+    for line in sample("docs/guarantees.md", "properties").lines() {
+        let (name, value) = line.split_once('=').unwrap();
+        connector = connector.set(name, value);
+    }
+    let _walpost = Walpost::start(&scene.worker(), &[&connector]);
+    let mut tail = scene.tail("order");
+    let values: Vec<_> = tail.at_least(3).iter().map(Record::value_text).collect();
+    assert_eq!(values, ["1", "2", "3"]);
+}
+
+#[test]
+fn the_offsets_request_is_valid() {
+    let body = sample("docs/rest-api.md", "json");
+    assert_eq!(
+        walpost::http::bodies::offsets(body.as_bytes())
+            .unwrap()
+            .len(),
+        1
+    );
 }
 
 #[test]
