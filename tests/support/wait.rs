@@ -39,6 +39,6 @@ pub(crate) fn throughout(what: &str, time: Duration, mut probe: impl FnMut() -> 
 }
 
 /// Long waits poll less often, because the probes take CPU time from other tests.
-fn pause(began: Instant) {
-    std::thread::sleep((began.elapsed() / 20).clamp(POLL, 5 * POLL));
+pub(crate) fn pause(began: Instant) {
+    std::thread::sleep((began.elapsed() / 8).clamp(POLL, 10 * POLL));
 }

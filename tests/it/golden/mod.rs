@@ -75,27 +75,32 @@ fn every_case_is_written_as_debezium_wrote_it() {
     let older = postgres.major() < RECORDED;
     let stage = Stage::new(postgres, Kafka::shared());
     let next = AtomicUsize::new(0);
-    let failures: Mutex<BTreeMap<String, String>> = Mutex::default();
+    let played = Mutex::new(Vec::new());
     let work = || {
         while let Some(case) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
             let properties = differences.get(&case.name).map_or("", String::as_str);
             let result = stage.play(case, properties);
-            let failure = match (result, waiting.contains_key(&case.name)) {
-                (Ok(()), true) => "passes: take it from the list".to_owned(),
-                (Err(Failure::Sql(_)), _) if older => continue,
-                (Err(Failure::Sql(text) | Failure::Different(text)), false) => text,
-                (Ok(()), false) | (Err(_), true) => continue,
-            };
-            failures.lock().unwrap().insert(case.name.clone(), failure);
+            played.lock().unwrap().push((case, result));
         }
     };
-    let jobs = std::env::var("WALPOST_GOLDEN_JOBS").map_or(10, |jobs| jobs.parse().unwrap());
+    let jobs = std::env::var("WALPOST_GOLDEN_JOBS").map_or(14, |jobs| jobs.parse().unwrap());
     thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(work);
         }
     });
-    let failures = failures.into_inner().unwrap();
+    let records = stage.records(&all);
+    let mut failures = BTreeMap::new();
+    for (case, result) in played.into_inner().unwrap() {
+        let result = result.and_then(|complaint| run::verify(case, &records, &complaint));
+        let failure = match (result, waiting.contains_key(&case.name)) {
+            (Ok(()), true) => "passes: take it from the list".to_owned(),
+            (Err(Failure::Sql(_)), _) if older => continue,
+            (Err(Failure::Sql(text) | Failure::Different(text)), false) => text,
+            (Ok(()), false) | (Err(_), true) => continue,
+        };
+        failures.insert(&case.name, failure);
+    }
     let report: Vec<String> = failures
         .iter()
         .map(|(name, failure)| format!("{name}: {failure}\n"))

@@ -100,8 +100,9 @@ impl Stage {
         }
     }
 
-    /// Plays `case` with `properties` (`name=value` words) on top; the first difference, if any.
-    pub(super) fn play(&self, case: &Case, properties: &str) -> Result<(), Failure> {
+    /// Plays `case` with `properties` (`name=value` words) on top. Returns the last warning or error
+    /// of the log, which may explain a difference in [`verify`].
+    pub(super) fn play(&self, case: &Case, properties: &str) -> Result<String, Failure> {
         let database = format!("golden_{}", case.name.replace('-', "_"));
         self.postgres.create_database(&database);
         let mut sessions = Sessions {
@@ -123,7 +124,7 @@ impl Stage {
         case: &Case,
         properties: &str,
         sessions: &mut Sessions<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<String, Failure> {
         for sql in &case.setup {
             sessions.run(&Statement::Plain(sql.clone()))?;
         }
@@ -168,10 +169,9 @@ impl Stage {
         }
         if case.outcome == Outcome::Ok {
             await_count(&mut tail, case.records.len(), &mut walpost)?;
-            let end = Instant::now() + Duration::from_millis(800);
-            while Instant::now() < end && tail.now().len() == case.records.len() {
-                std::thread::sleep(wait::POLL);
-            }
+            drop(tail);
+            // Time for unexpected records to appear.
+            std::thread::sleep(Duration::from_millis(800));
         } else {
             await_failure(&mut walpost)?;
         }
@@ -181,11 +181,7 @@ impl Stage {
         if case.outcome == Outcome::Ok && ended && case.config["snapshot.mode"] != "initial_only" {
             return Err(format!("ended: {}", last_complaint(&log)).into());
         }
-        compare(case, &self.records_of(case)).map_err(|text| {
-            let complaint = last_complaint(&log);
-            let gap = if complaint.is_empty() { "" } else { "\n    " };
-            Failure::Different(format!("{text}{gap}{complaint}"))
-        })
+        Ok(last_complaint(&log))
     }
 
     fn connector(&self, case: &Case, properties: &str, database: &str) -> Connector {
@@ -209,27 +205,43 @@ impl Stage {
         Connector::new(&case.name, &all)
     }
 
-    /// All records in topics that the case is about.
-    fn records_of(&self, case: &Case) -> Vec<Record> {
-        let prefix = format!("{}.", case.config["topic.prefix"]);
-        let regex = case
-            .topics_regex
-            .as_ref()
-            .map(|text| fancy_regex::Regex::new(text).unwrap());
+    /// The records of all cases. Listing the topics once per case would take quadratic time.
+    pub(super) fn records(&self, cases: &[Case]) -> Vec<Record> {
+        let matchers: Vec<_> = cases.iter().map(topic_matcher).collect();
         let topics = self.kafka.topics();
         let ours: Vec<&str> = topics
             .keys()
             .map(String::as_str)
-            .filter(|topic| {
-                topic.starts_with(&prefix)
-                    || case.topics.iter().any(|named| named == topic)
-                    || regex
-                        .as_ref()
-                        .is_some_and(|regex| regex.is_match(topic).unwrap())
-            })
+            .filter(|topic| matchers.iter().any(|matches| matches(topic)))
             .collect();
         consumer::read(&self.kafka.bootstrap(), &ours)
     }
+}
+
+/// Whether a topic belongs to the case.
+fn topic_matcher(case: &Case) -> impl Fn(&str) -> bool {
+    let prefix = format!("{}.", case.config["topic.prefix"]);
+    let regex = case
+        .topics_regex
+        .as_ref()
+        .map(|text| fancy_regex::Regex::new(text).unwrap());
+    move |topic| {
+        topic.starts_with(&prefix)
+            || case.topics.iter().any(|named| named == topic)
+            || regex
+                .as_ref()
+                .is_some_and(|regex| regex.is_match(topic).unwrap())
+    }
+}
+
+/// Compares the case's share of `records` with Debezium's.
+pub(super) fn verify(case: &Case, records: &[Record], complaint: &str) -> Result<(), Failure> {
+    let matches = topic_matcher(case);
+    let found = records.iter().filter(|record| matches(&record.topic));
+    compare(case, &found.collect::<Vec<_>>()).map_err(|text| {
+        let gap = if complaint.is_empty() { "" } else { "\n    " };
+        Failure::Different(format!("{text}{gap}{complaint}"))
+    })
 }
 
 /// True once the slot's walsender streams; false when the process ended before.
@@ -239,28 +251,30 @@ fn wait_streaming(
     slot: &str,
 ) -> Result<bool, String> {
     let query = format!(
-        "select count(*) from pg_stat_replication r join pg_replication_slots s on s.active_pid = r.pid
+        "select count(*) from pg_stat_get_wal_senders() r
+         join pg_get_replication_slots() s on s.active_pid = r.pid
          where s.slot_name = '{slot}' and r.state in ('catchup', 'streaming')"
     );
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let client = sessions.client("");
+    let query = client.prepare(&query).map_err(|error| error.to_string())?;
+    let began = Instant::now();
     loop {
         if !walpost.is_running() {
             return Ok(false);
         }
-        let row = sessions
-            .client("")
+        let row = client
             .query_one(&query, &[])
             .map_err(|error| error.to_string())?;
         if row.get::<_, i64>(0) > 0 {
             return Ok(true);
         }
-        if Instant::now() > deadline {
+        if began.elapsed() > wait::SOON {
             return Err(format!(
                 "does not stream: {}",
                 last_complaint(&walpost.log())
             ));
         }
-        std::thread::sleep(wait::POLL);
+        wait::pause(began);
     }
 }
 
@@ -309,7 +323,7 @@ fn await_failure(walpost: &mut Walpost) -> Result<(), String> {
     }
 }
 
-fn compare(case: &Case, found: &[Record]) -> Result<(), String> {
+fn compare(case: &Case, found: &[&Record]) -> Result<(), String> {
     for (index, expected) in case.records.iter().enumerate() {
         let Some(record) = found.get(index) else {
             break;
