@@ -511,7 +511,7 @@ fn a_kafka_that_dies_and_comes_back_doubles_nothing() {
     let scene = Scene::on("once", Postgres::shared(), kafka);
     let mut walpost = start(&scene);
     walpost.allow("");
-    let load = Load::start(&scene, 2);
+    let load = Load::with_pauses(&scene, 2, 0.02);
     scene.tail("order").at_least(50);
     scene.kafka.kill_node(0);
     scene.kafka.start_node(0);

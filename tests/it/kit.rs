@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
+use crate::support::plain::plain;
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
 use crate::support::tls::Authority;
@@ -139,12 +140,15 @@ fn a_secured_cluster_lets_in_whom_it_knows() {
 #[cfg(not(feature = "sabotage"))]
 #[test]
 fn a_normal_build_cannot_be_told_to_break_its_promises() {
-    let binary = std::fs::read(crate::support::command::binary()).unwrap();
-    for needle in ["WALPOST_SABOTAGE", "sabotage"] {
-        let found = binary
-            .windows(needle.len())
-            .any(|part| part == needle.as_bytes());
-        assert!(!found, "{needle} is in the binary");
+    let contains = |text| {
+        let mut grep = plain("grep");
+        grep.args(["-qF", text])
+            .arg(crate::support::command::binary());
+        grep.status().unwrap().success()
+    };
+    assert!(contains("WALPOST_LOG"), "the search works");
+    for text in ["WALPOST_SABOTAGE", "sabotage"] {
+        assert!(!contains(text), "{text} is in the binary");
     }
 }
 

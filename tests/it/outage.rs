@@ -17,7 +17,7 @@ fn kafka_may_stop_freeze_and_be_killed() {
     let mut scene = Scene::on("outage", Postgres::shared(), kafka);
     let mut walpost = scene.start();
     walpost.allow("");
-    let load = Load::start(&scene, 2);
+    let load = Load::with_pauses(&scene, 2, 0.04);
     scene.tail("order").at_least(50);
     scene.kafka.freeze();
     walpost.wait_readiness(503);

@@ -126,12 +126,12 @@ pub(crate) fn check(records: &[Record], committed: &HashMap<String, i64>) {
 /// Waits until the newest event of each key is in Kafka.
 pub(crate) fn wait_delivered(scene: &Scene, committed: &HashMap<String, i64>) {
     let mut tail = scene.tail("order");
+    let mut newest: HashMap<String, i64> = HashMap::new();
     wait::until(
         "every committed event arrives",
         Duration::from_secs(120),
         || {
-            let mut newest: HashMap<String, i64> = HashMap::new();
-            for record in tail.now() {
+            for record in tail.drain(Duration::ZERO) {
                 let number = record.json()["n"].as_i64().unwrap();
                 let last = newest.entry(record.key_text().to_owned()).or_insert(-1);
                 *last = number.max(*last);

@@ -69,7 +69,10 @@ impl Postgres {
 
     /// Autovacuum would start a worker for each of hundreds of databases every minute.
     pub(crate) fn for_many_databases() -> Arc<Postgres> {
-        Self::private(&[("autovacuum", "off")])
+        let server = Self::private(&[("autovacuum", "off")]);
+        // The first connection builds a catalog cache file, which each new database then inherits.
+        server.connect("template1");
+        server
     }
 
     /// A server for one test, which may stop or kill it; `settings` override the kit's.
@@ -344,14 +347,8 @@ impl Postgres {
 
     /// The major version.
     pub(crate) fn major(&self) -> u32 {
-        let row = self
-            .connect("postgres")
-            .query_one(
-                "select current_setting('server_version_num')::int / 10000",
-                &[],
-            )
-            .unwrap();
-        u32::try_from(row.get::<_, i32>(0)).unwrap()
+        let version = std::fs::read_to_string(self.folder.join("PG_VERSION")).unwrap();
+        version.trim().parse().unwrap()
     }
 }
 

@@ -143,7 +143,7 @@ impl Walpost {
     #[track_caller]
     pub(crate) fn wait_log(&mut self, text: &str) -> String {
         let wanted = text.to_lowercase();
-        let deadline = Instant::now() + wait::SOON;
+        let began = Instant::now();
         loop {
             let ended = self.service.ended().is_some();
             // Only whole lines: the last one may still be written.
@@ -154,15 +154,15 @@ impl Walpost {
                 return line.to_owned();
             }
             assert!(!ended, "walpost ended, no line {text:?}:\n{log}");
-            assert!(Instant::now() < deadline, "no log line {text:?}:\n{log}");
-            thread::sleep(wait::POLL);
+            assert!(began.elapsed() < wait::SOON, "no log line {text:?}:\n{log}");
+            wait::pause(began);
         }
     }
 
     /// Waits for a warning or an error that contains all of `texts`, also of a process that ended.
     #[track_caller]
     pub(crate) fn wait_complaint(&mut self, texts: &[&str]) -> String {
-        let deadline = Instant::now() + wait::SOON;
+        let began = Instant::now();
         loop {
             let ended = self.service.ended().is_some();
             let complaints = self.complaints();
@@ -171,11 +171,11 @@ impl Walpost {
                 return line.clone();
             }
             assert!(
-                !ended && Instant::now() < deadline,
+                !ended && began.elapsed() < wait::SOON,
                 "no complaint with {texts:?}:\n{}",
                 self.log()
             );
-            thread::sleep(wait::POLL);
+            wait::pause(began);
         }
     }
 
@@ -223,7 +223,7 @@ impl Walpost {
     #[track_caller]
     pub(crate) fn wait_readiness(&mut self, status: u16) {
         let port = self.port();
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let began = Instant::now();
         loop {
             let answer = http::get(port, "/health/ready");
             if answer
@@ -236,11 +236,11 @@ impl Walpost {
                 panic!("walpost ended ({ended}):\n{}", self.log());
             }
             assert!(
-                Instant::now() < deadline,
+                began.elapsed() < wait::SOON,
                 "readiness is not {status} but {answer:?}:\n{}",
                 self.log()
             );
-            thread::sleep(wait::POLL);
+            wait::pause(began);
         }
     }
 

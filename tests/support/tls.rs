@@ -24,9 +24,10 @@ impl Authority {
         let authority = Self {
             folder: cleanup::folder("authority"),
         };
+        // Three primes are much faster to find than two, and only OpenSSL reads this key.
         authority.openssl(&format!(
-            "req -x509 -newkey rsa:2048 -nodes -sha256 -days 2 -subj /CN={} -keyout ca.key \
-             -out ca.crt",
+            "req -x509 -newkey rsa:2048 -pkeyopt rsa_keygen_primes:3 -nodes -sha256 -days 2 \
+             -subj /CN={} -keyout ca.key -out ca.crt",
             super::random::name("authority")
         ));
         authority
