@@ -15,6 +15,13 @@ use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, kafka, w
 const GATED: &str = "insert into effect (event_id, key)
     select :id, :key from (select case :id when 'E13' then pg_advisory_xact_lock(13) end) gate";
 
+/// The group notices a lost member after 6 s instead of 45.
+fn quick(connector: Connector) -> Connector {
+    connector
+        .set("consumer.override.session.timeout.ms", "6000")
+        .set("consumer.override.heartbeat.interval.ms", "500")
+}
+
 /// Before COMMIT nothing stays, and the events come again.
 #[test]
 fn a_kill_before_the_commit_leaves_nothing() {
@@ -23,7 +30,7 @@ fn a_kill_before_the_commit_leaves_nothing() {
     let mut gate = scene.connect();
     gate.batch_execute("select pg_advisory_lock(13)").unwrap();
     writer.events(1, 20);
-    let mut walpost = Walpost::start(&scene.worker(), &[&sink(&scene, GATED)]);
+    let mut walpost = Walpost::start(&scene.worker(), &[&quick(sink(&scene, GATED))]);
     scene.wait_blocked(1);
     walpost.kill();
     gate.batch_execute("select pg_advisory_unlock(13)").unwrap();
@@ -39,9 +46,7 @@ fn a_kill_before_the_commit_leaves_nothing() {
 fn a_kill_between_commit_and_offsets_repeats_nothing() {
     let mut scene = scene("after");
     let writer = Writer::new(&scene, 2);
-    let connector = sink(&scene, EFFECT)
-        .set("consumer.override.session.timeout.ms", "6000")
-        .set("consumer.override.heartbeat.interval.ms", "500");
+    let connector = quick(sink(&scene, EFFECT));
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     for round in 0..3 {
         writer.events(round * 100 + 1, round * 100 + 100);
@@ -109,9 +114,7 @@ fn move_partitions(assignor: &str) {
 fn a_process_that_was_frozen_meets_what_the_other_has_applied() {
     let mut scene = scene("frozen");
     let writer = Writer::new(&scene, 1);
-    let connector = sink(&scene, GATED)
-        .set("consumer.override.session.timeout.ms", "6000")
-        .set("consumer.override.heartbeat.interval.ms", "500");
+    let connector = quick(sink(&scene, GATED));
     let mut gate = scene.connect();
     gate.batch_execute("select pg_advisory_lock(13)").unwrap();
     let mut first = Walpost::start(&scene.worker(), &[&connector]);
@@ -137,11 +140,6 @@ fn partitions_that_come_back_after_an_outage_are_read_again() {
     let mut scene = scene("paused");
     let relay = Relay::to(scene.postgres.port());
     let writer = Writer::new(&scene, 4);
-    let quick = |connector: Connector| {
-        connector
-            .set("consumer.override.session.timeout.ms", "6000")
-            .set("consumer.override.heartbeat.interval.ms", "500")
-    };
     let mut first = Walpost::start(
         &scene.worker(),
         &[&quick(through(&scene, relay.port(), EFFECT))],
@@ -238,10 +236,7 @@ fn only_records_that_wait_in_vain_make_a_sink_unready() {
 /// It answers each attempt, or lets the first one wait.
 #[test]
 fn a_database_that_answers_and_takes_nothing_makes_a_sink_unready() {
-    for answer in [
-        "raise exception 'no space' using errcode = '53100'",
-        "perform pg_advisory_xact_lock(1)",
-    ] {
+    let stall_with = |answer: &str| {
         let mut scene = scene("full");
         scene.sql(&format!(
             "create function busy() returns trigger language plpgsql as $$ begin {answer}; return null; end $$;
@@ -269,7 +264,12 @@ fn a_database_that_answers_and_takes_nothing_makes_a_sink_unready() {
         expect_effects(&mut scene, 10);
         walpost.wait_ready();
         walpost.stop();
-    }
+    };
+    // Concurrently, because each waits 30 s.
+    std::thread::scope(|scope| {
+        scope.spawn(|| stall_with("raise exception 'no space' using errcode = '53100'"));
+        stall_with("perform pg_advisory_xact_lock(1)");
+    });
 }
 
 /// Whoever writes read models for others has such roles, and such URLs.
@@ -322,9 +322,7 @@ fn copies_and_redeliveries_of_an_event_count_once() {
     writer.flush();
     let add = "insert into payment values (:key, (:payload->>'amount')::bigint)
                on conflict (order_id) do update set amount = payment.amount + excluded.amount";
-    let connector = sink(&scene, add)
-        .set("consumer.override.session.timeout.ms", "6000")
-        .set("consumer.override.heartbeat.interval.ms", "500");
+    let connector = quick(sink(&scene, add));
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     wait::until("the first is applied", wait::SOON, || {
         scene.number("select amount from payment") == Some(10)

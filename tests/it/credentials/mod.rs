@@ -1,8 +1,9 @@
-//! Key stores, OAuth, IAM and remote config providers.
+//! Passwords, key stores, OAuth, IAM and remote config providers.
 
 mod aws;
 mod kube;
 mod oauth;
+mod passwords;
 mod stores;
 
 use std::sync::Arc;
