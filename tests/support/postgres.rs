@@ -248,15 +248,19 @@ impl Postgres {
         server
     }
 
-    /// Creates a database without writing its template to the WAL, which every walsender would decode.
     pub(crate) fn create_database(&self, name: &str) {
+        let create = self.create_database_sql(name);
+        self.connect("postgres").batch_execute(&create).unwrap();
+    }
+
+    /// Avoids writing the template to the WAL, which every walsender would decode.
+    pub(crate) fn create_database_sql(&self, name: &str) -> String {
         let strategy = if self.major() >= 15 {
             "strategy file_copy"
         } else {
             ""
         };
-        let create = format!("create database \"{name}\" {strategy}");
-        self.connect("postgres").batch_execute(&create).unwrap();
+        format!("create database \"{name}\" {strategy}")
     }
 
     /// Makes a standby a primary.
@@ -349,6 +353,16 @@ impl Postgres {
     pub(crate) fn major(&self) -> u32 {
         let version = std::fs::read_to_string(self.folder.join("PG_VERSION")).unwrap();
         version.trim().parse().unwrap()
+    }
+}
+
+impl Drop for Postgres {
+    /// SIGKILL would leak the server's shared memory segments, of which a machine has only 4,096.
+    fn drop(&mut self) {
+        if !self.service.is_poisoned() && self.is_running() {
+            self.thaw();
+            self.stop(Shutdown::Immediate);
+        }
     }
 }
 
