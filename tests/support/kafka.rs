@@ -300,13 +300,12 @@ impl Kafka {
             result.unwrap_or_else(|(topic, code)| panic!("create topic {topic}: {code}"));
         }
         for (name, _) in topics {
-            wait::until("a new topic has leaders", wait::SOON, || {
-                let client = self.admin().inner();
-                let metadata = client.fetch_metadata(Some(name), Duration::from_secs(2));
-                metadata.iter().flat_map(Metadata::topics).any(|topic| {
-                    let partitions = topic.partitions();
-                    !partitions.is_empty() && partitions.iter().all(|part| part.leader() > 0)
-                })
+            // After a metadata request, the client would serve the topic's partitions for the whole run.
+            wait::until("the broker has a new topic", wait::SOON, || {
+                let resources = [ResourceSpecifier::Topic(name)];
+                let described = block_on(self.admin().describe_configs(&resources, &options));
+                let mut configs = described.iter().flatten().flatten();
+                configs.any(|config| !config.entries.is_empty())
             });
         }
     }

@@ -8,8 +8,8 @@ mod run;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use crate::support::{Kafka, Postgres};
@@ -73,10 +73,10 @@ fn every_case_is_written_as_debezium_wrote_it() {
     }
     let postgres = Postgres::for_many_databases();
     let older = postgres.major() < RECORDED;
-    let stage = Stage::new(postgres, Kafka::shared());
     let next = AtomicUsize::new(0);
     let played = Mutex::new(Vec::new());
     let work = || {
+        let mut stage = Stage::new(Arc::clone(&postgres), Kafka::shared());
         while let Some(case) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
             let properties = differences.get(&case.name).map_or("", String::as_str);
             let result = stage.play(case, properties);
@@ -89,7 +89,7 @@ fn every_case_is_written_as_debezium_wrote_it() {
             scope.spawn(work);
         }
     });
-    let records = stage.records(&all);
+    let records = run::records(&Kafka::shared(), &all);
     let mut failures = BTreeMap::new();
     for (case, result) in played.into_inner().unwrap() {
         let result = result.and_then(|complaint| run::verify(case, &records, &complaint));

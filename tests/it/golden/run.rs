@@ -9,7 +9,8 @@ use postgres::Client;
 
 use super::case::{Case, Outcome, Statement};
 use crate::support::{
-    Connector, Kafka, Postgres, Record, Tail, Walpost, Worker, consumer, postgres as server, wait,
+    Connector, Kafka, Postgres, Record, Tail, Walpost, Worker, consumer, postgres as server,
+    random, wait,
 };
 
 /// Why a case is not what it should be.
@@ -26,11 +27,13 @@ impl From<String> for Failure {
     }
 }
 
-/// The servers all cases share.
+/// One job's access to the shared servers. Every start reads the whole offsets topic, so each job has
+/// its own.
 pub(super) struct Stage {
     postgres: Arc<Postgres>,
     kafka: Arc<Kafka>,
     worker: Worker,
+    admin: Client,
 }
 
 /// Sessions of a case's database, by name; the empty name is the case's own.
@@ -76,11 +79,12 @@ impl Sessions<'_> {
 
 impl Stage {
     pub(super) fn new(postgres: Arc<Postgres>, kafka: Arc<Kafka>) -> Self {
+        let offsets = random::name("golden-offsets");
         let worker = Worker::new(&[
             ("bootstrap.servers", &kafka.bootstrap()),
             ("group.id", "golden"),
             ("listeners", "http://127.0.0.1:0"),
-            ("offset.storage.topic", "golden-offsets"),
+            ("offset.storage.topic", &offsets),
             ("offset.storage.partitions", "1"),
             ("offset.storage.replication.factor", "1"),
             (
@@ -92,8 +96,9 @@ impl Stage {
                 "org.apache.kafka.connect.storage.StringConverter",
             ),
         ]);
-        kafka.create_topic("golden-offsets", 1, &[("cleanup.policy", "compact")]);
+        kafka.create_topic(&offsets, 1, &[("cleanup.policy", "compact")]);
         Self {
+            admin: postgres.connect("postgres"),
             postgres,
             kafka,
             worker,
@@ -102,9 +107,10 @@ impl Stage {
 
     /// Plays `case` with `properties` (`name=value` words) on top. Returns the last warning or error
     /// of the log, which may explain a difference in [`verify`].
-    pub(super) fn play(&self, case: &Case, properties: &str) -> Result<String, Failure> {
+    pub(super) fn play(&mut self, case: &Case, properties: &str) -> Result<String, Failure> {
         let database = format!("golden_{}", case.name.replace('-', "_"));
-        self.postgres.create_database(&database);
+        let create = self.postgres.create_database_sql(&database);
+        self.admin.batch_execute(&create).unwrap();
         let mut sessions = Sessions {
             postgres: &self.postgres,
             database,
@@ -204,18 +210,20 @@ impl Stage {
         let all: Vec<_> = given.chain(own).chain(extra).collect();
         Connector::new(&case.name, &all)
     }
+}
 
-    /// The records of all cases. Listing the topics once per case would take quadratic time.
-    pub(super) fn records(&self, cases: &[Case]) -> Vec<Record> {
-        let matchers: Vec<_> = cases.iter().map(topic_matcher).collect();
-        let topics = self.kafka.topics();
-        let ours: Vec<&str> = topics
-            .keys()
-            .map(String::as_str)
-            .filter(|topic| matchers.iter().any(|matches| matches(topic)))
-            .collect();
-        consumer::read(&self.kafka.bootstrap(), &ours)
-    }
+/// The records of all cases. Listing the topics once per case would take quadratic time.
+pub(super) fn records(kafka: &Kafka, cases: &[Case]) -> Vec<Record> {
+    let matchers: Vec<_> = cases.iter().map(topic_matcher).collect();
+    let topics = kafka.topics();
+    let ours: Vec<&str> = topics
+        .keys()
+        .map(String::as_str)
+        .filter(|topic| matchers.iter().any(|matches| matches(topic)))
+        .collect();
+    // librdkafka is slow with thousands of assigned partitions.
+    let read = |topics| consumer::read(&kafka.bootstrap(), topics);
+    ours.chunks(100).flat_map(read).collect()
 }
 
 /// Whether a topic belongs to the case.

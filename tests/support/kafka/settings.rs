@@ -124,6 +124,7 @@ share.coordinator.state.topic.replication.factor={copies}
 share.coordinator.state.topic.min.isr=1
 group.initial.rebalance.delay.ms=0
 log.retention.ms=-1
+metrics.jmx.exclude=.*
 log.cleaner.dedupe.buffer.size=4194304
 controlled.shutdown.max.retries=1
 ",
