@@ -22,6 +22,7 @@ INSTALL = @tests/services/install.sh
 FOR_TESTS = aws kubernetes debezium old_debezium registry pgbouncer prometheus debian drivers collector browser image helm 17 18
 
 GOLDEN = golden::every_case_is_written
+MOSTLY_IDLE = sink_races:: transcript:: sink_topics::a_partition_behind
 EXTENDED = $(shell grep '^[a-z]' tests/extended.txt)
 
 # Demo, tests and torture share one build; PROFILE=release optimises it.
@@ -59,11 +60,11 @@ demo-takeover: ## migrate a Connect cluster (CONNECTORS=20) to walpost and back;
 	$(INSTALL) debezium
 	@$(TEST) --test demo -- takeover
 
-# The golden cases keep every core busy, so they run apart from the tests that have deadlines.
+# The golden cases keep every core busy, so they run only beside tests that wait for long timeouts.
 test: ## unit, golden and integration tests that need only Postgres and Kafka
 	$(INSTALL) 17 18
-	@$(TEST) -- $(addprefix --skip ,$(GOLDEN) $(EXTENDED))
-	@$(TEST) --test it $(GOLDEN)
+	@$(TEST) -- $(addprefix --skip ,$(GOLDEN) $(MOSTLY_IDLE) $(EXTENDED))
+	@$(TEST) --test it -- $(GOLDEN) $(MOSTLY_IDLE)
 
 test-extended: ## the other tests: Debezium, PgBouncer, registry, browser, image, packages
 	$(INSTALL) $(FOR_TESTS)

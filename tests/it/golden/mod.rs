@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use crate::support::{Kafka, Postgres};
+use crate::support::{Kafka, Postgres, kafka};
 
 use case::Case;
 use run::{Failure, Stage};
@@ -72,24 +72,26 @@ fn every_case_is_written_as_debezium_wrote_it() {
         }
     }
     let postgres = Postgres::for_many_databases();
+    // Thousands of partitions would slow down other tests on the shared broker.
+    let kafka = Kafka::start(&kafka::Options::default());
     let older = postgres.major() < RECORDED;
     let next = AtomicUsize::new(0);
     let played = Mutex::new(Vec::new());
     let work = || {
-        let mut stage = Stage::new(Arc::clone(&postgres), Kafka::shared());
+        let mut stage = Stage::new(Arc::clone(&postgres), Arc::clone(&kafka));
         while let Some(case) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
             let properties = differences.get(&case.name).map_or("", String::as_str);
             let result = stage.play(case, properties);
             played.lock().unwrap().push((case, result));
         }
     };
-    let jobs = std::env::var("WALPOST_GOLDEN_JOBS").map_or(14, |jobs| jobs.parse().unwrap());
+    let jobs = std::env::var("WALPOST_GOLDEN_JOBS").map_or(10, |jobs| jobs.parse().unwrap());
     thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(work);
         }
     });
-    let records = run::records(&Kafka::shared(), &all);
+    let records = run::records(&kafka, &all);
     let mut failures = BTreeMap::new();
     for (case, result) in played.into_inner().unwrap() {
         let result = result.and_then(|complaint| run::verify(case, &records, &complaint));
