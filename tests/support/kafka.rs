@@ -16,10 +16,11 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use rdkafka::admin::{
-    AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier,
-    TopicReplication,
+    AdminClient, AdminOptions, AlterConfig, ConfigResource, NewPartitions, NewTopic,
+    ResourceSpecifier, TopicReplication,
 };
 use rdkafka::client::{Client, DefaultClientContext};
+use rdkafka::error::KafkaResult;
 use rdkafka::metadata::Metadata;
 use rdkafka::{ClientConfig, ClientContext};
 
@@ -282,7 +283,7 @@ impl Kafka {
         self.create_topics(&[(topic.to_owned(), partitions)], settings);
     }
 
-    /// Creates several topics in one request and waits until they can be written to.
+    /// Creates several topics in one request and waits until a broker knows them.
     pub(crate) fn create_topics(&self, topics: &[(String, i32)], settings: &[(&str, &str)]) {
         let replicas = i32::try_from(self.nodes.len()).unwrap();
         let wanted: Vec<NewTopic<'_>> = topics
@@ -302,10 +303,8 @@ impl Kafka {
         for (name, _) in topics {
             // After a metadata request, the client would serve the topic's partitions for the whole run.
             wait::until("the broker has a new topic", wait::SOON, || {
-                let resources = [ResourceSpecifier::Topic(name)];
-                let described = block_on(self.admin().describe_configs(&resources, &options));
-                let mut configs = described.iter().flatten().flatten();
-                configs.any(|config| !config.entries.is_empty())
+                self.config_matches(name, &options, |config| !config.entries.is_empty())
+                    .unwrap_or(false)
             });
         }
     }
@@ -322,13 +321,24 @@ impl Kafka {
         }
         // The controller responds before the brokers have applied the change.
         wait::until("the broker has the new settings", wait::SOON, || {
-            let resources = [ResourceSpecifier::Topic(topic)];
-            let described = block_on(self.admin().describe_configs(&resources, &options)).unwrap();
-            described.iter().flatten().any(|config| {
+            self.config_matches(topic, &options, |config| {
                 let value = |name| config.get(name)?.value.as_deref();
                 settings.iter().all(|(name, set)| value(name) == Some(*set))
             })
+            .unwrap()
         });
+    }
+
+    /// Whether a broker's view of the topic's configuration satisfies `matches`.
+    fn config_matches(
+        &self,
+        topic: &str,
+        options: &AdminOptions,
+        matches: impl FnMut(&ConfigResource) -> bool,
+    ) -> KafkaResult<bool> {
+        let resources = [ResourceSpecifier::Topic(topic)];
+        let described = block_on(self.admin().describe_configs(&resources, options))?;
+        Ok(described.iter().flatten().any(matches))
     }
 
     /// Gives `topic` this many partitions, more than it has.
