@@ -313,15 +313,15 @@ fn dead_letters_are_listed_replayed_and_discarded_over_http() {
     );
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("dead-letter topic");
     walpost.wait_streaming();
-    for id in ["1", "2"] {
+    for id in ["1", "2", "3"] {
         scene.sql(&format!(
             "insert into outbox (id, aggregatetype, aggregateid, payload)
              values ('00000000-0000-0000-0000-00000000000{id}', 'not a topic', 'planted-key', '{{}}')"
         ));
     }
     let path = format!("/connectors/{}/dead-letters", scene.name);
-    wait::until("both wait", wait::SOON, || {
-        walpost.get(&path).json()["waiting"] == 2
+    wait::until("all wait", wait::SOON, || {
+        walpost.get(&path).json()["waiting"] == 3
     });
     let letter = walpost.get(&path).json()["letters"][0].clone();
     assert_eq!(letter["event_id"], "00000000-0000-0000-0000-000000000001");
@@ -348,7 +348,12 @@ fn dead_letters_are_listed_replayed_and_discarded_over_http() {
         let (status, message) = send("discard", empty);
         assert!(status == 400 && message.contains("empty"), "{message}");
     }
-    let one = json!({ "aggregates": [], "events": ["00000000-0000-0000-0000-000000000001"] });
+    let mixed = json!({ "aggregates": [], "events": ["00000000-0000-0000-0000-000000000003"] });
+    assert_eq!(
+        send("discard", mixed),
+        (200, "discarded 1 dead letter".to_owned())
+    );
+    let one = json!({ "events": ["00000000-0000-0000-0000-000000000001"] });
     assert_eq!(
         send("discard", one.clone()),
         (200, "discarded 1 dead letter".to_owned())
