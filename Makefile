@@ -19,7 +19,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$((4 * $$(nproc))))
 export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 
 INSTALL = @tests/services/install.sh
-FOR_TESTS = aws kubernetes debezium old_debezium registry pgbouncer prometheus debian drivers collector browser image helm 17 18
+FOR_TESTS = aws kubernetes debezium old_debezium registry pgbouncer prometheus debian drivers collector browser image helm patroni pg_upgrade 17 18
 
 GOLDEN = golden::every_case_is_written
 MOSTLY_IDLE = sink_races:: transcript:: sink_topics::a_partition_behind
@@ -33,11 +33,11 @@ FEATURES ?= $$(pkg-config --atleast-version=3 openssl && echo --no-default-featu
 TEST = $(CARGO) test --profile $(PROFILE) --locked $(FEATURES)
 SABOTAGED = $(TEST) --features sabotage
 TORTURE = $(TEST) --test torture --
-export ROUNDS SEED FROM MODE EVERY SOAK_SECONDS
+export ROUNDS SEED FROM MODE BROKER_FAULTS RECOVERY EVERY SOAK_SECONDS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build image manifests demo demo-takeover test test-extended test-all torture torture-check mutants soak test-matrix bench lint deny fuzz fuzz-keep sbom release services clean
+.PHONY: help build image manifests demo demo-takeover test test-extended test-all semver torture torture-check mutants soak test-matrix bench lint deny fuzz fuzz-keep sbom release services clean
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -52,7 +52,7 @@ manifests: ## kubernetes/walpost.yaml regenerated from the chart
 	$(INSTALL) helm
 	kubernetes/render >kubernetes/walpost.yaml
 
-demo: ## orders in Postgres, Kafka and a read model, a SIGKILL in between; KEEP=1 leaves it running
+demo: ## orders in Postgres, Kafka and a read model, a SIGKILL and a dropped slot in between; KEEP=1 leaves it running
 	$(INSTALL)
 	@$(TEST) --test demo
 
@@ -66,11 +66,15 @@ test: ## unit, golden and integration tests that need only Postgres and Kafka
 	@$(TEST) -- $(addprefix --skip ,$(GOLDEN) $(MOSTLY_IDLE) $(EXTENDED))
 	@$(TEST) --test it -- $(GOLDEN) $(MOSTLY_IDLE)
 
-test-extended: ## the other tests: Debezium, PgBouncer, registry, browser, image, packages
+test-extended: ## the other tests: Debezium, PgBouncer, Patroni, registry, browser, image, packages
 	$(INSTALL) $(FOR_TESTS)
 	@$(TEST) --lib --test it -- $(EXTENDED)
 
-test-all: test test-extended ## both; installs several GB of tools
+semver: ## compare the public Rust API with the last release
+	$(INSTALL) semver
+	@CARGO=$(CARGO) tests/releases/semver $(FEATURES)
+
+test-all: test test-extended semver ## all three; installs several GB of tools
 
 torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); MODE=sink: test a sink; MODE=reconcile: reconcile under load (SEED, FROM, PROFILE=release)
 	$(INSTALL) faketime debezium pgbouncer
@@ -143,7 +147,7 @@ release: ## archives and Debian packages for x86-64 and arm64, with checksums an
 	packaging/release $(MACHINES:%=target/%-unknown-linux-gnu/release/walpost)
 
 services: ## install all test dependencies
-	$(INSTALL) $(FOR_TESTS) faketime
+	$(INSTALL) $(FOR_TESTS) faketime semver
 
 clean: ## removes build results; downloads in $WALPOST_CACHE stay
 	$(CARGO) clean

@@ -15,6 +15,8 @@ RUN apt-get update \
 WORKDIR /src
 # What .dockerignore lets through: sources, and the tests and benches that Cargo.toml declares.
 COPY . .
+# For `walpost --version`; the build context has no .git.
+ARG WALPOST_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo build --release --locked --bin walpost \

@@ -6,7 +6,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
 spec:
   selector:
     matchLabels:
@@ -24,7 +24,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
 data:
   worker.properties: |
     bootstrap.servers=kafka:9092
@@ -48,7 +48,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
 spec:
   selector:
     app.kubernetes.io/name: walpost
@@ -65,7 +65,7 @@ metadata:
   labels:
     app.kubernetes.io/name: walpost
     app.kubernetes.io/instance: walpost
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0"
 spec:
   replicas: 2
   selector:
@@ -82,7 +82,7 @@ spec:
         app.kubernetes.io/instance: walpost
       annotations:
         # Connector and worker files are read at the start.
-        checksum/config: abcc0bd80f9e015c707fe81ba9a6a9c6bbbd97b3fa1bcb10565bac755c6e67b6
+        checksum/config: 84f29acbfa3d96340652d634dbe2b5c51d7fcd4502e2473cd7d4988ccad26e1c
     spec:
       automountServiceAccountToken: false
       # Else a Service called "connect" would set CONNECT_… variables, which are worker properties.
@@ -118,7 +118,7 @@ spec:
             - -w
             - /etc/walpost/worker.properties
             - /etc/walpost/shop.json
-          image: walpost:0.1.0
+          image: walpost:0.2.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -3,9 +3,10 @@
 -- Requires: outbox.sql or outbox_partitioned.sql.
 -- Run as:   the owner of the table. This file only installs; run what it installs from a job.
 --
--- Once the slot exists, cleanup cannot lose events: walpost reads the WAL, which the slot retains
--- until the events are delivered. Keep rows for as long as you want to inspect or resend them
--- (outbox_resend, or a snapshot).
+-- While the slot is intact, cleanup cannot lose events: walpost reads the WAL, which the slot retains
+-- until the events are delivered. If the slot is lost, `walpost recover` needs the rows, and the cutoff
+-- that is recorded here tells it whether they are complete. Keep rows for longer than your longest
+-- outage, and for as long as you want to verify, inspect or resend them.
 
 -- The index for batched deletes; guards.sql uses it too. Building it blocks inserts, so on a large
 -- table create it first with CREATE INDEX CONCURRENTLY, under the same name. Behind a long transaction
@@ -29,7 +30,8 @@ BEGIN
     END;
 
     -- One row, in the schema of the outbox: events older than cutoff may have been deleted. `walpost
-    -- reconcile` reads it. The name must not match a table.include.list such as public.outbox.*
+    -- reconcile` and a recovery read it. The name must not match a table.include.list such as
+    -- public.outbox.*
     EXECUTE format(
         'CREATE TABLE IF NOT EXISTS %1$s.walpost_cleanup (
              singleton   boolean     PRIMARY KEY DEFAULT true CHECK (singleton),

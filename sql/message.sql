@@ -13,9 +13,9 @@
 --   COMMIT;
 
 -- Emits one event and returns its id. The event is transactional: a rollback discards it. Arguments
--- are validated here, because after the commit an invalid event would stop the connector. A NULL
--- payload is a tombstone and needs fields.null.include=true on the transform, which otherwise omits
--- the field.
+-- are validated here, because after the commit an invalid event would stop the connector. With
+-- StringConverter, the record is that of a table row, and a NULL payload is a tombstone. Other
+-- converters need fields.null.include=true on the transform for that.
 CREATE OR REPLACE FUNCTION walpost_emit(
     aggregatetype text,
     aggregateid   text,
@@ -55,16 +55,18 @@ BEGIN
         RAISE EXCEPTION 'payload has % bytes, more than 1000000', octet_length(payload::text)
             USING ERRCODE = 'program_limit_exceeded';
     END IF;
+    -- Postgres sends a message's bytes as they are, whatever the client's encoding.
     PERFORM pg_logical_emit_message(
         true,
         prefix,
-        jsonb_build_object(
+        convert_to(jsonb_build_object(
             'id', id,
             'aggregatetype', aggregatetype,
             'aggregateid', aggregateid,
             'type', type,
-            'payload', payload
-        )::text
+            'payload', payload,
+            'walpost_tombstone', payload IS NULL
+        )::text, 'UTF8')
     );
     RETURN id;
 END

@@ -80,7 +80,7 @@ ALTER TABLE outbox SET (
 -- row. Consumers that already have the event detect the duplicate by its id. Use WHERE to select
 -- events, ORDER BY for their order in the topic, and LIMIT to throttle:
 --
---   SELECT outbox_resend(id) FROM outbox WHERE aggregateid = '4711' ORDER BY version;
+--   SELECT outbox_resend(id) FROM outbox WHERE aggregateid = '4711' ORDER BY version, created_at;
 CREATE OR REPLACE FUNCTION outbox_resend(event_id outbox.id%TYPE)
 RETURNS outbox.id%TYPE
 LANGUAGE plpgsql
@@ -134,4 +134,4 @@ $$;
 
 -- The table may also stay empty for ever: delete the row again in the transaction that inserted it.
 -- The insert is in the log, and that is all walpost needs. Rows that are gone cannot be looked at or
--- sent again, and no snapshot finds them.
+-- sent again, and neither a snapshot nor a recovery from a lost slot finds them.

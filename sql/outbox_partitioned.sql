@@ -130,7 +130,7 @@ $$;
 -- row. Consumers that already have the event detect the duplicate by its id. Use WHERE to select
 -- events, ORDER BY for their order in the topic, and LIMIT to throttle:
 --
---   SELECT outbox_resend(id) FROM outbox WHERE aggregateid = '4711' ORDER BY version;
+--   SELECT outbox_resend(id) FROM outbox WHERE aggregateid = '4711' ORDER BY version, created_at;
 CREATE OR REPLACE FUNCTION outbox_resend(event_id outbox.id%TYPE)
 RETURNS outbox.id%TYPE
 LANGUAGE plpgsql

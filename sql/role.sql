@@ -30,8 +30,8 @@ BEGIN
 END
 $$;
 
--- Streaming reads the WAL and needs neither privilege. They are for the initial snapshot and the
--- column check at startup.
+-- Streaming reads the WAL and needs neither privilege. They are for the initial snapshot, the
+-- column check at startup, recovery and verification.
 GRANT USAGE ON SCHEMA public TO walpost;
 GRANT SELECT ON outbox TO walpost;
 

@@ -1,5 +1,6 @@
 //! The command line: what can be typed. It does nothing by itself.
 
+mod delivery;
 mod dry_run;
 mod init;
 
@@ -43,6 +44,7 @@ Examples:
   walpost shadow --for 10m orders.json            compare with the live connector
   walpost run -w worker.properties orders.json    run it
   walpost offsets show orders.json                show the stored offset
+  walpost verify orders.json                      check that recent rows are in Kafka
   walpost dlq list orders.json                    list dead-letter records
   walpost config | less                           list all properties";
 
@@ -65,11 +67,13 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// What `--version` prints: also what the Kafka client inside was built with.
+/// What `--version` prints: the version, the Kafka client's build, and the commit if `build.rs` knows it.
 fn long_version() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let client = walpost::producer::client_build();
-        format!("{}\n{client}", env!("CARGO_PKG_VERSION"))
+        let commit = option_env!("WALPOST_COMMIT").filter(|commit| !commit.is_empty());
+        let commit = commit.map_or(String::new(), |commit| format!("\ncommit {commit}"));
+        format!("{}\n{client}{commit}", env!("CARGO_PKG_VERSION"))
     });
     &TEXT
 }
@@ -163,6 +167,22 @@ pub(crate) enum Command {
         #[command(subcommand)]
         action: Offsets,
     },
+    /// Close a gap: publish the rows that Kafka lacks, and store a new offset.
+    ///
+    /// For a stopped source whose slot is lost or ahead, after a failover or restore, and after a move to
+    /// another cluster.
+    #[command(after_help = delivery::RECOVER_CODES)]
+    Recover(delivery::Recover),
+    /// Compare outbox rows with Kafka, and report the missing events.
+    ///
+    /// Safe under load: events in flight do not count as missing. Changes nothing without `--repair`.
+    #[command(after_help = delivery::VERIFY_CODES)]
+    Verify(delivery::Verify),
+    /// Show how far an event, or each event of a key, has got: outbox, Kafka and sinks.
+    ///
+    /// Also finds an event whose row was cleaned up. Changes nothing, and prints no payloads.
+    #[command(after_help = delivery::LOCATE_CODES)]
+    Locate(delivery::Locate),
     /// List, show, replay or discard records in the dead-letter queue.
     ///
     /// Works while the connector runs.

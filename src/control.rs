@@ -14,7 +14,7 @@ pub(crate) struct Control {
     pub(crate) stop: CancellationToken,
     paused: watch::Receiver<bool>,
     /// The slots of the process.
-    pub(crate) seats: Seats,
+    pub(crate) slot_permits: SlotPermits,
 }
 
 impl Control {
@@ -22,12 +22,12 @@ impl Control {
     pub(crate) fn new(
         stop: CancellationToken,
         paused: watch::Receiver<bool>,
-        seats: Seats,
+        slot_permits: SlotPermits,
     ) -> Self {
         Self {
             stop,
             paused,
-            seats,
+            slot_permits,
         }
     }
 
@@ -56,35 +56,35 @@ impl Control {
 /// How many slots a process has, or is about to take. One that has many lets others go first, so that
 /// connectors spread over the processes that could run them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Seats(Arc<AtomicUsize>);
+pub(crate) struct SlotPermits(Arc<AtomicUsize>);
 
 /// One slot, as long as this lives.
 #[derive(Debug)]
-pub(crate) struct Seat {
-    seats: Seats,
+pub(crate) struct SlotPermit {
+    slot_permits: SlotPermits,
     /// How long to leave the slot to others that want it.
-    pub(crate) courtesy: Duration,
+    pub(crate) claim_delay: Duration,
 }
 
-impl Seats {
+impl SlotPermits {
     /// For each slot that the process has already.
     const STEP: Duration = Duration::from_millis(20);
     /// The longest: who waits for a slot looks for it more often.
     const MOST: Duration = Duration::from_millis(600);
 
-    pub(crate) fn take(&self) -> Seat {
+    pub(crate) fn take(&self) -> SlotPermit {
         let taken = self.0.fetch_add(1, Ordering::Relaxed);
         let taken = u32::try_from(taken).unwrap_or(u32::MAX);
-        Seat {
-            seats: self.clone(),
-            courtesy: Self::STEP.saturating_mul(taken).min(Self::MOST),
+        SlotPermit {
+            slot_permits: self.clone(),
+            claim_delay: Self::STEP.saturating_mul(taken).min(Self::MOST),
         }
     }
 }
 
-impl Drop for Seat {
+impl Drop for SlotPermit {
     fn drop(&mut self) {
-        self.seats.0.fetch_sub(1, Ordering::Relaxed);
+        self.slot_permits.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -94,12 +94,15 @@ mod tests {
 
     #[test]
     fn who_has_many_slots_waits_longer_for_the_next_but_never_a_second() {
-        let seats = Seats::default();
-        let taken: Vec<Seat> = (0..100).map(|_| seats.take()).collect();
-        assert!(taken[0].courtesy.is_zero(), "who has none waits for nobody");
-        assert!(taken.is_sorted_by_key(|seat| seat.courtesy));
-        assert!(taken[99].courtesy < Duration::from_secs(1));
+        let slot_permits = SlotPermits::default();
+        let taken: Vec<SlotPermit> = (0..100).map(|_| slot_permits.take()).collect();
+        assert!(
+            taken[0].claim_delay.is_zero(),
+            "who has none waits for nobody"
+        );
+        assert!(taken.is_sorted_by_key(|permit| permit.claim_delay));
+        assert!(taken[99].claim_delay < Duration::from_secs(1));
         drop(taken);
-        assert!(seats.take().courtesy.is_zero());
+        assert!(slot_permits.take().claim_delay.is_zero());
     }
 }

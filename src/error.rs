@@ -5,9 +5,10 @@
 //! what to do, and never contain a payload, a key or a secret.
 
 use std::error::Error as StdError;
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 use crate::record::Origin;
+use crate::redact::redact;
 
 /// What an error means for the connector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -265,17 +266,23 @@ impl Failure {
     }
 }
 
-/// The message followed by each cause, joined by `: `.
+/// The cause of a retriable failure that the next attempt avoids. That attempt starts without a backoff,
+/// and does not count as a retry.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Restart(pub(crate) &'static str);
+
+/// The message followed by each cause, joined by `: `, with placeholders in place of their values.
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)?;
+        let mut text = self.message.clone();
         let mut cause: Option<&(dyn StdError + 'static)> =
             self.source.as_deref().map(|boxed| boxed as _);
         while let Some(error) = cause {
-            write!(f, ": {error}")?;
+            write!(text, ": {error}")?;
             cause = error.source();
         }
-        Ok(())
+        f.write_str(&redact(&text))
     }
 }
 

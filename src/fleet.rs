@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
 
 use crate::config::{Config, Connector, Definition, Worker};
-use crate::control::{Control, Seats};
+use crate::control::{Control, SlotPermits};
 use crate::error::Failure;
 use crate::observability::{Observability, Role, Telemetry};
 use crate::reconcile::schedule;
@@ -52,7 +52,7 @@ pub struct Fleet {
     stop: CancellationToken,
     /// Where members are attended to, whoever adds them.
     runtime: Handle,
-    seats: Seats,
+    slot_permits: SlotPermits,
 }
 
 /// One connector as the rest of the fleet sees it.
@@ -73,7 +73,7 @@ impl Fleet {
             observability: Observability::new(),
             stop,
             runtime: Handle::current(),
-            seats: Seats::default(),
+            slot_permits: SlotPermits::default(),
         }
     }
 
@@ -231,7 +231,7 @@ struct Runner {
     state: watch::Sender<RunState>,
     changed: watch::Sender<()>,
     thread: Option<Running>,
-    seats: Seats,
+    slot_permits: SlotPermits,
 }
 
 /// A connector's thread.
@@ -252,7 +252,7 @@ impl Runner {
             state: watch::Sender::new(RunState::Running),
             changed: fleet.changed.clone(),
             thread: None,
-            seats: fleet.seats.clone(),
+            slot_permits: fleet.slot_permits.clone(),
         };
         runner.start();
         runner
@@ -325,7 +325,11 @@ impl Runner {
 
     fn start(&mut self) {
         let stop = self.stop.child_token();
-        let control = Control::new(stop.clone(), self.paused.subscribe(), self.seats.clone());
+        let control = Control::new(
+            stop.clone(),
+            self.paused.subscribe(),
+            self.slot_permits.clone(),
+        );
         let (sender, ended) = oneshot::channel();
         let (assignment, telemetry) = (self.assignment.clone(), self.telemetry.clone());
         let name = assignment.connector.name().to_owned();

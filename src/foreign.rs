@@ -2,6 +2,7 @@
 
 mod create_topic;
 mod headers;
+mod partial_chains;
 mod topics;
 
 use std::ffi::{CStr, CString, c_void};
@@ -23,7 +24,8 @@ use rdkafka::types::RDKafkaRespErr;
 
 pub(crate) use create_topic::{NewTopic, create_topic};
 pub(crate) use headers::with_utf8_header_names;
-pub(crate) use topics::{TopicDescription, describe_topics};
+pub(crate) use partial_chains::allow_partial_chains;
+pub(crate) use topics::{TopicDescription, describe_topics, describe_topics_with_acls};
 
 /// Keeps glibc from giving each thread a heap of its own, of which it returns little: every attempt
 /// to connect starts a dozen threads, and memory would rise by tens of kilobytes with each.

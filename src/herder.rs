@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::cluster::{self, Cluster};
-use crate::config::{Config, Definition, KafkaProperties, Properties};
+use crate::config::{Config, Definition, Endpoints, KafkaProperties, Properties};
 use crate::error::Failure;
 use crate::fleet::{Assignment, Fleet};
 use crate::kafka::Admin;
@@ -51,6 +51,7 @@ pub struct Herder {
     worker_id: Arc<str>,
     /// The worker in the operator's words.
     definition: Arc<Definition>,
+    endpoints: Endpoints,
     /// How to reach Kafka.
     client: Arc<KafkaProperties>,
     /// `metrics.compatibility`.
@@ -103,6 +104,7 @@ impl Herder {
         Self {
             fleet,
             worker_id: worker_id.into(),
+            endpoints: Endpoints::of(&config.definition),
             definition: config.definition.into(),
             familiar_metrics: config.worker.familiar_metrics,
             client: config.worker.client.into(),
@@ -344,6 +346,7 @@ impl Herder {
 
     /// The topics to which the connector wrote. Who has written nothing has none, be he known or not.
     pub fn topics(&self, name: &str) -> Result<Vec<String>, Refusal> {
+        self.require_topic_tracking()?;
         match &self.kept {
             Kept::Files(_) => Ok(self.fleet.topics(name)),
             Kept::Topics(topics) => {
@@ -358,15 +361,28 @@ impl Herder {
     /// # Errors
     /// They are not kept, but counted as long as the process runs.
     pub async fn forget_topics(&self, name: &str) -> Result<(), Refusal> {
+        self.require_topic_tracking()?;
         match &self.kept {
-            Kept::Files(_) => Err(Refusal::Disabled(
-                "Topic tracking reset is disabled.".to_owned(),
-            )),
-            Kept::Topics(topics) => {
+            Kept::Topics(topics) if self.endpoints.topics_reset => {
                 let (cluster, name) = (topics.cluster()?.clone(), name.to_owned());
                 written(async move { cluster.forget_topics(&name).await }).await
             }
+            _ => Err(Refusal::Disabled(
+                "Topic tracking reset is disabled.".to_owned(),
+            )),
         }
+    }
+
+    fn require_topic_tracking(&self) -> Result<(), Refusal> {
+        match self.endpoints.topics {
+            true => Ok(()),
+            false => Err(Refusal::Disabled("Topic tracking is disabled.".to_owned())),
+        }
+    }
+
+    /// Whether `admin.listeners` allows the admin endpoints on the regular listeners.
+    pub(crate) fn serves_admin(&self) -> bool {
+        self.endpoints.admin
     }
 }
 

@@ -10,12 +10,14 @@ pub mod avro;
 mod backoff;
 pub mod cluster;
 pub mod commands;
+mod compare;
 pub mod config;
 mod control;
 pub mod credentials;
 pub mod deadletter;
 pub mod dry_run;
 pub mod error;
+mod event_id;
 mod file;
 pub mod fleet;
 pub mod foreign;
@@ -34,6 +36,8 @@ pub mod producer;
 pub mod publish;
 pub mod reconcile;
 pub mod record;
+#[doc(hidden)] // public for the binary
+pub mod redact;
 mod registry;
 #[cfg(feature = "sabotage")]
 mod sabotage;
@@ -41,5 +45,13 @@ mod sink;
 pub mod source;
 pub mod state;
 mod systemd;
+mod tls;
 pub mod traces;
 pub mod worker;
+
+// The test kit refers to this crate by name.
+#[cfg(test)]
+extern crate self as walpost;
+#[cfg(test)]
+#[path = "../tests/support/servers.rs"]
+mod test_support;

@@ -117,13 +117,10 @@ impl ResumePoint {
         }
     }
 
-    /// Just after a logical message outside of transactions: the server sends such a message again
-    /// only to who starts at it or before.
+    /// Just after a logical message outside of transactions. Its `lsn` is the end of its WAL record, and
+    /// the server skips the records that begin before a resume point.
     pub fn after_message(lsn: Lsn) -> Self {
-        Self {
-            lsn: Lsn(lsn.0.saturating_add(1)),
-            commit: None,
-        }
+        Self { lsn, commit: None }
     }
 
     /// Read back from the offset store.
@@ -174,10 +171,7 @@ mod tests {
         let point = ResumePoint::after_commit(at, commit);
         assert_eq!((point.lsn(), point.commit()), (at, Some(commit)));
         assert_eq!(ResumePoint::idle(at).commit(), None);
-        assert!(
-            ResumePoint::after_message(at).lsn() > at,
-            "or it comes again"
-        );
+        assert_eq!(ResumePoint::after_message(at).lsn(), at);
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod manual;
 
 use std::future::Future;
 use std::io::{self, Write};
+use std::time::Duration;
 
 use clap::Parser;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -13,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 use walpost::commands::{self, Finding};
 use walpost::config::{self, Connector, LoadRequest, Loaded, Problem, properties};
 use walpost::error::{Class, Failure};
-use walpost::observability::init_logging;
+use walpost::observability::{flush_log, init_logging, queue_logs, write_log};
+use walpost::redact::redact;
 use walpost::{cluster, credentials, dry_run, foreign, http, traces, worker};
 
 use cli::{Cli, Command, Dlq, Offsets, ReferenceFormat};
@@ -21,14 +23,20 @@ use cli::{Cli, Command, Dlq, Offsets, ReferenceFormat};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// How long a slow reader of the log may delay the exit: normally, and after a second signal.
+const LOG_FLUSH: Duration = Duration::from_secs(5);
+const FORCED_LOG_FLUSH: Duration = Duration::from_millis(100);
+
 fn main() -> ! {
     let cli = Cli::parse();
     let logging = init_logging(cli.logging.level(), cli.logging.log_format);
     let ended = logging.and_then(|()| dispatch(cli));
-    foreign::exit(ended.unwrap_or_else(|failure| {
+    let code = ended.unwrap_or_else(|failure| {
         tell(&format!("error: {failure}"));
         failure.class().exit_code()
-    }))
+    });
+    flush_log(LOG_FLUSH);
+    foreign::exit(code)
 }
 
 fn dispatch(cli: Cli) -> Result<u8, Failure> {
@@ -42,19 +50,15 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         }
         Command::Init(told) => block_on(commands::init(&told.into(), answer)),
         Command::Validate(files) => with(commands::validate(&files.request()), |loaded| {
-            answer(
-                &loaded
-                    .config
-                    .connectors
-                    .iter()
-                    .map(summary)
-                    .collect::<String>(),
-            )
+            let summaries: String = loaded.config.connectors.iter().map(summary).collect();
+            answer(&redact(&summaries))
         }),
         Command::Run(files) => block_on(async {
             // Before anything else, so that a stop during start-up is a clean one too.
             let stop = CancellationToken::new();
             stop_on_signals(&stop)?;
+            // Other commands log directly, in order with their prompts and results.
+            queue_logs()?;
             let mut config = None;
             let request = files.request();
             let Some(loaded) = stop
@@ -104,6 +108,27 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 stop_on_signals(&stop)?;
                 dry_run::shadow(&loaded.config, &options.request(), &stop, answer).await
             })
+        }),
+        Command::Recover(options) => with(load(&options.file.request())?, |loaded| {
+            let (request, format) = (options.request(), options.format.into());
+            answer(&block_on(commands::recover(
+                &loaded.config,
+                request,
+                format,
+            ))?)
+        }),
+        Command::Verify(options) => with(load(&options.file.request())?, |loaded| {
+            let (request, format) = (options.request(), options.format.into());
+            let (text, code) = block_on(commands::verify(&loaded.config, request, format))?;
+            answer(&text).map(|()| code)
+        }),
+        Command::Locate(options) => with(load(&options.request())?, |loaded| {
+            let (target, format) = (options.target(), options.format.into());
+            answer(&block_on(commands::locate(
+                &loaded.config,
+                &target,
+                format,
+            ))?)
         }),
         Command::Dlq { action } => dead_letters(action),
         Command::Reconcile {
@@ -219,6 +244,7 @@ fn stop_on_signals(stop: &CancellationToken) -> Result<(), Failure> {
                 () = hung_up(&mut hangup) => SignalKind::hangup().as_raw_value(),
             };
             if stop.is_cancelled() {
+                flush_log(FORCED_LOG_FLUSH);
                 foreign::exit(128 + number);
             }
             stop.cancel();
@@ -264,7 +290,7 @@ fn report(findings: &[Finding]) -> Result<u8, Failure> {
             finding.connector, finding.subject
         ));
     }
-    answer(&text)?;
+    answer(&redact(&text))?;
     Ok(code)
 }
 
@@ -374,7 +400,7 @@ fn write_result(text: &str, on_closed: impl FnOnce()) -> Result<(), Failure> {
     }
 }
 
-/// Writes a line to standard error; when even that is closed there is nobody to tell.
+/// Writes a line to standard error.
 fn tell(line: &str) {
-    let _ = writeln!(io::stderr().lock(), "{line}");
+    write_log(format!("{line}\n").as_bytes());
 }

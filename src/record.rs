@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use smallvec::SmallVec;
 
+use crate::event_id::decode_event_id;
 use crate::lsn::Lsn;
 
 /// One record, ready to be produced.
@@ -54,10 +55,10 @@ impl Record<'_> {
         }
     }
 
-    /// The id of the event, as its header carries it.
+    /// The id of the event, from its header, without the quotes or envelope of JsonConverter.
     pub fn event_id(&self) -> Option<String> {
         let id = self.headers.iter().find(|header| header.name == "id")?;
-        Some(String::from_utf8_lossy(id.value.as_deref()?).into_owned())
+        Some(decode_event_id(id.value.as_deref()?).into_owned())
     }
 
     /// Bytes this record takes in memory while it waits: key, value and headers.

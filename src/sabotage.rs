@@ -4,6 +4,7 @@
 //! Each has a name, which is asked for at the one place that breaks its promise. The tables in
 //! `tests/torture/check.rs` and `tests/it/sabotage.rs` say what each is and who finds it.
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
 use crate::error::Failure;
 use crate::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::record::{Origin, Record};
+use crate::source::RowId;
 
 /// Whether the environment asks for this sabotage; without it this build is as honest as any.
 pub(crate) fn is(name: &str) -> bool {
@@ -93,6 +95,21 @@ pub(crate) fn apart(client: &BaseProducer<impl ProducerContext>) {
         std::thread::sleep(Duration::from_millis(300));
         let _failed = client.begin_transaction();
     }
+}
+
+/// Leaves one row out of a recovery.
+pub(crate) fn omit_one(rows: &mut HashSet<RowId>) {
+    if let Some(row) = rows.iter().next().copied().filter(|_| is("omit")) {
+        rows.remove(&row);
+    }
+}
+
+/// Starts a comparison's scan after the last record, so that it finds no row in Kafka.
+pub(crate) fn scan_start(from_ms: Option<i64>) -> Option<i64> {
+    if is("ignore-kafka") {
+        return Some(i64::MAX);
+    }
+    from_ms
 }
 
 /// Whether a transaction of a sink ends where it was split.

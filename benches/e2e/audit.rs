@@ -1,6 +1,6 @@
 //! A fast wrong answer does not count: every record is read back and checked.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::KafkaError;
@@ -73,6 +73,26 @@ pub(crate) fn partitions(consumer: &BaseConsumer, topic: &str) -> i32 {
     })
 }
 
+/// Reads a topic to its end without looking at the records, and returns their number.
+pub(crate) fn count(bootstrap: &str, topic: &str) -> u64 {
+    let mut seen = 0;
+    read(bootstrap, topic, |_| seen += 1);
+    seen
+}
+
+fn read(bootstrap: &str, topic: &str, mut visit: impl FnMut(&BorrowedMessage<'_>)) {
+    let consumer = reader(bootstrap, topic);
+    let mut open = partitions(&consumer, topic);
+    while open > 0 {
+        match consumer.poll(Duration::from_secs(120)) {
+            Some(Ok(message)) => visit(&message),
+            Some(Err(KafkaError::PartitionEOF(_))) => open -= 1,
+            Some(Err(error)) => panic!("{topic}: {error}"),
+            None => panic!("{topic} is not read to its end"),
+        }
+    }
+}
+
 /// Each row exactly once, each key in the order of commits, each value made from its own row.
 pub(crate) fn records(backlog: &Backlog<'_>, topic: &str) {
     decoded_records(backlog, topic, <[u8]>::to_vec);
@@ -85,29 +105,18 @@ pub(crate) fn decoded_records(
     decode: impl Fn(&[u8]) -> Vec<u8>,
 ) {
     let bootstrap = backlog.stage.scene.kafka.bootstrap();
-    let consumer = reader(&bootstrap, topic);
     let mut seen = 0;
     let mut last = vec![0; usize::try_from(KEYS).unwrap()];
-    let mut open = partitions(&consumer, topic);
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while open > 0 {
-        assert!(Instant::now() < deadline, "{topic} is read to its end");
-        match consumer.poll(Duration::from_millis(200)) {
-            Some(Ok(message)) => {
-                let n = row_number(&message);
-                let key = key_number(&message);
-                assert_eq!(n % KEYS, key, "row {n} has its own key");
-                let last = &mut last[usize::try_from(key).unwrap()];
-                assert!(*last < n, "row {n} comes after row {last} of its key");
-                *last = n;
-                seen += 1;
-                check_value(backlog, n, &decode(message.payload().unwrap_or_default()));
-            }
-            Some(Err(KafkaError::PartitionEOF(_))) => open -= 1,
-            Some(Err(error)) => panic!("{topic}: {error}"),
-            None => {}
-        }
-    }
+    read(&bootstrap, topic, |message| {
+        let n = row_number(message);
+        let key = key_number(message);
+        assert_eq!(n % KEYS, key, "row {n} has its own key");
+        let last = &mut last[usize::try_from(key).unwrap()];
+        assert!(*last < n, "row {n} comes after row {last} of its key");
+        *last = n;
+        seen += 1;
+        check_value(backlog, n, &decode(message.payload().unwrap_or_default()));
+    });
     assert_eq!(seen, backlog.rows, "each row is one record of {topic}");
 }
 

@@ -1,5 +1,7 @@
-//! The Avro converter against the JSON converter, on the same rows.
+//! The Avro converter against the JSON converter on the same rows, and with a registered schema
+//! against `BENCH_BASELINE`.
 
+use serde_json::{Value, json};
 use walpost::avro::Schema;
 
 use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
@@ -10,6 +12,7 @@ use crate::workload::FORMATS;
 use crate::{audit, report};
 
 const TARGET: f64 = 0.8;
+const BASELINE_TARGET: f64 = 1.0;
 
 pub(crate) fn measure(stage: &Stage, options: &Options) {
     let registry = Registry::start();
@@ -27,7 +30,13 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
         let mut ratios = Vec::new();
         for round in 0..options.rounds {
             let json = contender::walpost(&backlog, backlog.slot(2 * round), Setup::default());
-            let avro = avro(&backlog, backlog.slot(2 * round + 1), &registry);
+            let avro = avro(
+                &backlog,
+                backlog.slot(2 * round + 1),
+                &registry,
+                None,
+                Setup::default(),
+            );
             println!(
                 "round {}: JSON {:.0}/s, {:.1} CPU s/M; Avro {:.0}/s, {:.1} CPU s/M",
                 round + 1,
@@ -43,20 +52,78 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
             report::median(ratios)
         );
     }
+    registered(stage, options, &registry);
 }
 
-fn avro(backlog: &Backlog<'_>, slot: &str, registry: &Registry) -> Run {
+/// An expanded payload, written with the latest version of a subject.
+fn registered(stage: &Stage, options: &Options, registry: &Registry) {
+    report::headline("Avro with a registered schema");
+    let schema = json!({"type": "record", "name": "payload", "fields": [
+        {"name": "n", "type": "long"},
+        {"name": "customer", "type": "string"},
+        {"name": "status", "type": {"type": "enum", "name": "Status", "symbols": ["placed"]}},
+        {"name": "sku", "type": "string"},
+        {"name": "total", "type": "double"},
+        {"name": "currency", "type": "string"},
+        {"name": "note", "type": ["null", "string"], "default": null},
+        {"name": "coupon", "type": ["null", "string"], "default": null},
+    ]});
+    let contenders = 1 + usize::from(options.baseline.is_some());
+    let (rows, slots) = (options.rows(200_000), contenders * options.rounds);
+    let backlog = Backlog::write(stage, &FORMATS[1], rows, 100, PARTITIONS, slots);
+    let mut ratios = Vec::new();
+    for round in 0..options.rounds {
+        let mut rates = [0.0; 2];
+        // Each goes first in every other round.
+        for index in (0..contenders).map(|turn| (turn + round) % contenders) {
+            let setup = Setup {
+                baseline: index == 1,
+                ..Setup::default()
+            };
+            let slot = backlog.slot(contenders * round + index);
+            let run = avro(&backlog, slot, registry, Some(&schema), setup);
+            let name = ["walpost", "baseline"][index];
+            println!(
+                "round {}: {name} {:.0}/s, {:.1} CPU s/M",
+                round + 1,
+                run.rate,
+                run.cpu_per_million
+            );
+            rates[index] = run.rate;
+        }
+        ratios.push(rates[0] / rates[1]);
+    }
+    if options.baseline.is_some() {
+        let ratio = report::median(ratios);
+        println!("walpost / baseline: {ratio:.2} (target: at least {BASELINE_TARGET})");
+    }
+}
+
+/// Writes with the schema `registered`, or else registers the events' own.
+fn avro(
+    backlog: &Backlog<'_>,
+    slot: &str,
+    registry: &Registry,
+    registered: Option<&Value>,
+    setup: Setup,
+) -> Run {
     let (prefix, topic) = backlog.topic("avro");
     let (worker, connector) = backlog.stage.files(backlog.workload, slot, &prefix);
-    let connector = connector
+    let mut connector = connector
         .without("value.converter.schemas.enable")
         .set("value.converter", CONFLUENT)
         .set(
             "value.converter.schema.registry.url",
             &registry.url(CONFLUENT_API),
         );
+    if let Some(schema) = registered {
+        registry.register(&format!("{topic}-value"), schema);
+        connector = connector
+            .set("value.converter.auto.register.schemas", "false")
+            .set("value.converter.use.latest.version", "true");
+    }
     let run = contender::drain(backlog, slot, &topic, || {
-        backlog.stage.start((worker, connector), Setup::default())
+        backlog.stage.start((worker, connector), setup)
     });
 
     let latest = registry.get(&format!(

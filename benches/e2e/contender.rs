@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rdkafka::ClientConfig;
@@ -12,7 +12,7 @@ use crate::audit;
 use crate::backlog::{Backlog, Setup};
 use crate::support::cleanup::{self, Service};
 use crate::support::kafka;
-use crate::support::{Connector, Walpost, Worker, ports, services, usage};
+use crate::support::{Connector, Walpost, Worker, ports, services, usage, wait};
 
 /// Longer than any contender needs.
 const LIMIT: Duration = Duration::from_secs(600);
@@ -61,6 +61,22 @@ pub(crate) fn drain(
     backlog.wait_confirmed(slot);
     walpost.stop();
     run
+}
+
+/// Runs a command that prints little and must succeed. Returns its output, time and peak memory.
+pub(crate) fn command(command: &mut Command) -> (String, Duration, u64) {
+    let began = Instant::now();
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut peak = 0;
+    while child.try_wait().unwrap().is_none() {
+        peak = peak.max(usage::peak_memory(child.id()));
+        std::thread::sleep(wait::POLL);
+    }
+    let time = began.elapsed();
+    let output = child.wait_with_output().unwrap();
+    let said = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{}: {said}", output.status);
+    (said, time, peak)
 }
 
 /// Debezium on a standalone Connect worker, tuned for throughput.

@@ -24,6 +24,7 @@ mod fleet;
 mod guards;
 mod latency;
 mod options;
+mod read_back;
 mod reconcile;
 mod recovery;
 mod report;
@@ -71,6 +72,9 @@ fn main() {
     }
     if options.part("recovery") {
         recovery::compare(&stage, &options);
+    }
+    if options.part("read-back") {
+        read_back::measure(&stage, &options);
     }
     if options.part("reconcile") {
         reconcile::measure(&stage, &options);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// What can be measured.
-const PARTS: [&str; 12] = [
+const PARTS: [&str; 13] = [
     "throughput",
     "formats",
     "avro",
@@ -12,6 +12,7 @@ const PARTS: [&str; 12] = [
     "cluster",
     "chart",
     "recovery",
+    "read-back",
     "reconcile",
     "sink",
     "guards",
@@ -34,6 +35,8 @@ pub(crate) struct Options {
     pub(crate) baseline: Option<PathBuf>,
     /// The JSON file with the results of `cluster`.
     pub(crate) output: PathBuf,
+    /// The sizes of the table in `read-back`.
+    pub(crate) read_back_rows: [u64; 3],
     /// Connectors of the fleet.
     pub(crate) fleet: usize,
     /// Connector properties for walpost over the benchmark's own.
@@ -68,6 +71,10 @@ impl Options {
             baseline: text("BENCH_BASELINE")
                 .map(|path| std::fs::canonicalize(path).expect("BENCH_BASELINE exists")),
             output: text("BENCH_OUTPUT").map_or("target/cluster.json".into(), PathBuf::from),
+            read_back_rows: {
+                let largest = number("BENCH_READ_BACK_ROWS").unwrap_or(10_000_000);
+                [largest / 10, largest / 2, largest]
+            },
             fleet: usize::try_from(number("BENCH_FLEET").unwrap_or(20).max(1)).unwrap(),
             properties: text("BENCH_PROPERTIES").map_or_else(Vec::new, |list| pairs(&list)),
         }

@@ -1,15 +1,16 @@
 //! `walpost reconcile` over sides that agree: what a pass over all keys costs.
 
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::backlog::Stage;
+use crate::contender;
 use crate::options::Options;
 use crate::report;
 use crate::support::command::binary;
 use crate::support::connector::write_files;
 use crate::support::plain::plain;
-use crate::support::{Connector, postgres, usage, wait};
+use crate::support::{Connector, postgres};
 
 /// Keys a side.
 const KEYS: u64 = 1_000_000;
@@ -66,22 +67,9 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
 
 /// How long a run takes, and its highest resident memory.
 fn run(files: &[String], keys: u64) -> (Duration, u64) {
-    let began = Instant::now();
-    let mut child = plain(binary())
-        .arg("reconcile")
-        .args(files)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let mut peak = 0;
-    while child.try_wait().unwrap().is_none() {
-        peak = peak.max(usage::peak_memory(child.id()));
-        std::thread::sleep(wait::POLL);
-    }
-    let time = began.elapsed();
-    let output = child.wait_with_output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
+    let mut command = plain(binary());
+    command.arg("reconcile").args(files).stderr(Stdio::null());
+    let (said, time, peak) = contender::command(&mut command);
     assert_eq!(said, format!("{keys} keys, 0 differences, 0 in flight\n"));
     (time, peak)
 }

@@ -50,6 +50,18 @@ pub(crate) const PLAIN: Workload = Workload {
     proof: ("{\"n\": ", ","),
 };
 
+/// For millions of rows, with the columns of `sql/outbox.sql` that a recovery uses.
+pub(crate) const SMALL: Workload = Workload {
+    name: "small",
+    columns: concat!(
+        usual_columns!(),
+        ", payload jsonb, created_at timestamptz not null, version bigint"
+    ),
+    values: concat!(usual!(), ", jsonb_build_object('n', n), now(), n"),
+    properties: &[],
+    proof: ("{\"n\": ", "}"),
+};
+
 /// The other ways a row becomes a record.
 pub(crate) const FORMATS: [Workload; 3] = [
     Workload {
@@ -114,11 +126,16 @@ impl Workload {
 
     /// Writes rows `1..=rows`, `per_transaction` to a transaction.
     pub(crate) fn fill(&self, rows: u64, per_transaction: u64) -> String {
+        self.fill_range(1, rows, per_transaction)
+    }
+
+    /// As [`Workload::fill`], for rows `first..=last`.
+    pub(crate) fn fill_range(&self, first: u64, last: u64, per_transaction: u64) -> String {
         format!(
             "do $fill$ begin
-                for low in 1..{rows} by {per_transaction} loop
+                for low in {first}..{last} by {per_transaction} loop
                     insert into outbox select {}
-                    from generate_series(low, least(low + {per_transaction} - 1, {rows})) n;
+                    from generate_series(low, least(low + {per_transaction} - 1, {last})) n;
                     commit;
                 end loop;
             end $fill$",

@@ -2,24 +2,24 @@
 #![no_main]
 #![allow(dead_code)]
 
+#[path = "../../src/sink/legacy_metadata.rs"]
+mod legacy_metadata;
 #[path = "../../src/sink/position.rs"]
 mod position;
-#[path = "../../src/sink/trail.rs"]
-mod trail;
 
 use libfuzzer_sys::fuzz_target;
-use position::{Commit, Log, TopicId};
+use position::{Commit, PartitionLog, TopicId};
 
 fuzz_target!(|metadata: &str| {
-    let log = Log {
+    let log = PartitionLog {
         topic_id: TopicId(0xa),
         partitions: 1,
         first: 2,
         end: 30,
         commit: Some(Commit::parse(20, metadata)),
     };
-    let (checkpoint, _) = position::resume(None, &log, &trail::Evidence::default());
+    let (checkpoint, _) = position::resume(None, &log, &legacy_metadata::InboxEvidence::default());
     assert!(checkpoint.position.next <= log.end);
-    let again = Commit::parse(checkpoint.position.next, &checkpoint.mark());
-    assert_eq!(again, Commit::Marked(checkpoint));
+    let again = Commit::parse(checkpoint.position.next, &checkpoint.to_metadata());
+    assert_eq!(again, Commit::Checkpointed(checkpoint));
 });

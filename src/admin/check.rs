@@ -1,17 +1,21 @@
 //! `walpost check`: try all that `run` needs, change nothing, say what is wrong and what to do.
 
-use std::time::Duration;
+use std::sync::Arc;
 
+use super::check_broker::{topic_creation_warning, transaction_timeout};
+use super::recover::{check_comparison, stored_late_tables};
+use crate::compare::State;
 use crate::config::{
-    Config, Connector, DeadLetters, SinkConnector, SnapshotMode, SourceConnector, Worker,
+    Config, Connector, DeadLetters, RecoveryOptions, SinkConnector, SnapshotMode, SourceConnector,
+    Worker,
 };
 use crate::deadletter::Log;
 use crate::error::Failure;
-use crate::kafka::{Admin, ReadEnd};
-use crate::offset::{Decision, OffsetStore, Policy, decide};
+use crate::kafka::ReadEnd;
+use crate::offset::{Decision, OffsetStore, Policy};
 use crate::postgres::{ServerIdentity, Session, Transactional};
 use crate::producer::{BatchSize, Producer};
-use crate::publish::{self, ownership};
+use crate::publish::{self, Facts, Recovery, ownership};
 use crate::sink;
 use crate::source::{Preflight, Replication, SYNCHRONOUS_STANDBY, SlotHolder, UNIDENTIFIED_HOLDER};
 
@@ -45,7 +49,8 @@ pub async fn check(config: &Config) -> Vec<Finding> {
         match connector {
             Connector::Source(source) => {
                 let kafka = probe(&config.worker, source).await;
-                look(&config.worker, source, kafka, &mut report).await;
+                let options = config.definition.recovery_options(source);
+                look(&config.worker, source, &options, kafka, &mut report).await;
             }
             Connector::Sink(sink) => look_at_sink(sink, &mut report).await,
             Connector::Reconciliation(reconciliation) => {
@@ -62,21 +67,21 @@ async fn look_at_sink(
     sink: &SinkConnector,
     report: &mut impl FnMut(&'static str, Result<String, Failure>),
 ) {
-    let standing = sink::standing(sink).await;
+    let standing = sink::partition_lags(sink).await;
     let kafka_answers = standing.is_ok();
     report(
         "kafka",
         standing.map(|partitions| {
-            let lag: u64 = partitions.iter().map(sink::Standing::lag).sum();
+            let lag: u64 = partitions.iter().map(sink::PartitionLag::lag).sum();
             format!("{} partitions, {lag} records to apply", partitions.len())
         }),
     );
     if kafka_answers {
-        report("inbox memory", sink::memory(sink).await);
+        report("inbox memory", sink::describe_inbox_retention(sink).await);
     }
     if kafka_answers && let Some(topics) = sink.errors.letters_in_use() {
         let log = Log::new(&sink.name, topics, &sink.producer);
-        report("dead letters", dead_letters(&log, topics).await);
+        report("dead letters", dead_letters(&log, topics, true).await);
     }
     let db = match Transactional::connect(&sink.database, "check").await {
         Ok(db) => db,
@@ -91,6 +96,7 @@ async fn look_at_sink(
 pub(crate) async fn look(
     worker: &Worker,
     connector: &SourceConnector,
+    options: &RecoveryOptions,
     kafka: Result<String, Failure>,
     report: &mut impl FnMut(&'static str, Result<String, Failure>),
 ) {
@@ -99,15 +105,26 @@ pub(crate) async fn look(
     if kafka_answers && let Some(warning) = topic_creation_warning(connector).await {
         report("topics", Ok(warning));
     }
+    if kafka_answers {
+        for outcome in transaction_timeout(connector).await {
+            report("transactions", outcome);
+        }
+    }
     let session = match Session::connect(&connector.database, "check").await {
         Ok(session) => session,
         Err(failure) => return report("postgres", Err(failure)),
     };
-    if let Some(service) = session.service().await {
+    let service = session.service().await;
+    if let Some(service) = service {
         report("service", Ok(service.name.to_owned()));
         if let Some(risk) = service.slot_risk(&connector.slot.name) {
             report("service", Ok(format!("warning: {risk}")));
         }
+    }
+    if connector.slot.failover
+        && let Some(risk) = session.failover_slot_risk(service).await
+    {
+        report("failover", Ok(format!("warning: {risk}")));
     }
     let server = session.identify_source(&connector.database).await;
     report("postgres", server.map(|server| describe(&session, &server)));
@@ -124,15 +141,22 @@ pub(crate) async fn look(
         );
     }
     let following = match kafka_answers {
-        true => ownership::look(&session, worker, connector, ReadEnd::HighWatermark)
-            .await
-            .ok(),
+        true => {
+            ownership::resolve_stored_renames(&session, worker, connector, ReadEnd::HighWatermark)
+                .await
+                .ok()
+        }
         false => None,
     };
     let connector = following.as_ref().unwrap_or(connector);
     match session.preflight(connector).await {
-        Ok(preflight) if preflight.outdated.is_empty() => {
+        Ok(mut preflight) if preflight.outdated.is_empty() => {
+            let is_warning = |note: &mut String| note.starts_with(Preflight::WARNING);
+            let warnings: Vec<String> = preflight.notes.extract_if(.., is_warning).collect();
             report("database objects", Ok(preflight.summary()));
+            for warning in warnings {
+                report("database objects", Ok(warning));
+            }
         }
         Ok(Preflight {
             outdated: failures, ..
@@ -148,10 +172,22 @@ pub(crate) async fn look(
     }
     if kafka_answers && let Some(topics) = connector.errors.letters_in_use() {
         let log = Log::new(&connector.name, topics, &connector.delivery.producer);
-        report("dead letters", dead_letters(&log, topics).await);
+        report(
+            "dead letters",
+            dead_letters(&log, topics, topics.by_aggregate).await,
+        );
+    }
+    if kafka_answers && options.reads_topics() {
+        report(
+            "comparison",
+            check_comparison(&session, connector, options).await,
+        );
     }
     if kafka_answers {
-        report("start-up", decision(worker, connector, &session).await);
+        report(
+            "start-up",
+            decision(worker, connector, options, &session).await,
+        );
     } else if connector.snapshot.mode != SnapshotMode::NoData
         && let Ok(None) = session.slot(&connector.slot.name).await
         && let Err(failure) = session.check_snapshot(connector).await
@@ -183,28 +219,9 @@ pub(crate) async fn probe(worker: &Worker, connector: &SourceConnector) -> Resul
     Ok("connected to a broker".to_owned())
 }
 
-/// A warning if nothing creates missing topics. Brokers need not reveal their settings.
-async fn topic_creation_warning(connector: &SourceConnector) -> Option<String> {
-    const TIMEOUT: Duration = Duration::from_secs(5);
-    if connector.delivery.topic_creation.is_some() {
-        return None;
-    }
-    let admin = Admin::start(&connector.delivery.producer, "walpost-check").ok()?;
-    let settings = tokio::time::timeout(TIMEOUT, admin.broker_settings())
-        .await
-        .ok()?
-        .ok()?;
-    let enabled = settings.get("auto.create.topics.enable")?.value.as_ref()?;
-    (enabled == "false").then(|| {
-        "warning: the broker has auto.create.topics.enable=false, so a missing topic blocks delivery; \
-         create the topics, or set topic.creation.default.partitions and \
-         topic.creation.default.replication.factor"
-            .to_owned()
-    })
-}
-
-/// Whether the dead-letter topic is there; nothing is created.
-async fn dead_letters(log: &Log, topics: &DeadLetters) -> Result<String, Failure> {
+/// Whether the dead-letter topic, and the audit topic if `audited`, can be used; nothing is created.
+async fn dead_letters(log: &Log, topics: &DeadLetters, audited: bool) -> Result<String, Failure> {
+    log.validate(audited).await?;
     Ok(match log.exists().await? {
         true => format!("topic {:?} exists", topics.topic),
         false => format!("would create topic {:?}", topics.topic),
@@ -215,28 +232,23 @@ async fn dead_letters(log: &Log, topics: &DeadLetters) -> Result<String, Failure
 async fn decision(
     worker: &Worker,
     connector: &SourceConnector,
+    options: &RecoveryOptions,
     session: &Session,
 ) -> Result<String, Failure> {
-    let stored = match OffsetStore::open_existing(worker, connector).await? {
-        Some(mut store) => store.load().await?,
-        None => None,
-    };
-    // After the offset, which a running connector moves ahead of any earlier WAL position.
-    let server = &session.identify_source(&connector.database).await?;
-    let slot = session.slot(&connector.slot.name).await?;
-    if server.in_recovery {
-        publish::not_promoted(server, slot.as_ref(), stored.as_ref())?;
+    let facts = Facts::read(worker, connector, session).await?;
+    facts.verify(connector)?;
+    let policy = Policy::of(connector);
+    let decision = facts.decide(&policy);
+    let late_tables = stored_late_tables(&Arc::new(connector.clone()), options.clone(), &facts);
+    let recovery = Recovery::plan(session, &facts, (&policy, &decision), &late_tables, None);
+    if let Some(recovery) = recovery.await? {
+        let reason = recovery.reason.clone();
+        let recovered = recovery.dry_run(session, &late_tables).await?;
+        let rows = recovered.report.count(State::Missing);
+        return Ok(format!(
+            "warning: {reason}; would recover {rows} rows, then stream"
+        ));
     }
-    crate::offset::verify_takeover(connector, stored.as_ref(), slot.is_some())?;
-    let slot = slot.map(publish::slot_facts);
-    let mut facts = publish::server_facts(server);
-    facts.past_timelines = publish::past_timelines(connector, server, stored.as_ref()).await?;
-    let decision = decide(
-        stored.as_ref(),
-        slot.as_ref(),
-        &facts,
-        &Policy::of(connector),
-    );
     if let Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } = decision {
         session.check_snapshot(connector).await?;
     }

@@ -3,14 +3,20 @@
 //! The CLI and the REST API both call this module and only format its results.
 
 pub(crate) mod check;
+pub(crate) mod check_broker;
 pub(crate) mod dlq;
+pub(crate) mod locate;
 pub(crate) mod offsets;
+mod produce;
+pub(crate) mod recover;
+mod skipped;
 mod validate;
+pub(crate) mod verify;
 
 pub use check::{Finding, check};
 pub use validate::validate;
 
-use crate::config::{Config, Connector};
+use crate::config::{Config, Connector, SourceConnector};
 use crate::error::Failure;
 
 /// The connector of a configuration that must contain exactly one.
@@ -18,5 +24,16 @@ pub(crate) fn single(config: &Config) -> Result<&Connector, Failure> {
     match config.connectors.as_slice() {
         [connector] => Ok(connector),
         _ => Err(Failure::config("specify exactly one connector file")),
+    }
+}
+
+/// The connector of a configuration that must contain exactly one source.
+fn single_source<'c>(config: &'c Config, command: &str) -> Result<&'c SourceConnector, Failure> {
+    match single(config)? {
+        Connector::Source(source) => Ok(source),
+        other => Err(Failure::config(format!(
+            "{}: {command} needs a source connector",
+            other.origin()
+        ))),
     }
 }

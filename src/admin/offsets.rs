@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::skipped::SkipCheck;
 use crate::config::{Connector, SourceConnector, Worker};
 use crate::error::Failure;
 use crate::lsn::Lsn;
@@ -57,7 +58,7 @@ pub(crate) async fn list(
             Ok(Vec::from_iter(offset))
         }
         Connector::Sink(sink) => {
-            let partitions = sink::standing(sink).await?.into_iter();
+            let partitions = sink::partition_lags(sink).await?.into_iter();
             Ok(partitions.filter_map(PartitionOffset::of).collect())
         }
         Connector::Reconciliation(_) => Ok(Vec::new()),
@@ -102,18 +103,12 @@ async fn alter_source(
     // The last one wins, as in the offsets topic.
     match offsets.pop().map(|last| last.offset) {
         Some(Some(offset)) => {
-            store_to_overwrite(worker, source)
-                .await?
-                .0
-                .put(offset)
-                .await
+            let (mut store, check, _) = store_to_overwrite(worker, source).await?;
+            store.put(offset).await?;
+            check.warn(source, &mut store).await;
+            Ok(())
         }
-        Some(None) => {
-            free_store(worker, source, "reset")
-                .await?
-                .reset(false)
-                .await
-        }
+        Some(None) => reset_source(worker, source, false).await,
         None => Ok(()),
     }
 }
@@ -121,10 +116,21 @@ async fn alter_source(
 /// Deletes all offsets of a connector that is not running, also those under an earlier `topic.prefix`.
 pub(crate) async fn reset(worker: &Worker, connector: &Connector) -> Result<(), Failure> {
     match connector {
-        Connector::Source(source) => free_store(worker, source, "reset").await?.reset(true).await,
+        Connector::Source(source) => reset_source(worker, source, true).await,
         Connector::Sink(sink) => sink::reset_offsets(sink).await.map(drop),
         Connector::Reconciliation(_) => Err(no_offsets(connector)),
     }
+}
+
+async fn reset_source(
+    worker: &Worker,
+    source: &SourceConnector,
+    all_prefixes: bool,
+) -> Result<(), Failure> {
+    let (mut store, check) = free_store(worker, source, "reset").await?;
+    store.reset(all_prefixes).await?;
+    check.warn(source, &mut store).await;
+    Ok(())
 }
 
 pub(crate) async fn source_progress(
@@ -147,8 +153,9 @@ pub(crate) async fn set_lsn(
     source: &SourceConnector,
     lsn: Lsn,
 ) -> Result<StoredLsn, Failure> {
-    let (mut store, previous) = store_to_overwrite(worker, source).await?;
+    let (mut store, check, previous) = store_to_overwrite(worker, source).await?;
     store.set(lsn).await?;
+    check.warn(source, &mut store).await;
     Ok(StoredLsn::new(&store, previous))
 }
 
@@ -157,9 +164,10 @@ pub(crate) async fn delete_lsn(
     worker: &Worker,
     source: &SourceConnector,
 ) -> Result<StoredLsn, Failure> {
-    let mut store = free_store(worker, source, "reset").await?;
+    let (mut store, check) = free_store(worker, source, "reset").await?;
     let previous = store.load().await?;
     store.reset(false).await?;
+    check.warn(source, &mut store).await;
     Ok(StoredLsn::new(&store, previous))
 }
 
@@ -171,11 +179,11 @@ pub(crate) fn no_offsets(connector: &Connector) -> Failure {
 async fn store_to_overwrite(
     worker: &Worker,
     source: &SourceConnector,
-) -> Result<(OffsetStore, Option<StoredOffset>), Failure> {
-    let mut store = free_store(worker, source, "set").await?;
+) -> Result<(OffsetStore, SkipCheck, Option<StoredOffset>), Failure> {
+    let (mut store, check) = free_store(worker, source, "set").await?;
     let previous = store.load().await?;
     store.recall(Ownership::default(), previous.as_ref());
-    Ok((store, previous))
+    Ok((store, check, previous))
 }
 
 /// The store of a connector that is not running: a running one would overwrite the change.
@@ -183,14 +191,11 @@ async fn free_store(
     worker: &Worker,
     connector: &SourceConnector,
     verb: &str,
-) -> Result<OffsetStore, Failure> {
+) -> Result<(OffsetStore, SkipCheck), Failure> {
     let session = Session::connect(&connector.database, "offsets").await?;
     let server = session.identify_source(&connector.database).await?;
-    if let Some(pid) = session
-        .slot(&connector.slot.name)
-        .await?
-        .and_then(|slot| slot.active_pid)
-    {
+    let slot = session.slot(&connector.slot.name).await?;
+    if let Some(pid) = slot.as_ref().and_then(|slot| slot.active_pid) {
         return Err(Failure::config(format!(
             "{verb} the stored offset of {:?}: slot {:?} is in use by server process {pid}; \
              stop the connector first",
@@ -204,7 +209,8 @@ async fn free_store(
         let options = producer_options(worker, connector, BatchSize::default());
         Producer::open(&options)?.fence().await?;
     }
-    Ok(store)
+    let check = SkipCheck::before(connector, &mut store, slot, server).await;
+    Ok((store, check))
 }
 
 impl StoredLsn {
@@ -218,7 +224,7 @@ impl StoredLsn {
 
 impl PartitionOffset {
     /// What a sink's group has stored for a partition, if anything.
-    fn of(at: sink::Standing) -> Option<Self> {
+    fn of(at: sink::PartitionLag) -> Option<Self> {
         let offset = Map::from_iter([(KAFKA_OFFSET.to_owned(), at.next?.into())]);
         Some(Self {
             partition: Map::from_iter([

@@ -5,10 +5,10 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use num_bigint::{BigInt, Sign};
 use serde::Serialize;
 
-use super::{Error, Schema, Type};
+use super::schema::Field;
+use super::{Error, MAX_DEPTH, Schema, Type, TypeId};
 
 const MALFORMED: Error = Error("the Avro data does not match its schema");
-const MAX_DEPTH: usize = 256;
 /// Items such as `null` take no input, so a few bytes can describe a huge array.
 const MAX_JSON_BYTES: usize = 64 << 20;
 /// Enough for any `numeric`; printing takes quadratic time.
@@ -20,7 +20,17 @@ impl Schema {
     /// # Errors
     /// The datum is malformed, too deeply nested, or too large.
     pub fn decode(&self, datum: &[u8]) -> Result<String, Error> {
+        self.decode_filtered(datum, &mut |_, _| true)
+    }
+
+    /// As [`Schema::decode`], with only the fields that `keep` accepts, given their JSON.
+    pub(super) fn decode_filtered(
+        &self,
+        datum: &[u8],
+        keep: FieldFilter<'_>,
+    ) -> Result<String, Error> {
         let mut decoder = Decoder {
+            keep,
             schema: self,
             input: datum,
             json: Vec::with_capacity(datum.len() * 2),
@@ -35,19 +45,46 @@ impl Schema {
     /// As [`Schema::decode`], for Confluent's serializers: they omit the length of top-level bytes.
     pub(crate) fn decode_confluent(&self, datum: &[u8]) -> Result<String, Error> {
         match *self.root() {
-            Type::Bytes { size: None, scale } => bytes_json(datum, scale),
+            Type::Bytes {
+                size: None, scale, ..
+            } => bytes_json(datum, scale),
             _ => self.decode(datum),
+        }
+    }
+
+    /// The name of the record in `datum`, if the schema is a union of records. An optional record
+    /// is no such union: its name says nothing about the event.
+    pub(crate) fn union_record_name(&self, datum: &[u8]) -> Option<&str> {
+        let Type::Union(branches) = self.root() else {
+            return None;
+        };
+        let is_null = |branch: &TypeId| matches!(self.get(*branch), Type::Null);
+        if branches.len() == 2 && branches.iter().any(is_null) {
+            return None;
+        }
+        let mut decoder = Decoder {
+            keep: &mut |_, _| true,
+            schema: self,
+            input: datum,
+            json: Vec::new(),
+        };
+        match self.get(*decoder.choose(branches).ok()?) {
+            Type::Record(record) => record.names.last().map(String::as_str),
+            _ => None,
         }
     }
 }
 
-struct Decoder<'a> {
+type FieldFilter<'f> = &'f mut dyn FnMut(&Field, &[u8]) -> bool;
+
+struct Decoder<'a, 'f> {
+    keep: FieldFilter<'f>,
     schema: &'a Schema,
     input: &'a [u8],
     json: Vec<u8>,
 }
 
-impl<'a> Decoder<'a> {
+impl<'a> Decoder<'a, '_> {
     fn value(&mut self, kind: &Type, depth: usize) -> Result<(), Error> {
         if depth > MAX_DEPTH {
             return Err(Error("the Avro data is nested more than 256 levels deep"));
@@ -62,15 +99,15 @@ impl<'a> Decoder<'a> {
                 [byte @ (0 | 1)] => self.print(byte == 1),
                 _ => Err(MALFORMED),
             },
-            Type::Int | Type::Long => self.long().and_then(|number| self.print(number)),
+            Type::Int(_) | Type::Long(_) => self.long().and_then(|number| self.print(number)),
             Type::Float => self
                 .array()
                 .and_then(|bytes| self.float(f32::from_le_bytes(bytes))),
             Type::Double => self
                 .array()
                 .and_then(|bytes| self.float(f64::from_le_bytes(bytes))),
-            Type::String => self.string(),
-            Type::Bytes { size, scale } => {
+            Type::String | Type::Uuid => self.string(),
+            Type::Bytes { size, scale, .. } => {
                 let text = bytes_json(self.bytes(*size)?, *scale)?;
                 self.json.extend(text.as_bytes());
                 Ok(())
@@ -91,10 +128,15 @@ impl<'a> Decoder<'a> {
             Type::Record(record) => {
                 self.json.push(b'{');
                 for field in &record.fields {
+                    let member_start = self.json.len();
                     self.print(&field.name)?;
                     self.json.push(b':');
+                    let value_start = self.json.len();
                     self.value(schema.get(field.kind), depth + 1)?;
-                    self.json.push(b',');
+                    match (self.keep)(field, &self.json[value_start..]) {
+                        true => self.json.push(b','),
+                        false => self.json.truncate(member_start),
+                    }
                 }
                 self.close(b'}');
                 Ok(())
@@ -183,7 +225,7 @@ impl<'a> Decoder<'a> {
     }
 }
 
-fn bytes_json(bytes: &[u8], scale: Option<i16>) -> Result<String, Error> {
+pub(super) fn bytes_json(bytes: &[u8], scale: Option<i16>) -> Result<String, Error> {
     let Some(scale) = scale else {
         return Ok(format!("\"{}\"", BASE64.encode(bytes)));
     };

@@ -1,11 +1,22 @@
 //! Avro schemas, the binary encoding, and the framing that links a record to a schema registry. No I/O.
 
 mod decode;
+mod encode;
+mod evolution;
 pub(crate) mod frame;
+mod number;
 mod schema;
+mod time;
 
+pub(crate) use encode::{Datum, EncodeOptions, Shape};
+pub(crate) use number::Digits;
 pub use schema::Schema;
+pub(crate) use schema::parse_json;
 pub(crate) use schema::{Record, Type, TypeId};
+pub(crate) use time::TimeUnit;
+
+/// Levels of records, arrays, maps and unions in a datum.
+const MAX_DEPTH: usize = 256;
 
 /// An invalid schema or datum. Never quotes either, since field names can come from payloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

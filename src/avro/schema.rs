@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::Error;
+use super::{Error, TimeUnit};
 
 const INVALID: Error = Error("the Avro schema is invalid");
 
@@ -13,6 +13,10 @@ const INVALID: Error = Error("the Avro schema is invalid");
 pub struct Schema {
     types: Vec<Type>,
     root: TypeId,
+    /// Of records, enums and fixed types, by index.
+    full_names: HashMap<usize, String>,
+    /// Definitions that a later one of the same name has replaced.
+    replaced: Vec<(TypeId, Type)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -22,15 +26,17 @@ pub(crate) struct TypeId(usize);
 pub(crate) enum Type {
     Null,
     Boolean,
-    Int,
-    Long,
+    Int(Option<TimeUnit>),
+    Long(Option<TimeUnit>),
     Float,
     Double,
     String,
+    Uuid,
     /// `bytes`, or `fixed` with a size. A scale makes it a decimal.
     Bytes {
         size: Option<usize>,
         scale: Option<i16>,
+        precision: Option<u64>,
     },
     Enum(Vec<String>),
     Array(TypeId),
@@ -67,7 +73,60 @@ impl Schema {
         let root = parser.document(text)?;
         let types = parser.types.into_iter().collect::<Option<_>>();
         let types = types.ok_or(Error("the Avro schema uses an undefined type"))?;
-        Ok(Self { types, root })
+        let named = parser.named.into_iter();
+        Ok(Self {
+            types,
+            root,
+            full_names: named.map(|(name, id)| (id.0, name)).collect(),
+            replaced: parser.replaced,
+        })
+    }
+
+    /// Fails if a name has two different definitions, as with references to two versions of a type.
+    /// Consumers disagree about which one counts.
+    pub(crate) fn check_unambiguous(&self) -> Result<(), Error> {
+        let mut replaced = self.replaced.iter();
+        if replaced.all(|(id, earlier)| self.same_definition(self.get(*id), earlier)) {
+            return Ok(());
+        }
+        Err(Error(
+            "the Avro schema has two different definitions of one name; reference the same \
+             version of a type everywhere",
+        ))
+    }
+
+    /// Named types within the definitions are compared by name, which bounds the recursion.
+    fn same_definition(&self, left: &Type, right: &Type) -> bool {
+        let same = |left: TypeId, right: TypeId| match (self.full_name(left), self.full_name(right))
+        {
+            (None, None) => self.same_definition(self.get(left), self.get(right)),
+            (left, right) => left == right,
+        };
+        match (left, right) {
+            (Type::Record(left), Type::Record(right)) => {
+                let mut pairs = left.fields.iter().zip(&right.fields);
+                left.fields.len() == right.fields.len()
+                    && pairs
+                        .all(|(left, right)| left.name == right.name && same(left.kind, right.kind))
+            }
+            (Type::Union(left), Type::Union(right)) => {
+                let mut pairs = left.iter().zip(right);
+                left.len() == right.len() && pairs.all(|(left, right)| same(*left, *right))
+            }
+            (Type::Array(left), Type::Array(right)) | (Type::Map(left), Type::Map(right)) => {
+                same(*left, *right)
+            }
+            _ => format!("{left:?}") == format!("{right:?}"),
+        }
+    }
+
+    pub(super) fn root_id(&self) -> TypeId {
+        self.root
+    }
+
+    /// The name of a named type, with its namespace.
+    pub(super) fn full_name(&self, id: TypeId) -> Option<&str> {
+        self.full_names.get(&id.0).map(String::as_str)
     }
 
     pub(crate) fn root(&self) -> &Type {
@@ -94,6 +153,7 @@ impl Schema {
         };
         self.types
             .iter()
+            .chain(self.replaced.iter().map(|(_, kind)| kind))
             .map(|kind| size_of::<Type>() + members(kind))
             .sum()
     }
@@ -104,12 +164,13 @@ struct Parser {
     /// `None`: used, but not defined yet.
     types: Vec<Option<Type>>,
     named: HashMap<String, TypeId>,
+    replaced: Vec<(TypeId, Type)>,
 }
 
 impl Parser {
     /// The nesting limit of `serde_json` also bounds the recursion here.
     fn document(&mut self, text: &str) -> Result<TypeId, Error> {
-        let json = serde_json::from_str(text).map_err(|_| INVALID)?;
+        let json = parse_json(text.as_bytes()).ok_or(INVALID)?;
         self.parse(&json, "")
     }
 
@@ -125,14 +186,16 @@ impl Parser {
         let kind = match json.as_str().or(json["type"].as_str()).ok_or(INVALID)? {
             "null" => Type::Null,
             "boolean" => Type::Boolean,
-            "int" => Type::Int,
-            "long" => Type::Long,
+            "int" => Type::Int(TimeUnit::of_type("int", json)),
+            "long" => Type::Long(TimeUnit::of_type("long", json)),
             "float" => Type::Float,
             "double" => Type::Double,
+            "string" if json["logicalType"] == "uuid" => Type::Uuid,
             "string" => Type::String,
             "bytes" => Type::Bytes {
                 size: None,
                 scale: scale(json),
+                precision: precision(json),
             },
             "array" if json.is_object() => Type::Array(self.parse(&json["items"], namespace)?),
             "map" if json.is_object() => Type::Map(self.parse(&json["values"], namespace)?),
@@ -156,6 +219,7 @@ impl Parser {
                 Type::Bytes {
                     size: Some(size.ok_or(INVALID)?),
                     scale: scale(json),
+                    precision: precision(json),
                 }
             }
             _ => {
@@ -170,7 +234,9 @@ impl Parser {
                 })
             }
         };
-        self.types[id.0] = Some(kind);
+        if let Some(earlier) = self.types[id.0].replace(kind) {
+            self.replaced.push((id, earlier));
+        }
         Ok(id)
     }
 
@@ -205,6 +271,17 @@ impl Parser {
     }
 }
 
+/// Java's Avro parser accepts comments, and Apicurio returns a schema as it was registered.
+pub(crate) fn parse_json(text: &[u8]) -> Option<Value> {
+    serde_json::from_slice(text).ok().or_else(|| {
+        let mut stripped = text.to_vec();
+        // A line comment at the very end needs its line break.
+        stripped.push(b'\n');
+        json_strip_comments::strip_slice(&mut stripped).ok()?;
+        serde_json::from_slice(&stripped).ok()
+    })
+}
+
 fn full_name(name: &str, namespace: &str) -> String {
     if name.contains('.') || namespace.is_empty() {
         name.trim_start_matches('.').to_owned()
@@ -221,4 +298,10 @@ fn strings(json: &Value) -> Option<Vec<String>> {
 fn scale(json: &Value) -> Option<i16> {
     let scale = json["scale"].as_i64().unwrap_or(0).try_into().ok();
     scale.filter(|_| json["logicalType"] == "decimal")
+}
+
+/// A precision below the scale is invalid, and sets no limit.
+fn precision(json: &Value) -> Option<u64> {
+    let scale = json["scale"].as_u64().unwrap_or(0);
+    json["precision"].as_u64().filter(|digits| *digits >= scale)
 }

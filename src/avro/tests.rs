@@ -47,6 +47,29 @@ fn named_types_must_be_defined() {
     assert!(Schema::parse(r#""a.Tree""#, &[TREE.to_owned()]).is_ok());
 }
 
+#[test]
+fn two_different_definitions_of_a_name_are_ambiguous_but_readable() {
+    let status = |symbols| format!(r#"{{"type":"enum","name":"Status","symbols":{symbols}}}"#);
+    let (old, new) = (status(r#"["PAID"]"#), status(r#"["OPEN","PAID"]"#));
+    let schema = Schema::parse(r#""Status""#, &[old, new]).unwrap();
+    assert!(schema.check_unambiguous().is_err());
+    assert_eq!(schema.decode(b"\x02").unwrap(), r#""PAID""#);
+    for (from, to, ambiguous) in [
+        (
+            r#""values":"Tree""#,
+            r#""values":"a.Tree","doc":"d""#,
+            false,
+        ),
+        (r#""values":"Tree""#, r#""values":"int""#, true),
+        (r#""scale":3"#, r#""scale":2"#, true),
+        (r#""null","#, "", true),
+        ("label", "title", true),
+    ] {
+        let schema = Schema::parse(TREE, &[TREE.replace(from, to)]).unwrap();
+        assert_eq!(schema.check_unambiguous().is_err(), ambiguous, "{to}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 2000, ..ProptestConfig::default() })]
 

@@ -9,11 +9,11 @@ use super::{LetterFormat, OneFile};
 
 pub(super) const SHADOW_CODES: &str = "\
 Exit codes:
-  0  events were compared, and all were identical
+  0  all events were compared, and the switch would change nothing
   1  internal error: please report it
-  2  configuration error, or a missing permission
-  3  an event is different or missing
-  5  nothing could be compared, or Postgres or Kafka became unreachable";
+  2  configuration error, also one that would stop `walpost run`, or a missing permission
+  3  an event is different or missing, or the switch would change something else
+  5  no event or not every event was compared, or Postgres or Kafka became unreachable";
 
 #[derive(Debug, Args)]
 pub(crate) struct Preview {

@@ -22,7 +22,8 @@ Exit codes:
 pub(crate) struct Init {
     /// Database URL in libpq or JDBC format: `postgresql://user:password@host:port/database`.
     ///
-    /// Defaults to PGHOST, PGPORT, PGUSER, PGDATABASE and PGSSLMODE, as in psql.
+    /// Defaults to PGHOST, PGPORT, PGUSER and PGDATABASE. As in psql, PGSSLMODE, PGSSLROOTCERT,
+    /// PGCHANNELBINDING and PGREQUIREAUTH also apply to a libpq URL that does not override them.
     #[arg(long, value_name = "URL", help_heading = "Database")]
     url: Option<String>,
     /// Database host, or Unix socket directory.

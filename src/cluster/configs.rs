@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::taken;
 use crate::config::Properties;
-use crate::kafka::{Content, Record};
+use crate::kafka::{Record, TopicContent};
 use crate::state::Target;
 
 const CONNECTOR: &str = "connector-";
@@ -283,8 +283,8 @@ fn aim_at(name: &str, target: Target) -> Record {
 /// Takes what a record says of the connector, task or logger whose name is left of its key.
 type Taker = fn(&mut Configs, &str, Option<Value>);
 
-impl Content for Configs {
-    fn take(&mut self, key: &str, value: Option<&[u8]>) {
+impl TopicContent for Configs {
+    fn apply(&mut self, key: &str, value: Option<&[u8]>) {
         let value = match value.map(serde_json::from_slice).transpose() {
             Ok(value) => value,
             Err(error) => {

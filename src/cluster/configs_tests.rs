@@ -4,7 +4,7 @@ use super::*;
 fn read(records: &[(&str, &str)]) -> Configs {
     let mut configs = Configs::default();
     for (key, value) in records {
-        configs.take(
+        configs.apply(
             key,
             Some(value.as_bytes()).filter(|value| !value.is_empty()),
         );
@@ -17,7 +17,7 @@ fn write(configs: &mut Configs, records: Vec<Record>) -> Vec<String> {
     let mut keys = Vec::new();
     for Record { key, value } in records {
         let value = value.map(|value| value.to_string());
-        configs.take(&key, value.as_ref().map(String::as_bytes));
+        configs.apply(&key, value.as_ref().map(String::as_bytes));
         keys.push(key);
     }
     keys

@@ -13,7 +13,7 @@ use crate::config::{Definition, Problem};
 use crate::credentials;
 use crate::error::Failure;
 use crate::fleet::{Assignment, Fleet, RunState};
-use crate::kafka::Seen;
+use crate::kafka::Materialized;
 use crate::observability::set_logger;
 
 const PROVIDER_RETRY: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ const PROVIDER_RETRY: Duration = Duration::from_secs(2);
 pub(super) struct ConnectorController {
     /// The worker's.
     definition: Arc<Definition>,
-    configs: watch::Receiver<Seen<Configs>>,
+    configs: watch::Receiver<Materialized<Configs>>,
     cluster: Cluster,
     fleet: Fleet,
 }
@@ -166,7 +166,7 @@ impl ConnectorController {
         Ok(Assignment {
             worker: Arc::new(config.worker),
             connector: connector.ok_or("the configuration defines no connector")?,
-            definition,
+            definition: config.definition,
         })
     }
 

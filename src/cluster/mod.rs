@@ -28,7 +28,7 @@ use crate::config::{Config, OffsetStorage, Properties};
 use crate::credentials::{CredentialSource, Credentials};
 use crate::error::{Class, Failure};
 use crate::fleet::Fleet;
-use crate::kafka::{Access, Admin, Mirror, Record, Storage};
+use crate::kafka::{Admin, CompactedTopic, Record, SharedCredentials, StorageKind};
 use controller::ConnectorController;
 use states::{say, say_topic};
 use status_publisher::StatusPublisher;
@@ -36,17 +36,17 @@ use status_publisher::StatusPublisher;
 /// Before the topics are tried again.
 const PAUSE: Duration = Duration::from_secs(1);
 
-const CONFIGS: Storage = Storage {
+const CONFIGS: StorageKind = StorageKind {
     what: "config topic",
     content: "connectors",
     stem: "config",
 };
-const STATES: Storage = Storage {
+const STATES: StorageKind = StorageKind {
     what: "status topic",
     content: "states",
     stem: "status",
 };
-const OFFSETS: Storage = Storage {
+const OFFSETS: StorageKind = StorageKind {
     what: "offsets topic",
     content: "offsets",
     stem: "offset",
@@ -61,8 +61,8 @@ pub struct Cluster(Arc<Shared>);
 
 /// See [`Cluster`].
 pub struct Shared {
-    configs: Mirror<Configs>,
-    states: Mirror<States>,
+    configs: CompactedTopic<Configs>,
+    states: CompactedTopic<States>,
     verdicts: Mutex<BTreeMap<String, Verdict>>,
     admin: Admin,
     /// `group.id`.
@@ -115,7 +115,7 @@ pub async fn run(
 }
 
 /// The worker's way to Kafka, as its files say it by now.
-fn access(config: &Config) -> Access {
+fn access(config: &Config) -> SharedCredentials {
     let initial = Credentials::of_worker(&config.worker);
     CredentialSource::new(config.definition.clone(), initial)
 }
@@ -145,7 +145,9 @@ impl Cluster {
         let topics = topics.ok_or_else(|| Failure::internal("no cluster is configured"))?;
         let admin = Admin::start(&worker.client, "walpost-cluster")?;
         CONFIGS.ensure(&admin, &topics.configs).await?;
-        let partitions = admin.find(&topics.configs.name, Duration::ZERO).await?;
+        let partitions = admin
+            .partition_count(&topics.configs.name, Duration::ZERO)
+            .await?;
         if partitions.is_some_and(|partitions| partitions != 1) {
             return Err(Failure::config(format!(
                 "{} {:?} has several partitions, so changes are unordered; set config.storage.topic to a \
@@ -159,8 +161,8 @@ impl Cluster {
         }
         let access = access(config);
         let (configs, states) = tokio::try_join!(
-            Mirror::open(&access, CONFIGS.what, &topics.configs.name),
-            Mirror::open(&access, STATES.what, &topics.states.name),
+            CompactedTopic::open(&access, CONFIGS.what, &topics.configs.name),
+            CompactedTopic::open(&access, STATES.what, &topics.states.name),
         )?;
         Ok(Self(Arc::new(Shared {
             configs,
@@ -275,7 +277,7 @@ impl Cluster {
     /// # Errors
     /// The brokers do not say it.
     pub async fn workers(&self) -> Result<Vec<String>, Failure> {
-        self.0.admin.members(&self.0.group, "connect").await
+        self.0.admin.group_members(&self.0.group, "connect").await
     }
 
     /// The records that Connect's leader adds for a connector that runs, where they are not there.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::kafka::{Content, Record};
+use crate::kafka::{Record, TopicContent};
 use crate::state::ConnectorState;
 
 const CONNECTOR: &str = "status-connector-";
@@ -107,8 +107,8 @@ impl States {
     }
 }
 
-impl Content for States {
-    fn take(&mut self, key: &str, value: Option<&[u8]>) {
+impl TopicContent for States {
+    fn apply(&mut self, key: &str, value: Option<&[u8]>) {
         let value = match value.map(serde_json::from_slice).transpose() {
             Ok(value) => value,
             Err(error) => {
@@ -195,7 +195,7 @@ mod tests {
                 r#"{"topic":{"name":"outbox.event.order","connector":"a-b","task":0,"discoverTimestamp":1}}"#,
             ),
         ] {
-            states.take(key, Some(value.as_bytes()));
+            states.apply(key, Some(value.as_bytes()));
         }
         let known = states.get("a-b").unwrap().clone();
         assert_eq!(
@@ -217,7 +217,7 @@ mod tests {
                     .get("generation")
                     .is_none_or(|generation| generation == 0)
             );
-            ours.take(&record.key, Some(value.to_string().as_bytes()));
+            ours.apply(&record.key, Some(value.to_string().as_bytes()));
         }
         assert_eq!(ours.get("a-b").unwrap().connector.as_ref(), connector);
         for record in [
@@ -225,7 +225,7 @@ mod tests {
             say("a-b", Some(0), None),
             say_topic("a-b", "outbox.event.order", None),
         ] {
-            ours.take(&record.key, None);
+            ours.apply(&record.key, None);
         }
         assert!(ours.get("a-b").is_none());
     }

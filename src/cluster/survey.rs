@@ -8,7 +8,7 @@ use super::{Configs, Entry, Target};
 use crate::admin::{self, Finding};
 use crate::config::{Config, Definition, Problem, Worker};
 use crate::error::Failure;
-use crate::kafka::{Admin, Mirror};
+use crate::kafka::{Admin, CompactedTopic};
 
 /// In whose name the report speaks of what concerns all connectors.
 const ALL: &str = "cluster";
@@ -66,17 +66,21 @@ pub async fn definition(config: &Config, name: &str) -> Result<Definition, Failu
 }
 
 /// The cluster's connectors; `None` where there is no topic for them yet.
-async fn read(config: &Config) -> Result<Option<Mirror<Configs>>, Failure> {
+async fn read(config: &Config) -> Result<Option<CompactedTopic<Configs>>, Failure> {
     let worker = &config.worker;
     let topics = worker.cluster.as_ref();
     let topics = topics.ok_or_else(|| Failure::internal("no cluster is configured"))?;
     let topic = &topics.configs.name;
     let admin = Admin::start(&worker.client, "walpost-cluster")?;
-    if admin.find(topic, Duration::ZERO).await?.is_none() {
+    if admin
+        .partition_count(topic, Duration::ZERO)
+        .await?
+        .is_none()
+    {
         return Ok(None);
     }
-    CONFIGS.keeps_newest(&admin, topic).await?;
-    Mirror::open(&access(config), CONFIGS.what, topic)
+    CONFIGS.check_compacted(&admin, topic).await?;
+    CompactedTopic::open(&access(config), CONFIGS.what, topic)
         .await
         .map(Some)
 }
@@ -86,7 +90,7 @@ async fn workers(worker: &Worker) -> Result<String, Failure> {
     let admin = Admin::start(&worker.client, "walpost-cluster")?;
     let (group, workers) = (
         &worker.group_id,
-        admin.members(&worker.group_id, "connect").await?,
+        admin.group_members(&worker.group_id, "connect").await?,
     );
     Ok(match workers.is_empty() {
         true => format!("no Connect worker is in group {group:?}"),

@@ -9,21 +9,31 @@ use super::problem::{Findings, Notice, Problem};
 use super::settings::Settings;
 use super::unknown::Unknown;
 use super::validated::{Connector, Worker};
-use super::{check, differences, pitfalls, precedence, reconcile, sink, source, worker};
+use super::{
+    check, differences, overrides, pitfalls, precedence, reconcile, sink, source, unenforceable,
+    worker,
+};
+
+/// Who wrote which settings.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Trust {
+    /// How many of the last worker layers come from the files of other connectors.
+    pub(super) borrowed_layers: usize,
+    /// The connectors come from the REST API, not from the operator's files.
+    pub(super) clustered: bool,
+}
 
 /// From resolved settings to worker and connectors. `layers` are the worker's, the weakest first.
 pub(super) fn assemble(
     layers: &[Settings],
     connectors: &[Settings],
+    trust: Trust,
     mut findings: Findings,
 ) -> Result<(Worker, Vec<Connector>, Vec<Notice>), Vec<Problem>> {
-    let mut worker_settings = Settings::new("worker");
-    for layer in layers {
-        layer
-            .iter()
-            .cloned()
-            .for_each(|setting| worker_settings.put(setting));
+    if !super::limits::admit(layers.iter().chain(connectors), &mut findings) {
+        return Err(findings.into_problems());
     }
+    let mut worker_settings = merge(layers);
     for layer in layers {
         // A variable that merely starts with CONNECT_ may belong to something else.
         let unknown = match layer.origin() {
@@ -47,6 +57,15 @@ pub(super) fn assemble(
             worker_settings.put(setting.clone());
         }
     }
+    let own = merge(&layers[..layers.len() - trust.borrowed_layers]);
+    overrides::enforce(
+        &own,
+        &worker_settings,
+        connectors,
+        trust.clustered,
+        &mut findings,
+    );
+    unenforceable::reject(&worker_settings, connectors, &mut findings);
     let worker = worker::read(&worker_settings, &mut findings);
     let connectors: Vec<Connector> = connectors
         .iter()
@@ -58,6 +77,14 @@ pub(super) fn assemble(
         return Err(findings.into_problems());
     }
     Ok((worker, connectors, findings.notices))
+}
+
+fn merge(layers: &[Settings]) -> Settings {
+    let mut merged = Settings::new("worker");
+    for setting in layers.iter().flat_map(Settings::iter) {
+        merged.put(setting.clone());
+    }
+    merged
 }
 
 /// Reads a connector whose properties were checked one by one.

@@ -4,14 +4,15 @@
 use super::connector::{is_reconciliation, is_sink};
 use super::problem::Findings;
 use super::properties::{
-    CONNECTOR, CONSUMER, DATABASE, FRAMEWORK, Family, KAFKA, LIBRDKAFKA, OWN, PREDICATE, Property,
-    RECONCILE, SINK, Status, TOPIC_GROUP, TRANSFORM, WORKER, nearest,
+    APICURIO_AVRO, CONFLUENT_AVRO, CONNECTOR, CONSUMER, DATABASE, FRAMEWORK, Family, KAFKA,
+    LIBRDKAFKA, OWN, PREDICATE, Property, RECONCILE, SINK, Status, TOPIC_GROUP, TRANSFORM, WORKER,
+    nearest,
 };
 use super::settings::{Setting, Settings};
 use super::transforms::Offered;
 use super::unknown::{self, Unknown};
 use super::written::CLIENT_PREFIXES;
-use super::{converters, transforms, value};
+use super::{converters, disclosure, transforms, value};
 
 /// What a reconciliation has in common with connectors and sinks.
 const OF_BOTH_ENDS: [&str; 9] = [
@@ -64,6 +65,24 @@ pub(super) fn worker(settings: &Settings, unknown: Unknown, findings: &mut Findi
         let scope = worker_scope(settings, &setting.name);
         judge(settings, setting, scope, unknown, findings);
     }
+}
+
+/// The entry of the property table for `name`, in a worker or connector file.
+pub(super) fn property(settings: &Settings, name: &str) -> Option<&'static Property> {
+    let in_scope = |scope| match scope {
+        Scope::Families(prefix, families) => {
+            let rest = &name[prefix.len()..];
+            families.iter().find_map(|family| family.find(rest))
+        }
+        Scope::Nothing | Scope::Undeclared(_) => None,
+    };
+    // A worker's converter class and its options may be in different layers.
+    let of_registry = || {
+        let (_, option) = name.split_once(".converter.")?;
+        let option = option.trim_start_matches("delegate.converter.type.");
+        CONFLUENT_AVRO.find(option).or(APICURIO_AVRO.find(option))
+    };
+    in_scope(connector_scope(settings, name)).or_else(of_registry)
 }
 
 /// Where a name of a connector's file belongs.
@@ -247,7 +266,8 @@ fn judge_value(setting: &Setting, property: &Property, origin: &str, findings: &
         }
         return;
     }
-    if let Err(expected) = property.kind.check(&setting.value) {
+    let checked = property.kind.check(&setting.value);
+    if let Err(expected) = disclosure::check_not_pem(property, &setting.value).and(checked) {
         findings.problem(origin, name, format!("{shown} is not valid: {expected}"));
         return;
     }

@@ -8,7 +8,7 @@ use super::secret::Secret;
 use super::settings::{Setting, Settings, View};
 use super::validated::{Database, Host, SessionTarget, SslMode, Tls};
 use super::value;
-use super::{driver, hosts};
+use super::{driver, hosts, restrictions};
 
 const URL: &str = "connection.url";
 const PORT: u16 = 5432;
@@ -25,6 +25,8 @@ const ANSWER: Duration = Duration::from_secs(600);
 /// Parameters of a URL's query that decide how its database is reached. Others tune a driver.
 #[derive(Debug, Default)]
 struct Url {
+    /// Written for pgjdbc, not for libpq.
+    jdbc: bool,
     hosts: Vec<Host>,
     dbname: Option<String>,
     query: Vec<(String, String)>,
@@ -62,10 +64,16 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Database {
     let user = user.unwrap_or_default();
     let seconds = |names: &[&str]| Some(Duration::from_secs(url.get(names)?.parse().ok()?));
     let connect_timeout = seconds(&["connect_timeout", "connectTimeout", "loginTimeout"]);
+    let tls = tls(&url, view, findings);
+    let required = restrictions::read(&tls, &|name| url.get(&[name]).map(str::to_owned))
+        .unwrap_or_else(|(name, text)| {
+            view.problem(URL, format!("is not valid: {name} {text}"), findings);
+            Default::default()
+        });
     Database {
         target: target(&url, view, findings),
         iam: driver::iam(false, &|name| url.get(&[name]).map(str::to_owned)),
-        tls: tls(&url, view, findings),
+        tls,
         dbname: url.dbname.clone().unwrap_or_else(|| user.clone()),
         hosts: url.hosts.clone(),
         user,
@@ -80,16 +88,26 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Database {
             .filter(|limit| !limit.is_zero())
             .unwrap_or(CONNECT),
     }
+    .requiring(&required)
 }
 
 /// The statements that apply `options` and `currentSchema`.
 fn settings(url: &Url, view: &View<'_>, findings: &mut Findings) -> Vec<String> {
-    let mut settings = options(url.get(&["options"]).unwrap_or_default()).unwrap_or_else(|| {
-        view.notice(
-            URL,
-            "options has no effect: only -c name=value and --name=value are supported",
-            findings,
-        );
+    let text = url.get(&["options"]).unwrap_or_default();
+    let mut settings = options(text).unwrap_or_else(|| {
+        const SUPPORTED: &str = "only -c name=value and --name=value are supported";
+        // A setting among them may restrict the session, as role does.
+        match text
+            .split([' ', '+'])
+            .any(|word| word.starts_with("-c") || word.starts_with("--"))
+        {
+            true => view.problem(
+                URL,
+                format!("is not valid: in options, {SUPPORTED}"),
+                findings,
+            ),
+            false => view.notice(URL, format!("options has no effect: {SUPPORTED}"), findings),
+        }
         Vec::new()
     });
     settings.extend(
@@ -144,6 +162,9 @@ pub fn database_at(url: &str, user: &str) -> Result<Database, String> {
     let mut findings = Findings::default();
     let database = read(&settings.view("", &SINK), &mut findings);
     match findings.problems.into_iter().next() {
+        None if database.requirements().tls_version.is_some() => {
+            Err("restricts the TLS version, for which a source has no property".to_owned())
+        }
         None => Ok(Database {
             by_url: false,
             ..database
@@ -153,6 +174,38 @@ pub fn database_at(url: &str, user: &str) -> Result<Database, String> {
 }
 
 fn parse(text: &str) -> Result<Url, String> {
+    let mut url = split(text)?;
+    url.query.retain(|(name, value)| {
+        !value.is_empty() || !["host", "port", "dbname"].contains(&&**name)
+    });
+    // Errors quote the user and the database.
+    let values = url
+        .query
+        .iter()
+        .filter(|(name, _)| !name.ends_with("password") && name != "options");
+    let mut values = values.map(|(_, value)| value).chain(&url.dbname);
+    if values.any(|value| value.to_ascii_lowercase().contains("password=")) {
+        return Err("parameters start with ? and are separated by &".to_owned());
+    }
+    let port = url.get(&["port"]).map(value::port).transpose()?;
+    let [host, dbname] = ["host", "dbname"].map(|name| url.get(&[name]).map(str::to_owned));
+    if url.hosts.is_empty() {
+        let name = host.as_deref().unwrap_or("localhost");
+        url.hosts = vec![Host::new(name, port.unwrap_or(PORT))];
+    }
+    url.dbname = url.dbname.or_else(|| dbname.clone());
+    // The drivers would prefer the parameter.
+    let is_contradicted =
+        |it: &Host| *it != Host::new(host.as_deref().unwrap_or(&it.name), port.unwrap_or(it.port));
+    if url.hosts.iter().any(is_contradicted) || (dbname.is_some() && dbname != url.dbname) {
+        return Err(
+            "a host, port or dbname parameter differs from the part before the ?".to_owned(),
+        );
+    }
+    Ok(url)
+}
+
+fn split(text: &str) -> Result<Url, String> {
     let (jdbc, rest) = match text
         .strip_prefix("jdbc:postgresql:")
         .or(text.strip_prefix("jdbc:aws-wrapper:postgresql:"))
@@ -165,7 +218,10 @@ fn parse(text: &str) -> Result<Url, String> {
         }
     };
     let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let mut url = Url::default();
+    let mut url = Url {
+        jdbc,
+        ..Url::default()
+    };
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         url.query.push((decoded(name)?, decoded(value)?));
@@ -176,7 +232,6 @@ fn parse(text: &str) -> Result<Url, String> {
         if !jdbc || dbname.contains(['/', ':']) {
             return Err(EXPECTED.to_owned());
         }
-        url.hosts = vec![Host::new("localhost", PORT)];
         url.dbname = Some(decoded(dbname)?).filter(|name| !name.is_empty());
         return Ok(url);
     };
@@ -199,11 +254,6 @@ fn parse(text: &str) -> Result<Url, String> {
         url.hosts
             .push(Host::new(decoded(name)?, port.unwrap_or(PORT)));
     }
-    if url.hosts.is_empty() {
-        let port = url.get(&["port"]).map(value::port).transpose()?;
-        let name = url.get(&["host"]).unwrap_or("localhost").to_owned();
-        url.hosts = vec![Host::new(name, port.unwrap_or(PORT))];
-    }
     Ok(url)
 }
 
@@ -219,25 +269,42 @@ fn decoded(text: &str) -> Result<String, String> {
 
 fn tls(url: &Url, view: &View<'_>, findings: &mut Findings) -> Tls {
     let get = |name: &str| url.get(&[name]).map(str::to_owned);
-    let asked = url
-        .get(&["ssl"])
-        .is_some_and(|word| word.is_empty() || word == "true");
-    // As in JDBC's driver, where `ssl=true` alone checks everything.
-    let word = url.get(&["sslmode"]).unwrap_or(if asked {
-        driver::with_factory(SslMode::VerifyFull, &get).word()
-    } else {
-        "prefer"
-    });
-    let mode = SslMode::of_word(word).unwrap_or_else(|| {
-        let words = "disable, allow, prefer, require, verify-ca, verify-full";
-        view.problem(
-            URL,
-            format!("is not valid: sslmode is one of {words}"),
-            findings,
-        );
-        SslMode::VerifyFull
-    });
-    let tls = driver::tls(mode, &get);
+    let mut invalid = |text: &str| view.problem(URL, format!("is not valid: {text}"), findings);
+    let ssl = match get("ssl").map(|word| word.to_ascii_lowercase()).as_deref() {
+        None | Some("false") => false,
+        Some("" | "true") => true,
+        Some(_) => {
+            invalid("ssl is true or false");
+            true
+        }
+    };
+    let factory = get("sslfactory").unwrap_or_default();
+    let builtin = [
+        "LibPQFactory",
+        "jdbc4.LibPQFactory",
+        "DefaultJavaSSLFactory",
+        "NonValidatingFactory",
+    ];
+    let class = factory.strip_prefix("org.postgresql.ssl.");
+    if !factory.is_empty() && !class.is_some_and(|class| builtin.contains(&class)) {
+        invalid("sslfactory names a Java class that cannot be used; use sslmode and sslrootcert");
+    }
+    let mode = match get("sslmode").map(|word| SslMode::of_word(&word)) {
+        None => driver::with_factory(driver::default_mode(ssl, &get), &get),
+        // A factory never lowers an explicit mode.
+        Some(Some(mode @ (SslMode::VerifyCa | SslMode::VerifyFull))) => mode,
+        Some(Some(mode)) => driver::with_factory(mode, &get),
+        Some(None) => {
+            invalid("sslmode is one of disable, allow, prefer, require, verify-ca, verify-full");
+            SslMode::VerifyFull
+        }
+    };
+    let mut tls = driver::tls(mode, &get);
+    // Unlike pgjdbc, libpq verifies the server as soon as it has CA certificates.
+    if !url.jdbc && mode == SslMode::Require && tls.root_cert.as_ref().is_some_and(|it| it.exists())
+    {
+        tls.mode = SslMode::VerifyCa;
+    }
     if tls.cert.is_some() != tls.key.is_some() {
         view.problem(URL, "needs sslcert and sslkey together", findings);
     }
@@ -265,9 +332,7 @@ fn note_unknown(url: &Url, view: &View<'_>, findings: &mut Findings) {
         "password",
         "host",
         "port",
-        "ssl",
-        "sslmode",
-        "sslrootcert",
+        "dbname",
         "sslcert",
         "sslkey",
         "currentSchema",
@@ -276,8 +341,6 @@ fn note_unknown(url: &Url, view: &View<'_>, findings: &mut Findings) {
         "connectTimeout",
         "loginTimeout",
         "socketTimeout",
-        "target_session_attrs",
-        "targetServerType",
         "sslpassword",
         "wrapperPlugins",
         "iamRegion",
@@ -285,21 +348,28 @@ fn note_unknown(url: &Url, view: &View<'_>, findings: &mut Findings) {
         "iamDefaultPort",
         "awsProfile",
     ];
-    let uses_factory = url.get(&["ssl"]).is_some() && url.get(&["sslmode"]).is_none();
-    for (name, _) in &url.query {
-        // A name that nobody knows may be a slip inside a password.
-        let harmless = name.len() < 40 && name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
-        if !(KNOWN.contains(&&**name) || (name == "sslfactory" && uses_factory)) {
-            let name = if harmless {
-                name
-            } else {
-                "a parameter of its query"
-            };
-            view.notice(
+    let mut follows_password = false;
+    for (name, value) in &url.query {
+        follows_password |= name.to_ascii_lowercase().ends_with("password");
+        if KNOWN.contains(&&**name) || restrictions::ENFORCED.contains(&&**name) {
+            continue;
+        }
+        let objection = restrictions::of_ignored(name, value);
+        // A name that nobody knows may be the rest of a password that contains an ampersand.
+        let is_word = name.len() < 40 && name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
+        let harmless = is_word && (objection.is_some() || !follows_password);
+        let shown = if harmless {
+            name
+        } else {
+            "a parameter of its query"
+        };
+        match objection {
+            Some(text) => view.problem(URL, format!("is not valid: {shown} {text}"), findings),
+            None => view.notice(
                 URL,
-                format!("{name} has no effect: there is no JDBC driver"),
+                format!("{shown} has no effect: there is no JDBC driver"),
                 findings,
-            );
+            ),
         }
     }
 }

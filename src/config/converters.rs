@@ -110,6 +110,10 @@ fn build(
     }
 }
 
+pub(super) fn has_delegate(class: &str) -> bool {
+    matches!(of_class(class), Ok(Converter::BinaryData(_)))
+}
+
 /// The converter of this class with its options still at their defaults, or why there is none.
 pub(super) fn of_class(class: &str) -> Result<Converter, String> {
     let class = class.trim();

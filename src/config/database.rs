@@ -7,7 +7,7 @@ use super::properties::DATABASE;
 use super::secret::Secret;
 use super::settings::Settings;
 use super::validated::{Database, SessionTarget, SslMode};
-use super::{driver, hosts, value};
+use super::{driver, hosts, restrictions, value};
 
 /// Reads `database.*`.
 pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
@@ -23,16 +23,22 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
     };
     let word = |name: &str| get(name).unwrap_or_default().trim().to_ascii_lowercase();
     let seconds = |name: &str| Some(Duration::from_secs(get(name)?.trim().parse().ok()?));
-    let mode = SslMode::of_word(&word("sslmode")).unwrap_or(match &*word("ssl") {
-        "true" => SslMode::VerifyFull,
-        _ => SslMode::Prefer,
-    });
+    let mode = SslMode::of_word(&word("sslmode"))
+        .unwrap_or_else(|| driver::default_mode(word("ssl") == "true", &get));
     let tls = driver::tls(driver::with_factory(mode, &get), &get);
     match (&tls.cert, &tls.key) {
         (Some(_), None) => view.problem("database.sslcert", "requires database.sslkey", findings),
         (None, Some(_)) => view.problem("database.sslkey", "requires database.sslcert", findings),
         _ => {}
     }
+    let required = restrictions::read(&tls, &get).unwrap_or_else(|(name, text)| {
+        let prefix = match settings.get(&format!("driver.{name}")) {
+            Some(_) => "driver",
+            None => "database",
+        };
+        findings.problem(settings.origin(), &format!("{prefix}.{name}"), text);
+        Default::default()
+    });
     let server_type = server_type(&word("targetServerType"))
         .filter(|_| settings.get("database.target.session.attrs").is_none());
     let hosts = hosts::read(settings, findings);
@@ -60,6 +66,7 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
             .unwrap_or(view.millis("connection.validation.timeout.ms")),
         by_url: false,
     }
+    .requiring(&required)
 }
 
 fn server_type(word: &str) -> Option<SessionTarget> {

@@ -6,18 +6,20 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::assemble::assemble;
+use super::assemble::{Trust, assemble};
 use super::check::belongs_to_worker;
 use super::connector::is_sink;
+use super::disclosure::Secrets;
 use super::environment::{self, ENVIRONMENT};
 use super::files::Pairs;
-use super::placeholder::Placeholders;
+use super::placeholder::{Placeholders, Resolved};
 use super::problem::{Findings, Notice, Problem};
+use super::recovery::RecoveryOptions;
 use super::remote::{Reference, RemoteValues};
 use super::secret::Secret;
 use super::settings::{Setting, Settings};
-use super::validated::{Connector, Worker};
-use super::written::{Properties, is_secret};
+use super::validated::{Connector, SourceConnector, Worker};
+use super::written::{MASK, Properties, has_private_key, hides, is_secret};
 use super::{files, legacy, precedence};
 
 /// Everything one process runs: the worker's settings and one or more connectors.
@@ -84,6 +86,8 @@ pub struct Definition {
     environment: Vec<(String, String)>,
     /// The worker's properties, the weakest first.
     worker: Vec<Written>,
+    /// How many of the last of them come from the files of other connectors.
+    borrowed_layers: usize,
     connectors: Vec<Written>,
     /// Origins of the connectors that are named after their file.
     unnamed: Vec<String>,
@@ -91,6 +95,8 @@ pub struct Definition {
     /// worker.
     clustered: bool,
     remote: RemoteValues,
+    /// By origin. Only the definition of a resolved [`Config`] has them.
+    recovery: BTreeMap<String, RecoveryOptions>,
 }
 
 /// How to reach the database of a source.
@@ -136,10 +142,12 @@ impl Definition {
         let definition = Self {
             environment: request.environment.clone(),
             worker,
+            borrowed_layers: 0,
             connectors,
             unnamed,
             clustered,
             remote: RemoteValues::default(),
+            recovery: BTreeMap::new(),
         };
         match findings.problems.is_empty() {
             true => Ok(definition),
@@ -157,6 +165,7 @@ impl Definition {
             .iter()
             .cloned()
             .partition::<Vec<Written>, _>(|(origin, _)| origin == connector.origin());
+        let borrowed_layers = self.borrowed_layers + others.len();
         let of_worker = others.into_iter().map(|(origin, mut pairs)| {
             pairs.retain(|(name, _)| belongs_to_worker(name));
             (origin, pairs)
@@ -164,11 +173,20 @@ impl Definition {
         Self {
             environment: self.environment.clone(),
             worker: self.worker.iter().cloned().chain(of_worker).collect(),
+            borrowed_layers,
             connectors: own,
             unnamed: self.unnamed.clone(),
             clustered: self.clustered,
             remote: self.remote.detached(),
+            recovery: self.recovery.clone(),
         }
+    }
+
+    pub(crate) fn recovery_options(&self, source: &SourceConnector) -> RecoveryOptions {
+        self.recovery
+            .get(&source.origin)
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// A connector of the Connect cluster whose worker this is, by its name and properties.
@@ -211,6 +229,14 @@ impl Definition {
         self.resolve_with(Findings::default())
     }
 
+    /// The value of a worker property, from a connector file too unless in cluster mode.
+    pub(super) fn worker_value(&self, name: &str) -> Option<String> {
+        let files = self.connectors.iter().filter(|_| !self.clustered);
+        let mut pairs = self.worker.iter().chain(files).flat_map(|(_, pairs)| pairs);
+        let (_, written) = pairs.rfind(|(property, _)| property == name)?;
+        Some(self.placeholders()[0].resolve(written, false).text)
+    }
+
     /// The placeholders of remote providers, sorted.
     pub(crate) fn remote_references(&self) -> Vec<Reference> {
         let mut references = self.map_placeholders(Placeholders::references).concat();
@@ -225,8 +251,8 @@ impl Definition {
     /// What the placeholders resolve to, or why they do not: a cheap way to detect a change.
     pub(crate) fn placeholder_values(&self) -> Vec<Secret> {
         self.map_placeholders(|placeholders, text| {
-            let mut problems = Vec::new();
-            Secret::new(placeholders.resolve(text, &mut problems) + &problems.concat())
+            let resolved = placeholders.resolve(text, false);
+            Secret::new(resolved.text + &resolved.problems.concat())
         })
     }
 
@@ -251,28 +277,36 @@ impl Definition {
 
     /// The providers of the worker and those of the connectors.
     fn placeholders(&self) -> [Placeholders; 2] {
-        let all = |written: &[Written]| {
+        let all = |written: &[Written]| -> Pairs {
             written
                 .iter()
                 .flat_map(|(_, pairs)| pairs.clone())
                 .collect()
         };
-        let mut declared: Pairs = all(&self.worker);
-        let (for_worker, for_connectors);
-        if self.clustered {
-            for_worker = Placeholders::new(&self.environment, &declared);
-            for_connectors = Placeholders::declared(&self.environment, &declared);
-        } else {
-            declared.extend::<Pairs>(all(&self.connectors));
-            for_worker = Placeholders::new(&self.environment, &declared);
-            for_connectors = for_worker.clone();
+        let (own, borrowed) = self
+            .worker
+            .split_at(self.worker.len() - self.borrowed_layers);
+        let (own, mut of_connectors) = (all(own), all(borrowed));
+        if !self.clustered {
+            of_connectors.extend(all(&self.connectors));
         }
+        let for_worker = Placeholders::new(&self.environment, &own, &of_connectors);
+        let for_connectors = match self.clustered {
+            true => Placeholders::declared(&self.environment, &own),
+            false => for_worker.clone(),
+        };
         [for_worker, for_connectors].map(|placeholders| placeholders.with_remote(&self.remote))
     }
 
     /// [`Definition::resolve`] with what was found before.
     pub(super) fn resolve_with(&self, mut findings: Findings) -> Result<Loaded, Vec<Problem>> {
         let [for_worker, for_connectors] = self.placeholders();
+        for property in for_worker.unenforced_limits() {
+            let text = "cannot be enforced: check the provider's name and class; allowed.paths \
+                        restricts only providers of files and directories, and allowlist.pattern only \
+                        those of variables";
+            findings.problem("worker", property, text);
+        }
         let mut resolved = |written: &[Written], placeholders: &Placeholders| -> Vec<Settings> {
             let files = written.iter();
             files
@@ -294,7 +328,25 @@ impl Definition {
             }
             require(settings, &DATABASE, &mut findings);
         }
-        let (worker, mut connectors, notices) = assemble(&worker, &connectors, findings)?;
+        if !super::limits::admit(worker.iter().chain(&connectors), &mut findings) {
+            return Err(findings.into_problems());
+        }
+        let secrets = Secrets::of(&worker, &connectors);
+        let recovery = (connectors.iter())
+            .map(|settings| {
+                (
+                    settings.origin().to_owned(),
+                    RecoveryOptions::read(settings),
+                )
+            })
+            .collect();
+        let trust = Trust {
+            borrowed_layers: self.borrowed_layers,
+            clustered: self.clustered,
+        };
+        let (worker, mut connectors, mut notices) = assemble(&worker, &connectors, trust, findings)
+            .map_err(|problems| secrets.redact_problems(problems))?;
+        secrets.register(&mut notices);
         connectors
             .iter_mut()
             .for_each(|connector| self.note_provenance(connector));
@@ -302,7 +354,10 @@ impl Definition {
             config: Config {
                 worker,
                 connectors,
-                definition: self.clone(),
+                definition: Self {
+                    recovery,
+                    ..self.clone()
+                },
             },
             notices,
         })
@@ -379,8 +434,14 @@ fn settings(
 ) -> Settings {
     let mut settings = Settings::new(origin);
     for (name, written) in pairs {
-        let mut problems = Vec::new();
-        let value = placeholders.resolve(written, &mut problems);
+        let Resolved {
+            text: value,
+            values: mut resolved,
+            problems,
+        } = placeholders.resolve(written, written.contains("${") && hides(name, written));
+        if has_private_key(written) {
+            resolved.push((MASK.to_owned(), written.clone()));
+        }
         // Strimzi reads the rack from a file that exists only with rack awareness.
         if name.ends_with("client.rack")
             && let Some(text) = problems.first()
@@ -406,6 +467,7 @@ fn settings(
             name: name.clone(),
             value,
             written: written.clone(),
+            resolved,
             origin: origin.to_owned(),
         });
     }

@@ -66,13 +66,6 @@ pub(super) fn tell(settings: &Settings, worker: &Settings, findings: &mut Findin
              create it beforehand to choose its tables",
         );
     }
-    if settings.get("transforms").is_none() {
-        findings.notice(
-            settings.origin(),
-            "transforms",
-            "the Event Router applies with its defaults; Debezium would publish raw change events",
-        );
-    }
 }
 
 /// Whether neither the connector nor the worker sets `name`.

@@ -13,12 +13,27 @@ pub(super) fn tls(mode: SslMode, get: Lookup<'_>) -> Tls {
     // For pgjdbc a key with such an extension is a store that holds the certificate too.
     let store =
         path("sslkey").filter(|key| key.extension().is_some_and(|it| it == "p12" || it == "pfx"));
+    let uses_java_roots =
+        get("sslfactory").is_some_and(|it| it.trim().ends_with("DefaultJavaSSLFactory"));
+    // Both drivers prefer this file to the system's CA certificates.
+    let default_roots = || {
+        let file = std::env::home_dir()?.join(".postgresql/root.crt");
+        (!uses_java_roots && file.is_file()).then_some(file)
+    };
     Tls {
         mode,
-        root_cert: path("sslrootcert"),
+        root_cert: path("sslrootcert").or_else(default_roots),
         cert: path("sslcert").or(store),
         key: path("sslkey"),
         key_password: get("sslpassword").map(Secret::new),
+    }
+}
+
+/// The mode if `sslmode` is not set.
+pub(super) fn default_mode(ssl: bool, get: Lookup<'_>) -> SslMode {
+    match ssl || get("sslrootcert").is_some_and(|path| path == "system") {
+        true => SslMode::VerifyFull,
+        false => SslMode::Prefer,
     }
 }
 

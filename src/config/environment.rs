@@ -1,6 +1,7 @@
 //! Worker properties from the environment, as the images of Connect and Debezium spell them.
 
 use super::files::Pairs;
+use super::overrides::{ALLOWED_FILES, ALLOWED_URLS};
 
 /// Name of the environment in messages.
 pub(super) const ENVIRONMENT: &str = "environment";
@@ -31,6 +32,15 @@ pub(super) fn worker_pairs(environment: &[(String, String)]) -> Pairs {
             && !value.starts_with("tcp://")
         {
             put((*name).to_owned(), value);
+        }
+    }
+    // Kafka reads these restrictions from Java's system properties.
+    let options = environment.iter().filter(|(name, _)| name == "KAFKA_OPTS");
+    for option in options.flat_map(|(_, options)| options.split_whitespace()) {
+        if let Some((name, value)) = option.strip_prefix("-D").and_then(|it| it.split_once('='))
+            && [ALLOWED_URLS, ALLOWED_FILES].contains(&name)
+        {
+            put(name.to_owned(), value);
         }
     }
     for (variable, value) in environment {

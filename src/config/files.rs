@@ -10,7 +10,7 @@ mod tree;
 
 use std::path::Path;
 
-pub(super) use text::{Pairs, properties};
+pub(super) use text::{Pairs, limit, properties};
 
 use super::connector::is_connector_property;
 use super::problem::Findings;
@@ -126,7 +126,11 @@ fn select(
     for entry in entries {
         let properties = Properties(entry.pairs.iter().cloned().collect());
         let origin = match several {
-            true => format!("{origin}[{}]", properties.name().escape_debug()),
+            // Every setting and message has a copy.
+            true => {
+                let name: String = properties.name().chars().take(255).collect();
+                format!("{origin}[{}]", name.escape_debug())
+            }
             false => origin.to_owned(),
         };
         match entry.halted_by {

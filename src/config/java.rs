@@ -9,6 +9,8 @@ use std::fmt;
 
 use fancy_regex::{Expr, Regex};
 
+use super::regex_size::{self, MAX_MIB};
+
 /// Why an expression was refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegexError(String);
@@ -46,14 +48,34 @@ pub(super) fn whole_ignoring_case(text: &str) -> Result<Regex, RegexError> {
 /// # Errors
 /// As [`whole`].
 pub(super) fn anywhere(text: &str) -> Result<Regex, RegexError> {
-    build(&translate(text)?)
+    build(&checked(text)?.0)
+}
+
+/// The estimated memory of `text` when compiled, in bytes.
+///
+/// # Errors
+/// As [`whole`].
+pub(super) fn size(text: &str) -> Result<usize, RegexError> {
+    Ok(checked(text)?.1)
 }
 
 fn compile(text: &str, flags: &str) -> Result<Regex, RegexError> {
-    let translated = translate(text)?;
     // On its own first: `a)(b` would become valid inside the group that anchors it.
-    Expr::parse_tree(&translated).map_err(|error| RegexError(error.to_string()))?;
+    let (translated, _) = checked(text)?;
     build(&format!("{flags}\\A(?:{translated})\\z"))
+}
+
+/// The translation of an expression that is safe to compile, and its estimated size.
+fn checked(text: &str) -> Result<(String, usize), RegexError> {
+    let translated = translate(text)?;
+    let tree = Expr::parse_tree(&translated).map_err(|error| RegexError(error.to_string()))?;
+    match regex_size::estimate(&tree.expr) {
+        None => refuse("Java's expressions cannot call a group"),
+        Some(size) if size > MAX_MIB << 20 => refuse(format!(
+            "it is too large when compiled: the limit is {MAX_MIB} MiB"
+        )),
+        Some(size) => Ok((translated, size)),
+    }
 }
 
 fn build(translated: &str) -> Result<Regex, RegexError> {
@@ -62,6 +84,11 @@ fn build(translated: &str) -> Result<Regex, RegexError> {
 
 /// Rewrites a Java expression into the engine's dialect.
 pub(super) fn translate(text: &str) -> Result<String, RegexError> {
+    // Compiling takes a thousand times the memory of the text.
+    const MAX_BYTES: usize = 64 << 10;
+    if text.len() > MAX_BYTES {
+        return refuse(format!("it is too long: the limit is {MAX_BYTES} bytes"));
+    }
     let mut translator = Translator {
         rest: text.chars().collect::<Vec<_>>().into_iter().peekable(),
         out: String::with_capacity(text.len() + 16),

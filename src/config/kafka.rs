@@ -8,7 +8,7 @@ use super::properties::{CONSUMER, KAFKA, Kind, LIBRDKAFKA, OWN, Property, Status
 use super::settings::{Setting, Settings};
 use super::validated::KafkaProperties;
 use super::value;
-use crate::keystore::Stores;
+use crate::keystore::{KEY_SOURCES, Stores, TRUST_SOURCES};
 
 /// What counts as security when deciding whether a producer has settings of its own.
 fn is_security(name: &str) -> bool {
@@ -52,6 +52,11 @@ fn property(name: &str) -> Option<&'static Property> {
         .find_map(|family| family.find(name))
 }
 
+/// Whether the worker property `name` changes a Kafka client.
+pub(super) fn is_client_setting(name: &str) -> bool {
+    name.starts_with("producer.") || name.starts_with("consumer.") || is_used(property(name))
+}
+
 /// Whether a client property is to be handed on.
 fn is_used(property: Option<&Property>) -> bool {
     property.is_some_and(|property| property.status == Status::Works)
@@ -81,6 +86,7 @@ pub(super) fn client(worker: &Settings, findings: &mut Findings) -> KafkaPropert
         })
         .map(|setting| (setting.name.as_str(), setting))
         .collect();
+    prefer_inline_stores(&mut found, findings);
     check_stores(&found, findings);
     require_credentials(&found, findings);
     // Durability settings make no sense for these clients; Connect warns and ignores them too.
@@ -151,13 +157,13 @@ fn of_connector<'a>(
         Client::Producer => ("producer.", "producer.override."),
         Client::Consumer => ("consumer.", "consumer.override."),
     };
-    obey_override_policy(overriding, connector, worker, findings);
-    let found: BTreeMap<&str, &Setting> = worker
+    let mut found: BTreeMap<&str, &Setting> = worker
         .below(own)
         .filter(|(_, setting)| !setting.name.starts_with(overriding))
         .chain(connector.below(overriding))
         .filter(|(name, _)| is_used(kind.property(name)))
         .collect();
+    prefer_inline_stores(&mut found, findings);
     check_stores(&found, findings);
     require_credentials(&found, findings);
     let mut properties = owned(&found, |name| kind.property(name));
@@ -199,33 +205,6 @@ fn of_connector<'a>(
             .or_insert_with(|| brokers.to_owned());
     }
     (properties, found)
-}
-
-fn obey_override_policy(
-    overriding: &str,
-    connector: &Settings,
-    worker: &Settings,
-    findings: &mut Findings,
-) {
-    const PRINCIPAL: [&str; 3] = ["sasl.jaas.config", "sasl.mechanism", "security.protocol"];
-    let policy = worker
-        .get("connector.client.config.override.policy")
-        .unwrap_or("All")
-        .trim();
-    for (name, setting) in connector.below(overriding) {
-        let allowed = match policy {
-            "None" => false,
-            "Principal" => PRINCIPAL.contains(&name),
-            _ => true,
-        };
-        if !allowed {
-            findings.problem(
-                connector.origin(),
-                &setting.name,
-                format!("connector.client.config.override.policy={policy} does not allow it"),
-            );
-        }
-    }
 }
 
 fn refuse_reordering(
@@ -328,6 +307,26 @@ fn check_login_handler(found: &BTreeMap<&str, &Setting>, findings: &mut Findings
             SUPPORTED.join(", ")
         );
         findings.problem(&setting.origin, &setting.name, text);
+    }
+}
+
+/// PEM text takes precedence over a store file beside it, as in earlier releases. Two sources from different
+/// files or prefixes stay, and `kafka` rejects them: one would replace another author's store.
+fn prefer_inline_stores(found: &mut BTreeMap<&str, &Setting>, findings: &mut Findings) {
+    for sources in [TRUST_SOURCES, KEY_SOURCES] {
+        let names = sources.map(|name| format!("ssl.{name}"));
+        let [file, inline] = names.each_ref().map(|name| {
+            let setting = found.get(name.as_str()).copied();
+            setting.filter(|it| !it.value.trim().is_empty())
+        });
+        if let (Some(file), Some(inline)) = (file, inline)
+            && file.origin == inline.origin
+            && file.name.strip_suffix(&names[0]) == inline.name.strip_suffix(&names[1])
+        {
+            let text = format!("ignored: {} is set too, and applies", inline.name);
+            findings.warn(&file.origin, &file.name, text);
+            found.remove(names[0].as_str());
+        }
     }
 }
 

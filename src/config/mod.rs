@@ -12,24 +12,33 @@ mod database;
 mod date_pattern;
 mod definition;
 mod differences;
+mod disclosure;
 mod driver;
 mod environment;
 mod errors;
 mod exactly_once;
 mod files;
 mod hosts;
+pub(crate) mod jaas;
 mod java;
 mod kafka;
 mod legacy;
+mod limits;
+mod overrides;
 mod pitfalls;
 mod placeholder;
 mod plugins;
 mod precedence;
 mod problem;
 pub mod properties;
+mod provider_limits;
+mod providers;
 mod reconcile;
+mod recovery;
+mod regex_size;
 pub(crate) mod remote;
 mod rest;
+mod restrictions;
 mod rewriter;
 mod secret;
 mod settings;
@@ -38,6 +47,7 @@ mod source;
 mod statement;
 mod topics;
 mod transforms;
+mod unenforceable;
 mod unknown;
 mod unused;
 mod validated;
@@ -56,7 +66,10 @@ pub(crate) use definition::load_with;
 pub use definition::{Config, Definition, LoadRequest, Loaded, load};
 pub use java::RegexError;
 pub use plugins::{Plugin, plugins};
+pub(crate) use problem::printable;
 pub use problem::{Notice, Problem};
+pub(crate) use recovery::RecoveryOptions;
+pub(crate) use rest::Endpoints;
 pub use rest::users;
 pub use rewriter::TopicRewriter;
 pub use secret::Secret;
@@ -65,6 +78,7 @@ pub use validated::*;
 pub use validation::{Field, Validation};
 pub use written::Properties;
 
+use assemble::Trust;
 use problem::Findings;
 use settings::{Setting, Settings};
 
@@ -97,7 +111,12 @@ pub fn source_from_pairs(
         false,
         &mut Findings::default(),
     );
-    let (_, mut connectors, _) = assemble::assemble(&[worker], &[connector], Findings::default())?;
+    let (_, mut connectors, _) = assemble::assemble(
+        &[worker],
+        &[connector],
+        Trust::default(),
+        Findings::default(),
+    )?;
     // One set of properties went in, so one connector comes out.
     match connectors.remove(0) {
         Connector::Source(source) => Ok(Arc::unwrap_or_clone(source)),

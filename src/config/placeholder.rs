@@ -4,120 +4,97 @@
 //! is a problem, because a password called `${file:…}` helps nobody. Resolved values never enter a
 //! message.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::path::{Component, Path, PathBuf};
-
-use fancy_regex::Regex;
+use std::path::{Component, Path};
 
 use super::files::Pairs;
-use super::remote::{Reference, RemoteValues, Service};
-use super::{files, java, value};
+use super::provider_limits::{self, Limit};
+use super::providers::{BUILT_IN, Lookup, Provider, built_in, declare, restrict};
+use super::remote::{Reference, RemoteValues};
+use super::{files, value};
 
-/// Where a provider looks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lookup {
-    Env,
-    File,
-    Dir,
-    Remote(Service),
-    Unknown,
-}
+const UNKNOWN_IN_SECRET: &str = "a placeholder cannot be resolved: unknown provider; set \
+    config.providers.<name>.class and list it in config.providers, or, if ${ is part of the secret, \
+    read the secret through ${file:…} or ${env:…}";
 
-#[derive(Clone)]
-struct Provider {
-    kind: Lookup,
-    class: String,
-    allowed_paths: Vec<PathBuf>,
-    allowed_names: Option<Regex>,
-    parameters: BTreeMap<String, String>,
-}
+/// Limits for all placeholders of a configuration, since a short text can name a large file many times.
+const MAX_COUNT: usize = 100_000;
+const MAX_MIB: usize = 32;
+/// The problems that are reported for one value.
+const MAX_PROBLEMS: usize = 10;
 
-impl Provider {
-    fn new(kind: Lookup) -> Self {
-        Self {
-            kind,
-            class: String::new(),
-            allowed_paths: Vec::new(),
-            allowed_names: None,
-            parameters: BTreeMap::new(),
-        }
-    }
-}
-
-/// Adds the providers that `worker` declares.
-fn declare(worker: &Pairs, providers: &mut BTreeMap<String, Provider>) {
-    for (property, text) in worker {
-        let Some((name, what)) = property
-            .strip_prefix("config.providers.")
-            .and_then(|rest| rest.split_once('.'))
-        else {
-            continue;
-        };
-        let provider = providers
-            .entry(name.to_owned())
-            .or_insert_with(|| Provider::new(Lookup::Unknown));
-        match what {
-            "class" => {
-                provider.class = text.trim().to_owned();
-                provider.kind = match provider.class.rsplit('.').next() {
-                    Some("EnvVarConfigProvider") => Lookup::Env,
-                    Some("FileConfigProvider") => Lookup::File,
-                    Some("DirectoryConfigProvider") => Lookup::Dir,
-                    _ => Service::of_class(&provider.class).map_or(Lookup::Unknown, Lookup::Remote),
-                };
-            }
-            "param.allowed.paths" => {
-                provider.allowed_paths = value::list(text).into_iter().map(PathBuf::from).collect();
-            }
-            "param.allowlist.pattern" => provider.allowed_names = java::whole(text).ok(),
-            _ => {
-                let name = what.strip_prefix("param.").filter(|_| !text.is_empty());
-                provider
-                    .parameters
-                    .extend(name.map(|name| (name.to_ascii_lowercase(), text.clone())));
-            }
-        }
-    }
-}
-
-/// Resolves placeholders.
+/// Resolves the placeholders of one configuration.
 #[derive(Clone)]
 pub(super) struct Placeholders {
     environment: BTreeMap<String, String>,
     providers: BTreeMap<String, Provider>,
+    /// The property that restricts variables, which a file under /proc would otherwise bypass.
+    variable_limit: Option<String>,
+    /// Only the providers that the worker declares and lists work.
+    declared_only: bool,
     remote: RemoteValues,
+    /// The placeholders resolved so far, and the bytes of their values.
+    used: Cell<(usize, usize)>,
+}
+
+/// A text with its placeholders replaced.
+#[derive(Default)]
+pub(super) struct Resolved {
+    pub(super) text: String,
+    /// Each placeholder with its value.
+    pub(super) values: Vec<(String, String)>,
+    pub(super) problems: Vec<String>,
 }
 
 impl Placeholders {
-    /// `worker` may declare providers and restrict them; the three that work need no declaration.
-    pub(super) fn new(environment: &[(String, String)], worker: &Pairs) -> Self {
-        let mut providers: BTreeMap<String, Provider> = [
-            ("env", Lookup::Env),
-            ("strimzienv", Lookup::Env),
-            ("file", Lookup::File),
-            ("dir", Lookup::Dir),
-            ("directory", Lookup::Dir),
-        ]
-        .into_iter()
-        .map(|(name, kind)| (name.to_owned(), Provider::new(kind)))
-        .collect();
-        declare(worker, &mut providers);
+    /// Connector files may declare providers too, but can only narrow the worker's restrictions.
+    pub(super) fn new(
+        environment: &[(String, String)],
+        worker: &Pairs,
+        connectors: &Pairs,
+    ) -> Self {
+        let all = [&worker[..], connectors].concat();
+        let mut providers = built_in();
+        declare(&all, &mut providers);
+        restrict(worker, &mut providers);
+        restrict(&all, &mut providers);
+        let limits = Provider::new(Lookup::Env).limits_among(providers.values());
         Self {
             environment: environment.iter().cloned().collect(),
             providers,
+            variable_limit: limits.first().map(|limit| limit.property().to_owned()),
+            declared_only: false,
             remote: RemoteValues::default(),
+            used: Cell::default(),
         }
     }
 
-    /// Only what `worker` declares works.
+    /// Only what `worker` declares works, and as in Connect only what `config.providers` lists.
     pub(super) fn declared(environment: &[(String, String)], worker: &Pairs) -> Self {
-        let mut providers = BTreeMap::new();
-        declare(worker, &mut providers);
-        Self {
-            environment: environment.iter().cloned().collect(),
-            providers,
-            remote: RemoteValues::default(),
-        }
+        let listed = worker.iter().rfind(|(name, _)| name == "config.providers");
+        let listed = listed.map(|(_, names)| value::list(names));
+        let mut placeholders = Self::new(environment, worker, &Pairs::new());
+        placeholders.declared_only = true;
+        placeholders.providers.retain(|name, provider| {
+            !provider.class.is_empty() && listed.as_ref().is_none_or(|it| it.contains(name))
+        });
+        placeholders
+    }
+
+    /// The properties that restrict a provider in a way that it does not support.
+    pub(super) fn unenforced_limits(&self) -> impl Iterator<Item = &str> {
+        let usable = self
+            .providers
+            .values()
+            // A provider of an unsupported class resolves nothing. One without a class may be a typo.
+            .filter(|it| it.kind != Lookup::Unknown || it.class.is_empty());
+        usable.flat_map(|provider| {
+            let limits = provider.declared_limits.iter();
+            limits
+                .filter(|it| !provider.can_enforce(it))
+                .map(Limit::property)
+        })
     }
 
     /// Resolves remote placeholders with the values that `remote` holds now.
@@ -128,14 +105,43 @@ impl Placeholders {
         }
     }
 
-    /// `text` with every placeholder replaced; one that cannot be adds a problem.
-    pub(super) fn resolve(&self, text: &str, problems: &mut Vec<String>) -> String {
-        substitute(text, |whole, provider, path, key| {
-            self.look_up(provider, path, key).unwrap_or_else(|text| {
-                problems.push(format!("{whole} cannot be resolved: {text}"));
-                String::new()
-            })
-        })
+    /// Replaces every placeholder; one that cannot be resolved adds a problem. In a secret, what looks
+    /// like a placeholder of an unknown provider may be part of the password, and is not quoted.
+    pub(super) fn resolve(&self, text: &str, is_secret: bool) -> Resolved {
+        let mut resolved = Resolved::default();
+        resolved.text = substitute(text, |whole, provider, path, key| {
+            if self.is_exhausted() || resolved.problems.len() >= MAX_PROBLEMS {
+                return String::new();
+            }
+            let is_known = self.providers.contains_key(provider)
+                || BUILT_IN.iter().any(|(name, _)| *name == provider);
+            let found = self.look_up(provider, path, key);
+            let (count, bytes) = self.used.get();
+            let size = found.as_ref().map_or(0, String::len);
+            self.used.set((count + 1, bytes + size));
+            let problem = match found {
+                Ok(value) => {
+                    resolved.values.push((whole.to_owned(), value.clone()));
+                    return value;
+                }
+                Err(_) if is_secret && !is_known => UNKNOWN_IN_SECRET.to_owned(),
+                Err(text) => format!("{whole} cannot be resolved: {text}"),
+            };
+            resolved.problems.push(problem);
+            String::new()
+        });
+        if self.is_exhausted() && text.contains("${") {
+            resolved.problems = vec![format!(
+                "too many or too large placeholders: the limit is {MAX_COUNT}, with {MAX_MIB} MiB \
+                 of values in all"
+            )];
+        }
+        resolved
+    }
+
+    fn is_exhausted(&self) -> bool {
+        let (count, bytes) = self.used.get();
+        count > MAX_COUNT || bytes > MAX_MIB << 20
     }
 
     /// The valid remote placeholders in `text`.
@@ -161,13 +167,13 @@ impl Placeholders {
 
     fn look_up(&self, name: &str, path: &str, key: &str) -> Result<String, String> {
         let Some(provider) = self.providers.get(name) else {
-            return Err(match self.providers.contains_key("env") {
-                true => format!(
+            return Err(match self.declared_only {
+                false => format!(
                     "unknown provider {name:?}; use env, file or dir, or set config.providers.{name}.class"
                 ),
-                false => format!(
+                true => format!(
                     "the worker file declares no provider {name:?}; add \
-                     config.providers.{name}.class to it"
+                     config.providers.{name}.class to it, and list it in config.providers"
                 ),
             });
         };
@@ -191,21 +197,23 @@ impl Placeholders {
             Lookup::File | Lookup::Dir if path.is_empty() => {
                 Err("a path is missing; write ${file:/path:key} or ${dir:/path:file}".to_owned())
             }
-            Lookup::File => from_file(provider, path, key),
-            Lookup::Dir => from_folder(provider, path, key),
+            Lookup::File => from_file(self, provider, path, key),
+            Lookup::Dir => from_folder(self, provider, path, key),
         }
     }
 
-    fn variable(&self, provider: &Provider, name: &str) -> Result<String, String> {
-        let allowed = provider
-            .allowed_names
-            .as_ref()
-            .is_none_or(|names| names.is_match(name).unwrap_or(false));
-        if !allowed {
-            return Err(format!(
-                "allowlist.pattern does not allow the variable {name}"
-            ));
+    fn read(&self, provider: &Provider, path: &Path) -> Result<Vec<u8>, String> {
+        let (real, path) = (provider.limits.check_path(path)?, path.display());
+        if let Some(property) = &self.variable_limit
+            && provider_limits::is_environment(&real)
+        {
+            return Err(format!("{property} does not allow {path}"));
         }
+        crate::file::read(real).map_err(|error| format!("cannot read {path}: {error}"))
+    }
+
+    fn variable(&self, provider: &Provider, name: &str) -> Result<String, String> {
+        provider.limits.check_variable(name)?;
         self.environment
             .get(name)
             .cloned()
@@ -235,8 +243,13 @@ fn substitute(text: &str, mut replace: impl FnMut(&str, &str, &str, &str) -> Str
     resolved + rest
 }
 
-fn from_file(provider: &Provider, path: &str, key: &str) -> Result<String, String> {
-    let bytes = read(provider, Path::new(path))?;
+fn from_file(
+    placeholders: &Placeholders,
+    provider: &Provider,
+    path: &str,
+    key: &str,
+) -> Result<String, String> {
+    let bytes = placeholders.read(provider, Path::new(path))?;
     let mut found = None;
     files::properties(&bytes, |name, value| {
         if name == key {
@@ -247,7 +260,12 @@ fn from_file(provider: &Provider, path: &str, key: &str) -> Result<String, Strin
     found.ok_or_else(|| format!("{path} has no key {key:?}"))
 }
 
-fn from_folder(provider: &Provider, path: &str, key: &str) -> Result<String, String> {
+fn from_folder(
+    placeholders: &Placeholders,
+    provider: &Provider,
+    path: &str,
+    key: &str,
+) -> Result<String, String> {
     let mut parts = Path::new(key).components();
     if !matches!(
         (parts.next(), parts.next()),
@@ -256,22 +274,8 @@ fn from_folder(provider: &Provider, path: &str, key: &str) -> Result<String, Str
         return Err(format!("{key:?} is not the name of a file"));
     }
     let file = Path::new(path).join(key);
-    String::from_utf8(read(provider, &file)?)
+    String::from_utf8(placeholders.read(provider, &file)?)
         .map_err(|_| format!("{} is not UTF-8", file.display()))
-}
-
-fn read(provider: &Provider, path: &Path) -> Result<Vec<u8>, String> {
-    let climbs = path.components().any(|part| part == Component::ParentDir);
-    let allowed = provider.allowed_paths.is_empty()
-        || (!climbs
-            && provider
-                .allowed_paths
-                .iter()
-                .any(|root| path.starts_with(root)));
-    if !allowed {
-        return Err(format!("allowed.paths does not allow {}", path.display()));
-    }
-    crate::file::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -284,14 +288,13 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), value.clone()))
             .collect();
-        Placeholders::new(&environment, &worker)
+        Placeholders::new(&environment, &worker, &Pairs::new())
     }
 
     fn resolve(placeholders: &Placeholders, text: &str) -> Result<String, Vec<String>> {
-        let mut problems = Vec::new();
-        let resolved = placeholders.resolve(text, &mut problems);
+        let Resolved { text, problems, .. } = placeholders.resolve(text, false);
         if problems.is_empty() {
-            Ok(resolved)
+            Ok(text)
         } else {
             Err(problems)
         }

@@ -1,6 +1,6 @@
 //! What the loader has to say: problems, which refuse the configuration, and notices, which do not.
 //!
-//! Neither ever carries a secret: callers quote values only through [`super::settings::Setting`].
+//! Neither ever carries a secret: `disclosure` replaces the values of placeholders in both.
 
 use std::fmt;
 
@@ -52,6 +52,27 @@ impl Notice {
     }
 }
 
+/// A property name with invisible characters escaped, and without the salt that Debezium puts there.
+pub(crate) fn printable(name: &str) -> String {
+    const SALT: &str = ".with.salt.";
+    // Unicode counts the Hangul fillers as letters.
+    const FILLERS: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
+    if let Some((stem, _)) = name.split_once(SALT) {
+        return format!("{}{SALT}***", printable(stem));
+    }
+    let mut printed = String::new();
+    for (at, c) in name.char_indices() {
+        let is_inner_space = c == ' ' && at > 0 && at + 1 < name.len();
+        if c.is_ascii_graphic() || is_inner_space || (c.is_alphanumeric() && !FILLERS.contains(&c))
+        {
+            printed.push(c);
+        } else {
+            printed.extend(c.escape_unicode());
+        }
+    }
+    printed
+}
+
 fn write_line(
     f: &mut fmt::Formatter<'_>,
     origin: &str,
@@ -59,7 +80,7 @@ fn write_line(
     text: &str,
 ) -> fmt::Result {
     match property {
-        Some(property) => write!(f, "{origin}: {property}: {text}"),
+        Some(property) => write!(f, "{origin}: {}: {text}", printable(property)),
         None => write!(f, "{origin}: {text}"),
     }
 }

@@ -2,14 +2,42 @@
 
 use std::path::PathBuf;
 
-use super::files;
+use super::definition::Definition;
 use super::problem::Findings;
 use super::properties::WORKER;
 use super::secret::Secret;
 use super::settings::Settings;
 use super::validated::{ClientAuth, Login, Pem, ServerTls};
+use super::{files, value};
+use crate::keystore::{KEY_SOURCES, TRUST_SOURCES, conflict};
 
 const BASIC_AUTH: &str = "BasicAuthSecurityRestExtension";
+
+/// The endpoints that a worker can disable.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Endpoints {
+    /// `/admin/loggers`.
+    pub(crate) admin: bool,
+    /// `/connectors/{name}/topics`.
+    pub(crate) topics: bool,
+    /// `/connectors/{name}/topics/reset`.
+    pub(crate) topics_reset: bool,
+}
+
+impl Endpoints {
+    pub(crate) fn of(definition: &Definition) -> Self {
+        let get = |name| definition.worker_value(name);
+        let is_enabled = |name| get(name).is_none_or(|text| value::flag(&text) != Ok(false));
+        let listeners = value::list(&get("listeners").unwrap_or_default());
+        Self {
+            // There are no separate admin listeners, so any other address disables the endpoints.
+            admin: get("admin.listeners")
+                .is_none_or(|admin| !listeners.is_empty() && value::list(&admin) == listeners),
+            topics: is_enabled("topic.tracking.enable"),
+            topics_reset: is_enabled("topic.tracking.allow.reset"),
+        }
+    }
+}
 
 /// Names and passwords of a file with `user=password` lines; of one that cannot be read, none.
 pub fn users(bytes: &[u8]) -> Vec<(String, String)> {
@@ -27,21 +55,27 @@ pub(super) fn login(settings: &Settings, findings: &mut Findings) -> Option<Logi
     let view = settings.view("", &WORKER);
     let users = view.optional(USERS).map(PathBuf::from);
     let extensions = view.list(CLASSES);
+    let is_asked = extensions.iter().any(|class| class.ends_with(BASIC_AUTH));
     for other in extensions
         .iter()
         .filter(|class| !class.ends_with(BASIC_AUTH))
     {
-        view.notice(
-            CLASSES,
-            format!("{other} is not supported and has no effect"),
-            findings,
-        );
+        // Debezium's extensions only add endpoints. Any other may authenticate clients.
+        if other.starts_with("io.debezium.") || users.is_some() {
+            let text = format!("{other} is not supported and has no effect");
+            view.notice(CLASSES, text, findings);
+        } else {
+            let text = format!(
+                "{other} is not supported, and may restrict access; set {USERS}, or remove it"
+            );
+            view.problem(CLASSES, text, findings);
+        }
     }
-    let is_asked = extensions.iter().any(|class| class.ends_with(BASIC_AUTH));
     match &users {
         Some(file) => {
-            if let Err(error) = crate::file::read(file) {
-                view.problem(USERS, format!("{} cannot be read: {error}", file.display()), findings);
+            let read = crate::file::read(file).map_err(|error| format!(": {error}"));
+            if let Err(cause) = read.and_then(|bytes| files::properties(&bytes, |_, _| ())) {
+                view.problem(USERS, format!("{} cannot be read{cause}", file.display()), findings);
             }
         }
         None if is_asked => view.notice(
@@ -73,6 +107,11 @@ pub(super) fn https(settings: &Settings, findings: &mut Findings) -> Option<Serv
         let name = format!("listeners.https.ssl.{name}");
         findings.problem(settings.origin_of(&name), &name, text);
     };
+    for sources in [KEY_SOURCES, TRUST_SOURCES] {
+        if let Some(text) = conflict("ssl.", &sources, |name| get(name).is_some()) {
+            problem(sources[0], &text);
+        }
+    }
     let found = (
         store("keystore", "keystore.certificate.chain"),
         store("keystore", "keystore.key"),
@@ -82,10 +121,21 @@ pub(super) fn https(settings: &Settings, findings: &mut Findings) -> Option<Serv
         problem("keystore.location", text);
         return None;
     };
-    let client_auth = match get("client.auth").as_deref() {
+    let client_auth = match get("client.auth")
+        .map(|word| word.to_ascii_lowercase())
+        .as_deref()
+    {
         Some("required") => ClientAuth::Required,
         Some("requested") => ClientAuth::Requested,
-        _ => ClientAuth::None,
+        Some("none") | None => ClientAuth::None,
+        Some(_) if prefix == OWN => return None,
+        Some(_) => {
+            problem(
+                "client.auth",
+                "one of none, requested, required is expected in ssl.client.auth",
+            );
+            return None;
+        }
     };
     let roots = store("truststore", "truststore.certificates");
     if roots.is_none() && client_auth != ClientAuth::None {

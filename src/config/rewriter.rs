@@ -68,6 +68,14 @@ impl TopicRewriter {
         out.push_str(&text[place.end..]);
         Ok(Some(out))
     }
+
+    /// The fixed parts of the replacement, which every rewritten text contains in this order.
+    pub(crate) fn literals(&self) -> impl Iterator<Item = &str> {
+        self.replacement.iter().filter_map(|piece| match piece {
+            Piece::Literal(literal) => Some(literal.as_str()),
+            Piece::Group(_) | Piece::Named(_) => None,
+        })
+    }
 }
 
 fn parse(replacement: &str, regex: &Regex) -> Result<Vec<Piece>, RegexError> {

@@ -9,6 +9,7 @@ use super::problem::Findings;
 use super::properties::{Family, Kind, Property};
 use super::validated::{NameFilter, Pattern};
 use super::value;
+use super::written::contains_secret;
 
 /// One property as it stands in a file.
 #[derive(Clone)]
@@ -19,6 +20,8 @@ pub(super) struct Setting {
     pub(super) value: String,
     /// Its value as written, safe to quote unless the property is a secret.
     pub(super) written: String,
+    /// Each placeholder in it, with its value.
+    pub(super) resolved: Vec<(String, String)>,
     /// File, or `environment`.
     pub(super) origin: String,
 }
@@ -30,13 +33,14 @@ impl Setting {
             name,
             written: value.clone(),
             value,
+            resolved: Vec::new(),
             origin: origin.to_owned(),
         }
     }
 
     /// The value as an error may quote it.
     pub(super) fn shown(&self, property: &Property) -> String {
-        if property.kind == Kind::Secret {
+        if property.kind == Kind::Secret || contains_secret(&self.written) {
             return "***".to_owned();
         }
         format!("{:?}", self.written)

@@ -201,9 +201,6 @@ fn tables(
     };
     let decodes =
         |transform: &Transform| matches!(transform.kind, TransformKind::DecodeMessage { .. });
-    let chosen = [&filter.schemas, &filter.tables]
-        .iter()
-        .any(|names| !names.include.is_empty() || !names.exclude.is_empty());
     let given = [
         "table.include.list",
         "table.exclude.list",
@@ -215,7 +212,7 @@ fn tables(
             .get(name)
             .is_some_and(|text| !text.trim().is_empty())
     });
-    if !chosen && !given && !transforms.iter().any(decodes) {
+    if !filter.has_lists() && !given && !transforms.iter().any(decodes) {
         findings.problem(
             settings.origin(),
             "table.include.list",

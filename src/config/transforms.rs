@@ -6,21 +6,32 @@ mod router;
 pub(super) use offered::{OFFERED, Offered};
 pub(super) use router::adjustment;
 
+use super::connector::is_debezium;
 use super::problem::Findings;
 use super::properties::{PREDICATE, TRANSFORM};
 use super::settings::{Settings, View};
 use super::validated::{Predicate, PredicateTest, Transform};
 use super::{java, value};
 
-/// Alias of the router that applies when there is no `transforms`.
-const DEFAULT_ALIAS: &str = "outbox";
-
 /// The transforms of a connector, in order.
 pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transform> {
     let aliases = value::list(settings.get("transforms").unwrap_or_default());
     if aliases.is_empty() {
         let router = Offered::of("EventRouter").ok();
-        let transform = router.and_then(|it| transform(settings, DEFAULT_ALIAS, it, &[], findings));
+        let alias = Transform::DEFAULT_ALIAS;
+        let mut transform = router.and_then(|it| transform(settings, alias, it, &[], findings));
+        if let Some(transform) = transform.as_mut().filter(|_| is_debezium(settings)) {
+            transform.alias.clear();
+            findings.warn(
+                settings.origin(),
+                "transforms",
+                format!(
+                    "is not set: Debezium publishes change events, but walpost applies the Event Router, \
+                     which changes every record; {}",
+                    Transform::DECLARE_ROUTER
+                ),
+            );
+        }
         return transform.into_iter().collect();
     }
     unique(settings, "transforms", &aliases, findings);
@@ -38,7 +49,8 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
             Ok(offered) => {
                 if !has_router && offered.name() == "ExtractNewRecordState" {
                     let text = "ExtractNewRecordState is supported only after the Event Router, which \
-                                does not route unwrapped events";
+                                does not route unwrapped events; adding or moving the router changes the \
+                                topic, key and value of every record, so migrate the consumers first";
                     findings.problem(settings.origin(), &type_name, text);
                 }
                 has_router |= offered.name() == "EventRouter";
@@ -56,7 +68,8 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
             "transforms",
             "has no Event Router, so raw change events would be published, which walpost does not \
              do; add io.debezium.transforms.outbox.EventRouter, or leave transforms out for the \
-             default router",
+             default router; both change the topic, key and value of every record, so migrate the \
+             consumers first",
         );
     }
     transforms

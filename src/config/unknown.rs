@@ -1,31 +1,39 @@
 //! Whether a property that walpost does not know is an error or a warning.
 
 use super::connector::is_debezium;
-use super::converters::{CONVERTERS, options_of};
+use super::converters::{APICURIO, CONFLUENT, CONVERTERS, has_delegate, options_of};
 use super::environment::ENVIRONMENT;
 use super::problem::Findings;
 use super::properties::{
-    CONNECTOR, DATABASE, FRAMEWORK, Family, KAFKA, OWN, PREDICATE, TOPIC_GROUP, TRANSFORM, WORKER,
+    APICURIO_AVRO, CONFLUENT_AVRO, CONNECTOR, DATABASE, FRAMEWORK, Family, KAFKA, OWN, PREDICATE,
+    TOPIC_GROUP, TRANSFORM, WORKER,
 };
 use super::settings::{Setting, Settings};
 use super::transforms::Offered;
-use super::{legacy, value};
+use super::{legacy, restrictions, value};
 
 /// A name this close to a known one is a typo.
 const MAX_EDITS: usize = 2;
 
 /// Debezium passes unknown `database.*` properties to the JDBC driver. These decide where and how
 /// securely it connects, so ignoring them is not safe.
-const DRIVER_SETTINGS: [&str; 9] = [
+const DRIVER_SETTINGS: [&str; 7] = [
     "sslhostnameverifier",
     "sslpasswordcallback",
     "socketFactory",
     "authenticationPluginClassName",
-    "channelBinding",
     "gssEncMode",
     "kerberosServerName",
     "currentSchema",
-    "options",
+];
+
+/// Under these, Debezium's source and JDBC sink connectors take settings for the driver.
+const DRIVER_PREFIXES: [&str; 5] = [
+    "hibernate.hikari.dataSource.",
+    "database.",
+    "driver.",
+    "connection.",
+    "hibernate.connection.",
 ];
 
 /// Converter options that often stay behind when a registry's converter is replaced.
@@ -67,12 +75,28 @@ impl Unknown {
         findings: &mut Findings,
     ) {
         let (origin, name) = (&setting.origin, &setting.name);
+        let of_driver = DRIVER_PREFIXES
+            .iter()
+            .find_map(|prefix| name.strip_prefix(prefix));
+        let restriction = of_driver.and_then(|name| match name {
+            // It may set a role.
+            "options" => Some(
+                "is not supported; use database.initial.statements, or a sink's URL".to_owned(),
+            ),
+            _ if is_lenient(setting) => None,
+            _ => restrictions::of_ignored(name, &setting.value),
+        });
         let error = match self {
+            _ if restriction.is_some() => restriction,
             Unknown::Warn => None,
             Unknown::Refuse => (!is_registry_option(name)).then(|| text.to_owned()),
             Unknown::RefuseTypos => objection(file, name),
         };
-        match error {
+        let unsafe_to_ignore = || {
+            (secures_database(setting) || secures_registry(file, setting))
+                .then(|| format!("cannot be enforced: {text}"))
+        };
+        match error.or_else(unsafe_to_ignore) {
             Some(text) => findings.problem_of_name(origin, name, text),
             None if origin == ENVIRONMENT => {
                 findings.notice(origin, name, format!("ignored: {text}"))
@@ -80,6 +104,54 @@ impl Unknown {
             None => findings.warn(origin, name, format!("ignored: {text}")),
         }
     }
+}
+
+fn is_lenient(setting: &Setting) -> bool {
+    const LENIENT: [&str; 6] = ["", "false", "disable", "disabled", "prefer", "preferred"];
+    value::choice(&setting.value, &LENIENT).is_ok()
+}
+
+/// Whether `setting` asks for TLS to the database by the name that another connector uses.
+fn secures_database(setting: &Setting) -> bool {
+    !is_lenient(setting)
+        && ["database.ssl.", "connection.ssl"]
+            .iter()
+            .any(|start| setting.name.starts_with(start))
+}
+
+/// Whether `setting` names CA certificates for a registry. Ignoring it would trust the system's instead.
+fn secures_registry(file: &Settings, setting: &Setting) -> bool {
+    const ENDINGS: [&str; 3] = [
+        "truststore.location",
+        "truststore.certificates",
+        "tls.certificates",
+    ];
+    let Some((side, _)) = setting.name.split_once(".converter.") else {
+        return false;
+    };
+    let of_side = || file.iter().filter(|it| it.name.starts_with(side));
+    let is_store =
+        |it: &Setting| ENDINGS.iter().any(|end| it.name.ends_with(end)) && !is_lenient(it);
+    let is_https = |it: &Setting| {
+        it.name.ends_with("registry.url") && it.value.to_ascii_lowercase().contains("https://")
+    };
+    let lacks_store = |class: &Setting| {
+        let outer = class.name.strip_suffix(".delegate.converter.type");
+        let outer = outer.and_then(|name| file.get(name));
+        if outer.is_some_and(|outer| !has_delegate(outer)) {
+            return false;
+        }
+        let known = match class.value.trim() {
+            CONFLUENT => &CONFLUENT_AVRO,
+            APICURIO => &APICURIO_AVRO,
+            _ => return false,
+        };
+        let prefix = format!("{}.", class.name);
+        !file
+            .below(&prefix)
+            .any(|(name, it)| is_store(it) && known.find(name).is_some())
+    };
+    is_store(setting) && of_side().any(is_https) && of_side().any(lacks_store)
 }
 
 /// Old worker properties that look like Debezium's `internal.*` switches.

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::check::{Scope, connector_scope};
 use super::connector::{is_reconciliation, is_sink};
-use super::problem::Problem;
+use super::problem::{Problem, printable};
 use super::properties::{
     CONNECTOR, DATABASE, FRAMEWORK, Family, Kind, OWN, Property, RECONCILE, SINK, Status,
 };
@@ -116,7 +116,7 @@ impl Validation {
                 checked
                     .value
                     .errors
-                    .push(format!("{name}: {}", problem.text));
+                    .push(format!("{}: {}", printable(name), problem.text));
             }
         }
         let mut groups = Vec::new();

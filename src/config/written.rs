@@ -104,13 +104,23 @@ pub(super) fn conceals(name: &str) -> bool {
         "user.info",
         "api.key",
         "access.key",
+        "keystore.key",
     ];
     is_secret(name) || words.iter().any(|word| lower.contains(word))
 }
 
 /// Whether `value`, which stands under `name`, is not for everybody.
 pub(super) fn hides(name: &str, value: &str) -> bool {
-    conceals(name) || has_login(value)
+    conceals(name) || contains_secret(value)
+}
+
+/// Whether `value` is a secret under any name.
+pub(super) fn contains_secret(value: &str) -> bool {
+    has_login(value) || has_private_key(value) || value.to_ascii_lowercase().contains("password=")
+}
+
+pub(super) fn has_private_key(value: &str) -> bool {
+    value.contains("PRIVATE KEY-----")
 }
 
 /// Whether `value` names an address together with a login for it.
@@ -132,6 +142,19 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         Properties(pairs.collect())
+    }
+
+    #[test]
+    fn secrets_of_other_connector_classes_are_hidden() {
+        assert!(hides(
+            "database.url",
+            "jdbc:postgresql://db/l?user=u&Password=p"
+        ));
+        assert!(hides(
+            "schema.history.internal.producer.ssl.keystore.key",
+            "0a1b"
+        ));
+        assert!(!hides("database.url", "jdbc:postgresql://db/l?user=u"));
     }
 
     #[test]

@@ -1,23 +1,21 @@
 //! The two topics: created, read from end to end, and followed.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rdkafka::Message as _;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::BorrowedMessage;
 use tokio::sync::mpsc;
+use tokio_util::sync::DropGuard;
 
 use super::audit::{Action, Audit};
 use super::letter::{Letter, LetterId};
 use crate::config::{DeadLetters, KafkaProperties};
 use crate::error::Failure;
 use crate::kafka::{
-    Admin, ClientLog, EndOffsets, IfMissing, NotCreated, Plan, Role, Settings, describe,
-    follow_topic, read_topic, rebootstrap_if_lost, unless_retried,
+    Admin, CreateTopicError, Creation, EndOffsets, Follower, IfMissing, Role, Settings, Tailer,
+    TopicSpec, describe, read_topic,
 };
 
 /// How long a topic just created may take to appear.
@@ -26,8 +24,6 @@ const CREATION: Duration = Duration::from_secs(10);
 const REPLICAS: i32 = 3;
 /// Room for what was too large elsewhere: about what a broker takes in one request.
 const MAX_MESSAGE_BYTES: &str = "104857600";
-/// How long the follower sleeps without records before it looks whether it should stop.
-const POLL: Duration = Duration::from_millis(250);
 
 const GROUP: &str = "walpost-dead-letters";
 const LETTERS: &str = "dead-letter topic";
@@ -93,13 +89,28 @@ impl Log {
     /// # Errors
     /// `Config` or `Retriable`, naming topic and right or property.
     pub async fn create(&self, audited: bool) -> Result<(), Failure> {
+        self.ensure_both(audited, Creation::Create).await
+    }
+
+    /// Fails where [`Log::create`] would, and creates nothing.
+    pub(crate) async fn validate(&self, audited: bool) -> Result<(), Failure> {
+        self.ensure_both(audited, Creation::ValidateOnly).await
+    }
+
+    async fn ensure_both(&self, audited: bool, creation: Creation) -> Result<(), Failure> {
         let admin = Admin::start(&self.properties, &self.client_id())?;
         let room = BTreeMap::from([("max.message.bytes", MAX_MESSAGE_BYTES)]);
-        self.ensure(&admin, LETTERS, &self.topics.topic, room)
+        self.ensure(&admin, LETTERS, &self.topics.topic, room, creation)
             .await?;
         if audited {
-            self.ensure(&admin, AUDIT, &self.topics.audit_topic(), BTreeMap::new())
-                .await?;
+            self.ensure(
+                &admin,
+                AUDIT,
+                &self.topics.audit_topic(),
+                BTreeMap::new(),
+                creation,
+            )
+            .await?;
         }
         Ok(())
     }
@@ -110,7 +121,9 @@ impl Log {
     /// As [`Log::create`].
     pub async fn exists(&self) -> Result<bool, Failure> {
         let admin = Admin::start(&self.properties, &self.client_id())?;
-        let found = admin.find(&self.topics.topic, Duration::ZERO).await?;
+        let found = admin
+            .partition_count(&self.topics.topic, Duration::ZERO)
+            .await?;
         Ok(found.is_some())
     }
 
@@ -124,8 +137,13 @@ impl Log {
         what: &str,
         topic: &str,
         settings: BTreeMap<&str, &str>,
+        creation: Creation,
     ) -> Result<(), Failure> {
-        if admin.find(topic, Duration::ZERO).await?.is_some() {
+        if admin
+            .partition_count(topic, Duration::ZERO)
+            .await?
+            .is_some()
+        {
             return self.check(admin, what, topic).await;
         }
         // Kept for ever: a letter that a broker deletes would release its aggregate.
@@ -134,24 +152,27 @@ impl Log {
             .chain([("cleanup.policy", "delete"), ("retention.ms", "-1")])
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
-        let mut plan = Plan {
+        let mut plan = TopicSpec {
             topic,
             partitions: 1,
             replication_factor: self.topics.replication_factor.unwrap_or(REPLICAS),
             settings: &settings,
         };
-        let mut created = admin.create(&plan).await;
+        let mut created = admin.create(&plan, creation).await;
         if created
             .as_ref()
             .is_err_and(|error| error.code == Code::InvalidReplicationFactor)
             && self.topics.replication_factor.is_none()
         {
             plan.replication_factor = -1;
-            created = admin.create(&plan).await;
+            created = admin.create(&plan, creation).await;
         }
-        created.map_err(|error| not_created(what, &plan, &error))?;
+        created.map_err(|error| error.mark(creation, not_created(what, &plan, &error)))?;
+        if creation == Creation::ValidateOnly {
+            return Ok(());
+        }
         tracing::info!(topic, "created the {what}");
-        match admin.find(topic, CREATION).await? {
+        match admin.partition_count(topic, CREATION).await? {
             Some(_) => Ok(()),
             None => Err(Failure::retriable(format!(
                 "create {what} {topic:?}: it has not appeared yet"
@@ -279,6 +300,31 @@ impl Log {
         Ok(news)
     }
 
+    /// The audit records with this action.
+    pub(crate) async fn audits(&self, action: Action) -> Result<Vec<Audit>, Failure> {
+        let settings = Settings::translate(&self.properties, Role::Consumer, &self.client_id())?;
+        let (log, topic) = (self.clone(), self.topics.audit_topic());
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut audits = Vec::new();
+            read_topic(
+                settings,
+                GROUP,
+                (AUDIT, &topic),
+                IfMissing::Empty,
+                |message| {
+                    audits.extend(
+                        log.audit(message.payload())
+                            .filter(|audit| audit.action == action),
+                    );
+                },
+            )?;
+            Ok(audits)
+        });
+        reading
+            .await
+            .map_err(|error| Failure::internal(format!("read {AUDIT}")).caused_by(error))?
+    }
+
     fn audit(&self, value: Option<&[u8]>) -> Option<Audit> {
         Audit::decode(value.unwrap_or_default())
             .ok()
@@ -292,48 +338,41 @@ impl Log {
     pub fn follow(&self, news: News) -> Result<Tail, Failure> {
         let settings = Settings::translate(&self.properties, Role::Consumer, &self.client_id())?;
         let topic = self.topics.audit_topic();
-        let consumer = follow_topic(settings, GROUP, (AUDIT, &topic), &news.audited)?;
+        let tailer = Tailer::new(&settings, GROUP, (AUDIT, &topic), &news.audited)?;
         let (sender, receiver) = mpsc::unbounded_channel();
-        let stop = Arc::new(AtomicBool::new(false));
-        let (log, until) = (self.clone(), Arc::clone(&stop));
-        std::thread::Builder::new()
-            .name("dead-letters".to_owned())
-            .spawn(move || {
-                while !until.load(Ordering::Acquire) {
-                    if let Some(said) = log.poll(&consumer)
-                        && sender.send(said).is_err()
-                    {
-                        return;
-                    }
-                }
-            })
-            .map_err(|error| {
-                Failure::retriable("start the thread that follows the audit topic").caused_by(error)
-            })?;
-        Ok(Tail { receiver, stop })
+        let log = self.clone();
+        Ok(Tail {
+            receiver,
+            _stop_on_drop: tailer.spawn("dead-letters", AuditForwarder { log, sender })?,
+        })
+    }
+}
+
+/// Sends the connector's audit records to its [`Tail`]. A send fails only once that is dropped,
+/// which also stops the thread.
+struct AuditForwarder {
+    log: Log,
+    sender: mpsc::UnboundedSender<Result<Audit, Failure>>,
+}
+
+impl Follower for AuditForwarder {
+    const POLL_TIMEOUT: Duration = Duration::from_millis(250);
+
+    fn on_record(&mut self, record: &BorrowedMessage<'_>) {
+        if let Some(audit) = self.log.audit(record.payload()) {
+            let _ = self.sender.send(Ok(audit));
+        }
     }
 
-    fn poll(&self, consumer: &BaseConsumer<ClientLog>) -> Option<Result<Audit, Failure>> {
-        let Some(polled) = consumer.poll(POLL) else {
-            rebootstrap_if_lost(consumer.client());
-            return None;
-        };
-        match polled {
-            Ok(message) => self.audit(message.payload()).map(Ok),
-            Err(error) => {
-                let attempt = format!("follow {AUDIT} {:?}", self.topics.audit_topic());
-                unless_retried(consumer.context(), &attempt, &error)
-                    .err()
-                    .map(Err)
-            }
-        }
+    fn on_failure(&mut self, failure: Failure) {
+        let _ = self.sender.send(Err(failure));
     }
 }
 
 /// What is said in the audit topic, as it is said.
 pub struct Tail {
     receiver: mpsc::UnboundedReceiver<Result<Audit, Failure>>,
-    stop: Arc<AtomicBool>,
+    _stop_on_drop: DropGuard,
 }
 
 impl Tail {
@@ -351,13 +390,7 @@ impl Tail {
     }
 }
 
-impl Drop for Tail {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Release);
-    }
-}
-
-fn not_created(what: &str, plan: &Plan<'_>, error: &NotCreated) -> Failure {
+fn not_created(what: &str, plan: &TopicSpec<'_>, error: &CreateTopicError) -> Failure {
     let code = error.code;
     let attempt = format!("create {what} {:?}", plan.topic);
     match code {

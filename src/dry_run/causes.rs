@@ -58,6 +58,12 @@ pub(super) fn between(ours: &Fingerprint, live: &Fingerprint, router: &str) -> V
             });
         }
     }
+    if !ours.time.allows(live.time) {
+        causes.push(Cause::new(
+            "timestamp: live records have another timestamp",
+            format!("check {router}table.field.event.timestamp, and the clocks of the servers"),
+        ));
+    }
     of_headers(ours, live, router, &mut causes);
     causes.sort();
     causes.dedup();

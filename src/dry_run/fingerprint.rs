@@ -6,11 +6,10 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::rc::Rc;
 
-use serde_json::Value;
-
 use super::display;
+use crate::event_id::decode_event_id;
 use crate::producer::murmur2;
-use crate::record::Record;
+use crate::record::{Origin, Record, wall_clock_ms};
 
 /// Layouts come from data, so their cache is bounded.
 const LAYOUTS_MAX: usize = 10_000;
@@ -18,8 +17,15 @@ const LAYOUTS_MAX: usize = 10_000;
 /// Characters of an event id that reports show. Pairing uses all of it.
 const ID_MAX: usize = 128;
 
+const NO_ID: &str = "(no id header)";
+
+const LOGICAL_NAME: &str = "__debezium.context.connectorLogicalName";
+
 /// A fingerprint's share of a B-tree, plus the allocator's overhead.
 const ENTRY_BYTES: usize = 200;
+
+/// How far the clocks of Postgres, the live connector and shadow may differ.
+const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// The encoding of a key, value or header, judged by its first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -72,6 +78,8 @@ pub(super) struct Layout {
     pub(super) key: Encoding,
     pub(super) value: Encoding,
     pub(super) headers: Vec<(String, Encoding)>,
+    /// The `topic.prefix` of the record's connector, if a context header has it.
+    pub(super) connector: Option<String>,
 }
 
 /// What decides a record's partition.
@@ -82,6 +90,39 @@ pub(super) enum Placement {
     Any,
 }
 
+/// What is known about a record's timestamp, in milliseconds.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Time {
+    /// That of a live record, or the value of a timestamp column.
+    Exact(i64),
+    /// This commit time, or the time of processing.
+    Since(i64),
+    Unknown,
+}
+
+impl Time {
+    /// `now_ms` is the processing time with which `record` was built.
+    pub(super) fn of_event(record: &Record<'_>, origin: Origin, now_ms: i64) -> Self {
+        let commit_ms = origin.committed_us.map(|us| us / 1000);
+        match record.timestamp_ms {
+            // librdkafka replaces 0 with the current time.
+            Some(ms @ 1..) if ms != now_ms && Some(ms) != commit_ms => Self::Exact(ms),
+            _ => commit_ms.map_or(Self::Unknown, Self::Since),
+        }
+    }
+
+    /// Whether an event with this time can have a record with the time `live`.
+    pub(super) fn allows(self, live: Self) -> bool {
+        match (self, live) {
+            (Self::Exact(ours), Self::Exact(live)) => ours == live,
+            (Self::Since(commit), Self::Exact(live)) => (commit - CLOCK_SKEW_MS
+                ..commit.max(wall_clock_ms()) + CLOCK_SKEW_MS)
+                .contains(&live),
+            _ => true,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Fingerprint {
     /// Digest of the event id.
@@ -89,6 +130,7 @@ pub(super) struct Fingerprint {
     pub(super) id: Box<str>,
     pub(super) layout: Rc<Layout>,
     pub(super) placement: Placement,
+    pub(super) time: Time,
     pub(super) key: u64,
     pub(super) value: u64,
     /// In the order of [`Layout::headers`].
@@ -98,6 +140,10 @@ pub(super) struct Fingerprint {
 }
 
 impl Fingerprint {
+    pub(super) fn has_id(&self) -> bool {
+        &*self.id != NO_ID
+    }
+
     pub(super) fn memory(&self) -> usize {
         ENTRY_BYTES
             + self.id.len()
@@ -119,10 +165,10 @@ impl Fingerprinter {
 
     pub(super) fn take(&mut self, record: &Record<'_>, keep_content: bool) -> Fingerprint {
         let (key, value) = (self.digest(&record.key), self.digest(&record.value));
-        let (identity, id) = match event_id(record) {
+        let (identity, id) = match header_text(record, "id") {
             Some(id) => (self.digest(&id), id.chars().take(ID_MAX).collect()),
             // A transform dropped the header.
-            None => (self.digest((key, value)), "(no id header)".into()),
+            None => (self.digest((key, value)), NO_ID.into()),
         };
         Fingerprint {
             identity,
@@ -133,6 +179,7 @@ impl Fingerprinter {
                 (None, Some(key)) => Placement::KeyHash(murmur2(key) & 0x7fff_ffff),
                 (None, None) => Placement::Any,
             },
+            time: record.timestamp_ms.map_or(Time::Unknown, Time::Exact),
             key,
             value,
             headers: record
@@ -154,7 +201,8 @@ impl Fingerprinter {
             .iter()
             .map(|header| (&*header.name, Encoding::of(header.value.as_deref())));
         let mut hasher = self.hasher.build_hasher();
-        (&record.topic, key, value).hash(&mut hasher);
+        let connector = header_text(record, LOGICAL_NAME);
+        (&record.topic, key, value, &connector).hash(&mut hasher);
         headers.clone().for_each(|header| header.hash(&mut hasher));
         if self.layouts.len() >= LAYOUTS_MAX {
             self.layouts.clear();
@@ -167,24 +215,16 @@ impl Fingerprinter {
                 headers: headers
                     .map(|(name, encoding)| (name.to_owned(), encoding))
                     .collect(),
+                connector,
             })
         });
         Rc::clone(layout)
     }
 }
 
-/// The `id` header without what JsonConverter adds, so that another `header.converter` shows as a
+/// A header without what JsonConverter adds, so that another `header.converter` shows as a
 /// difference and not as missing events.
-fn event_id(record: &Record<'_>) -> Option<String> {
-    let header = record.headers.iter().find(|header| header.name == "id")?;
-    let bytes = header.value.as_deref()?;
-    let json = || serde_json::from_slice::<Value>(bytes).ok();
-    let unwrapped = match Encoding::of(Some(bytes)) {
-        Encoding::JsonString => json(),
-        Encoding::WithSchema { .. } => json().and_then(|envelope| envelope.get("payload").cloned()),
-        _ => None,
-    };
-    Some(display::text(
-        &unwrapped.unwrap_or_else(|| display::encode(Some(bytes))),
-    ))
+fn header_text(record: &Record<'_>, name: &str) -> Option<String> {
+    let header = record.headers.iter().find(|header| header.name == name)?;
+    Some(decode_event_id(header.value.as_deref()?).into_owned())
 }

@@ -1,11 +1,14 @@
 //! `walpost preview` and `walpost shadow`: the records that a connector would produce.
 //!
-//! Both use [`crate::source`] and [`crate::outbox`] as `run` does. Neither has a producer or an
-//! offset store, so neither can write to Kafka or fence the live connector.
+//! Both use [`crate::source`] and [`crate::outbox`] as `run` does. `shadow` also applies the
+//! checks of the producer and of startup. Neither writes to Kafka or fences the live connector.
 
 mod causes;
+mod checks;
 mod display;
 mod fingerprint;
+mod live;
+mod omitted;
 mod pairing;
 mod preview;
 mod report;
@@ -19,18 +22,26 @@ use std::time::Duration;
 
 use crate::config::{Config, Connector, SourceConnector};
 use crate::error::Failure;
-use crate::outbox::{Dropped, Item, Outbox, Outcome, Poison};
+use crate::outbox::{Conversion, Dropped, Item, Outbox, Outcome, Poison};
 use crate::postgres::Session;
-use crate::record::{Record, wall_clock_ms};
+use crate::record::{Origin, Record, TableIndex, wall_clock_ms};
 use crate::registry::Resolver;
-use crate::source::row::Event;
+use crate::source::row::{Boundary, Event, Operation};
+use fingerprint::Time;
+use omitted::{OmittedRow, OmittedTables};
 
 /// What `run` would do with an event.
-enum Verdict<'a, 'row> {
-    Publish(&'a Record<'row>),
+enum Verdict {
+    Publish(Box<Record<'static>>, Origin, Time),
     Poison(Poison),
+    /// The producer would reject its record.
+    Rejected(Poison),
     /// The transforms drop the event with this id.
     Filtered(Option<String>),
+    /// The connector does not read this row or message, which would be an event with this id.
+    Unread(String),
+    /// The file omits the row's table.
+    Omitted(OmittedRow),
 }
 
 /// Turns events into verdicts.
@@ -38,6 +49,10 @@ struct Router {
     session: Session,
     outbox: Outbox,
     resolver: Resolver,
+    wants_messages: bool,
+    omitted: OmittedTables,
+    /// Where BEGIN and END records would have gone so far.
+    metadata_topic: Option<String>,
 }
 
 impl Router {
@@ -51,36 +66,69 @@ impl Router {
             session: Session::connect(&connector.database, purpose).await?,
             outbox: Outbox::new(connector, &uuid::Uuid::new_v4().to_string()),
             resolver: Resolver::read_only(&connector.routing.converters, patience),
+            wants_messages: connector.wants_messages(),
+            omitted: OmittedTables::default(),
+            metadata_topic: None,
         })
     }
 
-    /// Calls `take` if the event is an outbox event, and not a commit or a delete, for example.
-    async fn route(
-        &mut self,
-        event: Event<'_>,
-        take: impl FnOnce(Verdict<'_, '_>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+    /// `None` for anything that is no outbox event, such as a commit or a delete.
+    async fn route(&mut self, event: Event<'_>) -> Result<Option<Verdict>, Failure> {
+        self.outbox.count(&event);
         let item = match event {
             Event::Relation(relation) => {
+                if self.omitted.recognize(&self.session, &relation).await? {
+                    return Ok(None);
+                }
                 let facts = self.session.facts(&relation).await?;
-                return self.outbox.bind(&relation, &facts);
+                return self.outbox.bind(&relation, &facts).map(|()| None);
             }
-            Event::Commit(_) | Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {
-                return Ok(());
+            Event::Boundary(boundary) => return self.boundary(boundary).map(|()| None),
+            Event::Commit(_) | Event::Idle(_) | Event::Skipped(_) => return Ok(None),
+            Event::Change(change) if self.omitted.contains(change.relation) => {
+                return Ok(self.omitted.row(&change).map(Verdict::Omitted));
+            }
+            Event::Message(message) if !self.wants_messages => {
+                return Ok(self
+                    .omitted
+                    .message_id(message.content)
+                    .map(Verdict::Unread));
             }
             Event::Change(change) => Item::Change(change),
             Event::Message(message) => Item::Message(message),
         };
-        let outcome = self
-            .resolver
-            .record_of(&mut self.outbox, &item, wall_clock_ms());
-        match outcome.await? {
-            Ok(Outcome::Record(record)) => return take(Verdict::Publish(&record)),
-            Err(poison) => return take(Verdict::Poison(poison)),
-            Ok(Outcome::Dropped(Dropped::Filtered | Dropped::NotRouted)) => {}
-            Ok(Outcome::Dropped(_)) => return Ok(()),
+        let origin = Origin {
+            lsn: item.lsn(),
+            table: TableIndex(0),
+            committed_us: item.commit().map(|commit| commit.time_us),
+        };
+        let now_ms = wall_clock_ms();
+        let outcome = self.resolver.record_of(&mut self.outbox, &item, now_ms);
+        Ok(match outcome.await? {
+            Ok(Outcome::Record(record)) => {
+                let time = Time::of_event(&record, origin, now_ms);
+                Some(Verdict::Publish(Box::new(record), origin, time))
+            }
+            Err(poison) => Some(Verdict::Poison(poison)),
+            Ok(Outcome::Dropped(Dropped::Filtered | Dropped::NotRouted)) => {
+                Some(Verdict::Filtered(self.outbox.subject(&item).event_id))
+            }
+            Ok(Outcome::Dropped(_)) => {
+                let is_new = match item {
+                    Item::Change(change) => matches!(change.operation, Operation::Insert { .. }),
+                    Item::Message(_) => true,
+                };
+                let id = self.outbox.subject(&item).event_id;
+                id.filter(|_| is_new).map(Verdict::Unread)
+            }
+        })
+    }
+
+    fn boundary(&mut self, boundary: Boundary) -> Result<(), Failure> {
+        if let Conversion::Record(record, _) = self.outbox.boundary(boundary, wall_clock_ms())? {
+            self.metadata_topic = Some(record.topic.into_owned());
         }
-        take(Verdict::Filtered(self.outbox.subject(&item).event_id))
+        Ok(())
     }
 }
 

@@ -2,21 +2,23 @@
 //!
 //! Either side may come first. An event waits for its record. A record without an event waits until
 //! the slot has passed a WAL position that was read after the record: if its event has not come by
-//! then, the record is a duplicate, or from outside the window.
+//! then, the record is a duplicate, an event that walpost would not publish, or from outside the window.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
 use super::causes::{self, Cause, RUN_ID};
-use super::fingerprint::{Fingerprint, Fingerprinter, Placement};
-use super::report::Report;
+use super::fingerprint::{Fingerprint, Fingerprinter, Placement, Time};
+use super::omitted::OmittedRow;
+use super::report::{Report, sample};
 use super::topics::Topics;
 use super::{Verdict, poison_reason};
 use crate::config::{SourceConnector, TransformKind};
 use crate::lsn::Lsn;
+use crate::outbox::Poison;
 use crate::record::Record;
 
-const EVENT_BYTES: usize = 40 << 20;
+const EVENT_BYTES: usize = 32 << 20;
 const RECORD_BYTES: usize = 6 << 20;
 
 /// `--show-values` keeps records up to this size, while less than [`RECORD_BYTES`] of events wait.
@@ -30,12 +32,16 @@ const GENERATION: usize = 229_000;
 struct Recent([HashSet<u64>; 2]);
 
 impl Recent {
-    fn insert(&mut self, digest: u64) {
+    /// Returns how many digests were forgotten.
+    fn insert(&mut self, digest: u64) -> usize {
+        let mut forgotten = 0;
         if self.0[0].len() >= GENERATION {
             self.0.swap(0, 1);
+            forgotten = self.0[0].len();
             self.0[0].clear();
         }
         self.0[0].insert(digest);
+        forgotten
     }
 
     fn contains(&self, digest: u64) -> bool {
@@ -46,12 +52,32 @@ impl Recent {
 /// Identity, then nanoseconds since the start, made unique: ids repeat across tables and resends.
 type EventKey = (u64, u64);
 
+/// A live record whose event has not been read.
+struct WaitingRecord {
+    live: Fingerprint,
+    /// The WAL position that it waits for, once that is known.
+    until: Option<Lsn>,
+    /// It is from a topic that no event names, and matters only if walpost would not publish it.
+    is_searched: bool,
+}
+
+/// Unpublished events that the live connector may not have reached yet.
+#[derive(Default)]
+struct Unconfirmed {
+    events: u64,
+    /// How many ids they may have.
+    ids: usize,
+    /// When the newest was read, as in [`EventKey`].
+    read_ns: u64,
+}
+
 pub(super) struct Pairing {
     pub(super) report: Report,
     /// When an event was last paired, or none was waiting.
     pub(super) progressed: Instant,
     /// Prefix of the Event Router's properties.
     router: String,
+    topic_prefix: String,
     tolerates_poison: bool,
     show_values: bool,
     started: Instant,
@@ -59,12 +85,22 @@ pub(super) struct Pairing {
     fingerprinter: Fingerprinter,
     events: BTreeMap<EventKey, Fingerprint>,
     event_bytes: usize,
-    /// Each with the WAL position that it waits for, once that is known.
-    records: Vec<(Fingerprint, Option<Lsn>)>,
+    records: Vec<WaitingRecord>,
     record_bytes: usize,
     /// By identity and topic.
     paired: Recent,
     unpublished: Recent,
+    /// The values of the rows of omitted tables.
+    omitted_values: Recent,
+    /// Topics in which a record without an event has such a value as its id.
+    uncertain_topics: BTreeSet<String>,
+    /// Live records of unpublished events, by identity and topic.
+    reported: Recent,
+    unconfirmed: Option<Unconfirmed>,
+    /// The number of unpublished events whose live records are looked for by id.
+    sought: u64,
+    /// The live connector writes records without an id, so that search proves nothing.
+    live_lacks_ids: bool,
 }
 
 impl Pairing {
@@ -76,8 +112,9 @@ impl Pairing {
             progressed: Instant::now(),
             router: format!(
                 "transforms.{}.",
-                router.map_or("outbox", |router| &router.alias)
+                router.map_or("outbox", |router| router.property_alias())
             ),
+            topic_prefix: connector.topic_prefix.clone(),
             tolerates_poison: connector.errors.tolerate,
             show_values,
             started: Instant::now(),
@@ -89,6 +126,12 @@ impl Pairing {
             record_bytes: 0,
             paired: Recent::default(),
             unpublished: Recent::default(),
+            omitted_values: Recent::default(),
+            uncertain_topics: BTreeSet::new(),
+            reported: Recent::default(),
+            unconfirmed: None,
+            sought: 0,
+            live_lacks_ids: false,
         }
     }
 
@@ -109,39 +152,103 @@ impl Pairing {
     }
 
     /// Takes an event of the slot.
-    pub(super) fn event(&mut self, verdict: Verdict<'_, '_>, topics: &mut Topics) {
+    pub(super) fn event(&mut self, verdict: Verdict, topics: &mut Topics) {
         match verdict {
-            Verdict::Publish(_) if !self.has_room_for_events() => self.report.not_compared += 1,
-            Verdict::Publish(record) => {
+            Verdict::Publish(..) if !self.has_room_for_events() => self.report.not_compared += 1,
+            Verdict::Publish(record, _, time) => {
                 if self.events.is_empty() {
                     self.progressed = Instant::now();
                 }
                 topics.expect(&record.topic);
-                let keep = self.shows(record) && self.event_bytes < RECORD_BYTES;
-                let event = self.fingerprinter.take(record, keep);
-                let now = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or_default();
-                self.newest_ns = now.max(self.newest_ns + 1);
+                let keep = self.shows(&record) && self.event_bytes < RECORD_BYTES;
+                let event = Fingerprint { time, ..self.fingerprinter.take(&record, keep) };
+                let read_ns = self.next_ns();
                 self.event_bytes += event.memory();
-                self.events.insert((event.identity, self.newest_ns), event);
+                self.events.insert((event.identity, read_ns), event);
             }
-            Verdict::Poison(poison) if !self.tolerates_poison => {
-                self.report.different += 1;
-                let cause = Cause::new(
-                    format!("poison, walpost would stop: {}", poison_reason(&poison)),
-                    "for an Avro schema, use the live key.converter.* and value.converter.* options; \
-                     for a value that cannot be converted, event.converting.failure.handling.mode=warn \
-                     publishes NULL as Debezium does; errors.tolerance=all continues without the event",
-                );
-                self.report
-                    .explain(cause, poison.event_id.as_deref().unwrap_or("(no id)"), None);
-            }
-            Verdict::Poison(crate::outbox::Poison { event_id: id, .. }) | Verdict::Filtered(id) => {
+            Verdict::Poison(poison) if !self.tolerates_poison => self.would_stop(
+                &poison,
+                "for an Avro schema, use the live key.converter.* and value.converter.* options; \
+                 for a value that cannot be converted, event.converting.failure.handling.mode=warn \
+                 publishes NULL as Debezium does; errors.tolerance=all continues without the event",
+            ),
+            Verdict::Rejected(poison) if !self.tolerates_poison => self.would_stop(
+                &poison,
+                "raise the limit that the cause names, or use the live producer.override.compression.type; \
+                 for a partition, check COLUMN:partition in table.fields.additional.placement",
+            ),
+            Verdict::Poison(Poison { event_id: id, .. })
+            | Verdict::Rejected(Poison { event_id: id, .. })
+            | Verdict::Filtered(id) => {
                 self.report.not_published += 1;
-                if let Some(id) = id {
-                    self.unpublished.insert(self.fingerprinter.digest(id));
+                match id {
+                    Some(id) => self.unpublished(&id, topics),
+                    None => self.report.not_compared += 1,
                 }
             }
+            Verdict::Unread(id) => self.unpublished(&id, topics),
+            Verdict::Omitted(row) => self.omitted(&row, topics),
         }
+    }
+
+    fn would_stop(&mut self, poison: &Poison, remedy: &str) {
+        self.report.different += 1;
+        let cause = Cause::new(
+            format!("poison, walpost would stop: {}", poison_reason(poison)),
+            remedy,
+        );
+        self.report
+            .explain(cause, poison.event_id.as_deref().unwrap_or("(no id)"), None);
+    }
+
+    fn next_ns(&mut self) -> u64 {
+        let now = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or_default();
+        self.newest_ns = now.max(self.newest_ns + 1);
+        self.newest_ns
+    }
+
+    /// The live connector must not publish this event either, in any topic.
+    fn unpublished(&mut self, id: &str, topics: &mut Topics) {
+        let forgotten = self.unpublished.insert(self.fingerprinter.digest(id));
+        self.seek(1, forgotten, topics);
+    }
+
+    /// No live record must have one of the row's values as its id.
+    fn omitted(&mut self, row: &OmittedRow, topics: &mut Topics) {
+        let mut forgotten = 0;
+        if let Some(id) = &row.id {
+            forgotten += self.unpublished.insert(self.fingerprinter.digest(id));
+        }
+        // These are mostly business data, so forgetting them does not fail the comparison.
+        for value in &row.values {
+            self.omitted_values.insert(self.fingerprinter.digest(value));
+        }
+        self.seek(usize::from(row.id.is_some()), forgotten, topics);
+    }
+
+    /// Searches for the live record of an event with this many possible ids.
+    fn seek(&mut self, ids: usize, forgotten: usize, topics: &mut Topics) {
+        topics.search_to_the_end();
+        self.sought += 1;
+        let read_ns = self.next_ns();
+        let unconfirmed = self.unconfirmed.get_or_insert_default();
+        unconfirmed.events += 1;
+        unconfirmed.ids += ids;
+        unconfirmed.read_ns = read_ns;
+        // The forgotten ids are settled if the live connector is less than a generation behind.
+        if unconfirmed.ids > GENERATION {
+            self.report.not_compared += forgotten as u64;
+        }
+    }
+
+    /// Whether the live connector may still publish an event that walpost would not.
+    pub(super) fn has_unconfirmed(&self) -> bool {
+        self.unconfirmed.is_some()
+    }
+
+    /// The live connector has passed all events that were read.
+    pub(super) fn confirm(&mut self) {
+        self.unconfirmed = None;
     }
 
     fn shows(&self, record: &Record<'_>) -> bool {
@@ -152,43 +259,89 @@ impl Pairing {
         self.fingerprinter.take(record, self.shows(record))
     }
 
-    /// Takes a record of Kafka.
-    pub(super) fn record(&mut self, live: Fingerprint, topics: &mut Topics) {
-        match self.event_for(&live) {
+    /// Takes a record of Kafka. `is_searched`: no event names its topic.
+    pub(super) fn record(&mut self, live: Fingerprint, is_searched: bool, topics: &mut Topics) {
+        match self.event_for(&live).filter(|_| !is_searched) {
             Some(key) => self.pair(key, &live, topics),
-            None => {
-                self.record_bytes += live.memory();
-                self.records.push((live, None));
-            }
+            None => self.keep(WaitingRecord {
+                live,
+                until: None,
+                is_searched,
+            }),
         }
+    }
+
+    fn keep(&mut self, record: WaitingRecord) {
+        self.record_bytes += record.live.memory();
+        self.records.push(record);
     }
 
     /// Looks at the waiting records again. `positions` are the slot's and the server's; `None` once
     /// no more events come.
     pub(super) fn settle(&mut self, positions: Option<(Lsn, Lsn)>, topics: &mut Topics) {
         self.record_bytes = 0;
-        for (live, mut waits_for) in std::mem::take(&mut self.records) {
-            if let Some(key) = self.event_for(&live) {
-                self.pair(key, &live, topics);
+        for mut record in std::mem::take(&mut self.records) {
+            let live = &record.live;
+            if let Some(key) = self.event_for(live).filter(|_| !record.is_searched) {
+                self.pair(key, live, topics);
             } else if positions
-                .is_some_and(|(slot, server)| slot < *waits_for.get_or_insert(server))
+                .is_some_and(|(slot, server)| slot < *record.until.get_or_insert(server))
             {
-                self.record_bytes += live.memory();
-                self.records.push((live, waits_for));
-            } else if self.paired.contains(self.in_topic(&live)) {
+                self.keep(record);
+            } else if record.is_searched {
+                // The main consumer reads a topic that an event names, from the start of the window.
+                if !topics.is_wanted(&live.layout.topic) {
+                    self.report_if_unpublished(live);
+                }
+            } else if self.paired.contains(self.in_topic(live))
+                // Serial ids of an omitted table can equal those of a listed one.
+                && !self.is_sought(live)
+            {
                 self.report.duplicates += 1;
-            } else if let Some(key) = self.misrouted(&live) {
-                self.pair(key, &live, topics);
-            } else if self.unpublished.contains(live.identity) {
-                self.paired.insert(self.in_topic(&live));
-                self.report.different += 1;
-                let cause = Cause::new(
-                    "the live connector publishes events that walpost filters or treats as poison",
-                    "check transforms and predicates; walpost preview --follow shows the reason",
-                );
-                self.report.explain(cause, &live.id, None);
+            } else if let Some(key) = self.misrouted(live) {
+                self.pair(key, live, topics);
+            } else {
+                self.report_if_unpublished(live);
             }
         }
+    }
+
+    fn is_sought(&self, live: &Fingerprint) -> bool {
+        self.unpublished.contains(live.identity) || self.omitted_values.contains(live.identity)
+    }
+
+    fn report_if_unpublished(&mut self, live: &Fingerprint) {
+        let in_topic = self.in_topic(live);
+        if !self.is_sought(live)
+            || self.reported.contains(in_topic)
+            || self.is_of_another_producer(live)
+        {
+            return;
+        }
+        self.reported.insert(in_topic);
+        // The row may be this event, or only refer to it, as the rows of an inbox do.
+        if !self.unpublished.contains(live.identity) {
+            self.report.not_compared += 1;
+            self.uncertain_topics.insert(live.layout.topic.clone());
+            return;
+        }
+        self.report.different += 1;
+        let cause = Cause::new(
+            format!(
+                "the live connector publishes events to topic {:?} that walpost filters, does not read or treats as poison",
+                live.layout.topic
+            ),
+            "check transforms, predicates, table.include.list, message.prefix.include.list, skipped.operations \
+             and the size limits; walpost preview --follow shows filtered and poison events",
+        );
+        self.report.explain(cause, &live.id, None);
+    }
+
+    /// A missing context header proves nothing, since the records of logical messages have none.
+    /// If the file itself has another `topic.prefix` than the live connector, paired records differ in that header.
+    fn is_of_another_producer(&self, live: &Fingerprint) -> bool {
+        let name = live.layout.connector.as_ref();
+        name.is_some_and(|name| *name != self.topic_prefix)
     }
 
     fn in_topic(&self, live: &Fingerprint) -> u64 {
@@ -221,8 +374,10 @@ impl Pairing {
             return;
         };
         self.event_bytes -= ours.memory();
+        self.unconfirmed.take_if(|earlier| earlier.read_ns < key.1);
         self.progressed = Instant::now();
         self.paired.insert(self.in_topic(live));
+        self.live_lacks_ids |= !live.has_id();
         topics.found(&ours.layout.topic);
         let mut causes = causes::between(&ours, live, &self.router);
         let report = &mut self.report;
@@ -249,9 +404,11 @@ impl Pairing {
                 ),
             ));
         }
-        report
-            .ignored
-            .insert("the record timestamp, by default the processing time in Debezium");
+        if !matches!(ours.time, Time::Exact(_)) {
+            report
+                .ignored
+                .insert("the record timestamp, by default the processing time in Debezium");
+        }
         if live.layout.headers.iter().any(|(name, _)| name == RUN_ID) {
             report
                 .ignored
@@ -269,6 +426,17 @@ impl Pairing {
     /// Events that have waited for `grace` are missing.
     pub(super) fn finish(mut self, grace: Duration) -> Report {
         let now = self.started.elapsed();
+        self.report.pending += self.unconfirmed.map_or(0, |it| it.events);
+        if !self.uncertain_topics.is_empty() {
+            self.report.unchecked.push(format!(
+                "who wrote the records in {} whose ids occur in new rows of tables that the file omits; if \
+                 it was the live connector, add these tables and their routers to the file",
+                sample(&self.uncertain_topics)
+            ));
+        }
+        if self.live_lacks_ids {
+            self.report.not_compared += self.sought;
+        }
         for ((_, read_ns), event) in &self.events {
             if now.saturating_sub(Duration::from_nanos(*read_ns)) < grace {
                 self.report.pending += 1;

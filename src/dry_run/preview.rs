@@ -69,11 +69,7 @@ async fn read_tables(
     }
     while printer.remaining > 0 && reader.ask().await? {
         match reader.next_event()? {
-            Some(event) => {
-                router
-                    .route(event, |verdict| printer.print(&verdict))
-                    .await?
-            }
+            Some(event) => printer.print(router.route(event).await?)?,
             None => reader.fill().await?,
         }
     }
@@ -89,14 +85,10 @@ async fn follow(
     router: &mut Router,
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
-    let mut stream = TemporaryStream::open(&router.session, connector, "preview").await?;
+    let mut stream = TemporaryStream::open(&router.session, connector, "preview", None).await?;
     while printer.remaining > 0 {
         match stream.next_event()? {
-            Some(event) => {
-                router
-                    .route(event, |verdict| printer.print(&verdict))
-                    .await?
-            }
+            Some(event) => printer.print(router.route(event).await?)?,
             None => stream.fill(Duration::from_millis(500)).await?,
         }
     }
@@ -110,17 +102,18 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    fn print(&mut self, verdict: &Verdict<'_, '_>) -> Result<(), Failure> {
-        self.remaining -= 1;
+    fn print(&mut self, verdict: Option<Verdict>) -> Result<(), Failure> {
         let object = match verdict {
-            Verdict::Publish(record) => display::record(record),
-            Verdict::Poison(poison) => {
-                json!({ "id": poison.event_id, "table": poison.table, "poison": poison_reason(poison) })
+            Some(Verdict::Publish(record, ..)) => display::record(&record),
+            Some(Verdict::Poison(poison) | Verdict::Rejected(poison)) => {
+                json!({ "id": poison.event_id, "table": poison.table, "poison": poison_reason(&poison) })
             }
-            Verdict::Filtered(id) => {
+            Some(Verdict::Filtered(id)) => {
                 json!({ "id": id, "dropped": "by a Filter or a predicate in transforms" })
             }
+            Some(Verdict::Unread(_) | Verdict::Omitted(_)) | None => return Ok(()),
         };
+        self.remaining -= 1;
         (self.output)(&match self.json {
             true => line(&object.to_string()),
             false => paragraph(&object),

@@ -21,14 +21,16 @@ pub(super) struct Report {
     pub(super) different: u64,
     pub(super) missing: u64,
     pub(super) duplicates: u64,
-    /// Read while the memory limit was reached.
+    /// Read while the memory limit was reached, unpublished and without an id, or possibly of an omitted table.
     pub(super) not_compared: u64,
-    /// Unpaired when the run was cut short.
+    /// The live connector had not reached them when the run ended.
     pub(super) pending: u64,
     /// Filtered, or poison under `errors.tolerance=all`.
     pub(super) not_published: u64,
     /// What differs by nature.
     pub(super) ignored: BTreeSet<&'static str>,
+    /// Checks that could not be applied.
+    pub(super) unchecked: Vec<String>,
     #[serde(skip)]
     groups: BTreeMap<Cause, Group>,
 }
@@ -39,6 +41,15 @@ struct Group {
     ids: Vec<String>,
     /// Our record and the live one.
     example: Option<[Value; 2]>,
+}
+
+/// The first few names, and how many more there are.
+pub(super) fn sample(names: &BTreeSet<String>) -> String {
+    let first: Vec<&str> = names.iter().take(SAMPLES).map(String::as_str).collect();
+    match names.len() - first.len() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
 }
 
 impl Report {
@@ -61,14 +72,24 @@ impl Report {
         }
     }
 
+    /// Adds a difference that concerns no single event.
+    pub(super) fn note(&mut self, cause: Cause) {
+        self.groups.entry(cause).or_default();
+    }
+
     pub(super) fn has_findings(&self) -> bool {
-        self.different + self.missing > 0
+        !self.groups.is_empty()
+    }
+
+    fn is_incomplete(&self) -> bool {
+        self.not_compared + self.pending > 0
     }
 
     pub(super) fn exit_code(&self) -> u8 {
         match (self.has_findings(), self.identical) {
             (true, _) => Class::Gap.exit_code(),
             (false, 0) => Class::Retriable.exit_code(),
+            (false, _) if self.is_incomplete() => Class::Retriable.exit_code(),
             (false, _) => 0,
         }
     }
@@ -98,12 +119,12 @@ impl Report {
             (
                 "not compared",
                 self.not_compared,
-                "  (memory limit: the live connector lags too far)",
+                "  (the live connector lags too far, the event has no id, or its table is uncertain)",
             ),
             (
                 "pending",
                 self.pending,
-                "  (the run ended before their grace time)",
+                "  (the live connector had not reached them)",
             ),
             (
                 "not published",
@@ -116,23 +137,32 @@ impl Report {
             }
         }
         for (Cause { cause, remedy }, group) in &self.groups {
-            lines.extend([
-                String::new(),
-                cause.clone(),
-                format!(
+            lines.extend([String::new(), cause.clone()]);
+            if group.events > 0 {
+                lines.push(format!(
                     "  events   {}, such as {}",
                     group.events,
                     group.ids.join(", ")
-                ),
-                format!("  remedy   {remedy}"),
-            ]);
+                ));
+            }
+            lines.push(format!("  remedy   {remedy}"));
             if let Some([ours, live]) = &group.example {
                 lines.extend([format!("  live     {live}"), format!("  walpost  {ours}")]);
             }
         }
         lines.push(String::new());
         lines.extend(self.ignored.iter().map(|what| format!("ignored: {what}")));
-        if !self.has_findings() && self.identical == 0 {
+        lines.extend(
+            self.unchecked
+                .iter()
+                .map(|what| format!("not checked: {what}")),
+        );
+        if !self.has_findings() && self.is_incomplete() {
+            lines.push(
+                "not every event was compared; see what was not checked, or run again with --for and a longer --grace"
+                    .to_owned(),
+            );
+        } else if !self.has_findings() && self.identical == 0 {
             lines.push(
                 "nothing was compared; run again while the application writes events".to_owned(),
             );

@@ -6,13 +6,19 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::causes::Cause;
+use super::checks::{self, RecordChecks};
+use super::live;
+use super::omitted::OmittedTables;
 use super::pairing::Pairing;
 use super::topics::Topics;
-use super::{Router, only_source};
-use crate::config::{Config, SourceConnector};
+use super::{Router, Verdict, only_source};
+use crate::admin::check_broker::topic_creation_warning;
+use crate::config::{Config, SourceConnector, Worker};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::source::TemporaryStream;
+use crate::source::row::Event;
 
 /// Events or records that one side reads before it is the other's turn.
 const BURST: usize = 2_000;
@@ -26,6 +32,12 @@ const STALLED: Duration = Duration::from_secs(5);
 
 /// A side that has been silent for this long has nothing more for now.
 const QUIET: Duration = Duration::from_secs(2);
+
+/// The grace time after Ctrl-C.
+const INTERRUPTED_GRACE: Duration = Duration::from_secs(5);
+
+/// A topic that returns no record for this long cannot be read.
+const UNREADABLE: Duration = Duration::from_secs(10);
 
 /// The options of [`shadow`].
 #[derive(Debug, Clone)]
@@ -46,7 +58,7 @@ pub struct ShadowRequest {
 /// returns the exit code.
 ///
 /// # Errors
-/// Postgres or Kafka cannot be read. What was compared until then is still reported.
+/// `run` would not start, or Postgres or Kafka cannot be read. What was compared until then is still reported.
 pub async fn shadow(
     config: &Config,
     request: &ShadowRequest,
@@ -59,18 +71,24 @@ pub async fn shadow(
         // Before the slot exists, so that no record of the window precedes the start offsets.
         topics: Topics::open(connector)?,
         pairing: Pairing::new(connector, request.show_values),
+        checks: RecordChecks::open(&config.worker, connector)?,
+        connector,
+        router,
         request,
         events: 0,
+        position: None,
+        awaits_commit: false,
+        worker: &config.worker,
+        omits_stored_table: false,
         ticked: Instant::now(),
         logged: Instant::now(),
     };
-    let compared = stop
-        .run_until_cancelled(run.compare(connector, router))
-        .await;
+    let compared = stop.run_until_cancelled(run.compare()).await;
     let outcome = match compared {
         Some(Err(failure)) if run.events == 0 => return Err(failure),
         Some(Err(failure)) => Err(failure),
-        Some(Ok(())) | None => run.catch_up().await,
+        Some(Ok(())) => run.finish(Duration::ZERO).await,
+        None => run.finish(request.grace.min(INTERRUPTED_GRACE)).await,
     };
     // After a failure, an unpaired event may well be in Kafka.
     let report = run.pairing.finish(if outcome.is_ok() {
@@ -94,44 +112,86 @@ pub async fn shadow(
 
 struct Run<'a> {
     request: &'a ShadowRequest,
+    connector: &'a SourceConnector,
+    worker: &'a Worker,
+    /// The report already names tables of the stored offset that the file omits.
+    omits_stored_table: bool,
+    router: Router,
+    checks: RecordChecks,
     topics: Topics,
     pairing: Pairing,
     /// Read from the slot.
     events: u64,
+    /// The commit of the newest event.
+    position: Option<Lsn>,
+    /// That commit has not been read yet.
+    awaits_commit: bool,
     ticked: Instant,
     logged: Instant,
 }
 
 impl Run<'_> {
-    async fn compare(
-        &mut self,
-        connector: &SourceConnector,
-        router: Router,
-    ) -> Result<(), Failure> {
-        let stream = TemporaryStream::open(&router.session, connector, "shadow").await?;
-        self.window(stream, router).await?;
+    async fn compare(&mut self) -> Result<(), Failure> {
+        let (session, worker, connector) = (&self.router.session, self.worker, self.connector);
+        self.pairing.report.unchecked = Box::pin(checks::startup(worker, connector)).await?;
+        let report = &mut self.pairing.report;
+        live::compare_publications(session, connector, report).await?;
+        let (omitted, lost_tables) = OmittedTables::find(session, worker, connector).await?;
+        self.omits_stored_table = lost_tables.is_some();
+        for cause in lost_tables
+            .into_iter()
+            .chain(checks::snapshot_difference(connector))
+        {
+            report.note(cause);
+        }
+        let also = Some(omitted.streamed());
+        let following = connector.following(omitted.renamed.clone());
+        self.router.omitted = omitted;
+        let stream = TemporaryStream::open(session, &following, "shadow", also).await?;
+        self.window(stream).await?;
         info!(
             waiting = self.pairing.waiting_events(),
             "the window has ended and the slot is released"
         );
+        self.wait_for_live(self.request.grace).await?;
+        // Debezium confirms its slot only once a minute. After the grace time, having read an event is enough.
+        self.confirm(true).await
+    }
+
+    async fn wait_for_live(&mut self, grace: Duration) -> Result<(), Failure> {
         let ended = Instant::now();
-        while self.pairing.waiting_events() > 0 && ended.elapsed() < self.request.grace {
+        while (self.pairing.waiting_events() > 0 || self.pairing.has_unconfirmed())
+            && ended.elapsed() < grace
+        {
+            if self.tick()? {
+                self.confirm(false).await?;
+            }
             self.read_only_kafka().await?;
         }
         Ok(())
     }
 
+    /// Asks whether the live connector has passed the events that walpost would not publish.
+    async fn confirm(&mut self, reading_counts: bool) -> Result<(), Failure> {
+        if self.pairing.has_unconfirmed() && std::mem::take(&mut self.awaits_commit) {
+            self.position = Some(self.router.session.flushed_position().await?);
+        }
+        if let Some(position) = self.position.filter(|_| self.pairing.has_unconfirmed()) {
+            let [confirmed, read] = live::positions(&self.router.session, self.connector).await?;
+            if confirmed.max(read.filter(|_| reading_counts)) >= Some(position) {
+                self.pairing.confirm();
+            }
+        }
+        Ok(())
+    }
+
     /// Reads both sides. The slot is dropped at the end.
-    async fn window(
-        &mut self,
-        mut stream: TemporaryStream,
-        mut router: Router,
-    ) -> Result<(), Failure> {
+    async fn window(&mut self, mut stream: TemporaryStream) -> Result<(), Failure> {
         let opened = Instant::now();
         let (mut end, mut last_read) = (None::<Lsn>, opened);
         while !self.has_enough() {
             let before = self.events;
-            self.read_slot(&mut stream, &mut router).await?;
+            self.read_slot(&mut stream).await?;
             let idle = if self.read_kafka()? {
                 Duration::ZERO
             } else {
@@ -149,7 +209,7 @@ impl Run<'_> {
             // Lets the runtime see a signal while both sides are busy.
             tokio::task::yield_now().await;
             if self.tick()? && self.pairing.has_waiting_records() {
-                let server = router.session.flushed_position().await?;
+                let server = self.router.session.flushed_position().await?;
                 self.pairing
                     .settle(Some((stream.position(), server)), &mut self.topics);
             }
@@ -166,7 +226,7 @@ impl Run<'_> {
                     .duration
                     .is_some_and(|limit| opened.elapsed() >= limit) =>
                 {
-                    end = Some(router.session.flushed_position().await?);
+                    end = Some(self.router.session.flushed_position().await?);
                     last_read = Instant::now();
                 }
                 _ => {}
@@ -187,11 +247,7 @@ impl Run<'_> {
         !self.pairing.has_room_for_events() && self.pairing.progressed.elapsed() < STALLED
     }
 
-    async fn read_slot(
-        &mut self,
-        stream: &mut TemporaryStream,
-        router: &mut Router,
-    ) -> Result<(), Failure> {
+    async fn read_slot(&mut self, stream: &mut TemporaryStream) -> Result<(), Failure> {
         for _ in 0..BURST {
             if self.has_enough() || self.waits_for_room() {
                 break;
@@ -199,15 +255,32 @@ impl Run<'_> {
             let Some(event) = stream.next_event()? else {
                 break;
             };
-            router
-                .route(event, |verdict| {
-                    self.events += 1;
-                    self.pairing.event(verdict, &mut self.topics);
-                    Ok(())
-                })
-                .await?;
+            if let Event::Commit(point) | Event::Idle(point) = &event
+                && std::mem::take(&mut self.awaits_commit)
+            {
+                self.position = Some(point.lsn());
+            }
+            if let Some(verdict) = self.router.route(event).await? {
+                self.awaits_commit = true;
+                self.take(verdict).await?;
+            }
         }
         Ok(())
+    }
+
+    async fn take(&mut self, verdict: Verdict) -> Result<(), Failure> {
+        self.events += u64::from(!matches!(verdict, Verdict::Unread(_) | Verdict::Omitted(_)));
+        let mut rejection = match &verdict {
+            Verdict::Publish(record, origin, _) => {
+                self.checks.rejection(record, *origin, &self.topics).await
+            }
+            _ => Ok(None),
+        };
+        let poison = rejection.as_mut().ok().and_then(Option::take);
+        // Also if the check has failed, so that the event counts as pending.
+        self.pairing
+            .event(poison.map_or(verdict, Verdict::Rejected), &mut self.topics);
+        rejection.map(drop)
     }
 
     /// Returns whether there were records.
@@ -220,35 +293,144 @@ impl Run<'_> {
             && pairing.has_room_for_records()
             && let Some(live) = topics.poll(|record| pairing.fingerprint(record))?
         {
-            pairing.record(live, topics);
+            pairing.record(live, false, topics);
             records += 1;
         }
-        topics.search(BURST, |record| {
+        let mut searched = Vec::new();
+        let limit = if pairing.has_room_for_records() {
+            BURST
+        } else {
+            0
+        };
+        let has_searched = topics.search(limit, |record| {
             let live = pairing.fingerprint(record);
-            pairing.misrouted(&live).is_some()
+            let is_ours = pairing.misrouted(&live).is_some();
+            if record.event_id().is_some() {
+                searched.push(live);
+            }
+            is_ours
         });
-        Ok(records > 0)
+        for live in searched {
+            pairing.record(live, true, topics);
+        }
+        Ok(records > 0 || has_searched)
     }
 
     async fn read_only_kafka(&mut self) -> Result<bool, Failure> {
-        self.tick()?;
         let busy = self.read_kafka()?;
         self.pairing.settle(None, &mut self.topics);
         sleep(if busy { Duration::ZERO } else { IDLE }).await;
         Ok(busy)
     }
 
-    /// Reads what is in Kafka by now, so that our own lag makes no event missing.
-    async fn catch_up(&mut self) -> Result<(), Failure> {
+    /// Waits for `grace`, and reads what is in Kafka by then, so that our own lag hides no record.
+    async fn finish(&mut self, grace: Duration) -> Result<(), Failure> {
+        self.wait_for_live(grace).await?;
         info!("reading the remaining records");
+        // The live connector's topics do not receive their records at the same instant.
+        let settled = Instant::now() + QUIET;
+        while (self.position.is_some() || self.awaits_commit) && Instant::now() < settled {
+            self.tick()?;
+            self.read_only_kafka().await?;
+        }
         self.topics.close_window()?;
-        let mut last_read = Instant::now();
-        while self.events > 0 && last_read.elapsed() < QUIET {
+        let (mut last_read, mut unread) = (Instant::now(), self.topics.unread());
+        while !unread.is_empty() && last_read.elapsed() < UNREADABLE {
             if self.read_only_kafka().await? {
                 last_read = Instant::now();
             }
+            if self.tick()? {
+                unread = self.topics.unread();
+            }
+        }
+        self.pairing.settle(None, &mut self.topics);
+        for topic in unread {
+            let text = format!("topic {topic:?} could not be read to the end of the window");
+            if self.topics.is_wanted(&topic) {
+                return Err(Failure::retriable(text));
+            }
+            self.pairing.report.unchecked.push(text);
+        }
+        self.pairing
+            .report
+            .unchecked
+            .extend(self.router.omitted.unchecked());
+        if self.pairing.report.identical > 0 {
+            self.find_new_omitted_tables().await?;
+            self.compare_heartbeat_topic();
+            self.compare_transaction_metadata();
+            self.compare_topic_creation().await;
+            self.find_change_events().await?;
         }
         Ok(())
+    }
+
+    /// The live connector may have begun to read a table during the window.
+    async fn find_new_omitted_tables(&mut self) -> Result<(), Failure> {
+        if !self.omits_stored_table {
+            let found = OmittedTables::find(&self.router.session, self.worker, self.connector);
+            if let (_, Some(cause)) = Box::pin(found).await? {
+                self.pairing.report.note(cause);
+            }
+        }
+        Ok(())
+    }
+
+    /// BEGIN and END records have no id to pair them by, so only their presence is compared.
+    fn compare_transaction_metadata(&mut self) {
+        let connector = self.connector;
+        let default =
+            [&connector.topic_prefix, "transaction"].join(&connector.routing.topic_delimiter);
+        let ours = self.router.metadata_topic.as_ref();
+        let topic = ours.unwrap_or(&default);
+        if !self.topics.is_wanted(topic) && self.topics.was_written(topic) == Some(ours.is_none()) {
+            let who = ours.map_or("the live connector", |_| "walpost");
+            self.pairing.report.note(Cause::new(
+                format!("transaction metadata: only {who} publishes BEGIN and END records to topic {topic:?}"),
+                format!("provide.transaction.metadata={}", ours.is_none()),
+            ));
+        }
+    }
+
+    /// Heartbeats can be rarer than the window is long, so only their topic's existence is compared.
+    fn compare_heartbeat_topic(&mut self) {
+        let (heartbeat, report) = (&self.connector.heartbeat, &mut self.pairing.report);
+        let topic = &heartbeat.topic;
+        if heartbeat.interval.is_none() || self.topics.exists(topic) {
+            return;
+        }
+        match self.topics.was_written(topic) {
+            Some(_) => report.note(Cause::new(
+                format!("heartbeats: only walpost publishes to topic {topic:?}, which does not exist"),
+                "create the topic, because a missing topic blocks delivery, or remove heartbeat.interval.ms",
+            )),
+            None => report.unchecked.push(format!("whether heartbeat topic {topic:?} exists")),
+        }
+    }
+
+    async fn find_change_events(&mut self) -> Result<(), Failure> {
+        let candidates = live::change_event_topics(&self.router.session, self.connector).await?;
+        let mut topics = self.topics.written_by_others();
+        topics.retain(|topic| candidates.contains(*topic));
+        if !topics.is_empty() {
+            self.pairing.report.note(Cause::new(
+                format!("change events: only the live connector publishes to {topics:?}"),
+                "walpost publishes only outbox events; extend the router's predicate, or capture these \
+                 tables and messages with another connector",
+            ));
+        }
+        Ok(())
+    }
+
+    async fn compare_topic_creation(&mut self) {
+        let created = self.topics.created();
+        if !created.is_empty() && topic_creation_warning(self.connector).await.is_some() {
+            self.pairing.report.note(Cause::new(
+                format!("missing topics: walpost would wait for {created:?}, which neither it nor the broker creates"),
+                "set topic.creation.default.partitions and topic.creation.default.replication.factor to values \
+                 that the broker accepts; walpost check shows its objection",
+            ));
+        }
     }
 
     /// Periodic work; returns whether it was due.

@@ -2,23 +2,25 @@
 //!
 //! Topic names come from rows, so they are not known beforehand: the end offsets of all topics are
 //! noted before the window opens, and a topic is read from there once an event names it. While no
-//! event has turned up in such a topic, a second consumer searches the other topics for them.
+//! event has turned up in such a topic, a second consumer searches the other topics for them. It
+//! also searches them for events that walpost would not publish.
 
 use std::borrow::Cow;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{BorrowedMessage, Headers};
-use rdkafka::{Message, Offset, TopicPartitionList};
+use rdkafka::{Message, Offset, Timestamp, TopicPartitionList};
 
 use crate::config::SourceConnector;
 use crate::error::Failure;
 use crate::foreign::with_utf8_header_names;
 use crate::kafka::{
-    ClientLog, Role, Settings, code_of, failed, look, rebootstrap_if_lost, unless_retried,
+    Consumer, Offsets, Role, Settings, code_of, failed, failed_with, fetch_topic_state,
+    ignore_if_retried, list_offsets, rebootstrap_if_lost, retry_on_stale_metadata,
 };
 use crate::record::{Header, Record};
 
@@ -31,14 +33,10 @@ const SEARCH_AFTER: Duration = Duration::from_secs(2);
 const METADATA_AGE: Duration = Duration::from_secs(10);
 const FRESH: Duration = Duration::from_secs(1);
 
-const SETTINGS: [(&str, &str); 12] = [
+const SETTINGS: [(&str, &str); 8] = [
     // librdkafka requires one; it is never joined.
     ("group.id", "walpost-shadow"),
-    ("enable.auto.commit", "false"),
-    ("enable.auto.offset.store", "false"),
-    ("auto.offset.reset", "earliest"),
-    ("isolation.level", "read_committed"),
-    ("allow.auto.create.topics", "false"),
+    ("enable.partition.eof", "false"),
     ("fetch.wait.max.ms", "100"),
     // A short queue that is refilled quickly.
     ("queued.max.messages.kbytes", "2048"),
@@ -48,19 +46,19 @@ const SETTINGS: [(&str, &str); 12] = [
     ("message.max.bytes", "1000000"),
 ];
 
-/// By topic and partition.
-type Offsets = HashMap<(String, i32), i64>;
-
 /// A consumer, and how many partitions of each topic it has been assigned.
 struct Reader {
-    consumer: Arc<BaseConsumer<ClientLog>>,
+    consumer: Arc<Consumer>,
     assigned: HashMap<String, i32>,
+    paused: HashSet<(String, i32)>,
 }
 
 pub(super) struct Topics {
     settings: Settings,
     main: Reader,
     search: Option<Reader>,
+    /// The search covers the whole window.
+    searches_to_the_end: bool,
     starts: Offsets,
     /// The offsets at which the grace time ended.
     ends: Option<Offsets>,
@@ -75,8 +73,9 @@ pub(super) struct Topics {
 impl Reader {
     fn new(settings: &Settings) -> Result<Self, Failure> {
         Ok(Self {
-            consumer: settings.create(ClientLog::default())?,
+            consumer: settings.create_reader(SETTINGS)?,
             assigned: HashMap::new(),
+            paused: HashSet::new(),
         })
     }
 
@@ -97,23 +96,30 @@ impl Reader {
         self.assigned.insert(topic.to_owned(), partitions);
         self.consumer.incremental_assign(&list)
     }
+
+    /// Stops fetching the message's partition. That only saves work, so a failure does not matter.
+    fn pause(&mut self, message: &BorrowedMessage<'_>) {
+        let mut list = TopicPartitionList::new();
+        list.add_partition(message.topic(), message.partition());
+        let _ = self.consumer.pause(&list);
+        self.paused
+            .insert((message.topic().to_owned(), message.partition()));
+    }
 }
 
 impl Topics {
     /// Connects as the connector's producer would, and notes where all topics end. Blocks.
     pub(super) fn open(connector: &SourceConnector) -> Result<Self, Failure> {
-        let mut settings = Settings::translate(
+        let settings = Settings::translate(
             &connector.delivery.producer,
             Role::Consumer,
             "walpost-shadow",
         )?;
-        for (name, value) in SETTINGS {
-            settings.force(name, value);
-        }
         let mut topics = Self {
             main: Reader::new(&settings)?,
             settings,
             search: None,
+            searches_to_the_end: false,
             starts: Offsets::new(),
             ends: None,
             counts: HashMap::new(),
@@ -127,28 +133,28 @@ impl Topics {
         };
         let began = Instant::now();
         topics.starts = loop {
-            let error = match topics.end_offsets(false) {
+            let code = match topics.end_offsets() {
                 Ok(offsets) => break offsets,
-                Err(error) => error,
+                Err(code) => code,
             };
             // Polling delivers the reason, such as failed authentication.
             let consumer = &topics.main.consumer;
             while let Some(Err(reason)) = consumer.poll(Duration::from_millis(20)) {
-                unless_retried(consumer.context(), "connect to Kafka", &reason)?;
+                ignore_if_retried(consumer.context(), "connect to Kafka", &reason)?;
             }
             if began.elapsed() > CONNECT_TIMEOUT {
-                let aside = consumer.context().trouble().aside();
-                return Err(failed(&format!("connect to Kafka{aside}"), &error));
+                let aside = consumer.context().errors().message_suffix();
+                return Err(failed_with(&format!("connect to Kafka{aside}"), code));
             }
         };
         Ok(topics)
     }
 
     /// Updates the partition counts; returns the partitions that have a leader.
-    fn refresh(&mut self) -> Result<Vec<(String, i32)>, KafkaError> {
+    fn refresh(&mut self) -> Result<BTreeSet<(String, i32)>, KafkaError> {
         let metadata = self.main.consumer.fetch_metadata(None, TIMEOUT);
         self.refreshed = Instant::now();
-        let mut online = Vec::new();
+        let mut online = BTreeSet::new();
         for topic in metadata?.topics() {
             let partitions = topic.partitions();
             if let Ok(count @ 1..) = i32::try_from(partitions.len()) {
@@ -165,43 +171,36 @@ impl Topics {
         Ok(online)
     }
 
-    fn end_offsets(&mut self, only_wanted: bool) -> Result<Offsets, KafkaError> {
-        let mut list = TopicPartitionList::new();
-        for (topic, partition) in self.refresh()? {
-            if self.wanted.contains_key(&topic) || !(only_wanted || topic.starts_with("__")) {
-                list.add_partition_offset(&topic, partition, Offset::End)?;
-            }
-        }
-        if list.count() == 0 {
-            return Ok(Offsets::new());
-        }
-        let found = self
-            .main
-            .consumer
-            .offsets_for_times(list, TIMEOUT)?
-            .to_topic_map();
-        let known = found
-            .into_iter()
-            .filter_map(|(partition, offset)| match offset {
-                Offset::Offset(at) => Some((partition, at)),
-                _ => None,
+    /// Retries while any topic of the cluster is being created, moved or deleted. Blocks.
+    fn end_offsets(&mut self) -> Result<Offsets, Code> {
+        let mut known: Option<Vec<_>> = None;
+        retry_on_stale_metadata(CONNECT_TIMEOUT, || {
+            let online = self.refresh().map_err(|error| code_of(&error))?;
+            // Newer partitions are left out, so that a stream of new topics cannot fail every attempt.
+            let partitions = known.get_or_insert_with(|| online.iter().cloned().collect());
+            partitions.retain(|one| {
+                self.is_wanted(&one.0) || (online.contains(one) && !one.0.starts_with("__"))
             });
-        Ok(known.collect())
+            list_offsets(&self.main.consumer, &*partitions, Offset::End, TIMEOUT)
+        })
     }
 
     /// From now on, only what is in Kafka already is returned. Fails if Kafka is unreachable.
     pub(super) fn close_window(&mut self) -> Result<(), Failure> {
         self.ends = Some(
-            self.end_offsets(true)
-                .map_err(|error| failed(ATTEMPT, &error))?,
+            self.end_offsets()
+                .map_err(|code| failed_with(ATTEMPT, code))?,
         );
+        self.maintain()?;
         // Metadata omits a topic that we may not describe, and its events would count as missing.
         for topic in self
             .wanted
             .keys()
             .filter(|topic| !self.counts.contains_key(*topic))
         {
-            if let Err(Code::TopicAuthorizationFailed) = look(self.main.consumer.client(), topic) {
+            if let Err(Code::TopicAuthorizationFailed) =
+                fetch_topic_state(self.main.consumer.client(), topic)
+            {
                 return Err(self.unauthorized());
             }
         }
@@ -220,6 +219,74 @@ impl Topics {
     pub(super) fn expect(&mut self, topic: &str) {
         if !self.wanted.contains_key(topic) {
             self.wanted.insert(topic.to_owned(), Some(Instant::now()));
+        }
+    }
+
+    pub(super) fn is_wanted(&self, topic: &str) -> bool {
+        self.wanted.contains_key(topic)
+    }
+
+    pub(super) fn exists(&self, topic: &str) -> bool {
+        self.counts.contains_key(topic)
+    }
+
+    /// The topics of events that did not exist before the window.
+    pub(super) fn created(&self) -> BTreeSet<&str> {
+        let old: HashSet<&str> = self.starts.keys().map(|(topic, _)| &**topic).collect();
+        let wanted = self.wanted.keys().map(String::as_str);
+        wanted.filter(|topic| !old.contains(topic)).collect()
+    }
+
+    /// The partitions that have received records during the closed window, with their end offsets.
+    fn written(&self) -> impl Iterator<Item = (&(String, i32), i64)> {
+        let ends = self
+            .ends
+            .iter()
+            .flatten()
+            .map(|(partition, end)| (partition, *end));
+        ends.filter(|(partition, end)| *end > self.starts.get(partition).copied().unwrap_or(0))
+    }
+
+    /// Whether `topic` has received records during the closed window; `None` without an ACL for it.
+    pub(super) fn was_written(&self, topic: &str) -> Option<bool> {
+        let is_visible =
+            self.exists(topic) || fetch_topic_state(self.main.consumer.client(), topic).is_ok();
+        is_visible.then(|| self.written().any(|((name, _), _)| name == topic))
+    }
+
+    /// The topics that have received records during the closed window, and that no event names.
+    pub(super) fn written_by_others(&self) -> BTreeSet<&str> {
+        let topics = self.written().map(|((topic, _), _)| topic.as_str());
+        topics.filter(|topic| !self.is_wanted(topic)).collect()
+    }
+
+    /// The topics in which the closed window has not been read to its end.
+    pub(super) fn unread(&self) -> BTreeSet<String> {
+        let mut unread = BTreeSet::new();
+        let search = self.search.iter().filter(|_| self.searches_to_the_end);
+        for reader in search.chain([&self.main]) {
+            let positions = reader
+                .consumer
+                .position()
+                .map(|list| list.to_topic_map())
+                .unwrap_or_default();
+            for (partition, end) in self.written() {
+                let position = positions.get(partition).and_then(|at| at.to_raw());
+                if reader.assigned.contains_key(&partition.0)
+                    && !reader.paused.contains(partition)
+                    && position < Some(end)
+                {
+                    unread.insert(partition.0.clone());
+                }
+            }
+        }
+        unread
+    }
+
+    /// From now on the other topics are searched, from the start of the window to its end.
+    pub(super) fn search_to_the_end(&mut self) {
+        if !std::mem::replace(&mut self.searches_to_the_end, true) {
+            self.search = None;
         }
     }
 
@@ -246,9 +313,9 @@ impl Topics {
         if self.refreshed.elapsed() > silent.map_or(METADATA_AGE, |_| FRESH)
             && let Err(error) = self.refresh()
         {
-            unless_retried(self.main.consumer.context(), ATTEMPT, &error)?;
+            ignore_if_retried(self.main.consumer.context(), ATTEMPT, &error)?;
         }
-        if silent.is_none_or(|time| time < SEARCH_AFTER) {
+        if !self.searches_to_the_end && silent.is_none_or(|time| time < SEARCH_AFTER) {
             self.search = None;
         } else if self.search.is_none() {
             self.search = Some(Reader::new(&self.settings)?);
@@ -257,7 +324,7 @@ impl Topics {
             let reader = match &mut self.search {
                 _ if self.wanted.contains_key(topic) => &mut self.main,
                 Some(search)
-                    if !topic.starts_with('_') && self.dead_letters.as_ref() != Some(topic) =>
+                    if !topic.starts_with("__") && self.dead_letters.as_ref() != Some(topic) =>
                 {
                     search
                 }
@@ -273,12 +340,13 @@ impl Topics {
 
     /// Passes the next record to `read`, if one is waiting.
     pub(super) fn poll<T>(
-        &self,
+        &mut self,
         read: impl FnOnce(&Record<'_>) -> T,
     ) -> Result<Option<T>, Failure> {
-        match self.main.consumer.poll(Duration::ZERO) {
-            Some(Ok(message)) if self.is_late(&message) => {
-                pause(&self.main, &message);
+        let consumer = Arc::clone(&self.main.consumer);
+        match consumer.poll(Duration::ZERO) {
+            Some(Ok(message)) if is_late(self.ends.as_ref(), &message) => {
+                self.main.pause(&message);
                 Ok(None)
             }
             Some(Ok(message)) => Ok(Some(read(&record(&with_utf8_header_names(message))))),
@@ -286,41 +354,47 @@ impl Topics {
                 Err(self.unauthorized())
             }
             Some(Err(error)) => {
-                unless_retried(self.main.consumer.context(), ATTEMPT, &error).map(|()| None)
+                ignore_if_retried(self.main.consumer.context(), ATTEMPT, &error).map(|()| None)
             }
             None => Ok(None),
         }
     }
 
-    fn is_late(&self, message: &BorrowedMessage<'_>) -> bool {
-        self.ends.as_ref().is_some_and(|ends| {
-            let end = ends.get(&(message.topic().to_owned(), message.partition()));
-            end.is_none_or(|end| message.offset() >= *end)
-        })
-    }
-
-    /// Looks at up to `limit` records of other topics, and follows a topic that has one of ours.
-    pub(super) fn search(&mut self, limit: usize, mut is_ours: impl FnMut(&Record<'_>) -> bool) {
-        let Some(search) = &self.search else { return };
-        let polled = std::iter::from_fn(|| search.consumer.poll(Duration::ZERO));
+    /// Passes up to `limit` events of other topics to `is_ours`, and follows a topic that has one of ours.
+    /// Returns whether there were records.
+    pub(super) fn search(
+        &mut self,
+        limit: usize,
+        mut is_ours: impl FnMut(&Record<'_>) -> bool,
+    ) -> bool {
+        let Some(search) = &mut self.search else {
+            return false;
+        };
+        let consumer = Arc::clone(&search.consumer);
+        let polled = std::iter::from_fn(|| consumer.poll(Duration::ZERO));
+        let mut has_read = false;
         // Errors are expected: most of these topics are not ours to read.
         for message in polled.take(limit).flatten().map(with_utf8_header_names) {
+            has_read = true;
             let record = record(&message);
-            if is_ours(&record) {
+            if is_late(self.ends.as_ref(), &message) || self.wanted.contains_key(message.topic()) {
+                search.pause(&message);
+            } else if is_ours(&record) {
                 self.wanted.entry(message.topic().to_owned()).or_default();
-            } else if record.event_id().is_some() {
-                continue;
+                search.pause(&message);
+            } else if record.event_id().is_none() && !self.searches_to_the_end {
+                search.pause(&message);
             }
-            pause(search, &message);
         }
+        has_read
     }
 }
 
-/// Stops fetching the message's partition. That only saves work, so a failure does not matter.
-fn pause(reader: &Reader, message: &BorrowedMessage<'_>) {
-    let mut list = TopicPartitionList::new();
-    list.add_partition(message.topic(), message.partition());
-    let _ = reader.consumer.pause(&list);
+fn is_late(ends: Option<&Offsets>, message: &BorrowedMessage<'_>) -> bool {
+    ends.is_some_and(|ends| {
+        let end = ends.get(&(message.topic().to_owned(), message.partition()));
+        end.is_none_or(|end| message.offset() >= *end)
+    })
 }
 
 fn record<'a>(message: &'a BorrowedMessage<'_>) -> Record<'a> {
@@ -336,6 +410,10 @@ fn record<'a>(message: &'a BorrowedMessage<'_>) -> Record<'a> {
                 value: header.value.map(Cow::Borrowed),
             })
             .collect(),
-        timestamp_ms: message.timestamp().to_millis(),
+        timestamp_ms: match message.timestamp() {
+            Timestamp::CreateTime(ms) => Some(ms),
+            // The broker's own time does not depend on the connector.
+            Timestamp::LogAppendTime(_) | Timestamp::NotAvailable => None,
+        },
     }
 }

@@ -14,6 +14,7 @@ pub(crate) struct NewTopic {
     pub(crate) partitions: i32,
     pub(crate) replication_factor: i32,
     pub(crate) settings: Vec<(CString, CString)>,
+    pub(crate) validate_only: bool,
 }
 
 /// Returns the error code, which may be `NoError`, and its message. Blocks for up to `timeout_ms`.
@@ -40,6 +41,8 @@ pub(crate) fn create_topic<C: ClientContext>(
         let options = c::rd_kafka_AdminOptions_new(client.native_ptr(), operation);
         c::rd_kafka_AdminOptions_set_request_timeout(options, timeout_ms, error, size);
         c::rd_kafka_AdminOptions_set_operation_timeout(options, timeout_ms, error, size);
+        let validate_only = i32::from(topic.validate_only);
+        c::rd_kafka_AdminOptions_set_validate_only(options, validate_only, error, size);
         let queue = c::rd_kafka_queue_new(client.native_ptr());
         c::rd_kafka_CreateTopics(client.native_ptr(), &raw mut new, 1, options, queue);
         c::rd_kafka_AdminOptions_destroy(options);

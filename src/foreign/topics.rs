@@ -1,6 +1,5 @@
 //! DescribeTopics, the only call of librdkafka that returns topic ids.
 
-use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
 use std::time::Duration;
 
@@ -15,16 +14,47 @@ pub(crate) struct TopicDescription {
     pub(crate) error: Code,
     /// 0 if the broker has no topic ids.
     pub(crate) id: u128,
-    pub(crate) partitions: usize,
-    /// The partitions that have a leader.
-    pub(crate) online: BTreeSet<i32>,
+    /// The broker id of each partition's leader; -1 if it has none.
+    pub(crate) leaders: Vec<i32>,
+    /// The broker has listed the operations that the principal may perform, and `Read` is not one.
+    pub(crate) is_read_denied: bool,
 }
 
-/// Describes topics, which must be distinct. Blocks for at most `timeout`.
-#[expect(unsafe_code, reason = "rdkafka does not offer the call")]
+impl TopicDescription {
+    /// Whether the partition exists and has a leader.
+    pub(crate) fn is_online(&self, partition: i32) -> bool {
+        self.leaders
+            .get(partition as usize)
+            .is_some_and(|leader| *leader >= 0)
+    }
+}
+
+/// Describes topics, which must be distinct, in the given order. Asks `broker`, or else the controller.
+/// Blocks for at most `timeout`.
 pub(crate) fn describe_topics<'t, C: ClientContext>(
     client: &Client<C>,
     topics: impl Iterator<Item = &'t str>,
+    broker: Option<i32>,
+    timeout: Duration,
+) -> Result<Vec<TopicDescription>, Code> {
+    describe(client, topics, broker, false, timeout)
+}
+
+/// As [`describe_topics`], and also asks which operations the principal may perform.
+pub(crate) fn describe_topics_with_acls<'t, C: ClientContext>(
+    client: &Client<C>,
+    topics: impl Iterator<Item = &'t str>,
+    timeout: Duration,
+) -> Result<Vec<TopicDescription>, Code> {
+    describe(client, topics, None, true, timeout)
+}
+
+#[expect(unsafe_code, reason = "rdkafka does not offer the call")]
+fn describe<'t, C: ClientContext>(
+    client: &Client<C>,
+    topics: impl Iterator<Item = &'t str>,
+    broker: Option<i32>,
+    with_acls: bool,
     timeout: Duration,
 ) -> Result<Vec<TopicDescription>, Code> {
     let names: Vec<CString> = topics
@@ -45,6 +75,13 @@ pub(crate) fn describe_topics<'t, C: ClientContext>(
             rd::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY,
         );
         rd::rd_kafka_AdminOptions_set_request_timeout(options, timeout, std::ptr::null_mut(), 0);
+        if let Some(broker) = broker {
+            rd::rd_kafka_AdminOptions_set_broker(options, broker, std::ptr::null_mut(), 0);
+        }
+        if with_acls {
+            // Options for any operation accept every setting, so there is no error to free.
+            rd::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
+        }
         rd::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
         rd::rd_kafka_AdminOptions_destroy(options);
         rd::rd_kafka_TopicCollection_destroy(topics);
@@ -80,18 +117,30 @@ unsafe fn copy(topic: *const rd::rd_kafka_TopicDescription_t) -> TopicDescriptio
         let low = rd::rd_kafka_Uuid_least_significant_bits(id).cast_unsigned();
         let mut count = 0;
         let partitions = rd::rd_kafka_TopicDescription_partitions(topic, &raw mut count);
-        let online = (0..count)
-            .map(|index| *partitions.add(index))
-            .filter(|partition| !rd::rd_kafka_TopicPartitionInfo_leader(*partition).is_null())
-            .map(|partition| rd::rd_kafka_TopicPartitionInfo_partition(partition));
+        let mut leaders = vec![-1; count];
+        for partition in (0..count).map(|index| *partitions.add(index)) {
+            let number = rd::rd_kafka_TopicPartitionInfo_partition(partition);
+            let leader = rd::rd_kafka_TopicPartitionInfo_leader(partition);
+            if let Some(entry) = leaders.get_mut(number as usize)
+                && !leader.is_null()
+            {
+                *entry = rd::rd_kafka_Node_id(leader);
+            }
+        }
+        // Null unless they were requested, and on brokers that do not report them.
+        let operations = rd::rd_kafka_TopicDescription_authorized_operations(topic, &raw mut count);
+        let read = rd::rd_kafka_AclOperation_t::RD_KAFKA_ACL_OPERATION_READ;
+        let is_read_denied = !operations.is_null()
+            && count > 0
+            && (0..count).all(|index| *operations.add(index) != read);
         TopicDescription {
+            is_read_denied,
             name: CStr::from_ptr(rd::rd_kafka_TopicDescription_name(topic))
                 .to_string_lossy()
                 .into_owned(),
             error: rd::rd_kafka_error_code(rd::rd_kafka_TopicDescription_error(topic)).into(),
             id: u128::from(high) << 64 | u128::from(low),
-            partitions: count,
-            online: online.collect(),
+            leaders,
         }
     }
 }

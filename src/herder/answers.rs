@@ -207,7 +207,8 @@ impl Refusal {
             problems.len()
         );
         for problem in problems {
-            let property = problem.property.as_deref().unwrap_or("configuration");
+            let property =
+                crate::config::printable(problem.property.as_deref().unwrap_or("configuration"));
             text.push_str(&format!("{property}: {}\n", problem.text));
         }
         text.push_str(

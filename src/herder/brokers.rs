@@ -44,7 +44,7 @@ impl Herder {
             .admin(|| Admin::start(&self.client, "walpost-page").ok())?;
         let brokers = self.brokers.clone();
         let asked = tokio::spawn(async move {
-            if let Ok(answer) = spawn_blocking(move || admin.answers()).await {
+            if let Ok(answer) = spawn_blocking(move || admin.check_reachable()).await {
                 brokers.note(answer);
             }
         });

@@ -81,10 +81,10 @@ impl Herder {
                 &Refusal::Invalid(reason),
             )];
         }
-        let database = match self.resolve(config).await {
+        let (database, property) = match self.resolve(config).await {
             Err(problems) => return problems,
-            Ok((_, Connector::Source(source))) => source.database.clone(),
-            Ok((_, Connector::Sink(sink))) => sink.database.clone(),
+            Ok((_, Connector::Source(source))) => (source.database.clone(), "database.hostname"),
+            Ok((_, Connector::Sink(sink))) => (sink.database.clone(), "connection.url"),
             Ok((_, Connector::Reconciliation(_))) => return Vec::new(),
         };
         let login = apart(async move {
@@ -99,7 +99,7 @@ impl Herder {
         });
         match login.await {
             Ok(()) => Vec::new(),
-            Err(refusal) => vec![problem(config, "database.hostname", &refusal)],
+            Err(refusal) => vec![problem(config, property, &refusal)],
         }
     }
 }

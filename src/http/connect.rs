@@ -34,7 +34,7 @@ pub(super) type Answer<T> = Result<Json<T>, Refusal>;
 
 /// Every path that concerns connectors.
 pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
-    worker::routes()
+    worker::routes(herder.serves_admin())
         .route("/connectors", get(list).post(create))
         .route("/connectors/{name}", get(info).delete(delete))
         .route(

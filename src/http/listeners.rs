@@ -14,12 +14,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::peers::Peers;
 use super::router;
-use super::tls::ListenerTls;
+use super::tls::{self, ListenerTls};
 use crate::config::{Listener, Login, Worker, Writers};
 use crate::error::Failure;
 use crate::herder::Herder;
@@ -313,7 +312,7 @@ async fn attend(stream: TcpStream, https: Option<Arc<ListenerTls>>, router: Rout
             return converse(stream, router).await;
         };
         match https.server_config() {
-            Ok(config) => match TlsAcceptor::from(config).accept(stream).await {
+            Ok(config) => match tls::accept(&config, stream).await {
                 Ok(stream) => converse(stream, router).await,
                 Err(error) => tracing::debug!(%error, "TLS handshake with an HTTP client"),
             },

@@ -1,16 +1,20 @@
 //! TLS of `https://` listeners.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use openssl::ssl::{Ssl, SslContext, SslMethod, SslVerifyMode};
+use tokio::net::TcpStream;
 
 use crate::config::{ClientAuth, Pem, Secret, ServerTls};
 use crate::error::Failure;
 use crate::http_client::{HttpClient, HttpOptions};
 use crate::keystore::Stores;
+use crate::tls::{self, TlsStream};
 
 const PREFIX: &str = "listeners.https.ssl.";
+
+/// For TLS 1.2: only forward secrecy with authenticated encryption.
+const CIPHERS: &str = "ECDHE+AESGCM:ECDHE+CHACHA20";
 
 /// The stores of the listeners. A renewed certificate applies to the next connection.
 pub(super) struct ListenerTls {
@@ -22,7 +26,7 @@ pub(super) struct ListenerTls {
 
 struct Cached {
     files: [Option<Vec<u8>>; 2],
-    config: Arc<ServerConfig>,
+    config: SslContext,
 }
 
 impl std::fmt::Debug for ListenerTls {
@@ -53,14 +57,14 @@ impl ListenerTls {
         }
     }
 
-    pub(super) fn server_config(&self) -> Result<Arc<ServerConfig>, Failure> {
+    pub(super) fn server_config(&self) -> Result<SslContext, Failure> {
         let files = self.stores.contents();
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cached) = cache.as_ref().filter(|cached| cached.files == files) {
-            return Ok(Arc::clone(&cached.config));
+            return Ok(cached.config.clone());
         }
-        let config = Arc::new(self.load()?);
-        Ok(Arc::clone(&cache.insert(Cached { files, config }).config))
+        let config = self.load()?;
+        Ok(cache.insert(Cached { files, config }).config.clone())
     }
 
     /// A client for the other workers, and whether it verifies them against the trust store.
@@ -81,32 +85,47 @@ impl ListenerTls {
         ))
     }
 
-    fn load(&self) -> Result<ServerConfig, Failure> {
+    fn load(&self) -> Result<SslContext, Failure> {
         let invalid = |text: &str| Failure::config(format!("{PREFIX}{text}"));
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| Failure::internal("choose TLS versions").caused_by(error))?;
-        let builder = match self.client_auth {
-            ClientAuth::None => builder.with_no_client_auth(),
-            wanted => {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(self.stores.trust()?.unwrap_or_default());
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider);
-                let verifier = match wanted {
-                    ClientAuth::Required => verifier,
-                    _ => verifier.allow_unauthenticated(),
-                };
-                let verifier = verifier.build().map_err(|error| {
-                    invalid("truststore.*: no usable CA certificate").caused_by(error)
-                })?;
-                builder.with_client_cert_verifier(verifier)
-            }
+        let mut builder = tls::context(SslMethod::tls_server())?;
+        builder.set_cipher_list(CIPHERS).map_err(tls::setup)?;
+        // Without it, OpenSSL fails a client that resumes a verified session.
+        builder
+            .set_session_id_context(b"walpost")
+            .map_err(tls::setup)?;
+        let mode = match self.client_auth {
+            ClientAuth::None => SslVerifyMode::NONE,
+            ClientAuth::Requested => SslVerifyMode::PEER,
+            ClientAuth::Required => SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT,
         };
+        builder.set_verify(mode);
+        if mode != SslVerifyMode::NONE {
+            let anchors = tls::parse(&self.stores.trust()?.unwrap_or_default());
+            if anchors.is_empty() {
+                return Err(invalid("truststore.*: no usable CA certificate"));
+            }
+            let store = tls::trust_store(&anchors).map_err(tls::setup)?;
+            builder.set_verify_cert_store(store).map_err(tls::setup)?;
+            for anchor in &anchors {
+                builder.add_client_ca(anchor).map_err(tls::setup)?;
+            }
+        }
         let identity = self.stores.identity()?;
         let identity = identity.ok_or_else(|| invalid("keystore.location is required"))?;
-        builder
-            .with_single_cert(identity.chain, identity.key)
-            .map_err(|error| invalid("keystore.*: invalid certificate or key").caused_by(error))
+        tls::set_identity(&mut builder, &identity)
+            .map_err(|error| invalid("keystore.*: invalid certificate or key").caused_by(error))?;
+        Ok(builder.build())
     }
+}
+
+/// Performs the handshake with a client.
+pub(super) async fn accept(
+    context: &SslContext,
+    tcp: TcpStream,
+) -> Result<TlsStream<TcpStream>, openssl::ssl::Error> {
+    // OpenSSL writes each record separately, and Nagle's algorithm would delay the response.
+    let _ = tcp.set_nodelay(true);
+    let mut stream = TlsStream::new(Ssl::new(context)?, tcp)?;
+    stream.accept().await?;
+    Ok(stream)
 }

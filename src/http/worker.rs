@@ -18,13 +18,17 @@ use crate::observability::{Health, Logger, loggers, set_logger};
 /// The Connect whose interface this is. Clients read it as a number and leave out what was not there yet.
 const VERSION: &str = "4.3.1";
 
-pub(super) fn routes() -> Router<Herder> {
-    Router::new()
+pub(super) fn routes(with_admin: bool) -> Router<Herder> {
+    let routes = Router::new()
         .route("/", get(root))
         .route("/health", get(health))
         .route("/connector-plugins", get(list_plugins))
         .route("/connector-plugins/{plugin}/config", get(fields))
-        .route("/connector-plugins/{plugin}/config/validate", put(validate))
+        .route("/connector-plugins/{plugin}/config/validate", put(validate));
+    if !with_admin {
+        return routes;
+    }
+    routes
         .route("/admin/loggers", get(all_loggers))
         .route("/admin/loggers/{logger}", get(logger).put(change_logger))
 }

@@ -21,9 +21,8 @@ use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsConnector;
 use tower_service::Service as _;
 
 use crate::error::Failure;
@@ -66,6 +65,8 @@ pub(crate) struct HttpOptions {
     pub(crate) trust: Option<Vec<CertificateDer<'static>>>,
     /// The client certificate.
     pub(crate) identity: Option<Identity>,
+    /// `false` accepts any certificate.
+    pub(crate) verify_certificate: bool,
     pub(crate) verify_hostname: bool,
     pub(crate) proxy: Proxy,
     pub(crate) connect_timeout: Duration,
@@ -82,6 +83,7 @@ impl Default for HttpOptions {
         Self {
             trust: None,
             identity: None,
+            verify_certificate: true,
             verify_hostname: true,
             proxy: Proxy::Direct,
             connect_timeout: Duration::from_secs(10),
@@ -98,7 +100,7 @@ pub(crate) struct HttpClient(Arc<Shared>);
 
 struct Shared {
     options: HttpOptions,
-    tls: TlsConnector,
+    tls: tls::Connector,
     proxies: Matcher,
     /// The last connection and its origin.
     idle: Mutex<Option<(Uri, Connection)>>,
@@ -122,7 +124,7 @@ impl HttpClient {
             Proxy::Url(url) => Matcher::builder().all(url).build(),
         };
         Ok(Self(Arc::new(Shared {
-            tls: Arc::new(tls::client_config(&options)?).into(),
+            tls: tls::Connector::new(&options)?,
             options,
             proxies,
             idle: Mutex::default(),
@@ -226,8 +228,7 @@ impl HttpClient {
             return handshake(stream.into_inner()).await;
         }
         let host = origin.host().unwrap_or_default().trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned())?;
-        handshake(self.0.tls.connect(name, stream.into_inner()).await?).await
+        handshake(self.0.tls.connect(host, stream.into_inner()).await?).await
     }
 }
 

@@ -1,105 +1,90 @@
 //! Server verification and the client certificate of outbound HTTPS.
 
 use std::error::Error;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use openssl::ssl::{self, SslContext, SslMethod, SslVerifyMode};
+use openssl::x509::{X509, X509VerifyResult};
+use tokio::net::TcpStream;
 
-use super::HttpOptions;
+use super::{BoxError, HttpOptions};
 use crate::error::Failure;
+use crate::tls::{self, TlsStream};
 
 /// Loaded at the first handshake that needs them; most processes have none.
-static SYSTEM_ROOTS: LazyLock<RootCertStore> =
-    LazyLock::new(|| root_store(rustls_native_certs::load_native_certs().certs));
+static SYSTEM_ROOTS: LazyLock<Vec<X509>> = LazyLock::new(|| tls::parse(&tls::system_roots()));
 
-fn root_store(certificates: Vec<CertificateDer<'static>>) -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates);
-    roots
-}
+#[derive(Debug, thiserror::Error)]
+#[error("invalid peer certificate: {0}")]
+struct InvalidCertificate(X509VerifyResult);
 
-pub(super) fn client_config(options: &HttpOptions) -> Result<ClientConfig, Failure> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier = Verifier {
-        roots: options.trust.clone().map(root_store),
-        verify_hostname: options.verify_hostname,
-        algorithms: provider.signature_verification_algorithms,
-    };
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Failure::internal("choose TLS versions").caused_by(error))?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
-    let Some(identity) = &options.identity else {
-        return Ok(builder.with_no_client_auth());
-    };
-    builder
-        .with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())
-        .map_err(|error| {
-            Failure::config("invalid client certificate or key")
-                .about_access()
-                .caused_by(error)
-        })
-}
-
-/// Whether either side rejected the handshake, as opposed to a lost connection.
-pub(super) fn is_rejection(error: &(dyn Error + 'static)) -> bool {
-    std::iter::successors(Some(error), |error| (*error).source())
-        .filter_map(|error| error.downcast_ref::<std::io::Error>()?.get_ref())
-        .any(|cause| cause.is::<rustls::Error>())
-}
-
-/// rustls's own checks, with that of the host name optional as in Java's clients.
-#[derive(Debug)]
-struct Verifier {
-    roots: Option<RootCertStore>,
+pub(super) struct Connector {
+    context: SslContext,
+    /// `None` uses those of the system.
+    anchors: Option<Vec<X509>>,
     verify_hostname: bool,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        let roots = self.roots.as_ref().unwrap_or_else(|| &SYSTEM_ROOTS);
-        let algorithms = self.algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
-        if self.verify_hostname {
-            verify_server_name(&parsed, name)?;
+impl Connector {
+    pub(super) fn new(options: &HttpOptions) -> Result<Self, Failure> {
+        let mut builder = tls::context(SslMethod::tls_client())?;
+        builder.set_verify(match options.verify_certificate {
+            true => SslVerifyMode::PEER,
+            false => SslVerifyMode::NONE,
+        });
+        if let Some(identity) = &options.identity {
+            tls::set_identity(&mut builder, identity).map_err(|error| {
+                Failure::config("invalid client certificate or key")
+                    .about_access()
+                    .caused_by(error)
+            })?;
         }
-        Ok(ServerCertVerified::assertion())
+        Ok(Self {
+            context: builder.build(),
+            anchors: options.trust.as_deref().map(tls::parse),
+            verify_hostname: options.verify_hostname,
+        })
     }
 
-    fn verify_tls12_signature(
+    /// Names match as in Java: the common name counts only for a host name, and only if the
+    /// certificate has no alternative DNS name.
+    pub(super) async fn connect(
         &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        host: &str,
+        tcp: TcpStream,
+    ) -> Result<TlsStream<TcpStream>, BoxError> {
+        let host = host.strip_suffix('.').unwrap_or(host);
+        // OpenSSL skips the check for an empty name, and reads a leading dot as any subdomain.
+        if host.is_empty() || host.starts_with('.') {
+            return Err("invalid host name".into());
+        }
+        let mut ssl = tls::session(&self.context, host)?;
+        let anchors = self.anchors.as_ref().unwrap_or_else(|| &SYSTEM_ROOTS);
+        ssl.set_verify_cert_store(tls::trust_store(anchors)?)?;
+        if self.verify_hostname {
+            match host.parse() {
+                Ok(address) => ssl.param_mut().set_ip(address)?,
+                Err(_) => ssl.param_mut().set_host(host)?,
+            }
+        }
+        let mut stream = TlsStream::new(ssl, tcp)?;
+        match (stream.connect().await, stream.ssl().verify_result()) {
+            (Ok(()), _) => Ok(stream),
+            (Err(error), X509VerifyResult::OK) => Err(error.into()),
+            (Err(_), verdict) => Err(InvalidCertificate(verdict).into()),
+        }
     }
+}
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+/// Whether either side rejected the handshake, as opposed to a lost connection. With TLS 1.3, a
+/// server's rejection of the client certificate arrives in place of the response.
+pub(super) fn is_rejection(error: &(dyn Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |error| (*error).source());
+    causes.any(|cause| {
+        let wrapped = cause
+            .downcast_ref::<std::io::Error>()
+            .and_then(|error| error.get_ref()?.downcast_ref::<ssl::Error>());
+        let of_openssl = wrapped.or(cause.downcast_ref());
+        cause.is::<InvalidCertificate>() || of_openssl.and_then(tls::rejection).is_some()
+    })
 }

@@ -1,4 +1,5 @@
-//! Questions to the cluster about topics, and their creation.
+//! Metadata and admin requests: looks up, describes and creates topics, and inspects consumer
+//! groups.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -14,40 +15,43 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    ClientLog, ClientTrouble, LOOK, NotCreated, Plan, Rebootstraps, Role, Settings, code_of,
-    describe, failed_with, rebootstrap_if_lost, verdict,
+    ClientErrors, CreateTopicError, Creation, LoggingContext, REBOOTSTRAP_CHECK_INTERVAL,
+    RebootstrapContext, Role, Settings, TopicSpec, classify, code_of, describe, failed_with,
+    rebootstrap_if_lost,
 };
 use crate::config::KafkaProperties;
 use crate::error::{Class, Failure};
 use crate::foreign::create_topic;
 
-/// How long brokers may be silent before the attempt is given up.
-const REACH: Duration = Duration::from_secs(30);
-/// One question.
-const ANSWER: Duration = Duration::from_secs(2);
-/// For so long what a client has to say is listened to after a question without an answer. Asked
-/// without any time it says one thing only, and log lines, of which there may be many, come before
-/// the errors.
-const HEARING: Duration = Duration::from_millis(20);
-/// Between two questions.
-const PAUSE: Duration = Duration::from_millis(50);
-/// Longer pause, when the first questions did not help.
-const LONG_PAUSE: Duration = Duration::from_millis(500);
+/// How long to wait for a broker before an operation fails.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of one metadata request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to poll a client for errors after a failed request. A poll with a zero timeout returns
+/// only one event, and many log events may be queued before the errors.
+const ERROR_POLL_TIMEOUT: Duration = Duration::from_millis(20);
+/// Interval between the first retries.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum interval between later retries.
+const MAX_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What one look at the metadata showed.
+/// The state of a topic according to one metadata response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TopicState {
     /// The topic is there, with the leader of each partition.
     Exists(Vec<i32>),
     /// Just created; not every partition has a leader.
-    NotYet,
+    AwaitingLeaders,
     /// The cluster does not know it.
     Missing,
 }
 
-/// One blocking look.
-pub(crate) fn look<C: Rebootstraps>(client: &Client<C>, topic: &str) -> Result<TopicState, Code> {
-    let metadata = ask(client, topic)?;
+/// Fetches the state of a topic with one metadata request. Blocks.
+pub(crate) fn fetch_topic_state<C: RebootstrapContext>(
+    client: &Client<C>,
+    topic: &str,
+) -> Result<TopicState, Code> {
+    let metadata = fetch_topic_metadata(client, topic)?;
     let Some(found) = metadata.topics().iter().find(|t| t.name() == topic) else {
         return Ok(TopicState::Missing);
     };
@@ -56,15 +60,17 @@ pub(crate) fn look<C: Rebootstraps>(client: &Client<C>, topic: &str) -> Result<T
 
 fn state_of(found: &MetadataTopic) -> Result<TopicState, Code> {
     match found.error().map(Code::from) {
-        None if found.partitions().is_empty() => Ok(TopicState::NotYet),
-        None if found.partitions().iter().any(|p| p.leader() < 0) => Ok(TopicState::NotYet),
+        None if found.partitions().is_empty() => Ok(TopicState::AwaitingLeaders),
+        None if found.partitions().iter().any(|p| p.leader() < 0) => {
+            Ok(TopicState::AwaitingLeaders)
+        }
         None => {
             let partitions = found.partitions().iter();
             let by_id: BTreeMap<_, _> = partitions.map(|p| (p.id(), p.leader())).collect();
             Ok(TopicState::Exists(by_id.into_values().collect()))
         }
         Some(Code::UnknownTopicOrPartition | Code::UnknownTopic) => Ok(TopicState::Missing),
-        Some(Code::LeaderNotAvailable) => Ok(TopicState::NotYet),
+        Some(Code::LeaderNotAvailable) => Ok(TopicState::AwaitingLeaders),
         Some(other) => Err(other),
     }
 }
@@ -73,9 +79,9 @@ fn state_of(found: &MetadataTopic) -> Result<TopicState, Code> {
 pub(crate) type Leaders = BTreeMap<String, Vec<i32>>;
 
 /// Every available topic that the client may describe. Blocks.
-pub(crate) fn list_topics<C: Rebootstraps>(client: &Client<C>) -> Result<Leaders, Code> {
+pub(crate) fn list_topics<C: RebootstrapContext>(client: &Client<C>) -> Result<Leaders, Code> {
     let metadata = client
-        .fetch_metadata(None, ANSWER)
+        .fetch_metadata(None, REQUEST_TIMEOUT)
         .map_err(|error| code_of(&error))?;
     let available = |topic: &MetadataTopic| match state_of(topic) {
         Ok(TopicState::Exists(leaders)) => Some((topic.name().to_owned(), leaders)),
@@ -84,8 +90,8 @@ pub(crate) fn list_topics<C: Rebootstraps>(client: &Client<C>) -> Result<Leaders
     Ok(metadata.topics().iter().filter_map(available).collect())
 }
 
-/// Those of `topics` that are available. Blocks.
-pub(crate) fn leaders_of<C: Rebootstraps>(
+/// The partition leaders of those `topics` that are available. Blocks.
+pub(crate) fn leaders_of<C: RebootstrapContext>(
     client: &Client<C>,
     topics: &[Arc<str>],
 ) -> Result<Leaders, Code> {
@@ -94,7 +100,10 @@ pub(crate) fn leaders_of<C: Rebootstraps>(
     let lookup = |topics: &[Arc<str>]| {
         let mut found = Leaders::new();
         for topic in topics {
-            let state = ask(client, topic)?.topics().first().map(state_of);
+            let state = fetch_topic_metadata(client, topic)?
+                .topics()
+                .first()
+                .map(state_of);
             if let Some(Ok(TopicState::Exists(leaders))) = state {
                 found.insert(topic.to_string(), leaders);
             }
@@ -114,35 +123,36 @@ pub(crate) fn leaders_of<C: Rebootstraps>(
     })
 }
 
-/// Looks until the topic is there, or has been missing for `patience`. `look` blocks, so it runs
-/// on the blocking pool.
-pub(crate) async fn find<L>(
+/// Retries `fetch_state` until every partition of the topic has a leader, and returns the leaders.
+/// Returns `None` if the topic is still missing after `missing_timeout`. `fetch_state` runs on the
+/// blocking pool.
+pub(crate) async fn find_topic<L>(
     topic: &str,
-    trouble: &ClientTrouble,
-    patience: Duration,
-    look: L,
+    errors: &ClientErrors,
+    missing_timeout: Duration,
+    fetch_state: L,
 ) -> Result<Option<Vec<i32>>, Failure>
 where
     L: Fn() -> Result<TopicState, Code> + Clone + Send + 'static,
 {
     let began = Instant::now();
     loop {
-        let seen = tokio::task::spawn_blocking(look.clone())
+        let state = tokio::task::spawn_blocking(fetch_state.clone())
             .await
             .map_err(|error| {
                 Failure::internal(format!("describe topic {topic:?}")).caused_by(error)
             })?;
         let waited = began.elapsed();
-        match seen {
+        match state {
             Ok(TopicState::Exists(leaders)) => return Ok(Some(leaders)),
-            Ok(TopicState::Missing) if waited >= patience => return Ok(None),
-            Ok(TopicState::Missing | TopicState::NotYet) if waited < REACH => {}
+            Ok(TopicState::Missing) if waited >= missing_timeout => return Ok(None),
+            Ok(TopicState::Missing | TopicState::AwaitingLeaders) if waited < BROKER_TIMEOUT => {}
             Ok(_) => {
                 return Err(Failure::retriable(format!(
                     "wait for topic {topic:?}: not every partition has a leader"
                 )));
             }
-            // The broker answered: asking again at once cannot help, saying it at once does.
+            // The broker rejected the request, so report that immediately instead of retrying.
             Err(
                 code @ (Code::TopicAuthorizationFailed
                 | Code::ClusterAuthorizationFailed
@@ -152,66 +162,76 @@ where
             }
             Err(code) => {
                 let attempt = format!("look up topic {topic:?}");
-                unanswered(&attempt, trouble, code, waited >= REACH)?;
+                check_retriable(&attempt, errors, code, waited >= BROKER_TIMEOUT)?;
             }
         }
-        sleep(if waited < 4 * PAUSE {
-            PAUSE
+        sleep(if waited < 4 * RETRY_INTERVAL {
+            RETRY_INTERVAL
         } else {
-            LONG_PAUSE.min(waited)
+            MAX_RETRY_INTERVAL.min(waited)
         })
         .await;
     }
 }
 
-/// A topic to name in a question that is about none.
+/// The topic to name in a metadata request whose topic does not matter.
 pub(super) const ANY_TOPIC: &str = "__consumer_offsets";
 
-/// One blocking question that any broker can answer.
-pub(crate) fn answers<C: Rebootstraps>(client: &Client<C>) -> Result<(), Code> {
-    ask(client, ANY_TOPIC).map(drop)
+/// Checks that some broker responds to a metadata request. Blocks.
+pub(crate) fn ping<C: RebootstrapContext>(client: &Client<C>) -> Result<(), Code> {
+    fetch_topic_metadata(client, ANY_TOPIC).map(drop)
 }
 
-fn ask<C: Rebootstraps>(client: &Client<C>, topic: &str) -> Result<Metadata, Code> {
+fn fetch_topic_metadata<C: RebootstrapContext>(
+    client: &Client<C>,
+    topic: &str,
+) -> Result<Metadata, Code> {
     rebootstrap_if_lost(client);
     client
-        .fetch_metadata(Some(topic), ANSWER)
+        .fetch_metadata(Some(topic), REQUEST_TIMEOUT)
         .map_err(|error| code_of(&error))
 }
 
-/// Asks until someone answers.
-pub(crate) async fn reach<A>(trouble: &ClientTrouble, ask: A) -> Result<(), Failure>
+/// Retries the blocking `request` until it succeeds, fails permanently, or `BROKER_TIMEOUT`
+/// elapses.
+pub(crate) async fn wait_for_broker<A>(errors: &ClientErrors, request: A) -> Result<(), Failure>
 where
     A: Fn() -> Result<(), Code> + Clone + Send + 'static,
 {
     let began = Instant::now();
     loop {
-        let answer = tokio::task::spawn_blocking(ask.clone())
+        let response = tokio::task::spawn_blocking(request.clone())
             .await
             .map_err(|error| Failure::internal("connect to Kafka").caused_by(error))?;
-        match answer {
+        match response {
             Ok(()) => return Ok(()),
-            Err(code) => unanswered("connect to Kafka", trouble, code, began.elapsed() >= REACH)?,
+            Err(code) => check_retriable(
+                "connect to Kafka",
+                errors,
+                code,
+                began.elapsed() >= BROKER_TIMEOUT,
+            )?,
         }
-        sleep(LONG_PAUSE).await;
+        sleep(MAX_RETRY_INTERVAL).await;
     }
 }
 
-/// Whether asking again can help.
-fn unanswered(
+/// Returns `Ok` if a request that failed with `code` should be retried. Fails on a permanent error,
+/// or if `timed_out` is set.
+fn check_retriable(
     attempt: &str,
-    trouble: &ClientTrouble,
+    errors: &ClientErrors,
     code: Code,
-    late: bool,
+    timed_out: bool,
 ) -> Result<(), Failure> {
-    if let Some((cause, text)) = trouble.hopeless() {
+    if let Some((cause, text)) = errors.config_error() {
         return Err(failed_with(&format!("{attempt}: {text}"), cause));
     }
-    if verdict(code).0 != Class::Retriable {
+    if classify(code).0 != Class::Retriable {
         return Err(failed_with(attempt, code));
     }
-    if late {
-        let aside = trouble.aside();
+    if timed_out {
+        let aside = errors.message_suffix();
         let attempt = format!("{attempt}: no broker of bootstrap.servers is reachable{aside}");
         return Err(failed_with(&attempt, code));
     }
@@ -219,7 +239,7 @@ fn unanswered(
 }
 
 /// Runs blocking work on its own thread. Unlike tokio's blocking pool, it does not delay shutdown.
-pub(crate) fn detached<T: Send + 'static>(
+pub(crate) fn spawn_detached<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> oneshot::Receiver<T> {
     let (sender, result) = oneshot::channel();
@@ -231,12 +251,12 @@ pub(crate) fn detached<T: Send + 'static>(
 
 /// A connection for looking up, creating and describing topics.
 pub(crate) struct Admin {
-    /// Asks what exists. A producer, since an admin client keeps to itself what it hears of refused
-    /// logins, certificates and names: nobody can poll it.
-    scout: Arc<BaseProducer<ClientLog>>,
+    /// Sends metadata requests. It is a producer because rdkafka's admin client cannot be polled,
+    /// and so never reports authentication, certificate or DNS errors.
+    metadata_client: Arc<BaseProducer<LoggingContext>>,
     settings: Settings,
-    client: OnceLock<Arc<AdminClient<ClientLog>>>,
-    trouble: Arc<ClientTrouble>,
+    client: OnceLock<Arc<AdminClient<LoggingContext>>>,
+    errors: Arc<ClientErrors>,
 }
 
 impl Admin {
@@ -244,91 +264,97 @@ impl Admin {
     pub(crate) fn start(java: &KafkaProperties, client_id: &str) -> Result<Self, Failure> {
         let mut settings = Settings::translate(java, Role::Admin, client_id)?;
         settings.force("allow.auto.create.topics", "false");
-        let trouble = Arc::default();
-        let scout = settings.create(ClientLog::of(&trouble))?;
+        let errors = Arc::default();
+        let metadata_client = settings.create(LoggingContext::with_errors(&errors))?;
         Ok(Self {
-            scout,
+            metadata_client,
             settings,
             client: OnceLock::new(),
-            trouble,
+            errors,
         })
     }
 
-    /// Made when it is needed: most starts find everything in place.
-    fn client(&self) -> Result<Arc<AdminClient<ClientLog>>, Code> {
+    /// The admin client, created on first use because most starts do not need it.
+    fn client(&self) -> Result<Arc<AdminClient<LoggingContext>>, Code> {
         if let Some(client) = self.client.get() {
             rebootstrap_if_lost(client.inner());
             return Ok(Arc::clone(client));
         }
-        let created = self.settings.create(ClientLog::of(&self.trouble));
+        let created = self
+            .settings
+            .create(LoggingContext::with_errors(&self.errors));
         // The same settings have made a client already.
         let client = created.map_err(|_| Code::InvalidConfig)?;
         Ok(Arc::clone(self.client.get_or_init(|| client)))
     }
 
-    /// The members of `group`, as they call themselves, if it is of this kind: `connect` are Kafka
-    /// Connect's workers, `consumer` whoever reads topics.
-    pub(crate) async fn members(
+    /// The client IDs of the members of `group`, if the group has this protocol type: `connect` for
+    /// Kafka Connect workers, `consumer` for consumers.
+    pub(crate) async fn group_members(
         &self,
         group: &str,
-        kind: &'static str,
+        protocol_type: &'static str,
     ) -> Result<Vec<String>, Failure> {
-        let (scout, name) = (Arc::clone(&self.scout), group.to_owned());
-        let asked = tokio::task::spawn_blocking(move || {
-            rebootstrap_if_lost(scout.client());
-            let found = scout.client().fetch_group_list(Some(&name), ANSWER)?;
+        let (metadata_client, name) = (Arc::clone(&self.metadata_client), group.to_owned());
+        let request = tokio::task::spawn_blocking(move || {
+            rebootstrap_if_lost(metadata_client.client());
+            let found = metadata_client
+                .client()
+                .fetch_group_list(Some(&name), REQUEST_TIMEOUT)?;
             let groups = found.groups().iter();
             let members = groups
-                .filter(|group| group.protocol_type() == kind)
+                .filter(|group| group.protocol_type() == protocol_type)
                 .flat_map(|group| group.members());
             Ok(members
                 .map(|member| member.client_id().to_owned())
                 .collect())
         });
         let attempt = format!("look for members of group {group:?}");
-        let answer = asked
+        let response = request
             .await
             .map_err(|error| Failure::internal(attempt.clone()).caused_by(error))?;
-        answer.map_err(|error: KafkaError| failed_with(&attempt, code_of(&error)))
+        response.map_err(|error: KafkaError| failed_with(&attempt, code_of(&error)))
     }
 
-    /// Asks any broker anything. The error says why none answers. Blocks, but not for long.
-    pub(crate) fn answers(&self) -> Result<(), String> {
-        let Err(code) = answers(self.scout.client()) else {
-            self.trouble.clear();
+    /// Checks that some broker responds, and otherwise returns the reason. Blocks for at most one
+    /// request timeout.
+    pub(crate) fn check_reachable(&self) -> Result<(), String> {
+        let Err(code) = ping(self.metadata_client.client()) else {
+            self.errors.clear();
             return Ok(());
         };
-        self.scout.poll(HEARING);
-        let heard = self.trouble.current();
-        Err(heard.map_or_else(|| describe(code).to_string(), |(text, _)| text))
+        self.metadata_client.poll(ERROR_POLL_TIMEOUT);
+        let latest = self.errors.current();
+        Err(latest.map_or_else(|| describe(code).to_string(), |(text, _)| text))
     }
 
-    /// The cluster's id; `None` when nobody says it within `patience`. Blocks.
-    pub(crate) fn cluster_id(&self, patience: Duration) -> Option<String> {
-        self.scout.client().fetch_cluster_id(patience)
+    /// The cluster ID, or `None` if no broker returns it within `timeout`. Blocks.
+    pub(crate) fn cluster_id(&self, timeout: Duration) -> Option<String> {
+        self.metadata_client.client().fetch_cluster_id(timeout)
     }
 
-    /// What its connections are struggling with.
-    pub(crate) fn trouble(&self) -> &ClientTrouble {
-        &self.trouble
+    /// The connection errors of its clients.
+    pub(crate) fn errors(&self) -> &ClientErrors {
+        &self.errors
     }
 
-    /// Number of partitions of a topic; `None` when it is still missing after `patience`.
-    pub(crate) async fn find(
+    /// The number of partitions of a topic, or `None` if it is still missing after
+    /// `missing_timeout`.
+    pub(crate) async fn partition_count(
         &self,
         topic: &str,
-        patience: Duration,
+        missing_timeout: Duration,
     ) -> Result<Option<i32>, Failure> {
-        let scout = Arc::clone(&self.scout);
+        let metadata_client = Arc::clone(&self.metadata_client);
         let name = topic.to_owned();
-        let look = move || {
-            let seen = look(scout.client(), &name);
-            if seen.is_err() {
-                scout.poll(HEARING);
+        let fetch_state = move || {
+            let state = fetch_topic_state(metadata_client.client(), &name);
+            if state.is_err() {
+                metadata_client.poll(ERROR_POLL_TIMEOUT);
             }
-            seen
+            state
         };
-        let found = find(topic, self.trouble(), patience, look).await;
+        let found = find_topic(topic, self.errors(), missing_timeout, fetch_state).await;
         let found = found.map(|leaders| Some(leaders?.len() as i32));
         // These names come from the configuration, not from an event.
         found.map_err(|failure| match failure.class() {
@@ -337,87 +363,119 @@ impl Admin {
         })
     }
 
-    /// Creates a topic. That it exists by now is no error.
-    pub(crate) async fn create(&self, plan: &Plan<'_>) -> Result<(), NotCreated> {
-        let topic = plan.request().map_err(|_| Code::InvalidConfig)?;
+    /// Creates a topic. Succeeds if it already exists.
+    pub(crate) async fn create(
+        &self,
+        plan: &TopicSpec<'_>,
+        creation: Creation,
+    ) -> Result<(), CreateTopicError> {
+        let topic = plan
+            .to_new_topic(creation)
+            .map_err(|_| Code::InvalidConfig)?;
         let client = self.client()?;
         let creator = Arc::clone(&client);
-        let result =
-            detached(move || create_topic(creator.inner(), &topic, REACH.as_millis() as i32));
+        let result = spawn_detached(move || {
+            create_topic(creator.inner(), &topic, BROKER_TIMEOUT.as_millis() as i32)
+        });
         let result = async { result.await.map_err(|_| KafkaError::Canceled) };
-        match attend(&client, result).await? {
+        match await_admin_response(&client, result).await? {
             (Code::NoError | Code::TopicAlreadyExists, _) => Ok(()),
-            (code, message) => Err(NotCreated { code, message }),
+            (Code::UnsupportedFeature | Code::UnsupportedVersion, _)
+                if creation == Creation::ValidateOnly =>
+            {
+                Ok(())
+            }
+            (code, message) => Err(CreateTopicError { code, message }),
         }
     }
 
-    /// The value of one topic setting; `None` when the cluster does not say.
+    /// The value of one topic setting, or `None` if the broker does not return it.
     pub(crate) async fn setting(&self, topic: &str, name: &str) -> Result<Option<String>, Code> {
         let settings = self.topic_settings(topic).await?;
         Ok(settings.get(name).and_then(|entry| entry.value.clone()))
     }
 
-    /// The settings of a topic.
     pub(crate) async fn topic_settings(&self, topic: &str) -> Result<ConfigResource, Code> {
-        self.describe(&ResourceSpecifier::Topic(topic)).await
+        self.describe(ResourceSpecifier::Topic(topic)).await
     }
 
-    /// Deletes a consumer group and its offsets. That there is none is no error.
-    pub(crate) async fn forget_group(&self, group: &str) -> Result<(), Failure> {
+    /// The settings of several topics, in their order. Those of a topic that may not be described are empty.
+    pub(crate) async fn settings_of_topics(
+        &self,
+        topics: &[String],
+    ) -> Result<Vec<ConfigResource>, Code> {
+        let topics: Vec<_> = topics
+            .iter()
+            .map(|topic| ResourceSpecifier::Topic(topic))
+            .collect();
+        self.describe_all(&topics).await
+    }
+
+    /// Deletes a consumer group and its offsets. Succeeds if the group does not exist.
+    pub(crate) async fn delete_group(&self, group: &str) -> Result<(), Failure> {
         let failed = |code| {
             let attempt = format!("delete consumer group {group:?} (needs DELETE on it)");
             failed_with(&attempt, code)
         };
-        let options = AdminOptions::new().request_timeout(Some(REACH));
+        let options = AdminOptions::new().request_timeout(Some(BROKER_TIMEOUT));
         let client = self.client().map_err(failed)?;
-        let deleted = attend(&client, client.delete_groups(&[group], &options)).await;
+        let deleted = await_admin_response(&client, client.delete_groups(&[group], &options)).await;
         match deleted.map_err(failed)?.into_iter().next() {
             None | Some(Ok(_) | Err((_, Code::GroupIdNotFound))) => Ok(()),
             Some(Err((_, code))) => Err(failed(code)),
         }
     }
 
-    /// The settings of one broker, which stands for all.
+    /// The settings of the first broker in the metadata. The others are assumed to match.
     pub(crate) async fn broker_settings(&self) -> Result<ConfigResource, Code> {
-        let scout = Arc::clone(&self.scout);
-        let asked = tokio::task::spawn_blocking(move || {
-            let metadata = ask(scout.client(), ANY_TOPIC)?;
+        let metadata_client = Arc::clone(&self.metadata_client);
+        let request = tokio::task::spawn_blocking(move || {
+            let metadata = fetch_topic_metadata(metadata_client.client(), ANY_TOPIC)?;
             let broker = metadata.brokers().first().map(MetadataBroker::id);
             broker.ok_or(Code::AllBrokersDown)
         });
-        let broker = asked.await.map_err(|_| Code::Fail)??;
-        self.describe(&ResourceSpecifier::Broker(broker)).await
+        let broker = request.await.map_err(|_| Code::Fail)??;
+        self.describe(ResourceSpecifier::Broker(broker)).await
     }
 
-    async fn describe(&self, what: &ResourceSpecifier<'_>) -> Result<ConfigResource, Code> {
-        let options = AdminOptions::new().request_timeout(Some(REACH));
+    async fn describe(&self, what: ResourceSpecifier<'_>) -> Result<ConfigResource, Code> {
+        self.describe_all(&[what]).await?.pop().ok_or(Code::Fail)
+    }
+
+    async fn describe_all(
+        &self,
+        what: &[ResourceSpecifier<'_>],
+    ) -> Result<Vec<ConfigResource>, Code> {
+        let options = AdminOptions::new().request_timeout(Some(BROKER_TIMEOUT));
         let client = self.client()?;
-        let results = attend(&client, client.describe_configs([what], &options)).await?;
-        results.into_iter().next().unwrap_or(Err(Code::Fail))
+        let results =
+            await_admin_response(&client, client.describe_configs(what, &options)).await?;
+        results.into_iter().collect()
     }
 }
 
-/// Awaits what `client` was asked to do. By itself it does not ask a second time who is in the cluster,
-/// and where it was told of nobody it would wait in vain.
-async fn attend<T>(
-    client: &Arc<AdminClient<ClientLog>>,
-    answer: impl Future<Output = KafkaResult<T>>,
+/// Awaits the response to an admin request, refreshing the client's metadata meanwhile. The admin
+/// client does not refresh it by itself, and would wait in vain after receiving an empty broker
+/// list.
+async fn await_admin_response<T>(
+    client: &Arc<AdminClient<LoggingContext>>,
+    response: impl Future<Output = KafkaResult<T>>,
 ) -> Result<T, Code> {
-    let mut answer = pin!(answer);
+    let mut response = pin!(response);
     loop {
-        if let Ok(answer) = timeout(LOOK, &mut answer).await {
-            return answer.map_err(|error| code_of(&error));
+        if let Ok(response) = timeout(REBOOTSTRAP_CHECK_INTERVAL, &mut response).await {
+            return response.map_err(|error| code_of(&error));
         }
         let client = Arc::clone(client);
-        // What it learns shows in the answer.
-        let _ = tokio::task::spawn_blocking(move || answers(client.inner())).await;
+        // A failure surfaces in the admin response.
+        let _ = tokio::task::spawn_blocking(move || ping(client.inner())).await;
     }
 }
 
 impl Drop for Admin {
-    /// A client's own goodbye waits for its threads, which must not hold up the caller.
+    /// Destroying a client joins its threads, so it happens in the background.
     fn drop(&mut self) {
-        let clients = (Arc::clone(&self.scout), self.client.take());
+        let clients = (Arc::clone(&self.metadata_client), self.client.take());
         std::thread::spawn(move || drop(clients));
     }
 }

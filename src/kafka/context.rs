@@ -1,4 +1,4 @@
-//! librdkafka's logs and errors, carried into ours.
+//! Client contexts that forward librdkafka's logs and errors to walpost's log.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,108 +6,113 @@ use std::time::{Duration, Instant};
 
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::message::BorrowedMessage;
 use rdkafka::producer::{DeliveryResult, ProducerContext};
 use rdkafka::{ClientContext, Message as _};
 use tokio::sync::oneshot;
 
 use super::credentials::{IAM_INVALID, IAM_UNAVAILABLE};
-use super::{Acknowledged, Rebootstrap, Rebootstraps, code_of, verdict};
+use super::{Acknowledged, Rebootstrap, RebootstrapContext, UNCONFIRMED, classify, code_of};
 use crate::error::Class;
+use crate::redact::redact;
 
-/// What librdkafka keeps to itself while it retries.
+/// The latest connection error of a client. librdkafka retries these internally and does not return
+/// them from requests.
 #[derive(Debug, Default)]
-pub(crate) struct ClientTrouble {
-    heard: Mutex<Heard>,
-    /// Whether anything was heard, so that a delivery need not take the lock to see that nothing
-    /// was.
-    any: AtomicBool,
+pub(crate) struct ClientErrors {
+    recent: Mutex<RecentErrors>,
+    /// Whether `recent` has any content, so that a delivery report can usually skip the lock.
+    has_content: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Heard {
-    /// The newest error.
-    noted: Option<Noted>,
-    /// The newest disconnect or request without an answer: no errors to librdkafka, and all there
-    /// is to say of a record that then found no broker in its time.
-    remark: Option<String>,
+struct RecentErrors {
+    error: Option<LatestError>,
+    /// The latest disconnect or request timeout. librdkafka only logs these, but they may be the
+    /// only explanation for a record's delivery timeout.
+    disconnect: Option<String>,
 }
 
 #[derive(Debug, Clone)]
-struct Noted {
+struct LatestError {
     code: RDKafkaErrorCode,
     text: String,
     since: Instant,
 }
 
-impl ClientTrouble {
-    fn held(&self) -> std::sync::MutexGuard<'_, Heard> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+impl ClientErrors {
+    fn lock(&self) -> std::sync::MutexGuard<'_, RecentErrors> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps a log line that tells how a line to a broker fares. It is for the text of a failure
-    /// only: most are over with the next connection, and are no trouble.
-    pub(crate) fn remark(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {
-        let of_a_line = matches!(facility, "FAIL" | "REQTMOUT") && !text.contains(NO_TOKEN);
-        if of_a_line && !matches!(level, RDKafkaLogLevel::Debug) {
-            self.held().remark = Some(text.to_owned());
-            self.any.store(true, Ordering::Release);
+    /// Stores a librdkafka log line if it reports a disconnect or request timeout. It only adds
+    /// detail to failure messages and does not count as an error, since reconnecting usually
+    /// resolves it.
+    pub(crate) fn record_disconnect(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {
+        let is_connection_failure =
+            matches!(facility, "FAIL" | "REQTMOUT") && !text.contains(NO_TOKEN);
+        if is_connection_failure && !matches!(level, RDKafkaLogLevel::Debug) {
+            self.lock().disconnect = Some(redact(text).into_owned());
+            self.has_content.store(true, Ordering::Release);
         }
     }
 
-    /// Notes an error; logs it unless it is the one already known.
-    fn note(&self, code: RDKafkaErrorCode, text: &str) {
+    /// Stores an error, and logs a warning unless it has the same code as the previous one.
+    fn record(&self, code: RDKafkaErrorCode, text: &str) {
         if code == RDKafkaErrorCode::PartitionEOF {
-            // Asked for by whoever reads a topic to its end; no trouble.
+            // Not an error: consumers that read a topic to its end enable EOF events.
             return;
         }
-        let mut held = self.held();
-        self.any.store(true, Ordering::Release);
-        match held.noted.as_mut() {
-            // It follows from what was said before, and says less.
+        let text = &*redact(text);
+        let mut recent = self.lock();
+        self.has_content.store(true, Ordering::Release);
+        match recent.error.as_mut() {
+            // A consequence of the stored error, which is more specific.
             Some(_) if code == RDKafkaErrorCode::AllBrokersDown => {}
-            Some(noted) if noted.code == code => {
+            Some(latest) if latest.code == code => {
                 tracing::debug!("kafka: {text}");
-                text.clone_into(&mut noted.text);
+                text.clone_into(&mut latest.text);
             }
             _ => {
                 tracing::warn!("kafka: {text}");
-                let known = held.noted.as_ref();
-                let since = known.map_or_else(Instant::now, |noted| noted.since);
+                let known = recent.error.as_ref();
+                let since = known.map_or_else(Instant::now, |latest| latest.since);
                 let text = text.to_owned();
-                held.noted = Some(Noted { code, text, since });
+                recent.error = Some(LatestError { code, text, since });
             }
         }
     }
 
-    /// Forgets it: something was delivered, or answered.
+    /// Clears the stored error after a successful delivery or request.
     pub(crate) fn clear(&self) {
-        if self.any.load(Ordering::Acquire) {
-            let mut held = self.held();
-            self.any.store(false, Ordering::Release);
-            if std::mem::take(&mut *held).noted.is_some() {
+        if self.has_content.load(Ordering::Acquire) {
+            let mut recent = self.lock();
+            self.has_content.store(false, Ordering::Release);
+            if std::mem::take(&mut *recent).error.is_some() {
                 tracing::info!("kafka: reachable again");
             }
         }
     }
 
-    /// The error and for how long there has been trouble.
+    /// The latest error message, and the time since the first error after the last success.
     pub(crate) fn current(&self) -> Option<(String, Duration)> {
-        self.held()
-            .noted
+        self.lock()
+            .error
             .as_ref()
-            .map(|noted| (noted.text.clone(), noted.since.elapsed()))
+            .map(|latest| (latest.text.clone(), latest.since.elapsed()))
     }
 
-    /// The error, or what else was heard since something was delivered.
-    fn heard(&self) -> Option<String> {
-        let held = self.held();
-        let error = held.noted.as_ref().map(|noted| &noted.text);
-        error.or(held.remark.as_ref()).cloned()
+    /// The latest error message, or else the latest disconnect or request timeout.
+    fn latest_message(&self) -> Option<String> {
+        let recent = self.lock();
+        let error = recent.error.as_ref().map(|latest| &latest.text);
+        error.or(recent.disconnect.as_ref()).cloned()
     }
 
-    /// What was heard as an aside behind what was attempted; empty when nothing was.
-    pub(crate) fn aside(&self) -> String {
-        self.heard()
+    /// The latest error or disconnect in parentheses, to append to a message. Empty if there is
+    /// none.
+    pub(crate) fn message_suffix(&self) -> String {
+        self.latest_message()
             .map_or(String::new(), |text| format!(" ({text})"))
     }
 
@@ -117,84 +122,101 @@ impl ClientTrouble {
             .is_some_and(|(text, _)| text.contains(THROTTLED))
     }
 
-    /// The error, if only an operator can end it.
-    pub(crate) fn hopeless(&self) -> Option<(RDKafkaErrorCode, String)> {
-        self.held()
-            .noted
+    /// The latest error, if it is a configuration error that retrying cannot fix.
+    pub(crate) fn config_error(&self) -> Option<(RDKafkaErrorCode, String)> {
+        self.lock()
+            .error
             .as_ref()
-            .filter(|noted| verdict(noted.code).0 == Class::Config)
-            .map(|noted| (noted.code, noted.text.clone()))
+            .filter(|latest| classify(latest.code).0 == Class::Config)
+            .map(|latest| (latest.code, latest.text.clone()))
     }
 }
 
-/// A context that only listens; the producer's own does more.
+/// A client context that logs and stores errors. The event producer has its own context.
 #[derive(Debug, Default)]
-pub(crate) struct ClientLog {
-    trouble: Arc<ClientTrouble>,
+pub(crate) struct LoggingContext {
+    errors: Arc<ClientErrors>,
     rebootstrap: Rebootstrap,
 }
 
-impl ClientLog {
-    /// For one of several clients whose trouble is told together.
-    pub(crate) fn of(trouble: &Arc<ClientTrouble>) -> Self {
+impl LoggingContext {
+    /// A context that stores its errors in `errors`, which several clients may share.
+    pub(crate) fn with_errors(errors: &Arc<ClientErrors>) -> Self {
         Self {
-            trouble: Arc::clone(trouble),
+            errors: Arc::clone(errors),
             rebootstrap: Rebootstrap::default(),
         }
     }
 
-    /// What its client is struggling with.
-    pub(crate) fn trouble(&self) -> &ClientTrouble {
-        &self.trouble
+    /// The client's connection errors.
+    pub(crate) fn errors(&self) -> &ClientErrors {
+        &self.errors
     }
 }
 
-impl ClientContext for ClientLog {
+impl ClientContext for LoggingContext {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        self.trouble.remark(level, facility, message);
+        self.errors.record_disconnect(level, facility, message);
         log(level, facility, message);
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        self.rebootstrap.hear(code_of(&error));
-        hear(&self.trouble, &error, reason);
+        self.rebootstrap.on_error(code_of(&error));
+        record_client_error(&self.errors, &error, reason);
     }
 }
 
-impl Rebootstraps for ClientLog {
+impl RebootstrapContext for LoggingContext {
     fn rebootstrap(&self) -> &Rebootstrap {
         &self.rebootstrap
     }
 }
 
-impl rdkafka::consumer::ConsumerContext for ClientLog {}
+impl rdkafka::consumer::ConsumerContext for LoggingContext {}
 
-/// Each record brings whom to tell.
-impl ProducerContext for ClientLog {
+/// Each record carries the channel for its delivery report.
+impl ProducerContext for LoggingContext {
     type DeliveryOpaque = Box<oneshot::Sender<Result<Acknowledged, RDKafkaErrorCode>>>;
 
-    fn delivery(&self, result: &DeliveryResult<'_>, asked: Self::DeliveryOpaque) {
-        let answer = result
-            .as_ref()
-            .map(|record| Acknowledged {
-                partition: record.partition(),
-                offset: record.offset(),
-            })
-            .map_err(|(error, _)| code_of(error));
-        // Whoever asked may have given up waiting.
-        let _ = asked.send(answer);
+    fn delivery(&self, result: &DeliveryResult<'_>, sender: Self::DeliveryOpaque) {
+        let (record, outcome) = delivery_outcome(result);
+        let report = outcome.map(|()| Acknowledged {
+            partition: record.partition(),
+            offset: record.offset(),
+        });
+        // The caller may have stopped waiting.
+        let _ = sender.send(report);
     }
 }
 
-/// How librdkafka begins to say that a token could not be had; the endpoint's answer follows.
+/// The record of a delivery report, and whether it is delivered. Only an offset proves that.
+///
+/// When a request succeeds, librdkafka also reports the partition's earlier, failed requests as
+/// delivered, without offsets. It assumes that the broker checked the sequence numbers, but a broker
+/// without state for the producer accepts any number.
+pub(crate) fn delivery_outcome<'r, 'a>(
+    result: &'r DeliveryResult<'a>,
+) -> (&'r BorrowedMessage<'a>, Result<(), RDKafkaErrorCode>) {
+    match result {
+        #[cfg(feature = "sabotage")]
+        Ok(record) if crate::sabotage::is("trust-implicit-acks") => (record, Ok(())),
+        Ok(record) if record.offset() < 0 => (record, Err(UNCONFIRMED)),
+        Ok(record) => (record, Ok(())),
+        Err((error, record)) => (record, Err(code_of(error))),
+    }
+}
+
+/// The start of librdkafka's message for a failed token request. The endpoint's response follows
+/// it.
 const NO_TOKEN: &str = "Failed to acquire SASL OAUTHBEARER token";
 
 /// MSK reports its connection rate limit as an authentication failure with this text.
 pub(crate) const THROTTLED: &str = "Too many connects";
 
-/// Notes an error that was reported outside any record.
-pub(crate) fn hear(trouble: &ClientTrouble, error: &KafkaError, reason: &str) {
-    // A reader has to name a group, but no group is ever joined: its coordinator may be away.
+/// Stores an error from a client's error callback in `errors`. Ignores group coordinator errors,
+/// and omits a token endpoint's response.
+pub(crate) fn record_client_error(errors: &ClientErrors, error: &KafkaError, reason: &str) {
+    // A consumer must name a group, but these never join it, so the coordinator may be unavailable.
     if reason.starts_with("GroupCoordinator") || reason.starts_with("FindCoordinator") {
         tracing::debug!(target: "librdkafka", "{reason}");
         return;
@@ -203,11 +225,11 @@ pub(crate) fn hear(trouble: &ClientTrouble, error: &KafkaError, reason: &str) {
         let retriable = RDKafkaErrorCode::OperationTimedOut;
         match cause.trim_start_matches(": ") {
             ours if ours.starts_with(IAM_INVALID) => {
-                trouble.note(RDKafkaErrorCode::Authentication, ours)
+                errors.record(RDKafkaErrorCode::Authentication, ours)
             }
-            ours if ours.starts_with(IAM_UNAVAILABLE) => trouble.note(retriable, ours),
+            ours if ours.starts_with(IAM_UNAVAILABLE) => errors.record(retriable, ours),
             // The endpoint's response may contain anything.
-            _ => trouble.note(
+            _ => errors.record(
                 retriable,
                 "no token from sasl.oauthbearer.token.endpoint.url, retrying",
             ),
@@ -215,13 +237,13 @@ pub(crate) fn hear(trouble: &ClientTrouble, error: &KafkaError, reason: &str) {
         return;
     }
     match reason.contains(THROTTLED) {
-        true => trouble.note(RDKafkaErrorCode::ThrottlingQuotaExceeded, reason),
-        false => trouble.note(code_of(error), reason),
+        true => errors.record(RDKafkaErrorCode::ThrottlingQuotaExceeded, reason),
+        false => errors.record(code_of(error), reason),
     }
 }
 
-/// librdkafka reports what matters as an error too; its log lines repeat it in other words and per
-/// attempt, so they are only for a closer look.
+/// Forwards a librdkafka log line at debug or trace level. Important problems also reach the error
+/// callback, and the log lines repeat them for every attempt.
 pub(crate) fn log(level: RDKafkaLogLevel, facility: &str, message: &str) {
     match level {
         RDKafkaLogLevel::Debug => tracing::trace!(target: "librdkafka", "{facility}: {message}"),
@@ -235,64 +257,64 @@ mod tests {
 
     #[test]
     fn a_token_endpoint_s_answer_is_neither_repeated_nor_final() {
-        let trouble = ClientTrouble::default();
+        let errors = ClientErrors::default();
         let error = KafkaError::Global(RDKafkaErrorCode::Authentication);
-        hear(
-            &trouble,
+        record_client_error(
+            &errors,
             &error,
             &format!("{NO_TOKEN}: {{\"echo\": \"secret\"}}"),
         );
-        let (text, _) = trouble.current().unwrap();
+        let (text, _) = errors.current().unwrap();
         assert!(!text.contains("secret"), "{text}");
-        assert!(trouble.hopeless().is_none(), "it is asked again");
+        assert!(errors.config_error().is_none(), "it is asked again");
     }
 
     #[test]
     fn a_connection_throttle_is_retriable() {
-        let trouble = ClientTrouble::default();
+        let errors = ClientErrors::default();
         let error = KafkaError::Global(RDKafkaErrorCode::Authentication);
-        hear(
-            &trouble,
+        record_client_error(
+            &errors,
             &error,
             "SASL authentication error: [1]: Too many connects",
         );
-        assert!(trouble.current().is_some() && trouble.hopeless().is_none());
-        hear(
-            &trouble,
+        assert!(errors.current().is_some() && errors.config_error().is_none());
+        record_client_error(
+            &errors,
             &error,
             "SASL authentication error: [1]: Access denied",
         );
-        assert!(trouble.hopeless().is_some());
+        assert!(errors.config_error().is_some());
     }
 
     #[test]
     fn the_telling_error_is_kept_until_something_is_delivered() {
-        let trouble = ClientTrouble::default();
-        assert_eq!(trouble.current(), None);
-        trouble.note(RDKafkaErrorCode::Authentication, "bad password");
-        trouble.note(RDKafkaErrorCode::AllBrokersDown, "all brokers are down");
-        assert_eq!(trouble.current().unwrap().0, "bad password");
-        assert!(trouble.hopeless().is_some());
-        trouble.note(RDKafkaErrorCode::BrokerTransportFailure, "refused");
-        assert_eq!(trouble.current().unwrap().0, "refused");
-        assert!(trouble.hopeless().is_none(), "it passes by itself");
-        trouble.clear();
-        assert_eq!(trouble.current(), None);
+        let errors = ClientErrors::default();
+        assert_eq!(errors.current(), None);
+        errors.record(RDKafkaErrorCode::Authentication, "bad password");
+        errors.record(RDKafkaErrorCode::AllBrokersDown, "all brokers are down");
+        assert_eq!(errors.current().unwrap().0, "bad password");
+        assert!(errors.config_error().is_some());
+        errors.record(RDKafkaErrorCode::BrokerTransportFailure, "refused");
+        assert_eq!(errors.current().unwrap().0, "refused");
+        assert!(errors.config_error().is_none(), "it passes by itself");
+        errors.clear();
+        assert_eq!(errors.current(), None);
     }
 
     #[test]
     fn a_silent_line_is_named_where_no_error_was_heard() {
-        let trouble = ClientTrouble::default();
-        trouble.remark(RDKafkaLogLevel::Info, "GETPID", "acquired");
-        trouble.remark(RDKafkaLogLevel::Debug, "FAIL", "whatever");
-        assert_eq!(trouble.heard(), None);
-        trouble.remark(RDKafkaLogLevel::Warning, "REQTMOUT", "timed out");
-        trouble.remark(RDKafkaLogLevel::Info, "FAIL", "disconnected");
-        assert_eq!(trouble.heard().unwrap(), "disconnected");
-        assert_eq!(trouble.current(), None, "it is no error of its own");
-        trouble.note(RDKafkaErrorCode::Authentication, "bad password");
-        assert_eq!(trouble.heard().unwrap(), "bad password");
-        trouble.clear();
-        assert_eq!(trouble.heard(), None);
+        let errors = ClientErrors::default();
+        errors.record_disconnect(RDKafkaLogLevel::Info, "GETPID", "acquired");
+        errors.record_disconnect(RDKafkaLogLevel::Debug, "FAIL", "whatever");
+        assert_eq!(errors.latest_message(), None);
+        errors.record_disconnect(RDKafkaLogLevel::Warning, "REQTMOUT", "timed out");
+        errors.record_disconnect(RDKafkaLogLevel::Info, "FAIL", "disconnected");
+        assert_eq!(errors.latest_message().unwrap(), "disconnected");
+        assert_eq!(errors.current(), None, "it is no error of its own");
+        errors.record(RDKafkaErrorCode::Authentication, "bad password");
+        assert_eq!(errors.latest_message().unwrap(), "bad password");
+        errors.clear();
+        assert_eq!(errors.latest_message(), None);
     }
 }

@@ -9,9 +9,8 @@ use super::{describe, failed_with};
 use crate::error::Failure;
 use crate::foreign::NewTopic;
 
-/// A topic to create.
-pub(crate) struct Plan<'a> {
-    /// Topic name.
+/// The settings of a topic to create.
+pub(crate) struct TopicSpec<'a> {
     pub(crate) topic: &'a str,
     /// -1 is the broker's default.
     pub(crate) partitions: i32,
@@ -21,23 +20,43 @@ pub(crate) struct Plan<'a> {
     pub(crate) settings: &'a BTreeMap<String, String>,
 }
 
+/// Whether a missing topic is created, or the broker is only asked whether it would create it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Creation {
+    Create,
+    ValidateOnly,
+}
+
 /// The error of a CreateTopics request.
 #[derive(Debug)]
-pub(crate) struct NotCreated {
+pub(crate) struct CreateTopicError {
     pub(crate) code: Code,
     /// The broker's message, if it sent one. Only this names a policy or a quota.
     pub(super) message: String,
 }
 
-impl From<Code> for NotCreated {
+impl From<Code> for CreateTopicError {
     fn from(code: Code) -> Self {
         let message = String::new();
         Self { code, message }
     }
 }
 
-impl Plan<'_> {
-    pub(super) fn request(&self) -> Result<NewTopic, NulError> {
+impl CreateTopicError {
+    /// Marks a validation that lacks an ACL, since `shadow` may have other credentials than `run`.
+    pub(crate) fn mark(&self, creation: Creation, failure: Failure) -> Failure {
+        match (creation, self.code) {
+            (
+                Creation::ValidateOnly,
+                Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed,
+            ) => failure.about_rights(),
+            _ => failure,
+        }
+    }
+}
+
+impl TopicSpec<'_> {
+    pub(super) fn to_new_topic(&self, creation: Creation) -> Result<NewTopic, NulError> {
         let pair = |(name, value): (&String, &String)| {
             Ok((CString::new(name.as_str())?, CString::new(value.as_str())?))
         };
@@ -46,11 +65,13 @@ impl Plan<'_> {
             partitions: self.partitions,
             replication_factor: self.replication_factor,
             settings: self.settings.iter().map(pair).collect::<Result<_, _>>()?,
+            validate_only: creation == Creation::ValidateOnly,
         })
     }
 
-    /// The failure of `attempt`. The topic's properties begin with `prefix`.
-    pub(crate) fn failure(&self, attempt: &str, prefix: &str, error: &NotCreated) -> Failure {
+    /// Converts a CreateTopics error into a failure with its remedy. `prefix` is the common prefix
+    /// of the properties that configure this topic.
+    pub(crate) fn failure(&self, attempt: &str, prefix: &str, error: &CreateTopicError) -> Failure {
         let attempt = match error.message.as_str() {
             "" => attempt.to_owned(),
             message => format!("{attempt} (the broker reports {message:?})"),

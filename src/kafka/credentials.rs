@@ -12,10 +12,10 @@ use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
 
 use crate::credentials::{self, MskIam, Token};
 use crate::error::{Class, Failure};
-use crate::foreign;
 use crate::keystore::{Stores, certificates_to_pem, key_to_pem};
+use crate::{foreign, tls};
 
-/// Begin our own token errors, which pass through librdkafka as text.
+/// Prefixes of walpost's own token errors, which pass through librdkafka as text.
 pub(super) const IAM_UNAVAILABLE: &str = "no MSK IAM token, retrying";
 pub(super) const IAM_INVALID: &str = "cannot create an MSK IAM token";
 
@@ -33,14 +33,21 @@ pub(super) struct ClientCredentials {
 impl ClientCredentials {
     /// `config` with the current content of the stores. Decrypted keys stay in memory.
     pub(super) fn with_stores(&self, config: &ClientConfig) -> Result<ClientConfig, Failure> {
+        foreign::allow_partial_chains()?;
         let mut config = config.clone();
         for (stores, name) in [
             (&self.broker_stores, "ssl.ca"),
             (&self.token_endpoint_stores, "https.ca"),
         ] {
-            if let Some(stores) = stores
-                && let Some(certificates) = stores.trust()?
+            let mut trust = stores.as_ref().map(Stores::trust).transpose()?.flatten();
+            // librdkafka's probe finds the distribution's certificates, but ignores the environment.
+            if trust.is_none()
+                && config.get(&format!("{name}.location")) == Some("probe")
+                && config.get(&format!("{name}.pem")).is_none()
             {
+                trust = tls::extended_roots();
+            }
+            if let Some(certificates) = trust {
                 config.remove(&format!("{name}.location"));
                 config.set(format!("{name}.pem"), certificates_to_pem(&certificates));
             }
@@ -58,13 +65,14 @@ impl ClientCredentials {
     /// rdkafka's own callback would not do: it runs only during a poll, and never for an admin client.
     pub(super) fn supply_tokens<T: KafkaClient>(&self, client: &Arc<T>) -> Result<(), Failure> {
         if let Some(iam) = &self.iam {
-            credentials::spawn(renew(iam.clone(), Arc::downgrade(client)))?;
+            credentials::spawn(renew_tokens(iam.clone(), Arc::downgrade(client)))?;
         }
         Ok(())
     }
 }
 
-async fn renew<T: KafkaClient>(iam: MskIam, client: Weak<T>) {
+/// Periodically signs a new MSK IAM token and sets it on the client, until the client is dropped.
+async fn renew_tokens<T: KafkaClient>(iam: MskIam, client: Weak<T>) {
     let mut has_worked = false;
     while client.strong_count() > 0 {
         let token = iam.token().await;
@@ -77,7 +85,7 @@ async fn renew<T: KafkaClient>(iam: MskIam, client: Weak<T>) {
         // This may turn out to be the last reference, and destroying a client blocks.
         tokio::task::spawn_blocking(move || {
             if let Some(client) = client.upgrade() {
-                deliver(client.native(), token, has_worked);
+                set_token_or_failure(client.native(), token, has_worked);
             }
         });
         let interval = lifetime.unwrap_or_default() / 4;
@@ -85,7 +93,13 @@ async fn renew<T: KafkaClient>(iam: MskIam, client: Weak<T>) {
     }
 }
 
-fn deliver<C: ClientContext>(client: &Client<C>, token: Result<Token, Failure>, has_worked: bool) {
+/// Sets the token on the client, or reports why there is none. A configuration error is permanent
+/// only if no token has been created yet.
+fn set_token_or_failure<C: ClientContext>(
+    client: &Client<C>,
+    token: Result<Token, Failure>,
+    has_worked: bool,
+) {
     let error = match token {
         Ok(token) if foreign::set_token(client, token.value.reveal(), token.expires_at) => return,
         Ok(_) => format!("{IAM_UNAVAILABLE}: the AWS credentials have expired"),

@@ -16,18 +16,30 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("pool.max.clients", "the producer reads it"),
 ];
 
-fn settings(change: Option<(&str, &str)>, role: Role) -> Option<impl PartialEq + use<>> {
+/// A store's password needs a store, and another source for that store excludes one.
+const STORES: [&[(&str, &str)]; 2] = [
+    &[
+        ("ssl.truststore.location", "/trust"),
+        ("ssl.keystore.location", "/key"),
+    ],
+    &[],
+];
+
+fn settings(
+    stores: &[(&str, &str)],
+    change: Option<(&str, &str)>,
+    role: Role,
+) -> Option<impl PartialEq + use<>> {
     let base = [
         ("bootstrap.servers", "localhost:1"),
         ("security.protocol", "SASL_SSL"),
-        ("ssl.truststore.location", "/trust"),
-        ("ssl.keystore.location", "/key"),
         ("sasl.mechanism", "OAUTHBEARER"),
         ("sasl.jaas.config", "M required clientId=a clientSecret=b;"),
         ("sasl.oauthbearer.token.endpoint.url", "https://localhost:1"),
     ];
     let pairs = base
         .into_iter()
+        .chain(stores.iter().copied())
         .chain(change)
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
     // No client is created, so nothing connects.
@@ -65,11 +77,13 @@ fn every_working_property_changes_the_client_settings() {
     let mut without_effect = Vec::new();
     for property in properties {
         let changes = |role| {
-            let changed = |value| settings(Some((property.name, value)), role);
-            samples(property)
-                .into_iter()
-                .filter_map(changed)
-                .any(|changed| changed != settings(None, role).unwrap())
+            STORES.into_iter().any(|stores| {
+                let changed = |value| settings(stores, Some((property.name, value)), role);
+                samples(property)
+                    .into_iter()
+                    .filter_map(changed)
+                    .any(|changed| changed != settings(stores, None, role).unwrap())
+            })
         };
         let mut roles = [Role::Producer, Role::Consumer, Role::Admin].into_iter();
         let has_effect = match property.name.split('.').next() {

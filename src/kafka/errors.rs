@@ -1,4 +1,4 @@
-//! What each of librdkafka's error codes means for the connector: one table.
+//! Classifies librdkafka's error codes as retriable, configuration or poison errors.
 //!
 //! A poison record may be skipped, so a code is poison only if the record itself causes it.
 
@@ -9,12 +9,16 @@ use crate::error::{Class, Failure};
 pub(super) const GRANT_WRITE: &str =
     "grant the producer's principal WRITE and DESCRIBE on the topic";
 
-/// The class of a code and, where an operator can do something, what.
-pub(crate) fn verdict(code: Code) -> (Class, Option<&'static str>) {
+/// Stands for a successful delivery report without an offset. librdkafka itself uses this code only
+/// in consumers.
+pub(crate) const UNCONFIRMED: Code = Code::NoOffset;
+
+/// The error class of a code, and the remedy if an operator can fix the cause.
+pub(crate) fn classify(code: Code) -> (Class, Option<&'static str>) {
     use Class::{Config, Poison, Retriable};
     match code {
-        // Rights and topics come after their first event often enough: waiting for them loses
-        // nothing, and needs nobody to start us again.
+        // ACLs and topics are often created after the first event. Retrying loses nothing and needs
+        // no restart.
         Code::TopicAuthorizationFailed => (Retriable, Some(GRANT_WRITE)),
         Code::ClusterAuthorizationFailed => (
             Config,
@@ -50,7 +54,7 @@ pub(crate) fn verdict(code: Code) -> (Class, Option<&'static str>) {
             Config,
             Some("check security.protocol, ssl.truststore.* and the broker's certificate"),
         ),
-        // A row that names a partition which is not there is refused before it is sent. So this is a
+        // A row that names a nonexistent partition is rejected before it is sent, so this is a
         // topic that was deleted after its first record.
         Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::UnknownPartition => (
             Retriable,
@@ -102,7 +106,7 @@ pub(crate) fn verdict(code: Code) -> (Class, Option<&'static str>) {
             Config,
             Some("the broker does not support this compression.type"),
         ),
-        // For a configured replication factor, see `Plan::failure`.
+        // For a configured replication factor, see `TopicSpec::failure`.
         Code::InvalidReplicationFactor => (
             Retriable,
             Some(
@@ -111,16 +115,18 @@ pub(crate) fn verdict(code: Code) -> (Class, Option<&'static str>) {
             ),
         ),
         Code::InvalidRequiredAcks | Code::InvalidConfig => (Config, None),
-        // Everything that passes by itself or with a fresh producer: transport, time-outs, a login
-        // renewed too soon (illegal SASL state), leader changes, too few replicas, lost sequence
-        // state, a fence, purged or sacrificed records, a batch corrupted in transit.
+        // Errors that are transient or that a new producer resolves: transport errors, timeouts,
+        // reauthenticating too early (illegal SASL state), leader changes, too few replicas, lost
+        // sequence state, fencing, records that were purged or failed with their batch, and a batch
+        // corrupted in transit.
         _ => (Retriable, None),
     }
 }
 
-/// Whether Kafka refuses us rather than a record: wrong from the start it is configuration, once
-/// the same access has worked it is a rotation, and passes.
-fn is_about_access(code: Code) -> bool {
+/// Whether the code is an authentication, TLS or authorization error. At startup that is a
+/// configuration error. Once the client has connected, it suggests a credential rotation and is
+/// retried.
+fn is_access_error(code: Code) -> bool {
     matches!(
         code,
         Code::Authentication
@@ -133,23 +139,25 @@ fn is_about_access(code: Code) -> bool {
     )
 }
 
-pub(crate) fn of_code(code: Code, class: Class, message: String) -> Failure {
+/// A failure with the given class and message, marked as an authentication or access error if
+/// `code` is one.
+pub(crate) fn failure_for_code(code: Code, class: Class, message: String) -> Failure {
     let failure = Failure::new(class, message);
     match code {
         Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL => {
             failure.about_kafka_authentication()
         }
-        _ if is_about_access(code) => failure.about_access(),
+        _ if is_access_error(code) => failure.about_access(),
         _ => failure,
     }
 }
 
-/// The code by name and in words, which never quote data.
+/// The code's name and description, which never contain record data.
 pub(crate) fn describe(code: Code) -> String {
     code.to_string()
 }
 
-/// The code inside any of the wrappers. The crate's own accessor leaves some of them out.
+/// The error code inside a `KafkaError`. rdkafka's own accessor omits some variants.
 pub(crate) fn code_of(error: &KafkaError) -> Code {
     match error {
         KafkaError::Transaction(inner) => inner.code(),
@@ -160,9 +168,10 @@ pub(crate) fn code_of(error: &KafkaError) -> Code {
     }
 }
 
-/// The record of a position was refused. It is not an event: nothing about it is poison.
-pub(crate) fn position_refused(attempt: &str, code: Code) -> Failure {
-    match verdict(code) {
+/// The failure for a rejected write to the offsets topic. An offset record is not an event, so a
+/// poison code becomes a configuration error.
+pub(crate) fn offset_write_failure(attempt: &str, code: Code) -> Failure {
+    match classify(code) {
         (Class::Poison, _) => Failure::config(format!(
             "{attempt}: {}; the topic needs cleanup.policy=compact and room for small records",
             describe(code)
@@ -176,16 +185,16 @@ pub(crate) fn failed(attempt: &str, error: &KafkaError) -> Failure {
     failed_with(attempt, code_of(error))
 }
 
-/// The same for a bare code.
+/// A failure of `attempt` with the class and the remedy of `code`.
 pub(crate) fn failed_with(attempt: &str, code: Code) -> Failure {
-    let (class, remedy) = verdict(code);
+    let (class, remedy) = classify(code);
     let remedy = remedy.map_or(String::new(), |text| format!("; {text}"));
     let text = format!("{attempt}: {}{remedy}", describe(code));
-    marked(of_code(code, class, text), code)
+    mark_missing_acl(failure_for_code(code, class, text), code)
 }
 
-/// Says of a failure that a right is missing, if that is what the code says.
-pub(crate) fn marked(failure: Failure, code: Code) -> Failure {
+/// Marks `failure` as a missing ACL if `code` is an authorization error.
+pub(crate) fn mark_missing_acl(failure: Failure, code: Code) -> Failure {
     match code {
         Code::TopicAuthorizationFailed
         | Code::ClusterAuthorizationFailed
@@ -223,6 +232,7 @@ mod tests {
             (Code::PurgeInflight, Retriable),
             (Code::InvalidDifferentRecord, Retriable),
             (Code::Unknown, Retriable),
+            (UNCONFIRMED, Retriable),
             (Code::TopicAuthorizationFailed, Retriable),
             (Code::ClusterAuthorizationFailed, Config),
             (Code::TransactionalIdAuthorizationFailed, Config),
@@ -254,8 +264,8 @@ mod tests {
             (Code::InvalidRequest, Retriable),
         ];
         for (code, class) in table {
-            assert_eq!(verdict(code).0, class, "{code:?}");
-            // What refuses us, and not a record or a setting, passes once we were let in before.
+            assert_eq!(classify(code).0, class, "{code:?}");
+            // Access errors become retriable once the client has connected.
             let later = failed_with("connect", code).once_worked().class();
             let settings = matches!(
                 code,

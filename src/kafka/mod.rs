@@ -1,21 +1,20 @@
-//! From Kafka's Java property names to librdkafka clients.
+//! Creates librdkafka clients from Kafka's Java client properties.
 //!
-//! Owns: the translation and the context that carries librdkafka's logs and errors into ours. Used
-//! for every client: producer, topic administration, offsets. Never: a default of the producer
-//! itself (see [`crate::producer`]), a secret in a text.
+//! Every producer, consumer and admin client uses this translation, and the client context that
+//! forwards librdkafka's logs and errors. Defaults for the event producer belong in
+//! [`crate::producer`]. No message may contain a secret.
 
 mod cluster;
+mod compacted_topic;
+mod consumer;
 mod context;
 mod creation;
 mod credentials;
 mod errors;
 mod group;
-mod jaas;
-mod mirror;
 mod oauth;
 mod polled;
 mod properties;
-mod reading;
 mod rebootstrap;
 mod security;
 mod storage;
@@ -27,53 +26,64 @@ use rdkafka::error::KafkaError;
 
 use cluster::ANY_TOPIC;
 pub(crate) use cluster::{
-    Admin, Leaders, answers, detached, find, leaders_of, list_topics, look, reach,
+    Admin, Leaders, fetch_topic_state, find_topic, leaders_of, list_topics, ping, spawn_detached,
+    wait_for_broker,
 };
-pub(crate) use context::{ClientLog, ClientTrouble, THROTTLED, hear, log};
-pub(crate) use creation::{NotCreated, Plan};
+pub(crate) use compacted_topic::{
+    CompactedTopic, Materialized, Record, SharedCredentials, TopicContent,
+};
+pub(crate) use consumer::{
+    Consumer, EndOffsets, Follower, IfMissing, Offsets, ReadEnd, Tailer, TopicPartition,
+    ignore_if_retried, list_offsets, partition_list, read_topic, read_topic_to,
+    retry_on_stale_metadata,
+};
+pub(crate) use consumer::{ScanStart, ScannedPartition, TopicReader};
+pub(crate) use context::{
+    ClientErrors, LoggingContext, THROTTLED, delivery_outcome, log, record_client_error,
+};
+pub(crate) use creation::{CreateTopicError, Creation, TopicSpec};
 use credentials::{ClientCredentials, KafkaClient};
 pub(crate) use errors::{
-    code_of, describe, failed, failed_with, marked, of_code, position_refused, verdict,
+    UNCONFIRMED, classify, code_of, describe, failed, failed_with, failure_for_code,
+    mark_missing_acl, offset_write_failure,
 };
 pub(crate) use group::ConsumerGroup;
-pub(crate) use mirror::{Access, Content, Mirror, Record, Seen};
 use polled::Acknowledged;
 pub(crate) use polled::PolledProducer;
 pub(crate) use properties::{BATCH_BYTES, RECORD_BYTES, REQUEST_OVERHEAD};
-pub(crate) use reading::{
-    EndOffsets, IfMissing, ReadEnd, follow_topic, read_topic, read_topic_to, unless_retried,
+pub(crate) use rebootstrap::{
+    REBOOTSTRAP_CHECK_INTERVAL, Rebootstrap, RebootstrapContext, rebootstrap_if_lost,
 };
-pub(crate) use rebootstrap::{LOOK, Rebootstrap, Rebootstraps, rebootstrap_if_lost};
-pub(crate) use storage::{Storage, writer};
+pub(crate) use storage::{StorageKind, storage_producer};
 
-use crate::config::KafkaProperties;
+use crate::config::{KafkaProperties, jaas};
 use crate::error::Failure;
 
-/// What a client is for; some properties only exist for one kind.
+/// The kind of client. Some properties apply to only one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Produces.
+    /// Produces events.
     Producer,
     /// Creates and describes topics.
     Admin,
-    /// Reads topics of our own.
+    /// Reads topics.
     Consumer,
 }
 
-/// How long a client may pause before it connects again, or asks again who leads a partition. That
-/// costs next to nothing, and a cluster that is back is wanted at once.
-const LONGEST_PAUSE: u64 = 250;
+/// Default maximum backoff before a client reconnects or refreshes partition leaders. Both are
+/// cheap, and a short backoff detects a recovered cluster quickly.
+const DEFAULT_MAX_BACKOFF_MS: u64 = 250;
 
-/// The longest pause of `kind`, which as in Java is never shorter than the first.
-fn longest_pause(java: &KafkaProperties, kind: &str) -> String {
+/// The value for `<kind>.backoff.max.ms`. As in Java, it is at least `<kind>.backoff.ms`.
+fn max_backoff_ms(java: &KafkaProperties, kind: &str) -> String {
     let given = |name: String| java.get(&name)?.trim().parse().ok();
-    let longest = given(format!("{kind}.backoff.max.ms")).unwrap_or(LONGEST_PAUSE);
+    let longest = given(format!("{kind}.backoff.max.ms")).unwrap_or(DEFAULT_MAX_BACKOFF_MS);
     let first = given(format!("{kind}.backoff.ms")).unwrap_or(0);
     longest.max(first).to_string()
 }
 
-/// Whom a client logs in as, where its properties tell.
-pub(super) fn user(java: &KafkaProperties) -> Option<String> {
+/// The SASL user name or OAuth client ID, if the properties contain one.
+pub(super) fn sasl_user(java: &KafkaProperties) -> Option<String> {
     let login = java
         .get("sasl.jaas.config")
         .and_then(|text| jaas::parse(text).ok());
@@ -97,7 +107,8 @@ pub(crate) fn authenticate_alike(one: &KafkaProperties, other: &KafkaProperties)
         .all(|name| one.get(name) == other.get(name))
 }
 
-/// Java's default, except for Azure Event Hubs, which silently drops connections after 240 s idle.
+/// The default of `connections.max.idle.ms`: Java's, except for Azure Event Hubs, which silently
+/// drops connections after 240 s idle.
 fn max_idle_ms(java: &KafkaProperties) -> &'static str {
     match java.get("bootstrap.servers") {
         Some(servers) if servers.contains(".servicebus.") => "180000",
@@ -106,12 +117,13 @@ fn max_idle_ms(java: &KafkaProperties) -> &'static str {
 }
 
 /// Settings of one client in librdkafka's names.
+#[derive(Clone)]
 pub(crate) struct Settings {
     config: ClientConfig,
     credentials: ClientCredentials,
-    /// librdkafka name and the Java name it came from, for messages.
+    /// Pairs of a librdkafka property name and the Java name it came from, for error messages.
     names: Vec<(String, String)>,
-    /// What a user should know about properties that do not act as in Java.
+    /// Log messages about properties that behave differently than in Java.
     notices: Vec<String>,
 }
 
@@ -127,18 +139,19 @@ impl Settings {
         // Java sets SO_KEEPALIVE on every connection.
         out.set("socket.keepalive.enable", "", "true");
         out.set("connections.max.idle.ms", "", max_idle_ms(java));
-        // Java's request.timeout.ms. librdkafka waits twice as long for an answer on a dead line:
-        // as long as a stored position may take, which would then fail instead of being sent again.
+        // The default of Java's request.timeout.ms. librdkafka's default is twice that, which
+        // equals the timeout for storing an offset: on a dead connection the write would fail
+        // instead of being retried.
         out.set("socket.timeout.ms", "", "30000");
         for kind in ["reconnect", "retry"] {
             let name = format!("{kind}.backoff.max.ms");
-            out.set(&name, "", &longest_pause(java, kind));
+            out.set(&name, "", &max_backoff_ms(java, kind));
         }
         // See `rebootstrap`.
         out.set("metadata.recovery.strategy", "", "none");
         security::translate(java, &mut out);
         for (name, value) in &java.0 {
-            if !security::owns(name) {
+            if !security::is_security_property(name) && !security::is_cleared_store(name, value) {
                 properties::translate(name, value, role, &mut out);
             }
         }
@@ -150,7 +163,7 @@ impl Settings {
         out.finish()
     }
 
-    /// Sets a librdkafka property of our own, over what the user said.
+    /// Sets a librdkafka property, overriding the user's value.
     pub(crate) fn force(&mut self, name: &str, value: &str) {
         self.config.set(name, value);
     }
@@ -167,7 +180,7 @@ impl Settings {
         self.config.get(name)
     }
 
-    /// The same as a number.
+    /// The value of a librdkafka property, if it is set and parses as a number.
     pub(crate) fn number<N: std::str::FromStr>(&self, name: &str) -> Option<N> {
         self.get(name)?.parse().ok()
     }
@@ -179,17 +192,17 @@ impl Settings {
         self.config.set_log_level(RDKafkaLogLevel::Debug);
     }
 
-    /// Logs, once, what does not act as in Java.
+    /// Logs the properties that behave differently than in Java.
     pub(crate) fn log_notices(&self) {
         for notice in &self.notices {
             tracing::info!("{notice}");
         }
     }
 
-    /// The client; shared, because the task that renews its token refers to it.
+    /// Creates a client. It is shared with the task that renews its token.
     pub(crate) fn create<C, T>(&self, context: C) -> Result<Arc<T>, Failure>
     where
-        C: Rebootstraps,
+        C: RebootstrapContext,
         T: FromClientConfigAndContext<C> + KafkaClient,
     {
         let servers = self.get("bootstrap.servers");
@@ -201,13 +214,14 @@ impl Settings {
             .with_stores(&self.config)?
             .create_with_context(context)
             .map(Arc::new)
-            .map_err(|error| self.refused(&error))?;
+            .map_err(|error| self.creation_failure(&error))?;
         self.credentials.supply_tokens(&client)?;
         Ok(client)
     }
 
-    /// librdkafka names the property but may quote its value, so only the name is passed on.
-    fn refused(&self, error: &KafkaError) -> Failure {
+    /// Converts an error from creating a client. librdkafka may quote a rejected property's value,
+    /// which can be a secret, so only the property's name is reported.
+    fn creation_failure(&self, error: &KafkaError) -> Failure {
         match error {
             KafkaError::ClientConfig(_, _, name, _) => {
                 let java = self.java_name(name);
@@ -215,7 +229,7 @@ impl Settings {
                     "the Kafka client does not accept the value of {java}"
                 ))
             }
-            // The files that it names may be half written.
+            // A certificate or key file may be only partly written during a rotation.
             KafkaError::ClientCreation(reason) => {
                 Failure::config(format!("create the Kafka client: {}", reason.trim()))
                     .about_access()
@@ -232,24 +246,26 @@ impl Settings {
     }
 }
 
-/// A translation under way; every problem is collected.
+/// Collects the librdkafka properties, notices and errors while Java properties are translated.
 #[derive(Default)]
 struct Translation {
-    set: Vec<(String, String, String)>,
+    /// librdkafka name, Java name and value. A later entry overrides an earlier one.
+    entries: Vec<(String, String, String)>,
     notices: Vec<String>,
     problems: Vec<String>,
     credentials: ClientCredentials,
 }
 
 impl Translation {
-    /// `name` in librdkafka, from `java`, which may be empty for a default of ours.
+    /// Sets the librdkafka property `name`. `java` is the Java property it came from, or empty for
+    /// a walpost default.
     fn set(&mut self, name: &str, java: &str, value: &str) {
-        self.set
+        self.entries
             .push((name.to_owned(), java.to_owned(), value.to_owned()));
     }
 
     fn get(&self, name: &str) -> Option<&str> {
-        let (_, _, value) = self.set.iter().rfind(|(ours, ..)| ours == name)?;
+        let (_, _, value) = self.entries.iter().rfind(|(ours, ..)| ours == name)?;
         Some(value)
     }
 
@@ -268,7 +284,7 @@ impl Translation {
         let mut config = ClientConfig::new();
         config.set_log_level(RDKafkaLogLevel::Info);
         let mut names = Vec::new();
-        for (name, java, value) in self.set {
+        for (name, java, value) in self.entries {
             config.set(&name, value);
             names.push((name, java));
         }

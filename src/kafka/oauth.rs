@@ -1,12 +1,14 @@
-//! SASL/OAUTHBEARER: OpenID Connect, which librdkafka speaks, and MSK IAM, whose tokens we sign.
+//! SASL/OAUTHBEARER: OpenID Connect, which librdkafka implements, and MSK IAM, whose tokens walpost
+//! signs.
 
 use super::Translation;
 use super::jaas::Login;
 use crate::config::{KafkaProperties, Secret};
 use crate::credentials::{AssumeRole, AwsIdentity, MskIam, StaticKeys};
-use crate::keystore::Stores;
+use crate::keystore::{Stores, conflict};
 
 const JAAS: &str = "sasl.jaas.config";
+const JAAS_TRUST_STORE: &str = "a trust store in sasl.jaas.config";
 const ENDPOINT: &str = "sasl.oauthbearer.token.endpoint.url";
 const JWT_BEARER: &str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
 
@@ -25,7 +27,7 @@ const OPTIONS: [(&str, &[&str]); 4] = [
 ];
 
 /// The simple name of the class in a property.
-fn class<'a>(java: &'a KafkaProperties, name: &str) -> Option<&'a str> {
+fn simple_class_name<'a>(java: &'a KafkaProperties, name: &str) -> Option<&'a str> {
     java.get(name)?
         .trim()
         .rsplit('.')
@@ -35,11 +37,12 @@ fn class<'a>(java: &'a KafkaProperties, name: &str) -> Option<&'a str> {
 
 pub(super) fn translate(java: &KafkaProperties, login: Option<&Login>, out: &mut Translation) {
     let subject = login.and_then(|login| login.option("unsecuredLoginStringClaim_sub"));
-    let handler = class(java, "sasl.login.callback.handler.class")
-        .or(class(java, "sasl.client.callback.handler.class"));
+    let handler = simple_class_name(java, "sasl.login.callback.handler.class").or(
+        simple_class_name(java, "sasl.client.callback.handler.class"),
+    );
     match (handler, subject) {
         (Some("IAMOAuthBearerLoginCallbackHandler" | "IAMClientCallbackHandler"), _) => {
-            msk_iam(java, login, out)
+            translate_msk_iam(java, login, out)
         }
         (None, Some(subject)) => {
             out.set("enable.sasl.oauthbearer.unsecure.jwt", JAAS, "true");
@@ -51,11 +54,15 @@ pub(super) fn translate(java: &KafkaProperties, login: Option<&Login>, out: &mut
         }
         _ if java.get("enable.sasl.oauthbearer.unsecure.jwt") == Some("true") => {}
         // `config` has rejected the handlers that do something else.
-        _ => oidc(java, login, out),
+        _ => translate_oidc(java, login, out),
     }
 }
 
-pub(super) fn msk_iam(java: &KafkaProperties, login: Option<&Login>, out: &mut Translation) {
+pub(super) fn translate_msk_iam(
+    java: &KafkaProperties,
+    login: Option<&Login>,
+    out: &mut Translation,
+) {
     let option =
         |name: &str| Some(login?.option(name)?.to_owned()).filter(|value| !value.is_empty());
     let secret = |name: &str| option(name).map(Secret::new);
@@ -89,11 +96,12 @@ pub(super) fn msk_iam(java: &KafkaProperties, login: Option<&Login>, out: &mut T
     }
 }
 
-/// Properties in librdkafka's own names pass through afterwards, and take precedence.
-fn oidc(java: &KafkaProperties, login: Option<&Login>, out: &mut Translation) {
+/// Translates the OpenID Connect settings. Properties with librdkafka's own names are applied
+/// afterwards and take precedence.
+fn translate_oidc(java: &KafkaProperties, login: Option<&Login>, out: &mut Translation) {
     out.set("sasl.oauthbearer.method", "", "oidc");
     if let Some(login) = login {
-        jaas_options(login, out);
+        translate_jaas_options(login, out);
     }
     for part in ["id", "secret"] {
         let name = format!("sasl.oauthbearer.client.credentials.client.{part}");
@@ -106,14 +114,10 @@ fn oidc(java: &KafkaProperties, login: Option<&Login>, out: &mut Translation) {
         }
     }
     let retriever = "sasl.oauthbearer.jwt.retriever.class";
-    if class(java, retriever) == Some("JwtBearerJwtRetriever") {
+    if simple_class_name(java, retriever) == Some("JwtBearerJwtRetriever") {
         out.set("sasl.oauthbearer.grant.type", retriever, JWT_BEARER);
     }
-    if java.0.keys().any(|name| name.starts_with("https.ca.")) {
-        out.credentials.token_endpoint_stores = None;
-    } else {
-        out.set("https.ca.location", "", "probe");
-    }
+    translate_endpoint_trust(java, out);
     let value = |name: &str| {
         let name = format!("sasl.oauthbearer.{name}");
         java.get(&name).or(out.get(&name)).map(str::trim)
@@ -134,7 +138,26 @@ fn oidc(java: &KafkaProperties, login: Option<&Login>, out: &mut Translation) {
     }
 }
 
-fn jaas_options(login: &Login, out: &mut Translation) {
+/// The token endpoint's CA certificates come from one of librdkafka's properties, from the JAAS options,
+/// or from the system.
+fn translate_endpoint_trust(java: &KafkaProperties, out: &mut Translation) {
+    let stores = out.credentials.token_endpoint_stores.as_ref();
+    let has_store = stores.is_some_and(Stores::has_trust);
+    let is_set = |name: &str| match name {
+        JAAS_TRUST_STORE => has_store,
+        _ => java.get(name).is_some_and(|value| !value.is_empty()),
+    };
+    let sources = ["https.ca.location", "https.ca.pem", JAAS_TRUST_STORE];
+    if let Some(text) = conflict("", &sources, is_set) {
+        out.problem(text);
+    } else if is_set("https.ca.location") || is_set("https.ca.pem") {
+        out.credentials.token_endpoint_stores = None;
+    } else {
+        out.set("https.ca.location", "", "probe");
+    }
+}
+
+fn translate_jaas_options(login: &Login, out: &mut Translation) {
     for (property, names) in OPTIONS {
         if let Some(value) = names.iter().find_map(|name| login.option(name)) {
             out.set(property, JAAS, value);
@@ -149,12 +172,17 @@ fn jaas_options(login: &Login, out: &mut Translation) {
     if !extensions.is_empty() {
         out.set("sasl.oauthbearer.extensions", JAAS, &extensions.join(","));
     }
-    let is_strimzi = login.options_under("oauth.ssl.").next().is_some();
-    let prefix = if is_strimzi { "oauth.ssl." } else { "ssl." };
-    let stores = Stores::new(&format!("{JAAS} option {prefix}"), |name| {
-        login.option(&format!("{prefix}{name}"))
+    let [kafka, strimzi] = ["ssl.", "oauth.ssl."].map(|prefix| {
+        Stores::new(&format!("{JAAS} option {prefix}"), |name| {
+            login.option(&format!("{prefix}{name}"))
+        })
     });
-    out.credentials.token_endpoint_stores = Some(stores);
+    if kafka.has_trust() && strimzi.has_trust() {
+        out.problem(format!(
+            "{JAAS} options ssl.truststore.* and oauth.ssl.truststore.* are both set; remove one"
+        ));
+    }
+    out.credentials.token_endpoint_stores = Some(if kafka.has_trust() { kafka } else { strimzi });
     for name in [
         "oauth.audience",
         "oauth.access.token",

@@ -1,7 +1,7 @@
-//! A producer whose reports are taken as they come: by a thread that sleeps while there are none.
+//! A producer with a thread that polls its delivery reports and sleeps while there are none.
 //!
-//! The binding's own poll goes round without pause through the last part of a millisecond of each
-//! of its intervals, which with hundreds of connectors is all that an idle process does.
+//! rdkafka's own poll busy-waits through the last fraction of a millisecond of each interval. With
+//! hundreds of connectors, that would be most of an idle process's CPU time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,59 +12,66 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, ProducerContext};
 use tokio::sync::oneshot;
 
-use super::{ClientLog, LOOK, Rebootstraps, Settings, code_of, rebootstrap_if_lost};
+use super::{
+    LoggingContext, REBOOTSTRAP_CHECK_INTERVAL, RebootstrapContext, Settings, code_of,
+    rebootstrap_if_lost,
+};
 use crate::error::Failure;
 use crate::foreign::Events;
 
-/// How often the thread looks after a client that has its cluster. Most of what it may lose it reports,
-/// which wakes the thread.
-const PEACE: Duration = Duration::from_secs(2);
+/// How often the thread checks a connected client for a lost cluster. Most connection losses raise
+/// an event, which wakes the thread earlier.
+const CONNECTED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a dropped producer gets to begin aborting its transaction.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The producer and its thread. Dropping it ends both.
-pub(crate) struct PolledProducer<C: ProducerContext + Rebootstraps + 'static> {
-    // Dropped before the thread is told to stop, so that it, not the caller, waits for the goodbye.
+pub(crate) struct PolledProducer<C: ProducerContext + RebootstrapContext + 'static> {
+    // Dropped before the thread is stopped, so that the thread holds the last reference and the
+    // caller does not block while the client is destroyed.
     client: Arc<BaseProducer<C>>,
-    _taker: Taker,
+    _poll_thread: PollThread,
 }
 
-/// The thread, which ends with it.
-struct Taker {
+/// Stops the polling thread when dropped.
+struct PollThread {
     stop: Arc<AtomicBool>,
     thread: Thread,
 }
 
-impl Drop for Taker {
+impl Drop for PollThread {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Release);
         self.thread.unpark();
     }
 }
 
-/// Tells the context when the thread ends, for whatever reason.
-struct TellsEnd<C: ProducerContext + Rebootstraps + 'static>(Arc<BaseProducer<C>>);
+/// Notifies the client context when the polling thread ends, also by a panic.
+struct NotifyOnExit<C: ProducerContext + RebootstrapContext + 'static>(Arc<BaseProducer<C>>);
 
-impl<C: ProducerContext + Rebootstraps + 'static> Drop for TellsEnd<C> {
+impl<C: ProducerContext + RebootstrapContext + 'static> Drop for NotifyOnExit<C> {
     fn drop(&mut self) {
-        self.0.client().context().abandoned();
+        self.0.client().context().on_polling_stopped();
     }
 }
 
-impl<C: ProducerContext + Rebootstraps + 'static> PolledProducer<C> {
+impl<C: ProducerContext + RebootstrapContext + 'static> PolledProducer<C> {
     /// Creates the client and starts its thread; connects in the background.
     pub(crate) fn start(settings: &Settings, context: C) -> Result<Self, Failure> {
         let client = settings.create::<C, BaseProducer<C>>(context)?;
         let stop = Arc::new(AtomicBool::new(false));
-        let (watched, until) = (TellsEnd(Arc::clone(&client)), Arc::clone(&stop));
+        let (guard, stop_flag) = (NotifyOnExit(Arc::clone(&client)), Arc::clone(&stop));
         let thread = thread::Builder::new()
             .name("kafka-reports".to_owned())
-            .spawn(move || take_reports(&watched.0, &until))
+            .spawn(move || poll_until_stopped(&guard.0, &stop_flag))
             .map_err(|error| {
                 Failure::retriable("start the delivery report thread").caused_by(error)
             })?;
         let thread = thread.thread().clone();
         Ok(Self {
             client,
-            _taker: Taker { stop, thread },
+            _poll_thread: PollThread { stop, thread },
         })
     }
 
@@ -74,37 +81,38 @@ impl<C: ProducerContext + Rebootstraps + 'static> PolledProducer<C> {
     }
 }
 
-/// Where Kafka has put a record.
+/// The partition and offset of an acknowledged record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Acknowledged {
     pub(crate) partition: i32,
     pub(crate) offset: i64,
 }
 
-/// Who is told what became of a record.
-pub(crate) type Asked = <ClientLog as ProducerContext>::DeliveryOpaque;
+/// The channel on which a record's delivery report is sent.
+pub(crate) type ReportSender = <LoggingContext as ProducerContext>::DeliveryOpaque;
 
-impl PolledProducer<ClientLog> {
-    /// Produces one record, and waits until it is known what became of it. Cancel-safe in effect: a
-    /// record whose future was dropped is still followed by every later one.
+impl PolledProducer<LoggingContext> {
+    /// Produces one record and waits for its delivery report. If the future is dropped, the record
+    /// stays queued ahead of later records.
     pub(crate) async fn produce(
         &self,
         topic: &str,
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<Acknowledged, Code> {
-        self.deliver(|asked| {
-            let mut record = BaseRecord::with_opaque_to(topic, asked).key(key);
+        self.deliver(|sender| {
+            let mut record = BaseRecord::with_opaque_to(topic, sender).key(key);
             record.payload = value;
             record
         })
         .await
     }
 
-    /// The same with any record; `record` is given what has to ride with it.
+    /// Produces the record that `record` builds and waits for its delivery report. The closure must
+    /// attach its argument as the record's delivery opaque.
     pub(crate) async fn deliver<'r>(
         &self,
-        record: impl FnOnce(Asked) -> BaseRecord<'r, [u8], [u8], Asked>,
+        record: impl FnOnce(ReportSender) -> BaseRecord<'r, [u8], [u8], ReportSender>,
     ) -> Result<Acknowledged, Code> {
         self.enqueue(record).wait().await
     }
@@ -112,13 +120,13 @@ impl PolledProducer<ClientLog> {
     /// Queues a record without waiting for it.
     pub(crate) fn enqueue<'r>(
         &self,
-        record: impl FnOnce(Asked) -> BaseRecord<'r, [u8], [u8], Asked>,
+        record: impl FnOnce(ReportSender) -> BaseRecord<'r, [u8], [u8], ReportSender>,
     ) -> Delivery {
-        let (asked, answer) = oneshot::channel();
-        let queued = self.client.send(record(Box::new(asked)));
+        let (sender, report) = oneshot::channel();
+        let queued = self.client.send(record(Box::new(sender)));
         Delivery(
             queued
-                .map(|()| answer)
+                .map(|()| report)
                 .map_err(|(error, _)| code_of(&error)),
         )
     }
@@ -129,26 +137,35 @@ pub(crate) struct Delivery(Result<oneshot::Receiver<Result<Acknowledged, Code>>,
 
 impl Delivery {
     pub(crate) async fn wait(self) -> Result<Acknowledged, Code> {
-        // A client that is gone answers nothing.
+        // A destroyed client sends no delivery report.
         self.0?.await.unwrap_or(Err(Code::PurgeQueue))
     }
 }
 
-fn take_reports<C: ProducerContext + Rebootstraps>(client: &BaseProducer<C>, stop: &AtomicBool) {
+/// Polls the client's events until `stop` is set, and rebootstraps the client if it loses the
+/// cluster.
+fn poll_until_stopped<C: ProducerContext + RebootstrapContext>(
+    client: &BaseProducer<C>,
+    stop: &AtomicBool,
+) {
     let events = Events::of(client.client());
-    let (mut looked, mut pause) = (Instant::now(), LOOK);
+    let (mut last_check, mut pause) = (Instant::now(), REBOOTSTRAP_CHECK_INTERVAL);
     while !stop.load(Ordering::Acquire) {
         if events.any() {
             client.poll(Duration::ZERO);
             continue;
         }
-        if looked.elapsed() >= LOOK {
+        if last_check.elapsed() >= REBOOTSTRAP_CHECK_INTERVAL {
             pause = match rebootstrap_if_lost(client.client()) {
-                true => LOOK,
-                false => PEACE,
+                true => REBOOTSTRAP_CHECK_INTERVAL,
+                false => CONNECTED_CHECK_INTERVAL,
             };
-            looked = Instant::now();
+            last_check = Instant::now();
         }
         thread::park_timeout(pause);
     }
+    // librdkafka 2.16 aborts the process if it is destroyed while it adds a partition to a transaction
+    // (`txn_req_cnt > 0`), and adds none once an abort has begun. Without an open transaction this
+    // returns an error at once.
+    let _ = client.abort_transaction(ABORT_TIMEOUT);
 }

@@ -1,4 +1,4 @@
-//! The table of Java's client properties, security apart.
+//! Translates Java client properties, other than TLS and SASL, to librdkafka's.
 
 use rdkafka::config::ClientConfig;
 
@@ -16,26 +16,26 @@ pub(crate) const REQUEST_OVERHEAD: usize = 2048;
 /// default (`socket.request.max.bytes` 100 MiB), since they close the connection on a larger one.
 pub(crate) const RECORD_BYTES: usize = 104_857_600 - REQUEST_OVERHEAD;
 
-/// What becomes of a Java property.
+/// How a Java property is translated.
 enum Rule {
     /// librdkafka has it under this name with the same meaning.
     Same(&'static str),
-    /// Nothing to do with delivery; no word about it.
-    Silent,
-    /// No effect, and the user should know why.
-    Note(&'static str),
-    /// Needs a look at the value.
-    Value(fn(&str, &str, &mut Translation)),
+    /// Skipped without a message: it does not affect delivery, or is read elsewhere.
+    Skip,
+    /// Has no effect; a notice gives this reason.
+    NoEffect(&'static str),
+    /// Translated by a function of the name and value.
+    Convert(fn(&str, &str, &mut Translation)),
 }
 
 use Role::{Consumer, Producer};
-use Rule::{Note, Same, Silent, Value};
+use Rule::{Convert, NoEffect, Same, Skip};
 
-/// Java name, who has it where not all do, rule.
-const TABLE: &[(&str, Option<Role>, Rule)] = &[
+/// The Java name, the only role it applies to (`None` for all), and its rule.
+const RULES: &[(&str, Option<Role>, Rule)] = &[
     ("bootstrap.servers", None, Same("bootstrap.servers")),
     ("client.id", None, Same("client.id")),
-    ("client.dns.lookup", None, Value(dns_lookup)),
+    ("client.dns.lookup", None, Convert(dns_lookup)),
     ("client.rack", Some(Consumer), Same("client.rack")),
     (
         "connections.max.idle.ms",
@@ -43,31 +43,31 @@ const TABLE: &[(&str, Option<Role>, Rule)] = &[
         Same("connections.max.idle.ms"),
     ),
     ("reconnect.backoff.ms", None, Same("reconnect.backoff.ms")),
-    // The longest pauses are taken into account in `Settings::translate`.
-    ("reconnect.backoff.max.ms", None, Silent),
+    // `Settings::translate` handles the maximum backoffs.
+    ("reconnect.backoff.max.ms", None, Skip),
     ("retry.backoff.ms", None, Same("retry.backoff.ms")),
-    ("retry.backoff.max.ms", None, Silent),
-    ("request.timeout.ms", None, Value(request_timeout)),
+    ("retry.backoff.max.ms", None, Skip),
+    ("request.timeout.ms", None, Convert(request_timeout)),
     (
         "socket.connection.setup.timeout.ms",
         None,
         Same("socket.connection.setup.timeout.ms"),
     ),
-    ("socket.connection.setup.timeout.max.ms", None, Silent),
-    ("send.buffer.bytes", None, Value(send_buffer)),
-    ("receive.buffer.bytes", None, Value(receive_buffer)),
-    ("metadata.max.age.ms", None, Value(metadata_age)),
-    ("metadata.max.idle.ms", None, Silent),
-    ("metadata.recovery.strategy", None, Silent),
-    ("metadata.recovery.rebootstrap.trigger.ms", None, Silent),
-    ("default.api.timeout.ms", None, Silent),
+    ("socket.connection.setup.timeout.max.ms", None, Skip),
+    ("send.buffer.bytes", None, Convert(send_buffer)),
+    ("receive.buffer.bytes", None, Convert(receive_buffer)),
+    ("metadata.max.age.ms", None, Convert(metadata_age)),
+    ("metadata.max.idle.ms", None, Skip),
+    ("metadata.recovery.strategy", None, Skip),
+    ("metadata.recovery.rebootstrap.trigger.ms", None, Skip),
+    ("default.api.timeout.ms", None, Skip),
     ("enable.metrics.push", None, Same("enable.metrics.push")),
-    ("acks", Some(Producer), Value(acks)),
-    ("batch.size", Some(Producer), Value(batch_size)),
+    ("acks", Some(Producer), Convert(acks)),
+    ("batch.size", Some(Producer), Convert(batch_size)),
     (
         "buffer.memory",
         Some(Producer),
-        Note("memory is bounded by walpost's own limits"),
+        NoEffect("memory is bounded by walpost's own limits"),
     ),
     ("compression.type", Some(Producer), Same("compression.type")),
     (
@@ -85,57 +85,53 @@ const TABLE: &[(&str, Option<Role>, Rule)] = &[
         Some(Producer),
         Same("compression.level"),
     ),
-    ("delivery.timeout.ms", Some(Producer), Silent),
-    ("enable.idempotence", Some(Producer), Value(idempotence)),
+    ("delivery.timeout.ms", Some(Producer), Skip),
+    ("enable.idempotence", Some(Producer), Convert(idempotence)),
     ("linger.ms", Some(Producer), Same("linger.ms")),
-    ("max.block.ms", Some(Producer), Silent),
+    ("max.block.ms", Some(Producer), Skip),
     (
         "max.in.flight.requests.per.connection",
         Some(Producer),
-        Value(in_flight),
+        Convert(max_in_flight),
     ),
-    ("max.request.size", Some(Producer), Value(request_size)),
+    ("max.request.size", Some(Producer), Convert(request_size)),
     (
         "partitioner.class",
         Some(Producer),
-        Value(partitioner_class),
+        Convert(partitioner_class),
     ),
-    ("partitioner", Some(Producer), Value(partitioner)),
+    ("partitioner", Some(Producer), Convert(partitioner)),
     (
         "partitioner.adaptive.partitioning.enable",
         Some(Producer),
-        Silent,
+        Skip,
     ),
-    (
-        "partitioner.availability.timeout.ms",
-        Some(Producer),
-        Silent,
-    ),
+    ("partitioner.availability.timeout.ms", Some(Producer), Skip),
     (
         "partitioner.ignore.keys",
         Some(Producer),
-        Value(ignore_keys),
+        Convert(ignore_keys),
     ),
     // Read by the producer itself.
-    ("pool.max.clients", Some(Producer), Silent),
-    ("retries", Some(Producer), Silent),
+    ("pool.max.clients", Some(Producer), Skip),
+    ("retries", Some(Producer), Skip),
     (
         "transactional.id",
         Some(Producer),
-        Note("walpost names its transactions itself, <group.id>-<name>-0 as Connect does"),
+        NoEffect("walpost names its transactions itself, <group.id>-<name>-0 as Connect does"),
     ),
-    ("transaction.timeout.ms", Some(Producer), Silent),
-    ("key.serializer", Some(Producer), Silent),
-    ("value.serializer", Some(Producer), Silent),
-    ("key.deserializer", None, Silent),
-    ("value.deserializer", None, Silent),
+    ("transaction.timeout.ms", Some(Producer), Skip),
+    ("key.serializer", Some(Producer), Skip),
+    ("value.serializer", Some(Producer), Skip),
+    ("key.deserializer", None, Skip),
+    ("value.deserializer", None, Skip),
     ("group.id", Some(Consumer), Same("group.id")),
     (
         "group.instance.id",
         Some(Consumer),
         Same("group.instance.id"),
     ),
-    ("auto.offset.reset", Some(Consumer), Value(offset_reset)),
+    ("auto.offset.reset", Some(Consumer), Convert(offset_reset)),
     ("isolation.level", Some(Consumer), Same("isolation.level")),
     (
         "session.timeout.ms",
@@ -152,7 +148,7 @@ const TABLE: &[(&str, Option<Role>, Rule)] = &[
         Some(Consumer),
         Same("max.poll.interval.ms"),
     ),
-    ("max.poll.records", Some(Consumer), Silent),
+    ("max.poll.records", Some(Consumer), Skip),
     ("fetch.min.bytes", Some(Consumer), Same("fetch.min.bytes")),
     (
         "fetch.max.wait.ms",
@@ -168,23 +164,23 @@ const TABLE: &[(&str, Option<Role>, Rule)] = &[
     (
         "partition.assignment.strategy",
         Some(Consumer),
-        Value(assignment),
+        Convert(assignment_strategy),
     ),
     ("check.crcs", Some(Consumer), Same("check.crcs")),
     (
         "interceptor.classes",
         None,
-        Note("interceptors are Java classes"),
+        NoEffect("interceptors are Java classes"),
     ),
-    ("metric.reporters", None, Silent),
-    ("auto.include.jmx.reporter", None, Silent),
+    ("metric.reporters", None, Skip),
+    ("auto.include.jmx.reporter", None, Skip),
 ];
 
-/// Families of names that only mean something to a JVM or to Connect.
-const FOREIGN: &[&str] = &["metrics.", "confluent."];
+/// Prefixes of properties that apply only to a JVM or to Connect.
+const IGNORED_PREFIXES: &[&str] = &["metrics.", "confluent."];
 
-/// Producer settings that make the guarantees; librdkafka's own names do not get past them.
-const KEPT: &[&str] = &[
+/// librdkafka properties that users cannot set, because the delivery guarantees depend on them.
+const RESERVED: &[&str] = &[
     "message.timeout.ms",
     "request.required.acks",
     "max.in.flight",
@@ -201,22 +197,25 @@ const KEPT: &[&str] = &[
 /// Translates one property.
 pub(super) fn translate(name: &str, value: &str, role: Role, out: &mut Translation) {
     let value = value.trim();
-    let known = TABLE.iter().find(|(java, ..)| *java == name);
+    let known = RULES.iter().find(|(java, ..)| *java == name);
     if let Some((_, owner, rule)) = known {
         if owner.is_some_and(|owner| owner != role) {
             return;
         }
         match rule {
             Same(ours) => out.set(ours, name, value),
-            Silent => {}
-            Note(why) => out.notice(format!("{name} has no effect: {why}")),
-            Value(look) => look(name, value, out),
+            Skip => {}
+            NoEffect(why) => out.notice(format!("{name} has no effect: {why}")),
+            Convert(convert) => convert(name, value, out),
         }
-    } else if FOREIGN.iter().any(|family| name.starts_with(family)) {
+    } else if IGNORED_PREFIXES
+        .iter()
+        .any(|family| name.starts_with(family))
+    {
         // Monitoring add-ons of other distributions: common, and harmless to leave out.
-    } else if KEPT.contains(&name) {
+    } else if RESERVED.contains(&name) {
         out.notice(format!("{name} has no effect: walpost sets it itself"));
-    } else if is_librdkafka(name, value) {
+    } else if is_librdkafka_property(name, value) {
         out.set(name, name, value);
     } else {
         out.notice(format!(
@@ -225,8 +224,9 @@ pub(super) fn translate(name: &str, value: &str, role: Role, out: &mut Translati
     }
 }
 
-/// Whether librdkafka itself knows `name`; a value it dislikes is reported when the client is made.
-fn is_librdkafka(name: &str, value: &str) -> bool {
+/// Whether `name` is a librdkafka property. An invalid value is reported when the client is
+/// created.
+fn is_librdkafka_property(name: &str, value: &str) -> bool {
     let mut probe = ClientConfig::new();
     probe.set(name, value);
     match probe.create_native_config() {
@@ -238,40 +238,40 @@ fn is_librdkafka(name: &str, value: &str) -> bool {
     }
 }
 
-/// A whole number, or a problem.
-fn number(name: &str, value: &str, out: &mut Translation) -> Option<i64> {
+/// Parses an integer, or records a problem in `out`.
+fn parse_integer(name: &str, value: &str, out: &mut Translation) -> Option<i64> {
     let parsed = value.parse().ok();
     if parsed.is_none() {
-        out.problem(format!("{name} must be a whole number, not {value:?}"));
+        out.problem(format!("{name} must be a whole number"));
     }
     parsed
 }
 
 fn dns_lookup(name: &str, value: &str, out: &mut Translation) {
-    // "default" left Java in 3.0; librdkafka's default is Java's present one.
+    // Java removed "default" in 3.0. librdkafka's default matches Java's current one.
     if value != "default" {
         out.set("client.dns.lookup", name, value);
     }
 }
 
-/// Java means how long the client waits; librdkafka has that as the socket time-out and sends the
-/// broker a time-out of its own, which must not be the longer one.
+/// Java's `request.timeout.ms` is the client-side timeout, which is `socket.timeout.ms` in
+/// librdkafka. librdkafka's `request.timeout.ms` is sent to the broker and must not be longer.
 fn request_timeout(name: &str, value: &str, out: &mut Translation) {
-    if let Some(wait) = number(name, value, out) {
+    if let Some(wait) = parse_integer(name, value, out) {
         let wait = wait.clamp(10, 300_000);
         out.set("socket.timeout.ms", name, &wait.to_string());
         out.set("request.timeout.ms", name, &wait.to_string());
     }
 }
 
-/// Java's `none` is an error where nothing is stored.
+/// Translates `auto.offset.reset`: Java's `none` is librdkafka's `error`.
 fn offset_reset(name: &str, value: &str, out: &mut Translation) {
     let value = if value == "none" { "error" } else { value };
     out.set("auto.offset.reset", name, value);
 }
 
-/// Java's classes by librdkafka's names for what they do.
-fn assignment(name: &str, value: &str, out: &mut Translation) {
+/// Translates Java's assignor classes to librdkafka's strategy names.
+fn assignment_strategy(name: &str, value: &str, out: &mut Translation) {
     let mut strategies = Vec::new();
     for class in value.split(',').map(str::trim) {
         strategies.push(match class.rsplit('.').next().unwrap_or(class) {
@@ -280,7 +280,7 @@ fn assignment(name: &str, value: &str, out: &mut Translation) {
             "CooperativeStickyAssignor" | "cooperative-sticky" => "cooperative-sticky",
             _ => {
                 return out.problem(format!(
-                    "{name}={value} is not supported; use RangeAssignor, RoundRobinAssignor or \
+                    "{name} names an unsupported assignor; use RangeAssignor, RoundRobinAssignor or \
                      CooperativeStickyAssignor"
                 ));
             }
@@ -290,22 +290,22 @@ fn assignment(name: &str, value: &str, out: &mut Translation) {
 }
 
 fn send_buffer(name: &str, value: &str, out: &mut Translation) {
-    buffer("socket.send.buffer.bytes", name, value, out);
+    socket_buffer("socket.send.buffer.bytes", name, value, out);
 }
 
 fn receive_buffer(name: &str, value: &str, out: &mut Translation) {
-    buffer("socket.receive.buffer.bytes", name, value, out);
+    socket_buffer("socket.receive.buffer.bytes", name, value, out);
 }
 
-/// Java's -1, "as the system likes", is librdkafka's 0.
-fn buffer(ours: &str, name: &str, value: &str, out: &mut Translation) {
-    if let Some(bytes) = number(name, value, out) {
+/// Sets a socket buffer size. The system default is -1 in Java and 0 in librdkafka.
+fn socket_buffer(ours: &str, name: &str, value: &str, out: &mut Translation) {
+    if let Some(bytes) = parse_integer(name, value, out) {
         out.set(ours, name, &bytes.max(0).to_string());
     }
 }
 
 fn metadata_age(name: &str, value: &str, out: &mut Translation) {
-    if let Some(age) = number(name, value, out) {
+    if let Some(age) = parse_integer(name, value, out) {
         let refresh = age.clamp(10, 3_600_000);
         out.set(
             "topic.metadata.refresh.interval.ms",
@@ -333,25 +333,26 @@ fn idempotence(name: &str, value: &str, out: &mut Translation) {
     }
 }
 
-fn in_flight(name: &str, value: &str, out: &mut Translation) {
-    match number(name, value, out) {
+fn max_in_flight(name: &str, value: &str, out: &mut Translation) {
+    match parse_integer(name, value, out) {
         Some(count @ 1..=5) => out.set("max.in.flight", name, &count.to_string()),
         Some(_) => out.notice(format!(
-            "{name}={value} is capped at 5, the maximum that preserves order"
+            "{name} is capped at 5, the maximum that preserves order"
         )),
         None => {}
     }
 }
 
-/// Java's batch size is a buffer per partition that grows by itself; taken literally it would cost
-/// most of the throughput here.
+/// Applies `batch.size` only if it exceeds [`BATCH_BYTES`]. In Java it sizes a per-partition buffer
+/// that grows as needed; as a limit in librdkafka, the usual values would cost most of the
+/// throughput.
 fn batch_size(name: &str, value: &str, out: &mut Translation) {
-    match number(name, value, out) {
+    match parse_integer(name, value, out) {
         Some(bytes) if bytes > BATCH_BYTES as i64 => {
             out.set("batch.size", name, &bytes.to_string());
         }
         Some(_) => out.notice(format!(
-            "{name}={value} has no effect: batches hold up to {} bytes, and only a larger value applies",
+            "{name} has no effect: batches hold up to {} bytes, and only a larger value applies",
             BATCH_BYTES
         )),
         None => {}
@@ -359,7 +360,7 @@ fn batch_size(name: &str, value: &str, out: &mut Translation) {
 }
 
 fn request_size(name: &str, value: &str, out: &mut Translation) {
-    if let Some(bytes) = number(name, value, out) {
+    if let Some(bytes) = parse_integer(name, value, out) {
         let bytes = bytes.clamp(1000, 1_000_000_000);
         out.set("message.max.bytes", name, &bytes.to_string());
     }

@@ -1,16 +1,16 @@
-//! The way back for a client that has lost its cluster.
+//! Reconnects a client through `bootstrap.servers` after it has lost the cluster.
 //!
-//! A broker that runs but that the controller has not (or no longer) admitted answers questions with
-//! topics and without a single broker: after a restart, a long pause, or when the controllers were
-//! away. librdkafka believes it and drops its connections; its own return to `bootstrap.servers` is
-//! often lost in doing so, and then it has nobody left to ask, for ever and without a word (seen
-//! with 2.12.1 and, less often, 2.16.0; <https://github.com/confluentinc/librdkafka/issues/5301>).
-//! So whoever waits for a client looks after it.
+//! A running broker that is not registered with the controller returns metadata with topics but no
+//! brokers. This happens after a restart, a long pause or a controller outage. librdkafka then
+//! drops its connections, often loses its own rebootstrap in doing so, and stays without any broker
+//! forever, silently (seen with 2.12.1 and, less often, 2.16.0;
+//! <https://github.com/confluentinc/librdkafka/issues/5301>). Code that waits for a client must
+//! therefore call [`rebootstrap_if_lost`] periodically.
 //!
-//! A cluster that has moved while all its brokers were away is only found by `bootstrap.servers`
-//! too. librdkafka can return there by itself, but does so at each loss of its last connection, and
-//! forgets all it knew: after the restart of a broker it then asked for the leaders again once a
-//! second, and for the coordinator of transactions every half, while they had not changed.
+//! `bootstrap.servers` is also the only way to find a cluster that moved while all its brokers were
+//! down. librdkafka's own rebootstrap is disabled because it runs whenever the last connection is
+//! lost and discards all metadata. After a broker restart the client then requested unchanged
+//! leaders only once a second, and the transaction coordinator every half second.
 
 use std::ffi::CString;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,65 +24,64 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::{ANY_TOPIC, code_of};
 use crate::foreign;
 
-/// How often whoever waits for a client looks after it.
-pub(crate) const LOOK: Duration = Duration::from_millis(250);
+/// How often code that waits for a client calls [`rebootstrap_if_lost`].
+pub(crate) const REBOOTSTRAP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a client is left to itself.
+/// The delays between rebootstraps.
 #[derive(Debug, Clone, Copy)]
-struct Patience {
-    /// Until it is given `bootstrap.servers` again.
-    first: Duration,
-    /// Each further time is twice as long, up to this. The client keeps a copy each time, so it must
-    /// not be often.
-    longest: Duration,
+struct Backoff {
+    /// The delay before the first rebootstrap.
+    initial: Duration,
+    /// The delay doubles up to this limit. Rebootstraps must be rare, because the client keeps
+    /// another copy of the bootstrap brokers each time.
+    max: Duration,
 }
 
-/// It knows no broker: one that starts says for a moment that there is none.
-const KNOWS_NONE: Patience = Patience {
-    first: Duration::from_millis(500),
-    longest: Duration::from_secs(5),
+/// For a client whose metadata lists no broker. A starting broker briefly returns an empty list.
+const NO_BROKER_KNOWN: Backoff = Backoff {
+    initial: Duration::from_millis(500),
+    max: Duration::from_secs(5),
 };
 
-/// It reaches none of those it knows, which most likely come back.
-const REACHES_NONE: Patience = Patience {
-    first: Duration::from_secs(10),
-    longest: Duration::from_secs(60),
+/// For a client whose known brokers are all unreachable. They will most likely return.
+const NO_BROKER_REACHABLE: Backoff = Backoff {
+    initial: Duration::from_secs(10),
+    max: Duration::from_secs(60),
 };
 
-/// From here on it is no moment any more, and worth a warning.
-const LASTS: Duration = Duration::from_secs(3);
+/// An empty broker list is logged as a warning after this long.
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
-/// Where one client began.
+/// The bootstrap servers and rebootstrap state of one client.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rebootstrap(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
     servers: OnceLock<CString>,
-    /// The last broker was lost, and none was seen since.
-    cut_off: AtomicBool,
-    sight: Mutex<Sight>,
+    /// The client reported `AllBrokersDown` and has not reached a broker since.
+    all_brokers_down: AtomicBool,
+    connectivity: Mutex<Connectivity>,
 }
 
 #[derive(Debug, Default)]
-struct Sight {
-    /// A broker was known, and nothing was said of its loss yet.
-    known: bool,
-    lost: Option<Lost>,
+struct Connectivity {
+    /// The client has been connected, and the warning about an empty broker list is not logged yet.
+    was_connected: bool,
+    outage: Option<Outage>,
 }
 
-/// No broker is known, or none is reached.
+/// A period in which no broker is known or none is reachable.
 #[derive(Debug)]
-struct Lost {
+struct Outage {
     since: Instant,
-    /// When the client was last helped, or lost.
-    helped: Instant,
-    /// How often it was helped.
-    times: u32,
+    /// The time of the last rebootstrap, or else the start of the outage.
+    last_attempt: Instant,
+    attempts: u32,
 }
 
 impl Rebootstrap {
-    /// Ties it to `bootstrap.servers`.
+    /// Stores the value of `bootstrap.servers`.
     pub(super) fn set_servers(&self, servers: &str) {
         if let Ok(servers) = CString::new(servers) {
             // A context belongs to one client, so this happens once.
@@ -90,77 +89,88 @@ impl Rebootstrap {
         }
     }
 
-    /// Takes note of an error that the client reports.
-    pub(crate) fn hear(&self, code: Code) {
+    /// Call with each error that the client reports, to detect that all brokers are down.
+    pub(crate) fn on_error(&self, code: Code) {
         if code == Code::AllBrokersDown {
-            self.0.cut_off.store(true, Ordering::Release);
+            self.0.all_brokers_down.store(true, Ordering::Release);
         }
     }
 
-    /// Helps the client that it is of, if it needs help; to be called now and then while the client
-    /// is waited for. Says whether it does. Never blocks.
-    fn if_lost<C: ClientContext>(&self, client: &Client<C>) -> bool {
-        let sight = self.0.sight.lock();
-        let mut sight = sight.unwrap_or_else(PoisonError::into_inner);
-        let knows_some = foreign::knows_the_cluster(client);
-        if knows_some && self.reaches_some(client) {
-            *sight = Sight {
-                known: true,
-                lost: None,
+    /// Adds the bootstrap servers to `client` again, with backoff, if it knows or reaches no
+    /// broker. Returns whether the client has lost the cluster. Never blocks.
+    fn run_if_lost<C: ClientContext>(&self, client: &Client<C>) -> bool {
+        let connectivity = self.0.connectivity.lock();
+        let mut connectivity = connectivity.unwrap_or_else(PoisonError::into_inner);
+        let knows_brokers = foreign::knows_the_cluster(client);
+        if knows_brokers && self.is_any_broker_reachable(client) {
+            *connectivity = Connectivity {
+                was_connected: true,
+                outage: None,
             };
             return false;
         }
-        let patience = match knows_some {
-            true => REACHES_NONE,
-            false => KNOWS_NONE,
+        let backoff = match knows_brokers {
+            true => NO_BROKER_REACHABLE,
+            false => NO_BROKER_KNOWN,
         };
         let now = Instant::now();
-        let Sight { known, lost } = &mut *sight;
-        let lost = lost.get_or_insert(Lost {
+        let Connectivity {
+            was_connected,
+            outage,
+        } = &mut *connectivity;
+        let outage = outage.get_or_insert(Outage {
             since: now,
-            helped: now,
-            times: 0,
+            last_attempt: now,
+            attempts: 0,
         });
-        let wait = patience.first.saturating_mul(1 << lost.times.min(10));
-        if now.duration_since(lost.helped) >= wait.min(patience.longest)
+        let wait = backoff.initial.saturating_mul(1 << outage.attempts.min(10));
+        if now.duration_since(outage.last_attempt) >= wait.min(backoff.max)
             && let Some(servers) = self.0.servers.get()
         {
-            if !knows_some && now.duration_since(lost.since) >= LASTS && std::mem::take(known) {
+            if !knows_brokers
+                && now.duration_since(outage.since) >= WARN_AFTER
+                && std::mem::take(was_connected)
+            {
                 tracing::warn!(
                     "kafka: the cluster reports no broker as active, asking \
                      bootstrap.servers again until it does"
                 );
             }
             foreign::add_brokers(client, servers);
-            lost.helped = now;
-            lost.times += 1;
+            outage.last_attempt = now;
+            outage.attempts += 1;
         }
         true
     }
 
-    /// Whether a broker can be asked something.
-    fn reaches_some<C: ClientContext>(&self, client: &Client<C>) -> bool {
-        if !self.0.cut_off.load(Ordering::Acquire) {
+    /// Whether the client has a connection to some broker.
+    fn is_any_broker_reachable<C: ClientContext>(&self, client: &Client<C>) -> bool {
+        if !self.0.all_brokers_down.load(Ordering::Acquire) {
             return true;
         }
-        // Without any time it fails in one way where nobody can be asked, in another where somebody was.
-        let asked = client.fetch_metadata(Some(ANY_TOPIC), Duration::ZERO);
+        // With a zero timeout the request fails with a transport error if no broker is connected,
+        // and with a different error if it was sent.
+        let response = client.fetch_metadata(Some(ANY_TOPIC), Duration::ZERO);
         let reached =
-            asked.err().map(|error| code_of(&error)) != Some(Code::BrokerTransportFailure);
-        self.0.cut_off.fetch_and(!reached, Ordering::AcqRel);
+            response.err().map(|error| code_of(&error)) != Some(Code::BrokerTransportFailure);
+        self.0
+            .all_brokers_down
+            .fetch_and(!reached, Ordering::AcqRel);
         reached
     }
 }
 
-/// A context of a client that can be helped.
-pub(crate) trait Rebootstraps: ClientContext {
+/// A client context that supports [`rebootstrap_if_lost`].
+pub(crate) trait RebootstrapContext: ClientContext {
     fn rebootstrap(&self) -> &Rebootstrap;
 
-    /// Nobody takes the client's reports any more.
-    fn abandoned(&self) {}
+    /// Called when the thread that polls the client's delivery reports has ended.
+    fn on_polling_stopped(&self) {}
 }
 
-/// [`Rebootstrap::if_lost`] with the client's own.
-pub(crate) fn rebootstrap_if_lost<C: Rebootstraps>(client: &Client<C>) -> bool {
-    client.context().rebootstrap().if_lost(client)
+/// Reconnects `client` through `bootstrap.servers`, with backoff, if it knows or reaches no broker.
+/// Returns whether the client has lost the cluster. Call it periodically while waiting for the
+/// client. Never blocks.
+pub(crate) fn rebootstrap_if_lost<C: RebootstrapContext>(client: &Client<C>) -> bool {
+    client.context().rebootstrap().run_if_lost(client)
 }

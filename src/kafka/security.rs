@@ -4,12 +4,12 @@ use std::path::Path;
 
 use super::{Translation, jaas, oauth};
 use crate::config::KafkaProperties;
-use crate::keystore::Stores;
+use crate::keystore::{KEY_SOURCES, Stores, TRUST_SOURCES, conflict};
 
 const MECHANISMS: &str = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or AWS_MSK_IAM";
 
 /// Whether this module translates `name`. All other properties pass through to librdkafka.
-pub(super) fn owns(name: &str) -> bool {
+pub(super) fn is_security_property(name: &str) -> bool {
     const PREFIXES: [&str; 13] = [
         "security.",
         "ssl.truststore.",
@@ -28,7 +28,12 @@ pub(super) fn owns(name: &str) -> bool {
     PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Translates every property this file owns.
+/// Whether the property removes a source of certificates or keys. librdkafka would try to load "".
+pub(super) fn is_cleared_store(name: &str, value: &str) -> bool {
+    value.is_empty() && (name.ends_with(".location") || name.ends_with(".pem"))
+}
+
+/// Translates the TLS and SASL properties.
 pub(super) fn translate(java: &KafkaProperties, out: &mut Translation) {
     let protocol = java
         .get("security.protocol")
@@ -47,15 +52,15 @@ pub(super) fn translate(java: &KafkaProperties, out: &mut Translation) {
     }
     out.set("security.protocol", "security.protocol", &protocol);
     if protocol.ends_with("SSL") {
-        tls(java, out);
+        translate_tls(java, out);
     }
     if protocol.starts_with("SASL") {
-        sasl(java, out);
+        translate_sasl(java, out);
     }
 }
 
-fn tls(java: &KafkaProperties, out: &mut Translation) {
-    stores(java, out);
+fn translate_tls(java: &KafkaProperties, out: &mut Translation) {
+    translate_stores(java, out);
     if let Some(algorithm) = java.get("ssl.endpoint.identification.algorithm") {
         // Java switches the check off with an empty value.
         let algorithm = match algorithm.trim() {
@@ -69,13 +74,7 @@ fn tls(java: &KafkaProperties, out: &mut Translation) {
         );
     }
     if let Some(suites) = java.get("ssl.cipher.suites").filter(|v| !v.is_empty()) {
-        if suites.contains("_WITH_") || suites.contains("TLS_") {
-            out.notice(
-                "ssl.cipher.suites has no effect: use OpenSSL cipher names, not Java's".to_owned(),
-            );
-        } else {
-            out.set("ssl.cipher.suites", "ssl.cipher.suites", suites);
-        }
+        out.set("ssl.cipher.suites", "ssl.cipher.suites", suites);
     }
     if java
         .get("ssl.engine.factory.class")
@@ -85,15 +84,27 @@ fn tls(java: &KafkaProperties, out: &mut Translation) {
     }
 }
 
-/// Stores are decoded when a client is created. Only a CA directory is left to librdkafka.
-fn stores(java: &KafkaProperties, out: &mut Translation) {
+/// Configures the truststore and keystore, which are decoded when a client is created. Only a CA
+/// directory is left to librdkafka.
+fn translate_stores(java: &KafkaProperties, out: &mut Translation) {
     let given = |name: &str| {
         java.get(&format!("ssl.{name}"))
             .filter(|value| !value.is_empty())
     };
+    for sources in [
+        [TRUST_SOURCES, ["ca.location", "ca.pem"]],
+        [KEY_SOURCES, ["key.location", "key.pem"]],
+        [
+            ["keystore.location", "keystore.certificate.chain"],
+            ["certificate.location", "certificate.pem"],
+        ],
+    ] {
+        if let Some(text) = conflict("ssl.", sources.as_flattened(), |name| given(name).is_some()) {
+            return out.problem(text);
+        }
+    }
     let has_own_ca = given("ca.location").or(given("ca.pem")).is_some();
-    let ca_directory = given("truststore.location")
-        .filter(|path| given("truststore.certificates").is_none() && Path::new(path).is_dir());
+    let ca_directory = given("truststore.location").filter(|path| Path::new(path).is_dir());
     if !has_own_ca {
         // A statically linked OpenSSL does not know the system's CA directory.
         out.set(
@@ -106,12 +117,12 @@ fn stores(java: &KafkaProperties, out: &mut Translation) {
         out.set("ssl.key.password", "ssl.key.password", password);
     }
     out.credentials.broker_stores = Some(Stores::new("ssl.", |name| {
-        let is_handled = name.starts_with("truststore.") && (has_own_ca || ca_directory.is_some());
+        let is_handled = name.starts_with("truststore.") && ca_directory.is_some();
         given(name).filter(|_| !is_handled)
     }));
 }
 
-fn sasl(java: &KafkaProperties, out: &mut Translation) {
+fn translate_sasl(java: &KafkaProperties, out: &mut Translation) {
     let mechanism = java
         .get("sasl.mechanism")
         .or_else(|| java.get("sasl.mechanisms"))
@@ -129,17 +140,17 @@ fn sasl(java: &KafkaProperties, out: &mut Translation) {
     };
     match mechanism.as_str() {
         "PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512" => {
-            password(java, login.as_ref(), &mechanism, out)
+            translate_password_login(java, login.as_ref(), &mechanism, out)
         }
         "OAUTHBEARER" => oauth::translate(java, login.as_ref(), out),
-        "AWS_MSK_IAM" => oauth::msk_iam(java, login.as_ref(), out),
+        "AWS_MSK_IAM" => oauth::translate_msk_iam(java, login.as_ref(), out),
         other => out.problem(format!(
             "sasl.mechanism={other} is not supported; use {MECHANISMS}"
         )),
     }
 }
 
-fn password(
+fn translate_password_login(
     java: &KafkaProperties,
     login: Option<&jaas::Login>,
     mechanism: &str,

@@ -1,4 +1,4 @@
-//! Compacted topics in which Connect keeps what it has to remember.
+//! Creates and checks Connect's compacted storage topics: offsets, configs and statuses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,54 +7,45 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::errors::GRANT_WRITE;
 use super::{
-    Admin, ClientLog, ClientTrouble, NotCreated, Plan, PolledProducer, Role, Settings, describe,
-    failed_with,
+    Admin, ClientErrors, CreateTopicError, Creation, LoggingContext, PolledProducer, Role,
+    Settings, TopicSpec, describe, failed_with,
 };
 use crate::config::{KafkaProperties, StorageTopic};
 use crate::error::Failure;
 
 /// How long a topic just created may take to appear.
-const CREATION: Duration = Duration::from_secs(10);
+const CREATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is kept in a topic, for messages.
-pub(crate) struct Storage {
-    /// The topic in a word or two.
+/// One kind of storage topic, with the words that describe it in messages.
+pub(crate) struct StorageKind {
+    /// A short description of the topic, such as "offsets topic".
     pub(crate) what: &'static str,
-    /// What would be lost with its records.
+    /// The data that would be lost if the topic's records were deleted.
     pub(crate) content: &'static str,
-    /// Its properties are called `<stem>.storage.…`.
+    /// The topic's properties are named `<stem>.storage.*`.
     pub(crate) stem: &'static str,
 }
 
-impl Storage {
+impl StorageKind {
     /// Whether the topic exists. A principal that may not describe it lacks all its ACLs.
     pub(crate) async fn exists(admin: &Admin, topic: &str) -> Result<bool, Failure> {
         const GRANT: &str = "grant the client's principal READ, WRITE and DESCRIBE on the topic, and \
                              CREATE if it does not exist";
-        match admin.find(topic, Duration::ZERO).await {
+        match admin.partition_count(topic, Duration::ZERO).await {
             Ok(partitions) => Ok(partitions.is_some()),
             Err(failure) => Err(failure.in_words(&[(GRANT_WRITE, GRANT)])),
         }
     }
 
-    /// Sees to it that the topic is there and keeps the newest value of each key.
+    /// Creates the topic as compacted if it is missing; otherwise checks its cleanup policy.
     pub(crate) async fn ensure(&self, admin: &Admin, plan: &StorageTopic) -> Result<(), Failure> {
         let (what, topic) = (self.what, &plan.name);
         if Self::exists(admin, topic).await? {
-            return self.keeps_newest(admin, topic).await;
+            return self.check_compacted(admin, topic).await;
         }
-        let mut settings = plan.settings.clone();
-        settings.insert("cleanup.policy".to_owned(), "compact".to_owned());
-        let plan = Plan {
-            topic,
-            partitions: plan.partitions,
-            replication_factor: plan.replication_factor,
-            settings: &settings,
-        };
-        let created = admin.create(&plan).await;
-        created.map_err(|error| self.not_created(&plan, &error))?;
+        self.create(admin, plan, Creation::Create).await?;
         tracing::info!(topic, "created the {what}");
-        match admin.find(topic, CREATION).await? {
+        match admin.partition_count(topic, CREATION_TIMEOUT).await? {
             Some(_) => Ok(()),
             None => Err(Failure::retriable(format!(
                 "create {what} {topic:?}: it has not appeared yet"
@@ -62,8 +53,28 @@ impl Storage {
         }
     }
 
-    /// Refuses a topic that is cleaned up in a way which could delete what is kept there.
-    pub(crate) async fn keeps_newest(&self, admin: &Admin, topic: &str) -> Result<(), Failure> {
+    /// Sends the CreateTopics request.
+    pub(crate) async fn create(
+        &self,
+        admin: &Admin,
+        plan: &StorageTopic,
+        creation: Creation,
+    ) -> Result<(), Failure> {
+        let mut settings = plan.settings.clone();
+        settings.insert("cleanup.policy".to_owned(), "compact".to_owned());
+        let plan = TopicSpec {
+            topic: &plan.name,
+            partitions: plan.partitions,
+            replication_factor: plan.replication_factor,
+            settings: &settings,
+        };
+        let created = admin.create(&plan, creation).await;
+        created.map_err(|error| error.mark(creation, self.creation_failure(&plan, &error)))
+    }
+
+    /// Fails unless the topic has `cleanup.policy=compact`. Only warns if an ACL is missing or the
+    /// broker does not support DescribeConfigs.
+    pub(crate) async fn check_compacted(&self, admin: &Admin, topic: &str) -> Result<(), Failure> {
         let Self {
             what,
             content,
@@ -97,7 +108,7 @@ impl Storage {
         }
     }
 
-    fn not_created(&self, plan: &Plan<'_>, error: &NotCreated) -> Failure {
+    fn creation_failure(&self, plan: &TopicSpec<'_>, error: &CreateTopicError) -> Failure {
         let (stem, code) = (self.stem, error.code);
         let attempt = format!("create {} {:?}", self.what, plan.topic);
         match code {
@@ -112,16 +123,16 @@ impl Storage {
     }
 }
 
-/// A producer for such topics: in order, placing keys where Java does.
-pub(crate) fn writer(
+/// Starts a producer for storage topics. It preserves order and partitions keys as Java does.
+pub(crate) fn storage_producer(
     java: &KafkaProperties,
     client_id: &str,
-    trouble: &Arc<ClientTrouble>,
-) -> Result<PolledProducer<ClientLog>, Failure> {
+    errors: &Arc<ClientErrors>,
+) -> Result<PolledProducer<LoggingContext>, Failure> {
     let mut settings = Settings::translate(java, Role::Admin, client_id)?;
     for (name, value) in [
-        // One at a time keeps their order, needs no right of its own and no producer id, which
-        // would take the first write half a second.
+        // One request in flight preserves order without idempotence, which would need its own ACL
+        // and a producer ID. Fetching the ID delays the first write by half a second.
         ("max.in.flight", "1"),
         ("acks", "all"),
         ("linger.ms", "0"),
@@ -132,5 +143,5 @@ pub(crate) fn writer(
     ] {
         settings.force(name, value);
     }
-    PolledProducer::start(&settings, ClientLog::of(trouble))
+    PolledProducer::start(&settings, LoggingContext::with_errors(errors))
 }

@@ -218,7 +218,8 @@ fn every_mechanism_and_codec_is_in_the_build() {
             ("sasl.mechanism", mechanism),
             ("sasl.jaas.config", &jaas),
         ]);
-        let made: Result<Arc<AdminClient<ClientLog>>, _> = settings.create(ClientLog::default());
+        let made: Result<Arc<AdminClient<LoggingContext>>, _> =
+            settings.create(LoggingContext::default());
         assert!(made.is_ok(), "{mechanism}");
     }
     let settings = translated(&[
@@ -230,11 +231,13 @@ fn every_mechanism_and_codec_is_in_the_build() {
         ),
         ("sasl.jaas.config", "X required clientId=c clientSecret=s;"),
     ]);
-    let made: Result<Arc<AdminClient<ClientLog>>, _> = settings.create(ClientLog::default());
+    let made: Result<Arc<AdminClient<LoggingContext>>, _> =
+        settings.create(LoggingContext::default());
     assert!(made.is_ok(), "OAUTHBEARER");
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let settings = translated(&[("compression.type", codec)]);
-        let made: Result<Arc<AdminClient<ClientLog>>, _> = settings.create(ClientLog::default());
+        let made: Result<Arc<AdminClient<LoggingContext>>, _> =
+            settings.create(LoggingContext::default());
         assert!(made.is_ok(), "{codec}");
     }
 }
@@ -243,7 +246,8 @@ fn every_mechanism_and_codec_is_in_the_build() {
 fn a_value_that_the_client_refuses_is_named_by_its_java_name_only() {
     use rdkafka::admin::AdminClient;
     let settings = translated(&[("max.request.size", "5000"), ("linger.ms", "s3cret")]);
-    let made: Result<Arc<AdminClient<ClientLog>>, _> = settings.create(ClientLog::default());
+    let made: Result<Arc<AdminClient<LoggingContext>>, _> =
+        settings.create(LoggingContext::default());
     let text = made.err().map(|failure| failure.to_string()).unwrap();
     assert!(
         text.contains("linger.ms") && !text.contains("s3cret"),

@@ -5,12 +5,31 @@ mod formats;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 pub use formats::{certificates, identity, private_key};
 pub(crate) use formats::{certificates_to_pem, key_to_pem};
 
 use crate::error::Failure;
+
+/// The properties that supply the CA certificates, and those that supply the private key.
+pub(crate) const TRUST_SOURCES: [&str; 2] = ["truststore.location", "truststore.certificates"];
+pub(crate) const KEY_SOURCES: [&str; 2] = ["keystore.location", "keystore.key"];
+
+const APICURIO_PEM: [&str; 3] = ["certificates", "client-certificate", "client-key"];
+
+/// The error if more than one of `sources` is set, as in Java: choosing one would ignore the other.
+pub(crate) fn conflict(
+    prefix: &str,
+    sources: &[&str],
+    is_set: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let mut set = sources.iter().filter(|name| is_set(name));
+    let (first, second) = (set.next()?, set.next()?);
+    Some(format!(
+        "{prefix}{first} and {prefix}{second} are both set; remove one, or override it with an empty value"
+    ))
+}
 
 /// A private key and its certificate chain, leaf first.
 #[derive(Debug)]
@@ -84,9 +103,29 @@ impl Stores {
         }
     }
 
+    /// Adds the properties that only Apicurio's client 3 has. Each holds PEM text, or names files.
+    pub(crate) fn with_apicurio_pem<'a>(mut self, get: impl Fn(&str) -> Option<&'a str>) -> Self {
+        for name in APICURIO_PEM {
+            if let Some(value) = get(name).map(str::trim).filter(|value| !value.is_empty()) {
+                self.properties.insert(name, value.to_owned());
+            }
+        }
+        self
+    }
+
+    /// Whether the properties name a trust store.
+    pub(crate) fn has_trust(&self) -> bool {
+        TRUST_SOURCES.iter().any(|name| self.get(name).is_some())
+    }
+
     /// The CA certificates, if a trust store is configured.
     pub(crate) fn trust(&self) -> Result<Option<Vec<CertificateDer<'static>>>, Failure> {
+        self.require_single(&TRUST_SOURCES)?;
+        self.require_single(&["truststore.location", "certificates"])?;
         let decode = |bytes: &[u8]| certificates(bytes, self.get("truststore.password"));
+        if let Some(found) = self.load("certificates", decode)? {
+            return Ok(Some(found));
+        }
         match self.load("truststore.certificates", decode)? {
             None => self.load("truststore.location", decode),
             inline => Ok(inline),
@@ -95,16 +134,25 @@ impl Stores {
 
     /// The key and its certificates, if a key store is configured.
     pub(crate) fn identity(&self) -> Result<Option<Identity>, Failure> {
+        self.require_single(&KEY_SOURCES)?;
         let key_password = self.get("key.password");
-        let key = self.load("keystore.key", |pem| private_key(pem, key_password))?;
-        let chain = self.load("keystore.certificate.chain", |pem| certificates(pem, None))?;
+        self.require_single(&["keystore.location", "client-certificate"])?;
+        let (key_name, chain_name) = match (self.get("client-key"), self.get("keystore.location")) {
+            (Some(_), Some(_)) => ("client-key", "keystore.location"),
+            (None, _) if self.get("client-certificate").is_none() => {
+                ("keystore.key", "keystore.certificate.chain")
+            }
+            _ => ("client-key", "client-certificate"),
+        };
+        let key = self.load(key_name, |pem| private_key(pem, key_password))?;
+        let chain = self.load(chain_name, |pem| certificates(pem, None))?;
         match (key, chain) {
             (Some(key), Some(chain)) => Ok(Some(Identity { chain, key })),
             (None, None) => self.load("keystore.location", |bytes| {
                 identity(bytes, self.get("keystore.password"), key_password)
             }),
             _ => Err(Failure::config(format!(
-                "{0}keystore.key and {0}keystore.certificate.chain must be set together",
+                "{0}{key_name} and {0}{chain_name} must be set together",
                 self.prefix
             ))),
         }
@@ -114,6 +162,11 @@ impl Stores {
     pub(crate) fn contents(&self) -> [Option<Vec<u8>>; 2] {
         ["keystore.location", "truststore.location"]
             .map(|name| crate::file::read(self.get(name)?).ok())
+    }
+
+    fn require_single(&self, sources: &[&str]) -> Result<(), Failure> {
+        let conflict = conflict(&self.prefix, sources, |name| self.get(name).is_some());
+        conflict.map_or(Ok(()), |text| Err(Failure::config(text)))
     }
 
     fn get(&self, name: &str) -> Option<&str> {
@@ -135,6 +188,12 @@ impl Stores {
             |text: String| Failure::config(format!("{prefix}{name}{text}")).about_access();
         let (file, bytes) = match name.ends_with(".location") {
             true => (format!(" {value}"), crate::file::read(value)),
+            // Not quoted, since it may be a key that lacks its header.
+            false if APICURIO_PEM.contains(&name) && !value.contains("-----BEGIN ") => {
+                let files = value.split(',').map(|path| crate::file::read(path.trim()));
+                let files: Result<Vec<_>, _> = files.collect();
+                (String::new(), files.map(|files| files.join(&b'\n')))
+            }
             false => (String::new(), Ok(value.as_bytes().to_vec())),
         };
         let bytes = bytes.map_err(|error| failure(format!("{file} cannot be read: {error}")))?;
@@ -148,5 +207,18 @@ impl Stores {
                 _ => format!("{file} {error}"),
             })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_with_two_sources_is_not_opened() {
+        let stores = Stores::new("registry.ssl.", |_| Some("a"));
+        for failure in [stores.trust().unwrap_err(), stores.identity().unwrap_err()] {
+            assert!(failure.to_string().contains("are both set"), "{failure}");
+        }
     }
 }

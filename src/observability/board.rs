@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::clock::{Now, Wait, micros, seconds};
+use super::delivery_progress::DeliveryProgress;
 use super::history::{Behind, History};
 use super::reports::{
     Awaited, Backlog, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
@@ -19,6 +20,9 @@ const SAMPLE_MAX_AGE: Duration = SAMPLE_INTERVAL.saturating_mul(3);
 /// Positions of the server that we have not reached yet, remembered with their times. When full,
 /// every second one goes: lag gets coarser, memory does not grow.
 const MARKS_MAX: usize = 128;
+
+/// The reason shown while [`Board::waits_for_registry`] is set.
+pub(super) const REGISTRY_WAIT: &str = "waiting for the schema registry";
 
 /// The four stages that a position passes, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,6 +118,7 @@ pub(super) struct Board {
     horizon_us: Option<i64>,
     delivery: Wait,
     storing: Wait,
+    pub(super) delivery_progress: DeliveryProgress,
     /// The furthest that Kafka ever had everything. What is read again after it is no movement.
     delivered_max: Option<Lsn>,
     received_at: Instant,
@@ -121,6 +126,8 @@ pub(super) struct Board {
     snapshot: Option<SnapshotView>,
     last_error: Option<LastError>,
     troubles: BTreeMap<Trouble, String>,
+    /// A record has waited unusually long for a schema id.
+    pub(super) waits_for_registry: bool,
     blocked: Option<Blocked>,
     /// Outbox tables that the file has under a former name.
     pub(super) renamed_tables: usize,
@@ -129,6 +136,8 @@ pub(super) struct Board {
     pub(super) reconciled: Option<Reconciled>,
     /// A sink's.
     backlog: Option<Backlog>,
+    /// When a sink last reported its backlog, known or not.
+    pub(super) backlog_at: Option<Instant>,
     /// A sink's, the longest first.
     pub(super) stalls: Vec<super::Stall>,
     pub(super) history: History,
@@ -163,17 +172,20 @@ impl Board {
             horizon_us: None,
             delivery: Wait::default(),
             storing: Wait::default(),
+            delivery_progress: DeliveryProgress::default(),
             delivered_max: None,
             received_at: now.monotonic,
             queue: Queue::default(),
             snapshot: None,
             last_error: None,
             troubles: BTreeMap::new(),
+            waits_for_registry: false,
             blocked: None,
             renamed_tables: 0,
             synchronous_standby: false,
             reconciled: None,
             backlog: None,
+            backlog_at: None,
             stalls: Vec::new(),
             history: History::new(now),
         }
@@ -191,15 +203,26 @@ impl Board {
             } => self.explain(*class, error, now),
             _ => {}
         }
-        if self.state == State::Paused {
+        let has_failed = matches!(state, State::Starting | State::Retrying { .. })
+            && match self.state {
+                State::Snapshotting => true,
+                // Heartbeats are acknowledged too, but leave nothing to repeat.
+                State::Streaming => Stage::Delivered.pending_since_us(&self.progress).is_some(),
+                _ => false,
+            };
+        let failed_after = has_failed.then(|| self.state_age(now));
+        self.delivery_progress.interrupted(failed_after, now);
+        if matches!(self.state, State::Paused | State::Standby { .. }) {
             self.received_at = now.monotonic; // nothing was asked for until now
         }
         if let State::Stopped { .. } = state {
             self.backlog = None; // nobody looks any more
+            self.backlog_at = None;
             self.stalls.clear();
         }
         if state == State::Starting {
             self.troubles.clear();
+            self.waits_for_registry = false;
             self.blocked = None;
             self.awaited = Awaited::Postgres;
         }
@@ -259,6 +282,7 @@ impl Board {
         // Where nothing is left, nothing has waited in vain either.
         self.delivery.observe(waits, done != before || !waits, now);
         self.backlog = backlog;
+        self.backlog_at = Some(now.monotonic);
     }
 
     pub(super) fn backlog_now(&self) -> Option<&Backlog> {
@@ -297,6 +321,14 @@ impl Board {
             self.received_at = now.monotonic;
         }
         let moved = progress.delivered > self.delivered_max;
+        if acknowledged != self.acknowledged {
+            self.delivery_progress.queue(self.queue, acknowledged, now);
+        }
+        // The received position stays behind during a transaction that began before the last commit.
+        let is_reading = !self.queue.waits_for_kafka
+            && (progress.received > last.received || progress.undelivered_since_us.is_none());
+        self.delivery_progress
+            .positions(progress, moved, is_reading, now);
         self.delivered_max = self.delivered_max.max(progress.delivered);
         self.observe_delivery(moved, acknowledged, now);
         self.storing.observe(
@@ -306,6 +338,10 @@ impl Board {
         );
         self.horizon_us = self.horizon_us.max(progress.received_commit_us);
         self.pass_marks();
+        if progress.delivered > last.delivered {
+            let lag = self.lag(Stage::Delivered, now);
+            self.delivery_progress.delivered(lag, now);
+        }
     }
 
     fn observe_delivery(&mut self, moved: bool, acknowledged: u64, now: Now) {
@@ -351,6 +387,7 @@ impl Board {
 
     pub(super) fn queue(&mut self, queue: Queue, acknowledged: u64, now: Now) {
         self.queue = queue;
+        self.delivery_progress.queue(queue, acknowledged, now);
         self.observe_delivery(false, acknowledged, now);
     }
 
@@ -450,14 +487,13 @@ impl Board {
         self.storing.duration(now)
     }
 
-    /// How long the server has been ahead of us while nothing arrived.
+    /// How long the server has been ahead of us while nothing arrived. It remains ahead when it stops
+    /// answering the slot monitor too.
     pub(super) fn starved_for(&self, now: Now) -> Duration {
-        match self.marks.front() {
-            Some(mark) if self.fresh_sample(now).is_some() => {
-                now.since(mark.at.max(self.received_at))
-            }
-            _ => Duration::ZERO,
-        }
+        let ahead = self.marks.front();
+        ahead.map_or(Duration::ZERO, |mark| {
+            now.since(mark.at.max(self.received_at))
+        })
     }
 
     pub(super) fn current_state(&self) -> &State {
@@ -481,7 +517,10 @@ impl Board {
     }
 
     pub(super) fn known_troubles(&self) -> impl Iterator<Item = &str> {
-        self.troubles.values().map(String::as_str)
+        let registry = self.waits_for_registry.then_some(REGISTRY_WAIT);
+        registry
+            .into_iter()
+            .chain(self.troubles.values().map(String::as_str))
     }
 
     pub(super) fn last_error(&self) -> Option<&LastError> {

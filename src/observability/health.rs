@@ -13,8 +13,7 @@ use serde::Serialize;
 
 use super::Observability;
 use super::board::Board;
-use super::clock::Now;
-use super::obstacles::waits_for_registry;
+use super::clock::{Now, micros};
 use super::reports::{Awaited, State};
 use super::status::state_label;
 use super::telemetry::Reporter;
@@ -152,6 +151,7 @@ pub(crate) fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
     match board.current_state() {
         State::Streaming | State::Retrying { .. } if reporter.about.slot.is_none() => {
             unapplied(&board, now, &mut reasons);
+            reasons.extend(unmeasured(reporter, &board, now));
         }
         State::Standby { .. } => {}
         State::Reconciling => {}
@@ -226,9 +226,43 @@ fn unapplied(board: &Board, now: Now, reasons: &mut Vec<String>) {
     }
 }
 
+/// A sink whose lag measurement hangs knows nothing about pending records, so it needs recent commits.
+fn unmeasured(reporter: &Reporter, board: &Board, now: Now) -> Option<String> {
+    let age = now.since(board.backlog_at?);
+    let applied_us = reporter.last_delivered_us();
+    let is_applying = applied_us.is_some_and(|us| now.unix_us - us < micros(STALL_MAX));
+    (age > STALL_MAX && !is_applying).then(|| {
+        format!(
+            "consumer lag could not be measured for {} s, and nothing is being committed",
+            age.as_secs()
+        )
+    })
+}
+
+/// A lag that only grows, whatever the cause.
+fn growing_lag(board: &Board, now: Now) -> Option<String> {
+    let progress = &board.delivery_progress;
+    if let Some(attempts) = progress.repeated_attempts(STALL_MAX, board.state_age(now), now) {
+        return Some(format!(
+            "{attempts} attempts have sent records and failed without advancing the offset"
+        ));
+    }
+    if progress.is_falling_behind() {
+        return Some(
+            "the lag keeps growing: events are written faster than they are delivered".to_owned(),
+        );
+    }
+    let lag = progress.stalled_lag(STALL_MAX, board.server_clock_us(now), now);
+    let lag = lag.filter(|_| board.waits_for_kafka())?;
+    Some(format!(
+        "the oldest undelivered transaction is {} s old, and its records get no acknowledgement from kafka",
+        lag.as_secs()
+    ))
+}
+
 fn stalls(board: &Board, now: Now, reasons: &mut Vec<String>) {
     let waited = board.undelivered_for(now);
-    if waited > STALL_MAX && !waits_for_registry(board) {
+    if waited > STALL_MAX && !board.waits_for_registry {
         reasons.push(format!(
             "records have waited {} s without an acknowledgement from kafka",
             waited.as_secs()
@@ -250,6 +284,9 @@ fn stalls(board: &Board, now: Now, reasons: &mut Vec<String>) {
         ));
     }
     reasons.extend(board.known_troubles().map(str::to_owned));
+    if reasons.is_empty() {
+        reasons.extend(growing_lag(board, now));
+    }
     if let Some(sample) = board
         .fresh_sample(now)
         .filter(|sample| sample.is_slot_lost())

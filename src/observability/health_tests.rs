@@ -1,7 +1,9 @@
 use super::*;
 use crate::error::Class;
 use crate::lsn::Lsn;
-use crate::observability::reports::{About, Direction, Progress, Queue, ServerHealth, Trouble};
+use crate::observability::reports::{
+    About, Backlog, Direction, Progress, Queue, ServerHealth, Trouble,
+};
 
 fn reporter() -> (Reporter, Now) {
     let now = Now::read();
@@ -197,6 +199,173 @@ fn a_record_of_an_unfinished_transaction_that_waits_is_the_reason() {
     assert!(!not_ready(&reporter, later(now, 40)).is_empty());
 }
 
+/// Reports a complete transaction of this age, with `records` queued and `acknowledged` in all.
+fn report(reporter: &Reporter, age: u64, records: usize, acknowledged: u64, now: Now) {
+    let progress = Progress {
+        undelivered_since_us: Some(now.unix_us - micros(Duration::from_secs(age))),
+        ..at(1_000)
+    };
+    let mut board = reporter.board();
+    board.progress(&progress, acknowledged, now);
+    board.queue(
+        Queue {
+            records,
+            ..waiting()
+        },
+        acknowledged,
+        now,
+    );
+}
+
+#[test]
+fn an_old_backlog_is_ready_only_while_it_is_being_acknowledged() {
+    let (reporter, start) = reporter();
+    reporter.board().state(State::Streaming, start);
+    report(&reporter, 48, 100, 0, start);
+    assert!(not_ready(&reporter, later(start, 2)).is_empty());
+    assert!(not_ready(&reporter, later(start, 4))[0].contains("52 s old"));
+    for step in 1..=5 {
+        let now = later(start, step * 10);
+        report(&reporter, 48 + step * 10, 100 - step as usize, step, now);
+        assert!(not_ready(&reporter, later(now, 9)).is_empty());
+    }
+}
+
+#[test]
+fn an_old_transaction_without_records_needs_no_acknowledgement() {
+    let (reporter, start) = reporter();
+    reporter.board().state(State::Streaming, start);
+    let deletes = Progress {
+        receiving_since_us: Some(start.unix_us - micros(Duration::from_secs(3_600))),
+        ..at(1_000)
+    };
+    reporter.board().progress(&deletes, 0, start);
+    let now = later(start, 10);
+    assert_eq!(not_ready(&reporter, now), [""; 0]);
+    reporter.board().progress(&deletes, 0, now);
+    reporter.board().queue(waiting(), 0, now);
+    assert_eq!(not_ready(&reporter, later(now, 2)), [""; 0]);
+    assert!(not_ready(&reporter, later(now, 4))[0].contains("oldest undelivered"));
+}
+
+#[test]
+fn a_source_that_delivers_is_unready_while_its_lag_grows_in_bytes_and_seconds() {
+    let (reporter, start) = reporter();
+    reporter.board().state(State::Streaming, start);
+    // Writes are twice as fast as delivery, and stop after 150 s.
+    for second in 1..300 {
+        let now = later(start, second);
+        let progress = Progress {
+            received: Lsn::new(second * 100 + 50),
+            undelivered_since_us: Some(now.unix_us - micros(Duration::from_secs(second) / 2)),
+            ..at(second * 100)
+        };
+        let mut board = reporter.board();
+        board.server(sample(second.min(150) * 200, now), now);
+        board.progress(&progress, second, now);
+        let reason = growing_lag(&board, now);
+        assert_eq!(
+            reason.is_some(),
+            (151..181).contains(&second),
+            "{second}: {reason:?}"
+        );
+    }
+}
+
+#[test]
+fn a_source_that_catches_up_with_a_burst_is_ready_despite_the_wal_of_other_tables() {
+    let (reporter, start) = reporter();
+    let mut board = reporter.board();
+    board.state(State::Streaming, start);
+    for second in 1..300 {
+        let now = later(start, second);
+        let progress = Progress {
+            undelivered_since_us: Some(start.unix_us),
+            ..at(second * 100)
+        };
+        board.server(sample(second * 200, now), now);
+        board.progress(&progress, second, now);
+        assert_eq!(growing_lag(&board, now), None, "{second}");
+    }
+}
+
+#[test]
+fn acknowledgements_of_other_partitions_do_not_hide_a_stalled_one() {
+    let (reporter, start) = reporter();
+    reporter.board().state(State::Streaming, start);
+    for second in 0..40 {
+        let now = later(start, second);
+        report(&reporter, second, 1, second, now);
+        assert_eq!(
+            not_ready(&reporter, now).is_empty(),
+            second <= 31,
+            "{second}"
+        );
+    }
+}
+
+#[test]
+fn attempts_that_repeat_the_same_records_are_no_progress() {
+    let (reporter, mut now) = reporter();
+    for attempt in 0..3 {
+        reporter.board().state(State::Snapshotting, now);
+        reporter.board().queue(Queue::default(), attempt + 1, now);
+        assert_eq!(not_ready(&reporter, now).is_empty(), attempt < 2);
+        now = later(now, 16);
+        if attempt < 2 {
+            reporter.board().state(retrying(0), now);
+        }
+    }
+    assert!(not_ready(&reporter, now)[0].contains("2 attempts"));
+    assert!(
+        not_ready(&reporter, later(now, 9)).is_empty(),
+        "it got further"
+    );
+    reporter.board().progress(&at(1_000), 3, now);
+    assert!(
+        not_ready(&reporter, now).is_empty(),
+        "the position advanced"
+    );
+}
+
+#[test]
+fn lost_connections_of_an_idle_source_with_heartbeats_are_no_retry_loop() {
+    let (reporter, mut now) = reporter();
+    for heartbeats in 1..=3 {
+        reporter.board().state(retrying(0), now);
+        reporter.board().state(State::Streaming, now);
+        reporter.board().progress(&at(1_000), heartbeats - 1, now);
+        reporter.board().queue(Queue::default(), heartbeats, now);
+        assert_eq!(not_ready(&reporter, now), [""; 0]);
+        now = later(now, 20);
+    }
+}
+
+#[test]
+fn a_server_that_was_ahead_and_no_longer_answers_makes_it_unready() {
+    let (reporter, now) = reporter();
+    reporter.board().state(State::Streaming, now);
+    reporter.board().progress(&at(1_000), 0, now);
+    reporter.board().server(sample(2_000, now), now);
+    assert!(not_ready(&reporter, later(now, 31))[0].contains("nothing has arrived"));
+}
+
+#[test]
+fn a_sink_whose_lag_measurement_hangs_is_unready() {
+    let (source, now) = reporter();
+    let sink = Reporter::new(
+        About {
+            slot: None,
+            ..source.about
+        },
+        now,
+    );
+    sink.board().state(State::Streaming, now);
+    sink.board().backlog(Some(Backlog::default()), 0, now);
+    assert!(not_ready(&sink, later(now, 30)).is_empty());
+    assert!(not_ready(&sink, later(now, 31))[0].contains("could not be measured"));
+}
+
 #[test]
 fn a_lost_slot_makes_it_unready() {
     let (reporter, now) = reporter();
@@ -220,6 +389,21 @@ fn a_known_trouble_makes_it_unready_until_it_is_over_or_a_new_attempt_begins() {
     reporter.board().trouble(Trouble::Publication, None);
     assert!(not_ready(&reporter, now).is_empty());
     reporter.board().trouble(Trouble::Publication, trouble());
+    reporter.board().state(State::Starting, now);
+    reporter.board().state(State::Streaming, now);
+    assert!(not_ready(&reporter, now).is_empty());
+}
+
+#[test]
+fn a_wait_for_the_registry_is_not_blamed_on_kafka() {
+    let (reporter, now) = reporter();
+    reporter.board().state(State::Streaming, now);
+    reporter.board().queue(waiting(), 0, now);
+    reporter.board().waits_for_registry = true;
+    assert_eq!(
+        not_ready(&reporter, later(now, 31)),
+        ["waiting for the schema registry"]
+    );
     reporter.board().state(State::Starting, now);
     reporter.board().state(State::Streaming, now);
     assert!(not_ready(&reporter, now).is_empty());

@@ -8,8 +8,10 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
+use super::log_queue::LogWriter;
 use super::loggers;
 use crate::error::Failure;
+use crate::redact::RedactedLines;
 
 /// Holds a filter in the syntax of `tracing`; wins over `--log-level`.
 const FILTER_VARIABLE: &str = "WALPOST_LOG";
@@ -37,14 +39,14 @@ pub fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failur
     let lines: Box<dyn Layer<Registry> + Send + Sync> = match format {
         LogFormat::Text => Box::new(
             fmt::layer()
-                .with_writer(std::io::stderr)
+                .with_writer(|| RedactedLines(LogWriter))
                 .with_ansi(std::io::stderr().is_terminal()),
         ),
         LogFormat::Json => Box::new(
             fmt::layer()
                 .json()
                 .flatten_event(true)
-                .with_writer(std::io::stderr),
+                .with_writer(|| RedactedLines(LogWriter)),
         ),
     };
     let (initial, (filter, handle)) = (filter.clone(), reload::Layer::new(filter));

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Observability;
 use super::board::{Board, Stage};
 use super::clock::Now;
+use super::comparisons::Comparisons;
 use super::exposition::{Families, Format, MetricValue, Sample};
 use super::familiar::{self, Standing};
 use super::status::{Role, state_label};
@@ -66,6 +67,12 @@ fn process(families: &mut Families, observability: &Observability) {
         Vec::new(),
         Sample::Gauge(seconds(observability.process.started_unix_us)),
     );
+    families.add(
+        "walpost_dropped_log_lines",
+        "Log lines dropped because stderr was blocked or failed",
+        Vec::new(),
+        Sample::Counter(super::log_queue::dropped_lines()),
+    );
     if let Some(spans) = traces::counts() {
         for (outcome, number) in [("exported", spans.exported), ("dropped", spans.dropped)] {
             families.add(
@@ -95,6 +102,7 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
     series.positions(&board, now);
     series.slot(&board, now);
     series.work(&board);
+    series.comparisons(&reporter.comparisons(), &board, now);
 }
 
 /// Adds samples of one connector.
@@ -190,10 +198,23 @@ impl Series<'_> {
                 *count,
             );
         }
+        self.counter(
+            "walpost_ignored_rows",
+            "Rows that were read but are not events, by reason",
+            Some(("reason", "other_table")),
+            reporter.other_table_rows.load(Relaxed),
+        );
+        self.counter(
+            "walpost_late_tables",
+            "Outbox tables that were added to the publication late, so that their earlier events are \
+             missing",
+            None,
+            reporter.late_tables.load(Relaxed),
+        );
         for (what, count) in reporter.replaced().iter() {
             self.counter(
                 "walpost_replaced_values",
-                "Out-of-range timestamps and unconvertible values that were replaced",
+                "Timestamps and values that were replaced, and fields that were omitted",
                 Some(("what", what)),
                 *count,
             );
@@ -212,6 +233,18 @@ impl Series<'_> {
             "Retries after a transient error",
             None,
             reporter.retries.load(Relaxed),
+        );
+        self.counter(
+            "walpost_unconfirmed_records",
+            "Records that Kafka acknowledged without an offset, and that were therefore sent again",
+            None,
+            reporter.unconfirmed.load(Relaxed),
+        );
+        self.counter(
+            "walpost_possible_reorderings",
+            "Incidents in which a record may have overtaken an earlier one of its partition",
+            None,
+            reporter.reorderings.load(Relaxed),
         );
         self.counter(
             "walpost_reconnects",
@@ -374,6 +407,51 @@ impl Series<'_> {
             "Longest current wait for an earlier version; 0 if no event is waiting",
             None,
             Some(backlog.oldest.as_secs()),
+        );
+    }
+
+    fn comparisons(&mut self, comparisons: &Comparisons, board: &Board, now: Now) {
+        let recoveries = &comparisons.recoveries;
+        for (cause, count) in &recoveries.causes {
+            self.counter(
+                "walpost_recoveries",
+                "Gaps that were recovered from the outbox table, by cause",
+                Some(("cause", cause)),
+                *count,
+            );
+        }
+        self.counter(
+            "walpost_recovered_rows",
+            "Rows that recoveries have published",
+            None,
+            recoveries.published_rows,
+        );
+        self.counter(
+            "walpost_recovery_removed_rows",
+            "Events in Kafka whose rows a failover or restore has removed, as found by recoveries",
+            None,
+            recoveries.removed_rows,
+        );
+        let Some(verification) = comparisons.verification(board.current_state(), now) else {
+            return;
+        };
+        self.gauge(
+            "walpost_missing_events",
+            "Events that must be in Kafka and are not, according to background verification",
+            None,
+            verification.missing_events,
+        );
+        self.gauge(
+            "walpost_verify_failing",
+            "Whether the last background verification failed, or the next one is overdue",
+            None,
+            Some(u64::from(verification.error.is_some())),
+        );
+        self.gauge(
+            "walpost_verify_last_success_timestamp_seconds",
+            "When a background verification last succeeded, seconds since the Unix epoch",
+            None,
+            verification.last_success_us.map(seconds),
         );
     }
 

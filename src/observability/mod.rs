@@ -7,11 +7,14 @@
 
 mod board;
 mod clock;
+mod comparisons;
 mod delays;
+mod delivery_progress;
 mod exposition;
 mod familiar;
 mod health;
 mod history;
+mod log_queue;
 mod loggers;
 mod logging;
 mod metrics;
@@ -29,10 +32,12 @@ pub use board::Stage;
 pub(crate) use exposition::Format;
 pub(crate) use familiar::Standing;
 pub(crate) use health::{Health, summary};
+// Public only for the binary.
+#[doc(hidden)]
+pub use log_queue::{flush_log, queue_logs, write_log};
 pub use loggers::{Logger, loggers, set_logger};
 pub use logging::{LogFormat, init_logging};
 pub(crate) use metrics::render;
-pub(crate) use reports::REGISTRY_WAIT;
 pub use reports::{
     About, Awaited, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
 };

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::board::Board;
+use super::board::{Board, REGISTRY_WAIT};
 use super::clock::Now;
-use super::reports::{Awaited, REGISTRY_WAIT, State, Trouble};
+use super::reports::{Awaited, State, Trouble};
 use super::telemetry::Reporter;
 use crate::error::Class;
 
@@ -156,13 +156,9 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
     (lasted >= NOTICEABLE).then(|| Obstacle::new(what, lasted, cause, remedy))
 }
 
-pub(super) fn waits_for_registry(board: &Board) -> bool {
-    board.trouble_with(Trouble::Kafka) == Some(REGISTRY_WAIT)
-}
-
 /// The first thing that a source waits for; the others follow from it.
 fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
-    if waits_for_registry(board) {
+    if board.waits_for_registry {
         return Some(Obstacle::new(
             REGISTRY_WAIT,
             board.undelivered_for(now),

@@ -95,9 +95,6 @@ pub enum Awaited {
     Kafka,
 }
 
-/// The text of a [`Trouble::Kafka`] that the registry causes. A new variant would break callers' matches.
-pub(crate) const REGISTRY_WAIT: &str = "waiting for the schema registry";
-
 /// What a known trouble is with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trouble {

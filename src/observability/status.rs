@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::board::{Board, Stage};
 use super::clock::{Now, seconds};
+use super::comparisons::{Recoveries, VerificationStatus};
 use super::health::Health;
 use super::history::{POINT, Point};
 use super::obstacles::{Obstacle, obstacles, stuck};
@@ -16,6 +17,7 @@ use super::telemetry::Reporter;
 use super::{Observability, health};
 use crate::error::Class;
 use crate::lsn::Lsn;
+use crate::redact::redact;
 
 /// Whether a connector has the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -118,6 +120,8 @@ enum Way {
         queue: QueueStatus,
         snapshot: Option<SnapshotStatus>,
         renamed_tables: usize,
+        recoveries: Box<Recoveries>,
+        verification: Option<Box<VerificationStatus>>,
     },
     Sink {
         lag_records: Option<BTreeMap<String, u64>>,
@@ -249,7 +253,7 @@ impl ConnectorStatus {
         Self {
             name: reporter.about.name.clone(),
             direction: reporter.about.direction,
-            database: reporter.about.database.clone(),
+            database: redact(&reporter.about.database).into_owned(),
             role: Role::of(state),
             state: state_label(state),
             state_seconds: board.state_age(now).as_secs_f64(),
@@ -262,7 +266,7 @@ impl ConnectorStatus {
                 .last_delivered_us()
                 .map(|at_us| seconds(now.unix_us - at_us)),
             way: Way::new(reporter, &board, now),
-            offsets: reporter.about.offsets.clone(),
+            offsets: redact(&reporter.about.offsets).into_owned(),
             topics: topics(reporter),
             errors: Class::ALL
                 .into_iter()
@@ -305,6 +309,7 @@ impl Way {
                 stalls: board.stalls.iter().map(|stall| stall.status(now)).collect(),
             };
         };
+        let comparisons = reporter.comparisons();
         Way::Source {
             positions: positions(board, now),
             lag: lag(board, now),
@@ -312,6 +317,8 @@ impl Way {
             queue: QueueStatus::new(board),
             snapshot: board.snapshot_now().map(SnapshotStatus::from),
             renamed_tables: board.renamed_tables,
+            recoveries: Box::new(comparisons.recoveries.clone()),
+            verification: (comparisons.verification(board.current_state(), now)).map(Box::new),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::board::{Board, Reconciled};
 use super::clock::{Now, seconds};
+use super::comparisons::Comparisons;
 use super::delays::Delays;
 use super::reports::{
     About, Awaited, Backlog, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
@@ -45,6 +46,7 @@ impl Telemetry {
 
     /// The connector is now doing this.
     pub fn state(&self, state: State) {
+        self.reporter.comparisons().enter(&state);
         self.reporter.board().state(state, Now::read());
         self.beat();
     }
@@ -148,9 +150,25 @@ impl Telemetry {
         self.reporter.board().trouble(with, text);
     }
 
+    /// Whether a record has waited unusually long for a schema id. The connector is not ready meanwhile.
+    pub(crate) fn waits_for_registry(&self, waits: bool) {
+        self.reporter.board().waits_for_registry = waits;
+    }
+
     /// One more attempt after a retriable error.
     pub fn retry(&self) {
         self.reporter.retries.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts records whose delivery report had no offset.
+    pub(crate) fn unconfirmed(&self, records: u64) {
+        let unconfirmed = &self.reporter.unconfirmed;
+        unconfirmed.fetch_add(records, Ordering::Relaxed);
+    }
+
+    /// Counts an incident in which a record may have overtaken an earlier one of its partition.
+    pub(crate) fn possible_reordering(&self) {
+        self.reporter.reorderings.fetch_add(1, Ordering::Relaxed);
     }
 
     /// A connection to Postgres was opened again after it had been lost.
@@ -161,6 +179,18 @@ impl Telemetry {
     /// `n` events were left out on purpose, for `reason` (a fixed word, never data).
     pub fn dropped(&self, reason: &'static str, n: u64) {
         *self.reporter.dropped().entry(reason).or_default() += n;
+    }
+
+    /// Counts changes of published tables that are not outbox tables. They are not events, and alerts
+    /// on [`Telemetry::dropped`] must not fire for them.
+    pub(crate) fn other_table_rows(&self, rows: u64) {
+        let counter = &self.reporter.other_table_rows;
+        counter.fetch_add(rows, Ordering::Relaxed);
+    }
+
+    /// Counts an outbox table that entered the publication after its creation.
+    pub(crate) fn late_table(&self) {
+        self.reporter.late_tables.fetch_add(1, Ordering::Relaxed);
     }
 
     /// `n` values were published otherwise than they stand in the row; `what` is a fixed word.
@@ -194,6 +224,21 @@ impl Telemetry {
             findings,
             at_us: Now::read().unix_us,
         });
+    }
+
+    /// Counts a finished recovery; `cause` is a fixed word.
+    pub(crate) fn recovered(&self, cause: &'static str, published_rows: u64, removed_rows: u64) {
+        (self.reporter.comparisons()).recovered(cause, published_rows, removed_rows);
+    }
+
+    /// This process verifies delivery at this interval, until it becomes a standby or stops.
+    pub(crate) fn verifies(&self, interval: Duration) {
+        (self.reporter.comparisons()).start_verifying(interval, Now::read());
+    }
+
+    /// The number of missing events that a verification has found, or its error.
+    pub(crate) fn verified(&self, missing: Result<u64, &str>) {
+        self.reporter.comparisons().verified(missing, Now::read());
     }
 
     /// How far the snapshot has come; `None` once it is over. What is delivered meanwhile is of it.
@@ -271,6 +316,7 @@ pub(super) struct Reporter {
     pub(super) about: About,
     born: Instant,
     board: Mutex<Board>,
+    comparisons: Mutex<Comparisons>,
     topics: Mutex<BTreeMap<String, Arc<TopicTotals>>>,
     dropped: Mutex<BTreeMap<&'static str, u64>>,
     replaced: Mutex<BTreeMap<&'static str, u64>>,
@@ -278,6 +324,10 @@ pub(super) struct Reporter {
     pub(super) errors: [AtomicU64; Class::ALL.len()],
     pub(super) retries: AtomicU64,
     pub(super) reconnects: AtomicU64,
+    pub(super) unconfirmed: AtomicU64,
+    pub(super) reorderings: AtomicU64,
+    pub(super) other_table_rows: AtomicU64,
+    pub(super) late_tables: AtomicU64,
     /// Calls of [`Telemetry::assigned`].
     pub(super) assignments: AtomicU64,
     /// Records acknowledged, or events applied, over all topics.
@@ -300,6 +350,7 @@ impl Reporter {
             about,
             born: now.monotonic,
             board: Mutex::new(Board::new(now)),
+            comparisons: Mutex::default(),
             topics: Mutex::default(),
             dropped: Mutex::default(),
             replaced: Mutex::default(),
@@ -307,6 +358,10 @@ impl Reporter {
             errors: Default::default(),
             retries: AtomicU64::default(),
             reconnects: AtomicU64::default(),
+            unconfirmed: AtomicU64::default(),
+            reorderings: AtomicU64::default(),
+            other_table_rows: AtomicU64::default(),
+            late_tables: AtomicU64::default(),
             assignments: AtomicU64::default(),
             delivered: AtomicU64::default(),
             snapshotted: AtomicU64::default(),
@@ -322,6 +377,12 @@ impl Reporter {
     // A panic while one of these locks is held leaves nothing half-written that matters here.
     pub(super) fn board(&self) -> MutexGuard<'_, Board> {
         self.board.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn comparisons(&self) -> MutexGuard<'_, Comparisons> {
+        self.comparisons
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn topics(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TopicTotals>>> {

@@ -1,8 +1,9 @@
-//! Positions in a file, for one host.
+//! Stores offsets in a file, for one host.
 //!
-//! A header line with version and checksum, then one JSON line with every connector's position.
-//! Replaced as a whole: written beside, synced, renamed, the folder synced. Processes that share the
-//! file take turns with a lock file. A damaged or foreign file is never taken for a first start.
+//! The file has a header line with version and checksum, then one JSON line with every connector's
+//! offset. A write replaces it atomically: write a temporary file, sync it, rename it, sync the
+//! directory. A lock file serializes processes that share the file. A damaged or unrecognized file
+//! is an error and never counts as a first start.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -18,10 +19,10 @@ use crate::error::Failure;
 
 const FORMAT: &str = "walpost-offsets";
 const VERSION: u32 = 1;
-/// How a file of Connect's own FileOffsetBackingStore begins: Java's serialisation.
-const JAVA: [u8; 2] = [0xAC, 0xED];
+/// The magic number of Java serialization, which starts a file of Connect's FileOffsetBackingStore.
+const JAVA_MAGIC: [u8; 2] = [0xAC, 0xED];
 
-/// Positions by key, as in the offsets topic.
+/// Offsets by key, as in the offsets topic.
 type Entries = BTreeMap<String, Map<String, Value>>;
 
 #[derive(Serialize, Deserialize)]
@@ -32,16 +33,16 @@ struct Header {
     checksum: String,
 }
 
-/// What [`FileStore::open`] would find, with nothing created.
-pub(super) fn survey(path: &Path) -> Result<String, Failure> {
+/// Reports whether the offset file exists or would be created. Creates nothing.
+pub(super) fn check_location(path: &Path) -> Result<String, Failure> {
     let file = path.display();
     if path.exists() {
         return Ok(format!("file {file} exists"));
     }
-    let folder = path
+    let directory = path
         .parent()
-        .filter(|folder| !folder.as_os_str().is_empty());
-    if folder.is_none_or(Path::is_dir) {
+        .filter(|directory| !directory.as_os_str().is_empty());
+    if directory.is_none_or(Path::is_dir) {
         return Ok(format!("would create file {file}"));
     }
     Err(Failure::config(format!(
@@ -49,7 +50,6 @@ pub(super) fn survey(path: &Path) -> Result<String, Failure> {
     )))
 }
 
-/// The store.
 #[derive(Debug, Clone)]
 pub(super) struct FileStore {
     path: PathBuf,
@@ -57,7 +57,7 @@ pub(super) struct FileStore {
 }
 
 impl FileStore {
-    /// Checks that the file can be read and its folder written.
+    /// Checks that the file is readable and its directory writable.
     pub(super) async fn open(path: &Path, connector: &SourceConnector) -> Result<Self, Failure> {
         let key = value::key(&connector.name, &connector.topic_prefix);
         let store = Self {
@@ -65,7 +65,7 @@ impl FileStore {
             key: String::from_utf8_lossy(&key).into_owned(),
         };
         store
-            .on_disk(|store| store.entries(When::AtStart).map(|_| ()))
+            .with_lock(|store| store.read_entries(Phase::Startup).map(|_| ()))
             .await?;
         Ok(store)
     }
@@ -75,25 +75,25 @@ impl FileStore {
     }
 
     pub(super) async fn read(&self) -> Result<Option<Map<String, Value>>, Failure> {
-        self.on_disk(|store| Ok(store.entries(When::Later)?.remove(&store.key)))
+        self.with_lock(|store| Ok(store.read_entries(Phase::Running)?.remove(&store.key)))
             .await
     }
 
-    /// Writes a value, or removes it.
+    /// Stores the connector's offset; `None` deletes it.
     pub(super) async fn write(&self, members: Option<Map<String, Value>>) -> Result<(), Failure> {
-        self.on_disk(move |store| {
-            let mut entries = store.entries(When::Later)?;
+        self.with_lock(move |store| {
+            let mut entries = store.read_entries(Phase::Running)?;
             match members {
                 Some(members) => entries.insert(store.key.clone(), members),
                 None => entries.remove(&store.key),
             };
-            store.replace(&entries)
+            store.write_entries_atomically(&entries)
         })
         .await
     }
 
-    /// Runs `work` under the lock, off the runtime.
-    async fn on_disk<T, W>(&self, work: W) -> Result<T, Failure>
+    /// Runs `work` on a blocking thread while holding the file lock.
+    async fn with_lock<T, W>(&self, work: W) -> Result<T, Failure>
     where
         T: Send + 'static,
         W: FnOnce(&Self) -> Result<T, Failure> + Send + 'static,
@@ -108,9 +108,10 @@ impl FileStore {
         })?
     }
 
-    /// Held until dropped. Beside the file, since the file itself is replaced.
+    /// Takes the exclusive lock until the result is dropped. The lock is on a separate file,
+    /// because every write replaces the offset file.
     fn lock(&self) -> Result<File, Failure> {
-        let path = self.beside("lock");
+        let path = self.path_with_suffix("lock");
         let opened = OpenOptions::new()
             .create(true)
             .append(true)
@@ -122,53 +123,53 @@ impl FileStore {
                  directory",
                 path.display()
             ))
-            // A volume that goes away while running may come back.
+            // A volume that becomes unavailable at runtime may return.
             .about_access()
             .caused_by(error)
         })
     }
 
-    fn beside(&self, ending: &str) -> PathBuf {
+    fn path_with_suffix(&self, suffix: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(".");
-        name.push(ending);
+        name.push(suffix);
         PathBuf::from(name)
     }
 
-    fn entries(&self, when: When) -> Result<Entries, Failure> {
+    fn read_entries(&self, phase: Phase) -> Result<Entries, Failure> {
         match crate::file::read(&self.path) {
             Ok(bytes) => parse(&bytes).map_err(|problem| problem.failure(&self.path)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entries::new()),
             Err(error) => {
                 let text = format!("read offset {}", self.describe());
-                Err(when.failure(text).caused_by(error))
+                Err(phase.failure(text).caused_by(error))
             }
         }
     }
 
-    fn replace(&self, entries: &Entries) -> Result<(), Failure> {
-        let temporary = self.beside("tmp");
-        let written = write_synced(&temporary, &render(entries))
+    fn write_entries_atomically(&self, entries: &Entries) -> Result<(), Failure> {
+        let temporary = self.path_with_suffix("tmp");
+        let written = write_synced(&temporary, &serialize(entries))
             .and_then(|()| fs::rename(&temporary, &self.path))
-            .and_then(|()| sync_folder(&self.path));
+            .and_then(|()| sync_parent_directory(&self.path));
         written.map_err(|error| {
             Failure::retriable(format!("write offset {}", self.describe())).caused_by(error)
         })
     }
 }
 
-/// Whether the file has been usable before.
+/// Decides whether a read error is a configuration error (at startup) or retriable (later).
 #[derive(Clone, Copy)]
-enum When {
-    AtStart,
-    Later,
+enum Phase {
+    Startup,
+    Running,
 }
 
-impl When {
+impl Phase {
     fn failure(self, text: String) -> Failure {
         match self {
-            When::AtStart => Failure::config(text),
-            When::Later => Failure::retriable(text),
+            Phase::Startup => Failure::config(text),
+            Phase::Running => Failure::retriable(text),
         }
     }
 }
@@ -179,15 +180,16 @@ fn write_synced(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     file.sync_all()
 }
 
-fn sync_folder(path: &Path) -> std::io::Result<()> {
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+fn sync_parent_directory(path: &Path) -> std::io::Result<()> {
+    let directory = match path.parent() {
+        Some(directory) if !directory.as_os_str().is_empty() => directory,
         _ => Path::new("."),
     };
-    File::open(folder)?.sync_all()
+    File::open(directory)?.sync_all()
 }
 
-fn render(entries: &Entries) -> Vec<u8> {
+/// The file's content: the header line, then the entries as one JSON line.
+fn serialize(entries: &Entries) -> Vec<u8> {
     let body: Map<String, Value> = entries
         .iter()
         .map(|(key, members)| (key.clone(), Value::Object(members.clone())))
@@ -197,6 +199,7 @@ fn render(entries: &Entries) -> Vec<u8> {
     format!("{}\n{body}", header(&body)).into_bytes()
 }
 
+/// The header line, with the checksum of `body`.
 fn header(body: &str) -> String {
     format!(
         "{{\"format\":\"{FORMAT}\",\"version\":{VERSION},\"checksum\":\"{:016x}\"}}",
@@ -204,7 +207,7 @@ fn header(body: &str) -> String {
     )
 }
 
-/// FNV-1a, 64 bits: every step is a bijection of the state, so no single changed byte goes unseen.
+/// 64-bit FNV-1a. Every step is a bijection of the state, so any single changed byte is detected.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -212,31 +215,31 @@ fn checksum(bytes: &[u8]) -> u64 {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Problem {
+enum FormatError {
     Damaged(&'static str),
-    Newer(u32),
-    Java,
-    Foreign,
+    NewerVersion(u32),
+    JavaSerialized,
+    UnknownFormat,
 }
 
-impl Problem {
+impl FormatError {
     fn failure(self, path: &Path) -> Failure {
         let path = path.display();
         match self {
-            Problem::Damaged(what) => Failure::gap(format!(
+            FormatError::Damaged(what) => Failure::gap(format!(
                 "offset file {path} is damaged ({what}); restore it from a backup, or move it \
                  away and run \"walpost offsets set\""
             )),
-            Problem::Newer(version) => Failure::config(format!(
+            FormatError::NewerVersion(version) => Failure::config(format!(
                 "offset file {path} has version {version}, this walpost reads {VERSION}; use the \
                  walpost that wrote it"
             )),
-            Problem::Java => Failure::config(format!(
+            FormatError::JavaSerialized => Failure::config(format!(
                 "offset file {path} was written by Kafka Connect or Debezium Server; stop that \
                  process and rename the file, and walpost resumes from the slot without loss; see \
                  docs/migrating-from-debezium.md#standalone-offset-files"
             )),
-            Problem::Foreign => Failure::config(format!(
+            FormatError::UnknownFormat => Failure::config(format!(
                 "offset file {path} is not in walpost's format; name another one in \
                  offset.storage.file.filename"
             )),
@@ -244,34 +247,35 @@ impl Problem {
     }
 }
 
-fn parse(bytes: &[u8]) -> Result<Entries, Problem> {
-    if bytes.starts_with(&JAVA) {
-        return Err(Problem::Java);
+/// Parses an offset file and verifies its format, version and checksum.
+fn parse(bytes: &[u8]) -> Result<Entries, FormatError> {
+    if bytes.starts_with(&JAVA_MAGIC) {
+        return Err(FormatError::JavaSerialized);
     }
     if bytes.is_empty() {
-        return Err(Problem::Damaged("it is empty"));
+        return Err(FormatError::Damaged("it is empty"));
     }
     let recognised = bytes
         .windows(FORMAT.len())
         .take(64)
         .any(|window| window == FORMAT.as_bytes());
-    let foreign = || match recognised || bytes.iter().all(|byte| *byte == 0) {
-        true => Problem::Damaged("its header cannot be read"),
-        false => Problem::Foreign,
+    let header_error = || match recognised || bytes.iter().all(|byte| *byte == 0) {
+        true => FormatError::Damaged("its header cannot be read"),
+        false => FormatError::UnknownFormat,
     };
-    let text = std::str::from_utf8(bytes).map_err(|_| foreign())?;
-    let (first, body) = text.split_once('\n').ok_or_else(foreign)?;
-    let parsed: Header = serde_json::from_str(first).map_err(|_| foreign())?;
+    let text = std::str::from_utf8(bytes).map_err(|_| header_error())?;
+    let (first, body) = text.split_once('\n').ok_or_else(header_error)?;
+    let parsed: Header = serde_json::from_str(first).map_err(|_| header_error())?;
     if parsed.format != FORMAT {
-        return Err(Problem::Foreign);
+        return Err(FormatError::UnknownFormat);
     }
     if parsed.version != VERSION && parsed.version > VERSION {
-        return Err(Problem::Newer(parsed.version));
+        return Err(FormatError::NewerVersion(parsed.version));
     }
     if first != header(body) {
-        return Err(Problem::Damaged("its checksum does not match"));
+        return Err(FormatError::Damaged("its checksum does not match"));
     }
-    serde_json::from_str(body).map_err(|_| Problem::Damaged("its content cannot be read"))
+    serde_json::from_str(body).map_err(|_| FormatError::Damaged("its content cannot be read"))
 }
 
 #[cfg(test)]
@@ -295,8 +299,8 @@ mod tests {
 
     #[tokio::test]
     async fn connectors_share_a_file_without_losing_each_others_position() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("offsets");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("offsets");
         let tasks: Vec<_> = (0..8)
             .map(|n| {
                 let store = store(&path, &format!("c{n}"));
@@ -323,7 +327,7 @@ mod tests {
     #[test]
     fn each_changed_byte_is_seen() {
         let entries = Entries::from([("[\"c\",{\"server\":\"p\"}]".to_owned(), members(77))]);
-        let good = render(&entries);
+        let good = serialize(&entries);
         assert_eq!(parse(&good).unwrap(), entries);
         for at in 0..good.len() {
             for flip in [0x01, 0x20, 0x80, 0xFF] {
@@ -339,8 +343,8 @@ mod tests {
 
     #[tokio::test]
     async fn damaged_and_foreign_files_stop_and_are_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("offsets");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("offsets");
         for (content, class, word) in [
             (&b""[..], Class::Gap, "empty"),
             (&[0; 512], Class::Gap, "damaged"),
@@ -369,8 +373,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_missing_folder_is_a_configuration_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("no/such/offsets");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("no/such/offsets");
         let failure = store(&path, "c").read().await.unwrap_err();
         assert_eq!(failure.class(), Class::Config);
         assert!(failure.to_string().contains("offset.storage.file.filename"));

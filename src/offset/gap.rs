@@ -1,44 +1,59 @@
-//! Why rows may be missing, in words an operator can act on.
+//! Reasons why rows may be missing, with an explanation and a remedy for the operator.
 
 use crate::lsn::{Lsn, ResumePoint};
 
-/// A reason to stop, because going on would skip rows without a word.
-pub(super) enum Gap {
-    /// A position is stored, but its slot is gone.
+/// A reason to stop, because resuming would silently skip rows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Gap {
+    /// An offset is stored, but its slot does not exist.
     NoSlot,
-    /// The server gave the slot up, for this reason.
+    /// The server invalidated the slot, for this reason.
     Invalidated(String),
-    /// The slot is ahead of us, at this position.
-    Behind(Lsn),
-    /// The stored position lies beyond the server's end.
-    Beyond,
-    /// The server left the stored position's history here.
-    Forked(Lsn),
+    /// The slot is confirmed up to this LSN, which is past the stored offset.
+    SlotAhead(Lsn),
+    /// The stored offset is past the end of the server's WAL.
+    OffsetPastWalEnd,
+    /// The server's timeline forked at this LSN, before the stored offset.
+    TimelineForked(Lsn),
+    /// The stored offset belongs to another cluster, database or slot, or to a later timeline.
+    Foreign {
+        what: &'static str,
+        stored: String,
+        here: String,
+    },
 }
 
 impl Gap {
     /// What an operator can do.
     pub(super) fn remedy(&self) -> &'static str {
         match self {
-            Gap::Behind(_) => {
-                "accept the gap with offset.mismatch.strategy=trust_slot or \"walpost offsets \
-                 set\", or publish every row of the table again with snapshot.mode=when_needed"
+            Gap::SlotAhead(_) => {
+                "publish the rows that Kafka lacks with \"walpost recover\" or \
+                 offset.gap.strategy=recover; otherwise accept the gap with \
+                 offset.mismatch.strategy=trust_slot or \"walpost offsets set\", or publish every row \
+                 again with snapshot.mode=when_needed"
             }
             Gap::NoSlot | Gap::Invalidated(_) => {
-                "publish every row of the table again with snapshot.mode=when_needed, or accept \
-                 the gap: drop the slot if it exists, then use \"walpost offsets reset\" and \
-                 snapshot.mode=no_data"
+                "publish the rows that Kafka lacks with \"walpost recover\" or \
+                 offset.gap.strategy=recover; otherwise publish every row again with \
+                 snapshot.mode=when_needed, or accept the gap: drop the slot if it exists, then use \
+                 \"walpost offsets reset\" and snapshot.mode=no_data"
             }
-            Gap::Beyond | Gap::Forked(_) => {
-                "connect to the server that has the newest data, or resume here with \"walpost \
-                 offsets set\", or publish every row of the table again with \
-                 snapshot.mode=when_needed"
+            Gap::OffsetPastWalEnd | Gap::TimelineForked(_) => {
+                "connect to the server that has the newest data, or publish the rows that Kafka lacks \
+                 with \"walpost recover\" or offset.gap.strategy=recover; otherwise publish every row \
+                 again with snapshot.mode=when_needed, or accept the gap with \"walpost offsets set\""
+            }
+            Gap::Foreign { .. } => {
+                "correct the configuration or, after an upgrade or a move, publish the rows that Kafka \
+                 lacks with \"walpost recover\"; \"walpost offsets reset\" and \"walpost offsets set\" \
+                 may skip events"
             }
         }
     }
 
-    /// What happened: both positions, and how many bytes may be missing.
-    pub(super) fn explain(&self, slot: &str, server: Lsn, at: Option<ResumePoint>) -> String {
+    /// Describes the gap: the stored offset, the server's LSN, and how many bytes may be missing.
+    pub(crate) fn explain(&self, slot: &str, server: Lsn, at: Option<ResumePoint>) -> String {
         let stored = match at {
             Some(at) => format!("the stored offset is {}", at.lsn()),
             None => "no offset is stored".to_owned(),
@@ -64,16 +79,20 @@ impl Gap {
                  at {server}, {}; see max_slot_wal_keep_size and idle_replication_slot_timeout",
                 missing(server)
             ),
-            Gap::Behind(confirmed) => format!(
-                "slot {slot:?} was confirmed up to {confirmed} by another client; {stored}, {}",
+            Gap::SlotAhead(confirmed) => format!(
+                "slot {slot:?} was confirmed up to {confirmed} by another client, or was recreated, or \
+                 the offsets are an older copy; {stored}, {}",
                 missing(*confirmed)
             ),
-            Gap::Beyond => format!(
+            Gap::OffsetPastWalEnd => format!(
                 "{stored}, but the server is only at {server}: it was restored from a backup, or \
                  a lagging standby was promoted, {}",
                 differing(server)
             ),
-            Gap::Forked(end) => format!(
+            Gap::Foreign { what, stored, here } => {
+                format!("the stored offset belongs to {what} {stored}, but this is {here}")
+            }
+            Gap::TimelineForked(end) => format!(
                 "{stored}, but the server's timeline forked at {end}: a lagging standby was \
                  promoted, {}",
                 differing(*end)

@@ -1,4 +1,4 @@
-//! The compacted offsets topic, in Connect's format, shared with Connect workers if need be.
+//! Stores offsets in a compacted topic in Connect's format, which Connect workers may share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,89 +11,94 @@ use super::value::KeyMatch;
 use crate::config::{KafkaProperties, OffsetStorage, SourceConnector, StorageTopic, Worker};
 use crate::error::Failure;
 use crate::kafka::{
-    Admin, ClientLog, ClientTrouble, IfMissing, PolledProducer, ReadEnd, Role, Settings, Storage,
-    position_refused, read_topic_to, writer,
+    Admin, ClientErrors, Creation, IfMissing, LoggingContext, PolledProducer, ReadEnd, Role,
+    Settings, StorageKind, offset_write_failure, read_topic_to, storage_producer,
 };
 use crate::lsn::ResumePoint;
 use crate::producer::PositionRecord;
 
-const POSITIONS: Storage = Storage {
+const OFFSETS_TOPIC: StorageKind = StorageKind {
     what: "offsets topic",
     content: "positions",
     stem: "offset",
 };
 
-/// A topic on a cluster.
-struct Place {
+/// A topic and the client properties for its cluster.
+struct TopicLocation {
     topic: String,
     properties: KafkaProperties,
 }
 
-/// The store.
 pub(super) struct KafkaStore {
     connector: String,
     topic_prefix: String,
     key: Vec<u8>,
-    home: Place,
-    /// The connector's own topic has not been created; only the fallback exists.
-    home_is_missing: bool,
-    /// The worker's topic, when the connector has its own: read where the own one has nothing.
-    fallback: Option<Place>,
+    primary: TopicLocation,
+    /// The primary topic has not been created; only the fallback exists.
+    primary_is_missing: bool,
+    /// The worker's offsets topic, if the connector has its own. Read when the primary has no
+    /// offset.
+    fallback: Option<TopicLocation>,
     pub(super) read_end: ReadEnd,
-    producer: PolledProducer<ClientLog>,
-    trouble: Arc<ClientTrouble>,
+    producer: PolledProducer<LoggingContext>,
+    trouble: Arc<ClientErrors>,
 }
 
 impl KafkaStore {
-    /// Finds or creates the topic.
+    /// Opens the store, and creates the offsets topic if it is missing.
     pub(super) async fn open(
         worker: &Worker,
         connector: &SourceConnector,
     ) -> Result<Self, Failure> {
-        let (home, plan, fallback) = places(worker, connector)?;
-        let admin = Admin::start(&home.properties, &client_id(&connector.name))?;
-        POSITIONS.ensure(&admin, &plan).await?;
-        Self::connect(home, fallback, &connector.name, &connector.topic_prefix)
+        let (primary, plan, fallback) = topic_locations(worker, connector)?;
+        let admin = Admin::start(&primary.properties, &client_id(&connector.name))?;
+        OFFSETS_TOPIC.ensure(&admin, &plan).await?;
+        Self::connect(primary, fallback, &connector.name, &connector.topic_prefix)
     }
 
-    /// Finds the topic; `None` when neither it nor the worker's exists.
+    /// Opens the store without creating a topic; `None` if neither the primary nor the fallback
+    /// exists.
     pub(super) async fn open_existing(
         worker: &Worker,
         connector: &SourceConnector,
     ) -> Result<Option<Self>, Failure> {
-        let (home, _, fallback) = places(worker, connector)?;
-        for (index, place) in std::iter::once(&home).chain(&fallback).enumerate() {
-            let admin = Admin::start(&place.properties, &client_id(&connector.name))?;
-            if Storage::exists(&admin, &place.topic).await? {
+        let (primary, _, fallback) = topic_locations(worker, connector)?;
+        for (index, location) in std::iter::once(&primary).chain(&fallback).enumerate() {
+            let admin = Admin::start(&location.properties, &client_id(&connector.name))?;
+            if StorageKind::exists(&admin, &location.topic).await? {
                 let (name, prefix) = (&connector.name, &connector.topic_prefix);
-                let mut store = Self::connect(home, fallback, name, prefix)?;
-                store.home_is_missing = index > 0;
+                let mut store = Self::connect(primary, fallback, name, prefix)?;
+                store.primary_is_missing = index > 0;
                 return Ok(Some(store));
             }
         }
         Ok(None)
     }
 
-    /// What [`KafkaStore::open`] would find, with nothing created.
-    pub(super) async fn survey(
+    /// Reports whether the offsets topic exists or would be created, and checks that an existing
+    /// one retains the newest offset. Creates nothing.
+    pub(super) async fn check_location(
         worker: &Worker,
         connector: &SourceConnector,
     ) -> Result<String, Failure> {
-        let (home, ..) = places(worker, connector)?;
+        let (primary, plan, _) = topic_locations(worker, connector)?;
         let (topic, admin) = (
-            &home.topic,
-            Admin::start(&home.properties, &client_id(&connector.name))?,
+            &primary.topic,
+            Admin::start(&primary.properties, &client_id(&connector.name))?,
         );
-        if !Storage::exists(&admin, topic).await? {
+        if !StorageKind::exists(&admin, topic).await? {
+            OFFSETS_TOPIC
+                .create(&admin, &plan, Creation::ValidateOnly)
+                .await?;
             return Ok(format!("would create topic {topic:?}"));
         }
-        POSITIONS.keeps_newest(&admin, topic).await?;
+        OFFSETS_TOPIC.check_compacted(&admin, topic).await?;
         Ok(format!("topic {topic:?} exists"))
     }
 
     fn connect(
-        home: Place,
-        fallback: Option<Place>,
+        primary: TopicLocation,
+        fallback: Option<TopicLocation>,
         connector: &str,
         topic_prefix: &str,
     ) -> Result<Self, Failure> {
@@ -102,29 +107,30 @@ impl KafkaStore {
             connector: connector.to_owned(),
             topic_prefix: topic_prefix.to_owned(),
             key: value::key(connector, topic_prefix),
-            producer: writer(&home.properties, &client_id(connector), &trouble)?,
+            producer: storage_producer(&primary.properties, &client_id(connector), &trouble)?,
             trouble,
-            home,
-            home_is_missing: false,
+            primary,
+            primary_is_missing: false,
             read_end: ReadEnd::HighWatermark,
             fallback,
         })
     }
 
     pub(super) fn describe(&self) -> String {
-        format!("topic {:?}", self.home.topic)
+        format!("topic {:?}", self.primary.topic)
     }
 
-    /// The newest value, the connector's own topic first.
+    /// Reads the newest offset from the primary topic, or from the fallback if the primary has
+    /// none.
     pub(super) async fn read(&self) -> Result<Option<Map<String, Value>>, Failure> {
-        if let Some(found) = self.read_from(&self.home).await? {
+        if let Some(found) = self.read_from(&self.primary).await? {
             return Ok(Some(found));
         }
         let Some(fallback) = &self.fallback else {
             return Ok(None);
         };
         let admin = Admin::start(&fallback.properties, &self.client_id())?;
-        match Storage::exists(&admin, &fallback.topic).await? {
+        match StorageKind::exists(&admin, &fallback.topic).await? {
             true => self.read_from(fallback).await,
             false => Ok(None),
         }
@@ -134,8 +140,12 @@ impl KafkaStore {
         client_id(&self.connector)
     }
 
-    async fn read_from(&self, place: &Place) -> Result<Option<Map<String, Value>>, Failure> {
-        let Some(bytes) = self.found_in(place).await?.newest else {
+    /// Reads the connector's newest offset from one topic.
+    async fn read_from(
+        &self,
+        location: &TopicLocation,
+    ) -> Result<Option<Map<String, Value>>, Failure> {
+        let Some(bytes) = self.read_entries(location).await?.newest else {
             return Ok(None);
         };
         match serde_json::from_slice(&bytes) {
@@ -143,82 +153,90 @@ impl KafkaStore {
             _ => Err(Failure::gap(format!(
                 "the offset of {:?} in topic {:?} is not a JSON object; set it with \"walpost \
                  offsets set\" or delete it with \"walpost offsets reset\"",
-                self.connector, place.topic
+                self.connector, location.topic
             ))),
         }
     }
 
-    async fn found_in(&self, place: &Place) -> Result<Found, Failure> {
-        if self.home_is_missing && std::ptr::eq(place, &self.home) {
-            return Ok(Found::default());
+    async fn read_entries(&self, location: &TopicLocation) -> Result<ConnectorEntries, Failure> {
+        if self.primary_is_missing && std::ptr::eq(location, &self.primary) {
+            return Ok(ConnectorEntries::default());
         }
-        let settings = Settings::translate(&place.properties, Role::Consumer, &self.client_id())?;
-        let (topic, end) = (place.topic.clone(), self.read_end);
+        let settings =
+            Settings::translate(&location.properties, Role::Consumer, &self.client_id())?;
+        let (topic, end) = (location.topic.clone(), self.read_end);
         let (connector, prefix) = (self.connector.clone(), self.topic_prefix.clone());
-        let read =
-            tokio::task::spawn_blocking(move || find(end, settings, &topic, &connector, &prefix));
+        let read = tokio::task::spawn_blocking(move || {
+            scan_topic(end, settings, &topic, &connector, &prefix)
+        });
         read.await.map_err(|error| {
-            Failure::internal(format!("read offsets topic {:?}", place.topic)).caused_by(error)
+            Failure::internal(format!("read offsets topic {:?}", location.topic)).caused_by(error)
         })?
     }
 
-    /// Writes a value, or a tombstone. Cancel-safe in effect: a write that goes on after its
-    /// future was dropped is still followed by every later one.
+    /// Writes the offset, or a tombstone for `None`. Cancel-safe: a write that continues after its
+    /// future was dropped is still ordered before every later write.
     pub(super) async fn write(&self, members: Option<Map<String, Value>>) -> Result<(), Failure> {
-        let (topic, value) = (&self.home.topic, members.map(to_bytes));
+        let (topic, value) = (&self.primary.topic, members.map(to_bytes));
         let sent = self.producer.produce(topic, &self.key, value.as_deref());
         if let Err(code) = sent.await {
-            let aside = self.trouble.aside();
+            let aside = self.trouble.message_suffix();
             let attempt = format!("store the offset in topic {topic:?}{aside}");
-            return Err(position_refused(&attempt, code));
+            return Err(offset_write_failure(&attempt, code));
         }
         self.trouble.clear();
         Ok(())
     }
 
-    /// The record that says `members`, for somebody else to produce.
+    /// Builds the offset record that the connector's producer sends in its transaction.
     pub(super) fn record(
         &self,
         members: Map<String, Value>,
         at: Option<ResumePoint>,
     ) -> PositionRecord {
         PositionRecord {
-            topic: self.home.topic.clone(),
+            topic: self.primary.topic.clone(),
             key: self.key.clone(),
             value: to_bytes(members),
             at,
         }
     }
 
-    /// Tombstones, the fallback first: the other way round a forgotten position could come back. `of_all`: for
-    /// what the connector has stored under other prefixes, too.
-    pub(super) async fn forget(&self, of_all: bool) -> Result<(), Failure> {
+    /// Deletes the offset with tombstones. The fallback comes first; otherwise a crash in between
+    /// could revive its older offset. `all_prefixes` also deletes the connector's offsets under
+    /// other values of `topic.prefix`.
+    pub(super) async fn delete(&self, all_prefixes: bool) -> Result<(), Failure> {
         if let Some(fallback) = &self.fallback {
             let admin = Admin::start(&fallback.properties, &self.client_id())?;
-            if Storage::exists(&admin, &fallback.topic).await? {
-                self.forget_in(fallback, of_all).await?;
+            if StorageKind::exists(&admin, &fallback.topic).await? {
+                self.delete_from(fallback, all_prefixes).await?;
             }
         }
-        if of_all {
-            self.forget_in(&self.home, true).await?;
+        if all_prefixes {
+            self.delete_from(&self.primary, true).await?;
         }
         self.write(None).await
     }
 
-    async fn forget_in(&self, place: &Place, of_all: bool) -> Result<(), Failure> {
-        let Found { newest, former } = self.found_in(place).await?;
+    /// Writes a tombstone for each of the connector's keys that has a value in one topic.
+    async fn delete_from(
+        &self,
+        location: &TopicLocation,
+        all_prefixes: bool,
+    ) -> Result<(), Failure> {
+        let ConnectorEntries { newest, other_keys } = self.read_entries(location).await?;
         let own = newest.map(|_| self.key.clone());
-        let former = former.into_iter().filter(|_| of_all);
-        let keys: Vec<_> = former.chain(own).collect();
+        let other_keys = other_keys.into_iter().filter(|_| all_prefixes);
+        let keys: Vec<_> = other_keys.chain(own).collect();
         if keys.is_empty() {
             return Ok(());
         }
-        let producer = writer(&place.properties, &self.client_id(), &Arc::default())?;
+        let producer = storage_producer(&location.properties, &self.client_id(), &Arc::default())?;
         for key in keys {
-            let sent = producer.produce(&place.topic, &key, None).await;
+            let sent = producer.produce(&location.topic, &key, None).await;
             sent.map(drop).map_err(|code| {
-                let attempt = format!("delete the offset in topic {:?}", place.topic);
-                position_refused(&attempt, code)
+                let attempt = format!("delete the offset in topic {:?}", location.topic);
+                offset_write_failure(&attempt, code)
             })?;
         }
         Ok(())
@@ -229,41 +247,42 @@ fn to_bytes(members: Map<String, Value>) -> Vec<u8> {
     Value::Object(members).to_string().into_bytes()
 }
 
-/// What a topic has of the connector.
+/// One connector's entries in an offsets topic.
 #[derive(Default)]
-struct Found {
-    /// The newest value under our key; `None` where there is none or a tombstone.
+struct ConnectorEntries {
+    /// The newest value under the connector's key; `None` if there is none or it is a tombstone.
     newest: Option<Vec<u8>>,
-    /// Keys of its other partitions that have a value.
-    former: BTreeSet<Vec<u8>>,
+    /// Keys of the connector's other source partitions (other `topic.prefix`) that have a value.
+    other_keys: BTreeSet<Vec<u8>>,
 }
 
-fn find(
+/// Reads an offsets topic up to `end` and collects the connector's entries. Blocks.
+fn scan_topic(
     end: ReadEnd,
     settings: Settings,
     topic: &str,
     connector: &str,
     prefix: &str,
-) -> Result<Found, Failure> {
-    let mut found = Found::default();
-    let place = ("offsets topic", topic);
+) -> Result<ConnectorEntries, Failure> {
+    let mut found = ConnectorEntries::default();
+    let label = ("offsets topic", topic);
     read_topic_to(
         end,
         settings,
         "walpost-offsets",
-        place,
+        label,
         IfMissing::Fail,
         |message| match value::match_key(message.key(), connector, prefix) {
             KeyMatch::Ours => found.newest = message.payload().map(<[u8]>::to_vec),
-            KeyMatch::Former => {
+            KeyMatch::OtherPrefix => {
                 let key = message.key().unwrap_or_default();
                 match message.payload() {
-                    Some(_) => found.former.insert(key.to_vec()),
-                    None => found.former.remove(key),
+                    Some(_) => found.other_keys.insert(key.to_vec()),
+                    None => found.other_keys.remove(key),
                 };
             }
             KeyMatch::Other => {}
-            KeyMatch::IllFormed => tracing::warn!(
+            KeyMatch::Malformed => tracing::warn!(
                 topic,
                 partition = message.partition(),
                 kafka_offset = message.offset(),
@@ -278,16 +297,17 @@ fn client_id(connector: &str) -> String {
     format!("walpost-offsets-{connector}")
 }
 
-/// Where the connector's position lives, how to create that, and where else to look.
-fn places(
+/// Returns the connector's primary offsets topic, the settings to create it with, and the fallback
+/// topic, if any.
+fn topic_locations(
     worker: &Worker,
     connector: &SourceConnector,
-) -> Result<(Place, StorageTopic, Option<Place>), Failure> {
+) -> Result<(TopicLocation, StorageTopic, Option<TopicLocation>), Failure> {
     let worker_topic = match &worker.offsets {
         OffsetStorage::Topic(topic) => Some(topic),
         OffsetStorage::File(_) => None,
     };
-    let global = worker_topic.map(|topic| Place {
+    let global = worker_topic.map(|topic| TopicLocation {
         topic: topic.name.clone(),
         properties: worker.client.clone(),
     });
@@ -299,31 +319,31 @@ fn places(
                 replication_factor: topic.map_or(-1, |topic| topic.replication_factor),
                 settings: topic.map_or_else(BTreeMap::new, |topic| topic.settings.clone()),
             };
-            let home = Place {
+            let primary = TopicLocation {
                 topic: own.clone(),
                 properties: connector.delivery.producer.clone(),
             };
-            let same = global
-                .as_ref()
-                .is_some_and(|global| global.topic == *own && global.properties == home.properties);
-            Ok((home, plan, global.filter(|_| !same)))
+            let same = global.as_ref().is_some_and(|global| {
+                global.topic == *own && global.properties == primary.properties
+            });
+            Ok((primary, plan, global.filter(|_| !same)))
         }
-        // The producer's transaction reaches no other cluster than its own.
-        (None, Some(topic), Some(global)) if !is_reached(worker, connector) => {
-            let home = Place {
+        // A Kafka transaction can only write to the producer's own cluster.
+        (None, Some(topic), Some(global)) if !can_use_worker_topic(worker, connector) => {
+            let primary = TopicLocation {
                 topic: topic.name.clone(),
                 properties: connector.delivery.producer.clone(),
             };
-            Ok((home, topic.clone(), Some(global)))
+            Ok((primary, topic.clone(), Some(global)))
         }
         (None, Some(topic), Some(global)) => Ok((global, topic.clone(), None)),
         (None, ..) => Err(Failure::internal("no offsets topic is configured")),
     }
 }
 
-/// Whether what the connector's producer writes can go to the worker's topic: without transactions
-/// it need not.
-fn is_reached(worker: &Worker, connector: &SourceConnector) -> bool {
+/// Whether offsets can go to the worker's topic. With exactly-once delivery, that topic must be on
+/// the producer's cluster.
+fn can_use_worker_topic(worker: &Worker, connector: &SourceConnector) -> bool {
     const BROKERS: &str = "bootstrap.servers";
     connector.delivery.exactly_once.is_none()
         || connector.delivery.producer.get(BROKERS) == worker.client.get(BROKERS)

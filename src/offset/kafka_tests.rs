@@ -19,8 +19,8 @@ fn properties(servers: &str) -> KafkaProperties {
     all
 }
 
-fn place(mock: &Mock, topic: &str) -> Place {
-    Place {
+fn place(mock: &Mock, topic: &str) -> TopicLocation {
+    TopicLocation {
         topic: topic.to_owned(),
         properties: properties(&mock.bootstrap_servers()),
     }
@@ -49,7 +49,7 @@ async fn the_newest_value_of_the_connectors_own_key_is_read() {
         other.write(Some(members(lsn + 100))).await.unwrap();
     }
     assert_eq!(ours.read().await.unwrap(), Some(members(5)));
-    ours.forget(false).await.unwrap();
+    ours.delete(false).await.unwrap();
     assert_eq!(ours.read().await.unwrap(), None);
     assert_eq!(other.read().await.unwrap(), Some(members(105)));
 }
@@ -64,10 +64,10 @@ async fn positions_of_former_prefixes_can_be_forgotten_too() {
     for store in [&former, &now, &other] {
         store.write(Some(members(1))).await.unwrap();
     }
-    now.forget(false).await.unwrap();
+    now.delete(false).await.unwrap();
     assert_eq!(now.read().await.unwrap(), None);
     assert_eq!(former.read().await.unwrap(), Some(members(1)));
-    now.forget(true).await.unwrap();
+    now.delete(true).await.unwrap();
     assert_eq!(former.read().await.unwrap(), None);
     assert_eq!(other.read().await.unwrap(), Some(members(1)));
 }
@@ -102,7 +102,7 @@ async fn the_own_topic_comes_before_the_workers() {
     own.write(Some(members(2))).await.unwrap();
     assert_eq!(own.read().await.unwrap(), Some(members(2)));
     assert_eq!(global.read().await.unwrap(), Some(members(1)));
-    own.forget(false).await.unwrap();
+    own.delete(false).await.unwrap();
     assert_eq!(own.read().await.unwrap(), None, "the old one came back");
 }
 

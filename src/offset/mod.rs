@@ -1,9 +1,11 @@
-//! The position that survives a restart.
+//! The stored offset, from which a connector resumes after a restart.
 //!
-//! Owns: the offset stores and the start-up decision. Never: Kafka's data topics, the slot.
+//! This module owns the offset stores and the startup decision. It never touches Kafka's data
+//! topics or the slot.
 
 mod file;
 mod gap;
+mod horizon;
 mod kafka;
 mod ownership;
 mod startup;
@@ -11,15 +13,20 @@ mod takeover;
 mod value;
 
 use std::path::Path;
+use std::sync::OnceLock;
 
 use serde_json::{Map, Value};
 
 use file::FileStore;
+pub(crate) use gap::Gap;
+pub(crate) use horizon::{Horizon, HorizonTracker, LateJoin, RecoveryMark, Sample, Scope, Witness};
 use kafka::KafkaStore;
+pub(crate) use ownership::is_complete;
 pub use ownership::{Own, OwnTables, Ownership};
+pub(crate) use startup::find_gap;
 pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
 pub(crate) use takeover::verify_takeover;
-use value::Signature;
+use value::OffsetMetadata;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
 
 use crate::config::{OffsetStorage, SourceConnector, Worker};
@@ -27,31 +34,35 @@ use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::producer::{Committed, Delivered, PositionRecord};
 
-/// Proof that a position is durable. Only this module makes one, from a [`crate::producer::Delivered`]
-/// that was written, or from a [`crate::producer::Committed`], which it was written with.
+/// Proof that an offset is durable. Only this module creates one: after writing a
+/// [`crate::producer::Delivered`], or from the [`crate::producer::Committed`] transaction that
+/// contained the offset.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Stored(ResumePoint);
 
 impl Stored {
-    /// The durable position.
+    /// The durable offset.
     pub fn resume_point(&self) -> ResumePoint {
         self.0
     }
 }
 
 impl Stored {
-    /// The position that was committed with the events before it; `None` when the transaction said
-    /// none, as those inside a snapshot.
+    /// The offset that was committed together with its events; `None` if the Kafka transaction had
+    /// no resume point, as during a snapshot.
     pub fn with(committed: &Committed) -> Option<Self> {
         committed.resume_point().map(Stored)
     }
 }
 
-/// Where one connector's position is kept.
+/// The offset store of one connector: a Kafka topic or a file.
 pub struct OffsetStore {
     connector: String,
-    signature: Signature,
-    stopped_behind: Option<Partial>,
+    metadata: OffsetMetadata,
+    /// The offset that [`OffsetStore::load`] has read.
+    loaded: Option<Map<String, Value>>,
+    /// What is stored instead of the mark of an unfinished snapshot, once a recovery has begun.
+    recovery_offset: OnceLock<Map<String, Value>>,
     backend: Backend,
 }
 
@@ -61,13 +72,13 @@ enum Backend {
 }
 
 impl OffsetStore {
-    /// Opens the store that worker and connector name; an offsets topic is created when missing.
+    /// Opens the configured store, and creates the offsets topic if it is missing.
     ///
     /// # Errors
-    /// `Config` when it cannot be used as configured, `Gap` when a file is damaged, `Retriable`
-    /// when no broker answers in time.
+    /// `Config` if the store cannot be used as configured, `Gap` if the file is damaged,
+    /// `Retriable` on a broker timeout.
     pub async fn open(worker: &Worker, connector: &SourceConnector) -> Result<Self, Failure> {
-        let backend = match file_of(worker, connector) {
+        let backend = match offset_file(worker, connector) {
             Some(path) => Backend::File(FileStore::open(path, connector).await?),
             None => Backend::Kafka(Box::new(KafkaStore::open(worker, connector).await?)),
         };
@@ -82,7 +93,7 @@ impl OffsetStore {
         worker: &Worker,
         connector: &SourceConnector,
     ) -> Result<Option<Self>, Failure> {
-        match file_of(worker, connector) {
+        match offset_file(worker, connector) {
             Some(path) if path.exists() => Self::open(worker, connector).await.map(Some),
             Some(_) => Ok(None),
             None => {
@@ -95,54 +106,94 @@ impl OffsetStore {
     fn new(connector: &SourceConnector, backend: Backend) -> Self {
         Self {
             connector: connector.name.clone(),
-            signature: Signature::default(),
-            stopped_behind: None,
+            metadata: OffsetMetadata::default(),
+            loaded: None,
+            recovery_offset: OnceLock::new(),
             backend,
         }
     }
 
-    /// Where positions would be stored, and whether that will do. Creates nothing.
+    /// Checks and describes where offsets would be stored. Creates nothing.
     ///
     /// # Errors
     /// As [`OffsetStore::open`].
     pub async fn survey(worker: &Worker, connector: &SourceConnector) -> Result<String, Failure> {
-        match file_of(worker, connector) {
-            Some(path) => file::survey(path),
-            None => KafkaStore::survey(worker, connector).await,
+        match offset_file(worker, connector) {
+            Some(path) => file::check_location(path),
+            None => KafkaStore::check_location(worker, connector).await,
         }
     }
 
-    /// Whose position is stored from now on: written beside it, checked at the next start.
+    /// Sets the server, database and slot that are stored with each offset and checked at the next
+    /// start.
     pub fn identify(&mut self, identity: OffsetIdentity) {
-        self.signature.identity = Some(identity);
+        self.metadata.identity = Some(identity);
     }
 
-    /// Whose rows are behind the positions from now on, beginning with what `stored` says of it. In
-    /// another cluster or database its oids mean nothing. Call it after [`OffsetStore::identify`].
+    /// Initializes `ownership` with the outbox tables listed in `stored`, and stores its tables
+    /// with each later offset. Tables of another cluster or database are ignored, because their
+    /// OIDs do not apply. Call this after [`OffsetStore::identify`].
     pub fn recall(&mut self, ownership: Ownership, stored: Option<&StoredOffset>) {
         let place = |of: &OffsetIdentity| (of.system_id.clone(), of.database.clone());
-        let here = self.signature.identity.as_ref().map(place);
+        let here = self.metadata.identity.as_ref().map(place);
         let same = |stored: &&StoredOffset| stored.identity.as_ref().map(place) == here;
         let tables = stored.filter(same).map(|stored| stored.tables.clone());
         ownership.recall(tables.unwrap_or_default());
-        self.signature.ownership = ownership;
+        self.metadata.ownership = ownership;
     }
 
-    /// Whether something of [`OffsetStore::recall`]'s tables was learned that is not stored.
+    /// The horizon of the offset that [`OffsetStore::load`] has read.
+    pub(crate) fn loaded_horizon(&self) -> Horizon {
+        self.loaded
+            .as_ref()
+            .map_or_else(Horizon::default, |members| {
+                let at = StoredOffset::decode(members)
+                    .ok()
+                    .and_then(|stored| stored.position);
+                value::decode_horizon(members, at.map(ResumePoint::lsn))
+            })
+    }
+
+    /// Stores the tracker's horizon with each later offset.
+    pub(crate) fn track_horizon(&mut self, tracker: HorizonTracker) {
+        self.metadata.horizon = tracker;
+    }
+
+    /// Whether the outbox tables tracked since [`OffsetStore::recall`], or the horizon, have changes
+    /// that are not stored yet.
     pub fn owes_tables(&self) -> bool {
-        self.signature.ownership.is_owed()
+        self.metadata.ownership.is_owed() || self.metadata.horizon.has_unstored_changes()
     }
 
-    /// The position of an earlier run.
+    /// Makes [`OffsetStore::begin_snapshot`] and [`OffsetStore::snapshot_record`] keep the loaded offset,
+    /// so that an interrupted recovery is repeated. Without one, the first LSN stands in for it.
+    pub(crate) fn prepare_recovery(&self, horizon: &Horizon) {
+        let mut members = self.loaded.clone().unwrap_or_else(|| {
+            value::encode(ResumePoint::restored(Lsn::MIN, None), None, &self.metadata)
+        });
+        members.insert(value::HORIZON.to_owned(), horizon.encode().into());
+        self.recovery_offset.get_or_init(|| members);
+    }
+
+    /// Stores the loaded offset again, for a recovery that has published nothing.
+    pub(crate) async fn cancel_recovery(&self) -> Result<(), Failure> {
+        self.write(self.loaded.clone()).await
+    }
+
+    fn unfinished_offset(&self) -> Map<String, Value> {
+        let recovery = self.recovery_offset.get().cloned();
+        recovery.unwrap_or_else(|| value::encode_unfinished_snapshot(&self.metadata))
+    }
+
+    /// Reads the offset that an earlier run stored.
     ///
     /// # Errors
-    /// `Gap` when there is one that cannot be understood.
+    /// `Gap` if the stored offset is invalid.
     pub async fn load(&mut self) -> Result<Option<StoredOffset>, Failure> {
-        let members = self.written().await?;
-        self.stopped_behind = members.as_ref().and_then(value::stop);
-        members
+        self.loaded = self.written().await?;
+        (self.loaded.as_ref())
             .map(|members| {
-                StoredOffset::decode(&members).map_err(|problem| {
+                StoredOffset::decode(members).map_err(|problem| {
                     Failure::gap(format!(
                         "the stored offset of {:?} in {} is invalid: {problem}; set it with \
                          \"walpost offsets set\" or delete it with \"walpost offsets reset\"",
@@ -154,23 +205,24 @@ impl OffsetStore {
             .transpose()
     }
 
-    /// Sets how far an offsets topic is read. Never resume from less than the default, the high watermark.
+    /// Sets how far an offsets topic is read. To resume, always read to the default, the high
+    /// watermark.
     pub(crate) fn read_to(&mut self, end: crate::kafka::ReadEnd) {
         if let Backend::Kafka(store) = &mut self.backend {
             store.read_end = end;
         }
     }
 
-    /// What stands before the event that stopped the connector, in its transaction, if the position
-    /// loaded says so. None of it is delivered.
+    /// If the loaded offset records a poison event that stopped the connector: the part of its
+    /// transaction that precedes the event. That part has not been delivered.
     pub fn stopped_behind(&self) -> Option<Partial> {
-        self.stopped_behind
+        self.loaded.as_ref().and_then(value::decode_poison_position)
     }
 
-    /// Makes a delivered position durable, with what is delivered of the transaction after it.
+    /// Stores a delivered offset, and the delivered part of the next transaction.
     ///
     /// # Errors
-    /// Nothing is known of the position then; the slot must not hear of it.
+    /// The offset may not be stored, and must not be confirmed to the slot.
     pub async fn store(
         &self,
         delivered: Delivered,
@@ -178,42 +230,42 @@ impl OffsetStore {
     ) -> Result<Stored, Failure> {
         let at = delivered.resume_point();
         let written = self
-            .write(Some(value::encode(at, partial, &self.signature)))
+            .write(Some(value::encode(at, partial, &self.metadata)))
             .await;
         #[cfg(feature = "sabotage")]
         let written = written.or_else(crate::sabotage::unstored);
         written.map(|()| Stored(at))
     }
 
-    /// Writes the tables as they are known now, beside the position that was stored last or from
-    /// which the stream began. It proves nothing new, so the slot is told nothing.
+    /// Stores the current outbox tables with an unchanged offset: the last one stored, or the one
+    /// at which the stream started. There is nothing new to confirm to the slot.
     ///
     /// # Errors
-    /// They may not be stored.
+    /// The tables may not be stored.
     pub async fn store_tables(
         &self,
         at: ResumePoint,
         partial: Option<Partial>,
     ) -> Result<(), Failure> {
-        self.write(Some(value::encode(at, partial, &self.signature)))
+        self.write(Some(value::encode(at, partial, &self.metadata)))
             .await
     }
 
-    /// The record of a position, to be committed together with the events before it: `at`, and what
-    /// of the transaction after it is among them.
+    /// Builds the offset record to commit in one Kafka transaction with the events up to `at` and
+    /// the `partial` part of the next Postgres transaction.
     ///
     /// # Errors
-    /// `Config` when positions are kept in a file.
+    /// `Config` if offsets are stored in a file.
     pub fn record(
         &self,
         at: ResumePoint,
         partial: Option<Partial>,
     ) -> Result<PositionRecord, Failure> {
-        self.in_transaction(value::encode(at, partial, &self.signature), Some(at))
+        self.transactional_record(value::encode(at, partial, &self.metadata), Some(at))
     }
 
-    /// As [`OffsetStore::record`], when an event stops the connector: `behind` of its transaction stands
-    /// before it.
+    /// Like [`OffsetStore::record`], for a poison event that stops the connector. `behind` is the
+    /// part of its transaction that precedes the event.
     ///
     /// # Errors
     /// As [`OffsetStore::record`].
@@ -223,20 +275,20 @@ impl OffsetStore {
         partial: Option<Partial>,
         behind: Partial,
     ) -> Result<PositionRecord, Failure> {
-        let mut members = value::encode(at, partial, &self.signature);
-        value::add_stop(&mut members, behind);
-        self.in_transaction(members, Some(at))
+        let mut members = value::encode(at, partial, &self.metadata);
+        value::add_poison_position(&mut members, behind);
+        self.transactional_record(members, Some(at))
     }
 
-    /// The record that a snapshot has begun and not ended.
+    /// Builds the offset record that marks a snapshot as in progress.
     ///
     /// # Errors
     /// As [`OffsetStore::record`].
     pub fn snapshot_record(&self) -> Result<PositionRecord, Failure> {
-        self.in_transaction(value::encode_unfinished(&self.signature), None)
+        self.transactional_record(self.unfinished_offset(), None)
     }
 
-    fn in_transaction(
+    fn transactional_record(
         &self,
         members: Map<String, Value>,
         at: Option<ResumePoint>,
@@ -250,41 +302,40 @@ impl OffsetStore {
         }
     }
 
-    /// Notes that a snapshot begins, before its slot is created, so that a crash during it is seen.
-    /// The first [`OffsetStore::store`] after it ends the note.
+    /// Marks a snapshot as in progress, so that a crash during it is detected. Call this before
+    /// creating the slot. The next [`OffsetStore::store`] clears the mark.
     ///
     /// # Errors
     /// The snapshot must not begin.
     pub async fn begin_snapshot(&self) -> Result<(), Failure> {
-        self.write(Some(value::encode_unfinished(&self.signature)))
-            .await
+        self.write(Some(self.unfinished_offset())).await
     }
 
-    /// Forgets the position; `of_all`: those under former prefixes, too.
+    /// Deletes the offset. `of_all` also deletes offsets under other values of `topic.prefix`.
     ///
     /// # Errors
-    /// It may still be there.
+    /// The offset may still exist.
     pub async fn reset(&mut self, of_all: bool) -> Result<(), Failure> {
         match &self.backend {
-            Backend::Kafka(store) => store.forget(of_all).await,
+            Backend::Kafka(store) => store.delete(of_all).await,
             Backend::File(store) => store.write(None).await,
         }
     }
 
-    /// Sets the position by an operator's hand.
+    /// Overwrites the offset with an LSN that the operator chose.
     ///
     /// # Errors
-    /// It may not be set.
+    /// The offset may not be stored.
     pub async fn set(&mut self, at: Lsn) -> Result<(), Failure> {
         let at = ResumePoint::restored(at, None);
-        self.write(Some(value::encode(at, None, &self.signature)))
+        self.write(Some(value::encode(at, None, &self.metadata)))
             .await
     }
 
-    /// The position as it is written, in Debezium's form.
+    /// Reads the stored offset without decoding it, in Debezium's format.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The store cannot be read.
     pub async fn written(&self) -> Result<Option<Map<String, Value>>, Failure> {
         match &self.backend {
             Backend::Kafka(store) => store.read().await,
@@ -292,19 +343,23 @@ impl OffsetStore {
         }
     }
 
-    /// Sets the position by an operator's hand, in Debezium's form.
+    /// Overwrites the offset with a value in Debezium's format that the operator supplied.
     ///
     /// # Errors
-    /// `Config` when it is none. It may not be set.
+    /// `Config` if the value is not a valid offset. After other errors it may not be stored.
     pub async fn put(&mut self, mut members: Map<String, Value>) -> Result<(), Failure> {
-        let position = StoredOffset::decode(&members)
-            .map_err(|problem| Failure::config(format!("invalid offset: {problem}")))?
-            .position;
-        value::sign(&mut members, &self.signature, position);
+        let offset = StoredOffset::decode(&members)
+            .map_err(|problem| Failure::config(format!("invalid offset: {problem}")))?;
+        // An offset that was read from this server and edited keeps the part of its horizon that holds.
+        if offset.identity == self.metadata.identity {
+            let at = offset.position.map(ResumePoint::lsn);
+            (self.metadata.horizon).reset(value::decode_horizon(&members, at), at);
+        }
+        value::add_metadata(&mut members, &self.metadata, offset.position);
         self.write(Some(members)).await
     }
 
-    /// Where it is kept, for messages: a topic or a file.
+    /// Names the topic or file, for messages.
     pub fn describe(&self) -> String {
         match &self.backend {
             Backend::Kafka(store) => store.describe(),
@@ -320,8 +375,8 @@ impl OffsetStore {
     }
 }
 
-/// The file that keeps the connector's position, if it is not in a topic.
-fn file_of<'w>(worker: &'w Worker, connector: &SourceConnector) -> Option<&'w Path> {
+/// The connector's offset file; `None` if it uses a topic.
+fn offset_file<'w>(worker: &'w Worker, connector: &SourceConnector) -> Option<&'w Path> {
     match &worker.offsets {
         OffsetStorage::File(path) if connector.own_offset_topic.is_none() => Some(path),
         _ => None,

@@ -1,5 +1,5 @@
-//! The tables whose rows are ours, remembered beside the position: a name says whose a table is only
-//! until somebody renames it, an oid for as long as it lives.
+//! Tracks the connector's outbox tables by OID and stores them with the offset. A rename changes a
+//! table's name but not its OID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,117 +8,155 @@ use serde_json::{Value, json};
 
 use crate::lsn::Lsn;
 
-/// Why a table is ours.
+/// Why a table counts as an outbox table of the connector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Own {
-    /// The file names it, or did so when it last had this name: schema and table.
+    /// The configuration matches this schema and table name, which the table has or had before a
+    /// rename.
     Table(String, String),
-    /// It is, or was, a partition of this one.
+    /// The table is, or was, a partition or `INHERITS` child of the table with this OID.
     PartitionOf(u32),
 }
 
-/// Tables that are ours, by oid.
+/// The connector's outbox tables, by OID.
 pub type OwnTables = BTreeMap<u32, Own>;
 
-/// Partitions stored at most, the youngest: they get the rows. This and [`TABLES_MAX`] bound the
-/// stored value, which is written many times a second, to some kilobytes.
+/// Maximum number of partitions stored; the newest are kept, because they receive the rows. With
+/// [`TABLES_MAX`] it limits the offset, which is written many times a second, to a few kilobytes.
 const PARTITIONS_MAX: usize = 1_000;
 
-/// Tables stored at most: the renamed ones, which nothing else would tell, then the youngest.
+/// Maximum number of tables stored. Renamed tables come first, because nothing else identifies
+/// them, then the newest.
 const TABLES_MAX: usize = 250;
 
-/// What is known of our tables, shared by those who learn it and those who store it. Cheap to clone.
+/// The known outbox tables, shared by the stream, the catalog checks and the offset store. Cheap to
+/// clone.
 #[derive(Debug, Clone, Default)]
 pub struct Ownership(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     own: OwnTables,
-    /// Dropped, detached or no longer published: only rows before `until` can be of them.
+    /// Tables that were dropped, detached or unpublished. They can only have rows before `until`.
     former: OwnTables,
     until: Option<Lsn>,
-    /// Something was learned that is not stored yet.
-    owed: bool,
+    /// Outbox tables that are not partitioned. [`Own::PartitionOf`] such a table means inheritance.
+    unpartitioned: BTreeSet<u32>,
+    /// There are changes that are not stored yet.
+    dirty: bool,
     /// Renamed tables that were warned about.
-    told: BTreeSet<u32>,
-    /// What was stored last, as long as it holds.
-    text: Option<String>,
+    renamed: BTreeSet<u32>,
+    /// The cached encoding; `None` after a change.
+    encoded: Option<String>,
 }
 
 impl Ownership {
-    /// Begins with what was stored.
+    /// Resets the tables to the ones in the stored offset.
     pub fn recall(&self, stored: OwnTables) {
         let mut state = self.state();
-        let told = std::mem::take(&mut state.told);
+        let renamed = std::mem::take(&mut state.renamed);
         *state = State {
             own: stored,
-            told,
+            renamed,
             ..State::default()
         };
     }
 
-    /// The catalog says of what was `known` what is ours, and what was, up to `until`.
+    /// Applies the result of a catalog check that started from `known`: `own` are the current
+    /// outbox tables, and `former` can still have rows up to `until`. Tables learned during the
+    /// check are kept.
     pub fn settle(&self, known: &OwnTables, mut own: OwnTables, former: OwnTables, until: Lsn) {
         let mut state = self.state();
-        state.owed |= own
+        state.dirty |= own
             .iter()
             .any(|(oid, new)| state.find(*oid).is_none_or(|old| old != new));
-        let meanwhile = state.own.iter().filter(|(oid, _)| !known.contains_key(oid));
-        own.extend(meanwhile.map(|(oid, own)| (*oid, own.clone())));
+        let added_meanwhile = state.own.iter().filter(|(oid, _)| !known.contains_key(oid));
+        own.extend(added_meanwhile.map(|(oid, own)| (*oid, own.clone())));
         if (&state.own, &state.former) != (&own, &former) {
-            state.text = None;
+            state.encoded = None;
         }
         (state.own, state.former, state.until) = (own, former, Some(until));
     }
 
-    /// The stream has shown one more.
+    /// Records which outbox tables are not partitioned.
+    pub(crate) fn add_unpartitioned(&self, tables: impl IntoIterator<Item = u32>) {
+        self.state().unpartitioned.extend(tables);
+    }
+
+    /// The configured name of `oid`, if it is an outbox table that is not partitioned.
+    pub(crate) fn unpartitioned_name(&self, oid: u32) -> Option<(String, String)> {
+        let state = self.state();
+        match state
+            .find(oid)
+            .filter(|_| state.unpartitioned.contains(&oid))?
+        {
+            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
+            Own::PartitionOf(_) => None,
+        }
+    }
+
+    /// Adds an outbox table that appeared in the stream, unless it is already known.
     pub fn learn(&self, oid: u32, own: Own) {
         let mut state = self.state();
         if state.find(oid).is_none() {
             state.own.insert(oid, own);
-            state.owed = true;
-            state.text = None;
+            state.dirty = true;
+            state.encoded = None;
         }
     }
 
-    /// Why the table is ours; `None` when it is not, as far as is known.
+    /// Why the table is an outbox table; `None` if it is not known as one.
     pub fn find(&self, oid: u32) -> Option<Own> {
         self.state().find(oid).cloned()
     }
 
-    /// All that are ours or were, while their rows may come.
+    /// The configured `schema.table` of the outbox table that `oid` is or belongs to.
+    pub(crate) fn label(&self, oid: u32) -> Option<String> {
+        let state = self.state();
+        let own = match state.find(oid)? {
+            Own::PartitionOf(root) => state.find(*root)?,
+            table => table,
+        };
+        match own {
+            Own::Table(schema, table) => Some(format!("{schema}.{table}")),
+            Own::PartitionOf(_) => None,
+        }
+    }
+
+    /// The current outbox tables, and the former ones whose rows may still arrive.
     pub fn all(&self) -> OwnTables {
         self.state().all()
     }
 
-    /// Whether something is still to be stored.
+    /// Whether there are changes that are not stored yet.
     pub fn is_owed(&self) -> bool {
-        self.state().owed
+        self.state().dirty
     }
 
-    /// Whether this renamed table is still to be warned about: `true` once.
+    /// Records that the table was renamed. Returns `true` the first time, so that the caller warns
+    /// once.
     pub fn warn_of(&self, oid: u32) -> bool {
         let mut state = self.state();
-        let news = state.told.insert(oid);
-        if news {
-            (state.owed, state.text) = (true, None);
+        let is_new = state.renamed.insert(oid);
+        if is_new {
+            (state.dirty, state.encoded) = (true, None);
         }
-        news
+        is_new
     }
 
-    /// What to store with the position `at`. From then on it counts as stored: if it is not, the next
-    /// attempt begins with what is.
-    pub(super) fn text_at(&self, at: Option<Lsn>) -> Option<String> {
+    /// Encodes the tables to store with the offset `at`; `None` if there are none. Marks them as
+    /// stored: if the write fails, the next attempt starts from the stored tables anyway.
+    pub(super) fn encode_for_offset(&self, at: Option<Lsn>) -> Option<String> {
         let mut state = self.state();
         if at >= state.until && !state.former.is_empty() {
             state.former.clear();
-            state.text = None;
+            state.encoded = None;
         }
-        state.owed = false;
-        if state.text.is_none() {
-            state.text = Some(encode(&state.all(), &state.told));
+        state.dirty = false;
+        if state.encoded.is_none() {
+            state.encoded = Some(encode(&state.all(), &state.renamed));
         }
-        state.text.clone().filter(|text| text != NOTHING)
+        state.encoded.clone().filter(|text| text != NO_TABLES)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -138,19 +176,19 @@ impl State {
     }
 }
 
-/// What [`encode`] says of no tables.
-const NOTHING: &str = "[]";
+/// The result of [`encode`] for no tables.
+const NO_TABLES: &str = "[]";
 
-/// `[[oid, schema, table, partition, …], …]` as text, since Connect takes no lists in an offset. Each
-/// partition is its distance from the one before, the first from the table: oids are long, and
-/// partitions are made in a row.
+/// Encodes `[[oid, schema, table, partition, …], …]` as a string, because Connect allows no lists
+/// in an offset. Each partition is the difference from the previous OID, starting with the table's:
+/// OIDs are long, and partitions are usually created consecutively.
 fn encode(tables: &OwnTables, renamed: &BTreeSet<u32>) -> String {
     let mut partitions: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-    let youngest = tables.iter().rev().filter_map(|(oid, own)| match own {
+    let newest = tables.iter().rev().filter_map(|(oid, own)| match own {
         Own::PartitionOf(root) => Some((*oid, *root)),
         Own::Table(..) => None,
     });
-    for (oid, root) in youngest.take(PARTITIONS_MAX) {
+    for (oid, root) in newest.take(PARTITIONS_MAX) {
         partitions.entry(root).or_default().push(oid);
     }
     let mut named: Vec<_> = tables
@@ -176,6 +214,15 @@ fn encode(tables: &OwnTables, renamed: &BTreeSet<u32>) -> String {
         })
         .collect();
     Value::Array(list).to_string()
+}
+
+/// Whether a stored list is below the limits at which [`encode`] omits tables.
+pub(crate) fn is_complete(tables: &OwnTables) -> bool {
+    let named = tables
+        .values()
+        .filter(|own| matches!(own, Own::Table(..)))
+        .count();
+    named < TABLES_MAX && tables.len() - named < PARTITIONS_MAX
 }
 
 /// Reads what [`encode`] wrote; `None` for anything else.
@@ -216,7 +263,7 @@ mod tests {
     }
 
     fn stored(ownership: &Ownership, at: u64) -> OwnTables {
-        decode(&ownership.text_at(Lsn::new(at)).unwrap()).unwrap()
+        decode(&ownership.encode_for_offset(Lsn::new(at)).unwrap()).unwrap()
     }
 
     #[test]
@@ -231,7 +278,7 @@ mod tests {
         let text = encode(&tables, &BTreeSet::new());
         assert_eq!(decode(&text), Some(tables));
         assert!(text.contains("-80,87,"), "{text}");
-        assert_eq!(encode(&OwnTables::new(), &BTreeSet::new()), NOTHING);
+        assert_eq!(encode(&OwnTables::new(), &BTreeSet::new()), NO_TABLES);
         for damaged in ["", "{}", "[1]", "[[1,2,3]]", r#"[[1,"a","b",-5]]"#] {
             assert_eq!(decode(damaged), None, "{damaged:?}");
         }
@@ -245,6 +292,7 @@ mod tests {
         assert!(text.len() < 4_096, "{} bytes", text.len());
         let back = decode(&text).unwrap();
         assert_eq!(back.len(), 1 + PARTITIONS_MAX);
+        assert!(!is_complete(&back));
         assert!(back.contains_key(&(4_000_000_000 + 4_999 * 7)));
     }
 

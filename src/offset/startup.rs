@@ -1,9 +1,10 @@
-//! What to do at start, from what is stored, what the slot says and what the server says.
+//! Decides how to start, from the stored offset, the slot and the server.
 //!
-//! Pure: no connection, no clock. Each row of the table in docs/architecture.md is a test here.
+//! The decision is pure: it uses no connection and no clock. Each row of the table in
+//! docs/architecture.md has a test here.
 
 use super::gap::Gap;
-use super::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
+use super::{Partial, SnapshotState, StoredOffset};
 use crate::config::{OffsetMismatch, SnapshotMode, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
@@ -15,7 +16,7 @@ pub struct SlotFacts {
     pub plugin: Option<String>,
     /// Database; `None` for a physical slot.
     pub database: Option<String>,
-    /// Who streams from it now: pid, application and address as far as known.
+    /// The client that streams from the slot: pid, application and address, as far as known.
     pub holder: Option<String>,
     /// `confirmed_flush_lsn`.
     pub confirmed: Option<Lsn>,
@@ -26,7 +27,7 @@ pub struct SlotFacts {
 }
 
 impl SlotFacts {
-    /// Whether the server has given it up for good.
+    /// Whether the server has invalidated the slot, which is permanent.
     pub fn is_invalidated(&self) -> bool {
         self.invalidation().is_some()
     }
@@ -39,7 +40,7 @@ impl SlotFacts {
     }
 }
 
-/// The server.
+/// The server's identity and WAL position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerFacts {
     /// System identifier.
@@ -67,7 +68,7 @@ pub struct Policy {
     pub over_existing_slot: bool,
     /// `offset.mismatch.strategy`.
     pub mismatch: OffsetMismatch,
-    /// The process has not streamed yet: it is a start, and not a return after a loss.
+    /// The process has not streamed yet, so this is a start and not a reconnect.
     pub starting: bool,
 }
 
@@ -85,77 +86,79 @@ impl Policy {
     }
 }
 
-/// What to do.
+/// How the connector starts.
 #[derive(Debug)]
 pub enum Decision {
-    /// Create publication and slot; snapshot under the slot's exported snapshot if so configured.
+    /// Create the publication and the slot, and take a snapshot with the slot's exported snapshot
+    /// if configured.
     Create {
-        /// Whether existing rows come first.
+        /// Whether to publish the existing rows first.
         snapshot: bool,
     },
     /// A snapshot has to be taken (again).
     SnapshotAgain {
-        /// What becomes of the slot.
+        /// What to do with the slot.
         slot: SlotFate,
         /// For the log.
         reason: String,
     },
-    /// Nothing is stored: stream from where the slot stands. Rows older than the slot do not come.
+    /// No offset is stored: stream from the slot's confirmed LSN. Rows older than the slot are not
+    /// published.
     Adopt {
         /// The slot's confirmed position.
         at: ResumePoint,
     },
-    /// Go on.
+    /// Resume from the stored offset.
     Resume {
-        /// Where.
+        /// The position to resume from.
         at: ResumePoint,
-        /// What of the first transaction is delivered already.
+        /// The part of the first transaction that is already delivered.
         partial: Option<Partial>,
         /// Move the slot here first (`offset.mismatch.strategy`).
         advance_slot_to: Option<Lsn>,
     },
     /// `snapshot.mode=initial_only`, and the snapshot is done.
     Done,
-    /// Someone else streams from the slot: try again later.
+    /// Another client streams from the slot: try again later.
     Wait {
-        /// Who.
+        /// A description of that client.
         holder: String,
     },
-    /// Stop.
+    /// Stop with this error.
     Stop(Failure),
 }
 
 impl Decision {
-    /// Whether the slot's backlog comes next.
+    /// Whether the decision is to stream from the existing slot without a snapshot.
     pub fn streams(&self) -> bool {
         matches!(self, Decision::Adopt { .. } | Decision::Resume { .. })
     }
 }
 
-/// What a new snapshot does with the slot that is there.
+/// What a new snapshot does with the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SlotFate {
-    /// There is none: go on as with [`Decision::Create`].
+    /// There is no slot: continue as with [`Decision::Create`].
     Create,
-    /// It is lost: drop it, then as with [`Decision::Create`].
+    /// The slot is unusable: drop it, then continue as with [`Decision::Create`].
     Replace,
-    /// It is sound: read the existing rows under a snapshot of their own, then stream from here.
-    /// Rows of the time between come twice; dropping the slot would lose those that were deleted
-    /// meanwhile, as many outboxes do at once.
+    /// The slot is usable: read the existing rows in a separate snapshot, then stream from this
+    /// LSN. Rows written in between are duplicated. Dropping the slot would lose the rows deleted
+    /// since, and many outboxes delete rows at once.
     Keep(Lsn),
-    /// It is sound, and the operator wants what Debezium does: read the existing rows, then stream
-    /// what commits after that.
+    /// The slot is usable, but the operator chose Debezium's behavior: read the existing rows, then
+    /// stream only what commits after the snapshot.
     PassOver,
 }
 
-/// The start-up decision.
+/// Decides whether to create the slot, take a snapshot, resume, wait or stop.
 pub fn decide(
     stored: Option<&StoredOffset>,
     slot: Option<&SlotFacts>,
     server: &ServerFacts,
     policy: &Policy,
 ) -> Decision {
-    let case = Case {
+    let case = StartupState {
         stored,
         slot,
         server,
@@ -164,29 +167,64 @@ pub fn decide(
     case.decide().unwrap_or_else(Decision::Stop)
 }
 
-struct Case<'a> {
+/// Why resuming from the stored offset could skip events, whatever the operator has chosen to accept,
+/// and what a new snapshot has to do with the slot.
+pub(crate) fn find_gap(
+    stored: Option<&StoredOffset>,
+    slot: Option<&SlotFacts>,
+    server: &ServerFacts,
+    policy: &Policy,
+) -> Result<(Option<Gap>, SlotFate), Failure> {
+    let case = StartupState {
+        stored,
+        slot,
+        server,
+        policy,
+    };
+    case.verify_slot_kind()?;
+    let gap = stored.and_then(|stored| {
+        let at = stored.position?.lsn();
+        let confirmed = slot.and_then(|slot| slot.confirmed);
+        let ahead = confirmed.filter(|confirmed| *confirmed > at);
+        (case.foreign_offset())
+            .or_else(|| case.gap_before_slot_position(stored, at))
+            .or(ahead.map(Gap::SlotAhead))
+    });
+    Ok((gap, case.slot_fate()))
+}
+
+struct StartupState<'a> {
     stored: Option<&'a StoredOffset>,
     slot: Option<&'a SlotFacts>,
     server: &'a ServerFacts,
     policy: &'a Policy,
 }
 
-impl Case<'_> {
+impl StartupState<'_> {
     fn decide(&self) -> Result<Decision, Failure> {
-        if let Some(identity) = self.stored.and_then(|stored| stored.identity.as_ref()) {
-            self.belongs_here(identity)?;
+        if let Some(gap) = self.foreign_offset() {
+            let what = gap.explain(&self.policy.slot, self.server.wal_position, None);
+            let connector = &self.policy.connector;
+            return Err(Failure::gap(format!(
+                "connector {connector:?}: {what}; {}",
+                gap.remedy()
+            )));
         }
-        self.slot_is_usable()?;
+        self.verify_slot_kind()?;
         if let Some(holder) = self.slot.and_then(|slot| slot.holder.clone()) {
             return Ok(Decision::Wait { holder });
         }
         match self.stored {
-            None => self.first_run().map(|decision| self.rows_first(decision)),
-            Some(stored) if stored.snapshot == SnapshotState::Unfinished => self.unfinished(stored),
+            None => self
+                .decide_without_offset()
+                .map(|decision| self.apply_snapshot_always(decision)),
+            Some(stored) if stored.snapshot == SnapshotState::Unfinished => {
+                self.decide_after_unfinished_snapshot(stored)
+            }
             Some(stored) => match stored.position {
                 Some(at) => {
-                    let decision = self.go_on(stored, at)?;
-                    Ok(self.rows_first(decision))
+                    let decision = self.decide_with_offset(stored, at)?;
+                    Ok(self.apply_snapshot_always(decision))
                 }
                 None => Err(Failure::internal(
                     "the stored offset is empty although no snapshot is in progress",
@@ -195,8 +233,9 @@ impl Case<'_> {
         }
     }
 
-    /// A slot of the wrong kind is never waited for, confirmed or dropped.
-    fn slot_is_usable(&self) -> Result<(), Failure> {
+    /// Rejects a slot that is physical, uses another plugin or belongs to another database. Such a
+    /// slot is never waited for, confirmed or dropped.
+    fn verify_slot_kind(&self) -> Result<(), Failure> {
         let Some(slot) = self.slot else { return Ok(()) };
         let name = &self.policy.slot;
         match slot.plugin.as_deref() {
@@ -223,46 +262,38 @@ impl Case<'_> {
         }
     }
 
-    fn belongs_here(&self, identity: &OffsetIdentity) -> Result<(), Failure> {
-        let differs = |what: &str, stored: &str, here: &str| {
-            Err(Failure::gap(format!(
-                "the stored offset of {:?} belongs to {what} {stored}, but this is {here}; \
-                 correct the configuration or, if this is intended, run \"walpost offsets \
-                 reset\" or \"walpost offsets set\"",
-                self.policy.connector
-            )))
+    /// See [`Gap::Foreign`].
+    fn foreign_offset(&self) -> Option<Gap> {
+        let (identity, server) = (self.stored?.identity.as_ref()?, self.server);
+        let timelines = (identity.timeline.to_string(), server.timeline.to_string());
+        let (what, stored, here) = if identity.system_id != server.system_id {
+            let what = "the database cluster with system identifier";
+            (what, &identity.system_id, &server.system_id)
+        } else if identity.database != server.database {
+            ("database", &identity.database, &server.database)
+        } else if identity.slot != self.policy.slot {
+            ("slot", &identity.slot, &self.policy.slot)
+        } else if identity.timeline > server.timeline {
+            ("timeline", &timelines.0, &timelines.1)
+        } else {
+            return None;
         };
-        if identity.system_id != self.server.system_id {
-            return differs(
-                "the database cluster with system identifier",
-                &identity.system_id,
-                &self.server.system_id,
-            );
-        }
-        if identity.database != self.server.database {
-            return differs("database", &identity.database, &self.server.database);
-        }
-        if identity.slot != self.policy.slot {
-            return differs("slot", &identity.slot, &self.policy.slot);
-        }
-        if identity.timeline > self.server.timeline {
-            return differs(
-                "timeline",
-                &identity.timeline.to_string(),
-                &self.server.timeline.to_string(),
-            );
-        }
-        Ok(())
+        Some(Gap::Foreign {
+            what,
+            stored: stored.clone(),
+            here: here.clone(),
+        })
     }
 
-    fn always(&self) -> bool {
+    /// Whether `snapshot.mode=always` applies: at the start of the process, not on a reconnect.
+    fn always_snapshots(&self) -> bool {
         self.policy.snapshot == SnapshotMode::Always && self.policy.starting
     }
 
-    /// In mode `always` the existing rows come before whatever a start would stream.
-    fn rows_first(&self, decision: Decision) -> Decision {
+    /// With `snapshot.mode=always`, turns a decision to stream into a snapshot that keeps the slot.
+    fn apply_snapshot_always(&self, decision: Decision) -> Decision {
         match decision {
-            Decision::Adopt { at } | Decision::Resume { at, .. } if self.always() => {
+            Decision::Adopt { at } | Decision::Resume { at, .. } if self.always_snapshots() => {
                 Decision::SnapshotAgain {
                     slot: SlotFate::Keep(at.lsn()),
                     reason: "publishing the existing rows first (snapshot.mode=always)".to_owned(),
@@ -280,7 +311,8 @@ impl Case<'_> {
         self.slot?.invalidation()
     }
 
-    fn fate(&self) -> SlotFate {
+    /// Whether a new snapshot creates, keeps or replaces the slot.
+    fn slot_fate(&self) -> SlotFate {
         match self.slot {
             None => SlotFate::Create,
             Some(slot) => match slot.confirmed {
@@ -290,14 +322,14 @@ impl Case<'_> {
         }
     }
 
-    fn first_run(&self) -> Result<Decision, Failure> {
+    fn decide_without_offset(&self) -> Result<Decision, Failure> {
         let Some(slot) = self.slot else {
             return Ok(Decision::Create {
                 snapshot: self.takes_snapshot(),
             });
         };
         if let Some(reason) = self.invalidation() {
-            return self.gap(Gap::Invalidated(reason), None);
+            return self.snapshot_or_fail(Gap::Invalidated(reason), None);
         }
         if self.policy.snapshot == SnapshotMode::InitialOnly {
             return Err(Failure::config(format!(
@@ -316,12 +348,12 @@ impl Case<'_> {
                     .to_owned(),
             });
         }
-        self.confirmed(slot).map(|at| Decision::Adopt {
+        self.confirmed_lsn(slot).map(|at| Decision::Adopt {
             at: ResumePoint::slot_start(at),
         })
     }
 
-    fn confirmed(&self, slot: &SlotFacts) -> Result<Lsn, Failure> {
+    fn confirmed_lsn(&self, slot: &SlotFacts) -> Result<Lsn, Failure> {
         slot.confirmed.ok_or_else(|| {
             Failure::retriable(format!(
                 "slot {:?} has no confirmed LSN yet; it is being created",
@@ -330,44 +362,43 @@ impl Case<'_> {
         })
     }
 
-    fn unfinished(&self, stored: &StoredOffset) -> Result<Decision, Failure> {
+    fn decide_after_unfinished_snapshot(&self, stored: &StoredOffset) -> Result<Decision, Failure> {
         if self.takes_snapshot() {
             return Ok(Decision::SnapshotAgain {
-                slot: self.fate(),
+                slot: self.slot_fate(),
                 reason: "the last snapshot did not finish; it starts again".to_owned(),
             });
         }
-        // The operator has decided against existing rows since.
+        // `snapshot.mode` has been changed to `no_data` since the snapshot began.
         match self.slot {
             None => Ok(Decision::Create { snapshot: false }),
             Some(_) if self.invalidation().is_some() => {
                 let reason = self.invalidation().unwrap_or_default();
-                self.gap(Gap::Invalidated(reason), stored.position)
+                self.snapshot_or_fail(Gap::Invalidated(reason), stored.position)
             }
-            Some(slot) => self.confirmed(slot).map(|at| Decision::Adopt {
+            Some(slot) => self.confirmed_lsn(slot).map(|at| Decision::Adopt {
                 at: ResumePoint::slot_start(at),
             }),
         }
     }
 
-    fn go_on(&self, stored: &StoredOffset, at: ResumePoint) -> Result<Decision, Failure> {
+    /// Checks the stored offset against the server and the slot, and applies
+    /// `offset.mismatch.strategy`.
+    fn decide_with_offset(
+        &self,
+        stored: &StoredOffset,
+        at: ResumePoint,
+    ) -> Result<Decision, Failure> {
         if self.policy.snapshot == SnapshotMode::InitialOnly {
             return Ok(Decision::Done);
         }
-        if at.lsn() > self.server.wal_position {
-            return self.gap(Gap::Beyond, Some(at));
-        }
-        if let Some(fork) = self.forked_before(stored, at.lsn()) {
-            return self.gap(Gap::Forked(fork), Some(at));
-        }
-        let Some(slot) = self.slot else {
-            return self.gap(Gap::NoSlot, Some(at));
+        let slot = match (self.gap_before_slot_position(stored, at.lsn()), self.slot) {
+            (None, Some(slot)) => slot,
+            (gap, _) => return self.snapshot_or_fail(gap.unwrap_or(Gap::NoSlot), Some(at)),
         };
-        if let Some(reason) = self.invalidation() {
-            return self.gap(Gap::Invalidated(reason), Some(at));
-        }
-        let confirmed = self.confirmed(slot)?;
-        // Of a transaction that the server lost in a promotion: the same id may mean another one now.
+        let confirmed = self.confirmed_lsn(slot)?;
+        // If a promotion lost the partly delivered transaction, its id may now belong to another
+        // one.
         let lost = |partial: &Partial| self.forked_before(stored, partial.lsn).is_some();
         let partial = stored.partial.filter(|partial| !lost(partial));
         let resume = |at, partial, advance_slot_to| {
@@ -380,7 +411,7 @@ impl Case<'_> {
         use OffsetMismatch::{NoValidation, Stop, TrustGreaterLsn, TrustOffset, TrustSlot};
         match self.policy.mismatch {
             Stop | TrustOffset if confirmed > at.lsn() => {
-                self.gap(Gap::Behind(confirmed), Some(at))
+                self.snapshot_or_fail(Gap::SlotAhead(confirmed), Some(at))
             }
             TrustSlot | TrustGreaterLsn if confirmed > at.lsn() => {
                 resume(ResumePoint::slot_start(confirmed), None, None)
@@ -394,8 +425,22 @@ impl Case<'_> {
         }
     }
 
-    /// Where the stored position's timeline ended, if that was before the position: the server went
-    /// on from an older state, and commits of its own may lie below the position.
+    /// A gap that does not depend on how far the slot is confirmed.
+    fn gap_before_slot_position(&self, stored: &StoredOffset, at: Lsn) -> Option<Gap> {
+        if let Some(fork) = self.forked_before(stored, at) {
+            return Some(Gap::TimelineForked(fork));
+        }
+        if at > self.server.wal_position {
+            return Some(Gap::OffsetPastWalEnd);
+        }
+        match self.slot {
+            None => Some(Gap::NoSlot),
+            Some(slot) => slot.invalidation().map(Gap::Invalidated),
+        }
+    }
+
+    /// The LSN at which the stored offset's timeline ended, if that is before `at`. The server then
+    /// continued from an older state, and may have new commits below the offset.
     fn forked_before(&self, stored: &StoredOffset, at: Lsn) -> Option<Lsn> {
         let timeline = stored.identity.as_ref()?.timeline;
         self.server
@@ -407,16 +452,17 @@ impl Case<'_> {
             .filter(|&end| end < at)
     }
 
-    /// A stop because rows may be missing, unless a new snapshot may fill the gap.
-    fn gap(&self, gap: Gap, at: Option<ResumePoint>) -> Result<Decision, Failure> {
+    /// Fails because rows may be missing, unless `snapshot.mode` allows a new snapshot to fill the
+    /// gap.
+    fn snapshot_or_fail(&self, gap: Gap, at: Option<ResumePoint>) -> Result<Decision, Failure> {
         #[cfg(feature = "sabotage")]
         if crate::sabotage::is("overlook") && self.invalidation().is_none() {
-            return self.first_run();
+            return self.decide_without_offset();
         }
         let what = gap.explain(&self.policy.slot, self.server.wal_position, at);
-        if self.policy.snapshot == SnapshotMode::WhenNeeded || self.always() {
+        if self.policy.snapshot == SnapshotMode::WhenNeeded || self.always_snapshots() {
             return Ok(Decision::SnapshotAgain {
-                slot: self.fate(),
+                slot: self.slot_fate(),
                 reason: format!("{what}; taking a new snapshot (snapshot.mode)"),
             });
         }

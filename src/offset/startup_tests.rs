@@ -1,5 +1,6 @@
 use super::*;
 use crate::error::Class;
+use crate::offset::OffsetIdentity;
 use crate::offset::OwnTables;
 
 fn lsn(raw: u64) -> Lsn {

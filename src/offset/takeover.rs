@@ -1,12 +1,13 @@
-//! Defaults that the stored offset shows to be wrong when walpost takes over from Debezium.
+//! Detects defaults that would be wrong when walpost takes over from Debezium.
 
 use tracing::warn;
 
 use super::value::StoredOffset;
-use crate::config::SourceConnector;
+use crate::config::{SourceConnector, Transform};
 use crate::error::Failure;
 
-/// Compares the connector's defaults with what its predecessor left behind.
+/// Checks that the connector's defaults keep the record format if Debezium wrote the stored offset.
+/// Warns if a connector name taken from the file name may be why no offset was found.
 ///
 /// # Errors
 /// `Config` when starting would change the format of every record.
@@ -24,6 +25,14 @@ pub(crate) fn verify_takeover(
         );
     }
     let by_debezium = stored.is_some_and(|stored| stored.identity.is_none());
+    let transforms = &connector.routing.transforms;
+    if by_debezium && transforms.iter().any(Transform::replaces_change_events) {
+        return Err(Failure::config(format!(
+            "transforms is not set, and the offset was written by Debezium, which then publishes change \
+             events; walpost's default, the Event Router, would change every record; {}",
+            Transform::DECLARE_ROUTER
+        )));
+    }
     if by_debezium && provenance.debezium_image && provenance.default_value_converter {
         return Err(Failure::config(
             "value.converter is not set, and the offset was written by Debezium's container image, which \

@@ -1,15 +1,17 @@
-//! The stored position as Debezium writes and reads it: key and value of Connect's offsets topic.
+//! The key and value of a stored offset, in the format that Debezium uses in Connect's offsets
+//! topic.
 //!
-//! Ours adds members, prefixed `walpost_`, that say which server and slot the position belongs to, and
-//! which tables are ours; Debezium ignores them.
+//! walpost adds members with the prefix `walpost_` for the server, the slot and the outbox tables.
+//! Debezium ignores them.
 
 use serde_json::{Map, Value, json};
 
+use super::horizon::{Horizon, HorizonTracker};
 use super::ownership;
 use super::ownership::{OwnTables, Ownership};
 use crate::lsn::{CommitInfo, Lsn, ResumePoint};
 
-/// Which server, database and slot a position belongs to.
+/// The server, database and slot that an offset belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OffsetIdentity {
     /// System identifier of the cluster.
@@ -22,23 +24,23 @@ pub struct OffsetIdentity {
     pub database: String,
 }
 
-/// A position inside a transaction, as Debezium stores it, and walpost where it commits a large
-/// transaction in parts: the events up to `lsn` are delivered, the rest of the transaction is not.
+/// A position inside a transaction: the events up to `lsn` are delivered, the rest are not.
+/// Debezium stores such offsets, and so does walpost when it commits a large transaction in parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Partial {
-    /// The transaction, when Debezium knew it.
+    /// The transaction id, if Debezium recorded it.
     pub xid: Option<u32>,
     /// LSN of the last event that was delivered.
     pub lsn: Lsn,
-    /// Several events can share one LSN (COPY writes many rows in one record): how many of them are
-    /// delivered. One is in any case, also where it is not said.
+    /// How many events at `lsn` are delivered; `None` means one. Events can share an LSN, because
+    /// COPY writes many rows in one WAL record.
     pub events: Option<u64>,
 }
 
-/// What the stored position says of a snapshot.
+/// The snapshot state recorded in an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SnapshotState {
-    /// It was stored by the stream.
+    /// The offset was stored while streaming.
     #[default]
     None,
     /// A snapshot began and did not end.
@@ -47,18 +49,18 @@ pub enum SnapshotState {
     LastRecord,
 }
 
-/// What is known of the position of an earlier run.
+/// The decoded offset of an earlier run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredOffset {
-    /// Where to go on. `None` only while [`SnapshotState::Unfinished`].
+    /// Where to resume. `None` only with [`SnapshotState::Unfinished`].
     pub position: Option<ResumePoint>,
-    /// What of the next transaction is delivered already.
+    /// The part of the next transaction that is already delivered.
     pub partial: Option<Partial>,
-    /// Whose position it is; `None` when Debezium wrote it.
+    /// The server, database and slot of the offset; `None` if Debezium wrote it.
     pub identity: Option<OffsetIdentity>,
     /// Snapshot state.
     pub snapshot: SnapshotState,
-    /// The tables that were ours; none when Debezium wrote it.
+    /// The connector's outbox tables; empty if Debezium wrote the offset.
     pub tables: OwnTables,
 }
 
@@ -66,30 +68,34 @@ const SYSTEM_ID: &str = "walpost_system_id";
 const TIMELINE: &str = "walpost_timeline";
 const SLOT: &str = "walpost_slot";
 const DATABASE: &str = "walpost_database";
-/// Of the transaction whose event stopped the connector: what stands before that event.
+/// The member for the part of a transaction that precedes the poison event that stopped the
+/// connector.
 const STOPPED_BEHIND: &str = "walpost_stopped_behind";
 const TABLES: &str = "walpost_tables";
+pub(super) const HORIZON: &str = "walpost_horizon";
 
-/// Who writes a position, and whose rows are behind it.
+/// What walpost stores with each offset in addition to Debezium's members.
 #[derive(Debug, Default)]
-pub(super) struct Signature {
+pub(super) struct OffsetMetadata {
     pub(super) identity: Option<OffsetIdentity>,
     pub(super) ownership: Ownership,
+    pub(super) horizon: HorizonTracker,
 }
 
-/// The key's bytes: they decide the partition, and Connect compares them as they are.
+/// The connector's record key. It must match Connect's byte for byte, because the bytes decide the
+/// partition and Connect compares them directly.
 pub(super) fn key(connector: &str, topic_prefix: &str) -> Vec<u8> {
     let mut text = String::from("[");
-    push_string(&mut text, connector);
+    push_json_string(&mut text, connector);
     text.push_str(",{\"server\":");
-    push_string(&mut text, topic_prefix);
+    push_json_string(&mut text, topic_prefix);
     text.push_str("}]");
     text.into_bytes()
 }
 
-/// A string as Jackson writes it to bytes: control characters and characters beyond the basic
-/// plane escaped in upper-case hexadecimal, everything else as it is.
-fn push_string(out: &mut String, text: &str) {
+/// Appends a JSON string, escaped as Jackson does: control characters and characters outside the
+/// Basic Multilingual Plane in upper-case hexadecimal, everything else unchanged.
+fn push_json_string(out: &mut String, text: &str) {
     out.push('"');
     for c in text.chars() {
         match c {
@@ -111,46 +117,46 @@ fn push_string(out: &mut String, text: &str) {
     out.push('"');
 }
 
-/// What a key of the offsets topic turned out to be.
+/// How a key in the offsets topic relates to a connector.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum KeyMatch {
     Ours,
-    /// What the connector has stored for another `topic.prefix`.
-    Former,
+    /// The same connector with another `topic.prefix`.
+    OtherPrefix,
     Other,
     /// Not a key that Connect could have written.
-    IllFormed,
+    Malformed,
 }
 
-/// Whether `bytes` is the key of this connector.
+/// Classifies a key of the offsets topic relative to this connector and prefix.
 pub(super) fn match_key(bytes: Option<&[u8]>, connector: &str, topic_prefix: &str) -> KeyMatch {
     let parsed = bytes.and_then(|bytes| serde_json::from_slice::<Value>(bytes).ok());
     let Some(Value::Array(parts)) = parsed else {
-        return KeyMatch::IllFormed;
+        return KeyMatch::Malformed;
     };
     match parts.as_slice() {
         [Value::String(name), Value::Object(partition)] => {
             let server = partition.get("server").and_then(Value::as_str);
             match name == connector {
                 true if partition.len() == 1 && server == Some(topic_prefix) => KeyMatch::Ours,
-                true => KeyMatch::Former,
+                true => KeyMatch::OtherPrefix,
                 false => KeyMatch::Other,
             }
         }
-        // Its REST interface takes a position without a partition.
+        // Connect's REST API accepts an offset without a source partition.
         [Value::String(_), Value::Null] => KeyMatch::Other,
-        _ => KeyMatch::IllFormed,
+        _ => KeyMatch::Malformed,
     }
 }
 
-/// The value for a position, and what is delivered of the transaction after it.
+/// Encodes an offset and the delivered part of the next transaction.
 ///
-/// Between transactions Debezium's three LSNs all carry it, with the message type it stores at a
-/// commit, so that its search for the resume point ends at the first message it receives.
+/// Between transactions, all three of Debezium's LSN members hold the offset and the message type
+/// is `COMMIT`. Debezium's search for the resume point then ends at the first message it receives.
 pub(super) fn encode(
     at: ResumePoint,
     partial: Option<Partial>,
-    signature: &Signature,
+    metadata: &OffsetMetadata,
 ) -> Map<String, Value> {
     let commit = at.commit();
     let (lsn, message, xid) = match partial {
@@ -169,20 +175,22 @@ pub(super) fn encode(
     ];
     let known = |(name, value): (&str, Option<Value>)| Some((name.to_owned(), value?));
     let mut members = members.into_iter().filter_map(known).collect();
-    sign(&mut members, signature, Some(at));
+    add_metadata(&mut members, metadata, Some(at));
     members
 }
 
-/// Adds to a value what stands before the event that stopped the connector; none of it is delivered.
-pub(super) fn add_stop(members: &mut Map<String, Value>, behind: Partial) {
+/// Adds the position of the poison event that stopped the connector. `behind` is the part of its
+/// transaction that precedes it, and is not delivered.
+pub(super) fn add_poison_position(members: &mut Map<String, Value>, behind: Partial) {
     let xid = behind.xid.unwrap_or_default();
     let events = behind.events.unwrap_or(1);
     let text = format!("{xid} {} {events}", behind.lsn);
     members.insert(STOPPED_BEHIND.to_owned(), json!(text));
 }
 
-/// What [`add_stop`] has added. It only saves work, so that what cannot be read is as good as none.
-pub(super) fn stop(members: &Map<String, Value>) -> Option<Partial> {
+/// Reads what [`add_poison_position`] added. The member is only an optimization, so an invalid one
+/// is ignored.
+pub(super) fn decode_poison_position(members: &Map<String, Value>) -> Option<Partial> {
     let mut parts = members.get(STOPPED_BEHIND)?.as_str()?.split(' ');
     Some(Partial {
         xid: Some(parts.next()?.parse().ok()?),
@@ -191,49 +199,69 @@ pub(super) fn stop(members: &Map<String, Value>) -> Option<Partial> {
     })
 }
 
-/// The value while a snapshot is under way.
-pub(super) fn encode_unfinished(signature: &Signature) -> Map<String, Value> {
+/// Encodes the offset that marks a snapshot as in progress.
+pub(super) fn encode_unfinished_snapshot(metadata: &OffsetMetadata) -> Map<String, Value> {
     let mut members = Map::new();
     members.insert("last_snapshot_record".to_owned(), json!(false));
     members.insert("snapshot".to_owned(), json!("INITIAL"));
     members.insert("snapshot_completed".to_owned(), json!(false));
-    sign(&mut members, signature, None);
+    add_metadata(&mut members, metadata, None);
     members
 }
 
-/// Adds whose position it is, and whose rows are behind it.
-pub(super) fn sign(
+/// Adds the `walpost_` members for the server, the slot and the outbox tables.
+pub(super) fn add_metadata(
     members: &mut Map<String, Value>,
-    signature: &Signature,
+    metadata: &OffsetMetadata,
     at: Option<ResumePoint>,
 ) {
-    if let Some(identity) = &signature.identity {
+    if let Some(identity) = &metadata.identity {
         members.insert(SYSTEM_ID.to_owned(), json!(identity.system_id));
         members.insert(TIMELINE.to_owned(), json!(identity.timeline));
         members.insert(SLOT.to_owned(), json!(identity.slot));
         members.insert(DATABASE.to_owned(), json!(identity.database));
     }
-    if let Some(tables) = signature.ownership.text_at(at.map(ResumePoint::lsn)) {
+    if let Some(tables) = metadata
+        .ownership
+        .encode_for_offset(at.map(ResumePoint::lsn))
+    {
         members.insert(TABLES.to_owned(), json!(tables));
     }
+    match at.and_then(|at| metadata.horizon.encode_for_offset(at.lsn())) {
+        Some(horizon) => members.insert(HORIZON.to_owned(), json!(horizon)),
+        // An operator's offset may have been copied from another one, with its horizon.
+        None => members.shift_remove(HORIZON),
+    };
+}
+
+/// The horizon of an offset. An invalid one counts as none, which no recovery relies on.
+pub(super) fn decode_horizon(members: &Map<String, Value>, at: Option<Lsn>) -> Horizon {
+    let text = members.get(HORIZON).and_then(Value::as_str);
+    let mut horizon = text.and_then(Horizon::decode).unwrap_or_default();
+    // Somebody may have rewound the offset by hand.
+    horizon.samples.retain(|sample| Some(sample.lsn) <= at);
+    for history in horizon.witnesses.values_mut() {
+        history.retain(|witness| Some(witness.lsn) <= at);
+    }
+    horizon
 }
 
 impl StoredOffset {
-    /// Reads the value that is stored for a connector, by walpost or by Debezium.
+    /// Decodes an offset that walpost or Debezium stored.
     ///
     /// # Errors
-    /// Which member is wrong.
+    /// A message that names the invalid member.
     pub fn decode(members: &Map<String, Value>) -> Result<Self, String> {
         let lsn = |name: &str| -> Result<Option<Lsn>, String> {
-            Ok(whole(members, name)?.and_then(Lsn::new))
+            Ok(integer_member(members, name)?.and_then(Lsn::new))
         };
-        let identity = identity(members)?;
+        let identity = decode_identity(members)?;
         let processed = match lsn("lsn_proc")? {
             Some(processed) => Some(processed),
             None => lsn("lsn")?,
         };
-        let snapshot = snapshot(members);
-        let tables = tables(members)?;
+        let snapshot = decode_snapshot_state(members);
+        let tables = decode_tables(members)?;
         if snapshot == SnapshotState::Unfinished {
             return Ok(Self {
                 position: processed.map(|lsn| ResumePoint::restored(lsn, None)),
@@ -245,18 +273,19 @@ impl StoredOffset {
         }
         let processed = processed.ok_or("it has neither lsn_proc nor lsn")?;
         let commit_lsn = lsn("lsn_commit")?.unwrap_or(processed);
-        let xid = whole(members, "txId")?.map(|xid| xid as u32);
+        let xid = integer_member(members, "txId")?.map(|xid| xid as u32);
         let message_type = members.get("messageType").and_then(Value::as_str);
         let whole_transaction = match message_type {
             // Written at a commit, or before anything of the next transaction was delivered.
             Some("COMMIT" | "BEGIN") => true,
             // A message outside transactions, at its own position.
             Some("MESSAGE") => xid.is_none() && commit_lsn == processed,
-            // Debezium 1.x does not say. Repeating a transaction is safe, skipping is not.
-            None => !is_row_of_version_1(members),
+            // Debezium 1.x stores no message type. Redelivering a transaction is safe; skipping one
+            // is not.
+            None => !is_debezium_1_row_offset(members),
             Some(_) => snapshot == SnapshotState::LastRecord,
         };
-        let events = whole(members, "lsn_events_processed")?.filter(|&count| count > 1);
+        let events = integer_member(members, "lsn_events_processed")?.filter(|&count| count > 1);
         let partial = (!whole_transaction).then_some(Partial {
             xid,
             lsn: processed,
@@ -266,8 +295,8 @@ impl StoredOffset {
             SnapshotState::LastRecord => processed,
             _ => commit_lsn,
         };
-        // The transaction belongs to the position only where it ended there.
-        let commit = match (message_type, xid, whole(members, "ts_usec")?) {
+        // The transaction id and time describe the offset only if it is at a commit.
+        let commit = match (message_type, xid, integer_member(members, "ts_usec")?) {
             (Some("COMMIT"), Some(xid), Some(time)) => Some(CommitInfo {
                 xid,
                 time_us: i64::try_from(time).unwrap_or(i64::MAX),
@@ -286,18 +315,19 @@ impl StoredOffset {
 
 /// Whether Debezium 1.x stored this after a row. At a commit its two LSNs differ. With transaction
 /// metadata, whose BEGIN shares the LSN of the first row, `transaction_id` is not null.
-fn is_row_of_version_1(members: &Map<String, Value>) -> bool {
+fn is_debezium_1_row_offset(members: &Map<String, Value>) -> bool {
     members.get("transaction_id") == Some(&Value::Null)
         && members.contains_key("txId")
         && members.get("lsn") == members.get("lsn_proc")
 }
 
-fn whole(members: &Map<String, Value>, name: &str) -> Result<Option<u64>, String> {
+/// Reads an optional integer member; an error if it has another type.
+fn integer_member(members: &Map<String, Value>, name: &str) -> Result<Option<u64>, String> {
     match members.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(value) => match (value.as_u64(), value.as_i64()) {
             (Some(number), _) => Ok(Some(number)),
-            // Java has no unsigned numbers; a time before 1970 does not matter here.
+            // Java has no unsigned integers. A timestamp before 1970 is irrelevant here.
             (None, Some(negative)) => Ok(Some(if name == "ts_usec" {
                 0
             } else {
@@ -308,11 +338,11 @@ fn whole(members: &Map<String, Value>, name: &str) -> Result<Option<u64>, String
     }
 }
 
-fn snapshot(members: &Map<String, Value>) -> SnapshotState {
+fn decode_snapshot_state(members: &Map<String, Value>) -> SnapshotState {
     let is_true = |name: &str| members.get(name).and_then(Value::as_bool) == Some(true);
     match members.get("snapshot") {
         None | Some(Value::Null | Value::Bool(false)) => SnapshotState::None,
-        // Both go on while the stream runs and say nothing about rows before the slot.
+        // Both kinds run while streaming, and do not cover the rows that predate the slot.
         Some(Value::String(kind)) if kind == "INCREMENTAL" || kind == "BLOCKING" => {
             SnapshotState::None
         }
@@ -323,7 +353,7 @@ fn snapshot(members: &Map<String, Value>) -> SnapshotState {
     }
 }
 
-fn tables(members: &Map<String, Value>) -> Result<OwnTables, String> {
+fn decode_tables(members: &Map<String, Value>) -> Result<OwnTables, String> {
     match members.get(TABLES) {
         None | Some(Value::Null) => Ok(OwnTables::new()),
         Some(value) => value
@@ -333,7 +363,7 @@ fn tables(members: &Map<String, Value>) -> Result<OwnTables, String> {
     }
 }
 
-fn identity(members: &Map<String, Value>) -> Result<Option<OffsetIdentity>, String> {
+fn decode_identity(members: &Map<String, Value>) -> Result<Option<OffsetIdentity>, String> {
     let Some(system_id) = members.get(SYSTEM_ID) else {
         return Ok(None);
     };
@@ -345,7 +375,7 @@ fn identity(members: &Map<String, Value>) -> Result<Option<OffsetIdentity>, Stri
     };
     Ok(Some(OffsetIdentity {
         system_id: text(SYSTEM_ID, Some(system_id))?,
-        timeline: whole(members, TIMELINE)?
+        timeline: integer_member(members, TIMELINE)?
             .and_then(|timeline| u32::try_from(timeline).ok())
             .ok_or_else(|| format!("{TIMELINE} is not a timeline"))?,
         slot: text(SLOT, members.get(SLOT))?,

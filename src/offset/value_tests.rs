@@ -38,7 +38,7 @@ fn keys_of_others_and_ill_formed_ones_are_told_apart() {
         br#"["c",{"server":"p","x":1}]"#,
         br#"["c",{}]"#,
     ] {
-        assert_eq!(matched(former), KeyMatch::Former);
+        assert_eq!(matched(former), KeyMatch::OtherPrefix);
     }
     for other in [&br#"["d",{"server":"p"}]"#[..], br#"["c",null]"#] {
         assert_eq!(matched(other), KeyMatch::Other);
@@ -52,9 +52,9 @@ fn keys_of_others_and_ill_formed_ones_are_told_apart() {
         br#"["c","p"]"#,
         br#"["c",{},1]"#,
     ] {
-        assert_eq!(matched(ill), KeyMatch::IllFormed);
+        assert_eq!(matched(ill), KeyMatch::Malformed);
     }
-    assert_eq!(match_key(None, "c", "p"), KeyMatch::IllFormed);
+    assert_eq!(match_key(None, "c", "p"), KeyMatch::Malformed);
 }
 
 #[test]
@@ -65,11 +65,11 @@ fn a_stop_is_read_back_and_changes_nothing_else() {
         lsn: lsn(0x1_0000_0520),
         events: Some(3),
     };
-    let mut members = encode(at, None, &Signature::default());
+    let mut members = encode(at, None, &OffsetMetadata::default());
     let before = StoredOffset::decode(&members).unwrap();
-    assert_eq!(stop(&members), None);
-    add_stop(&mut members, behind);
-    assert_eq!(stop(&members), Some(behind));
+    assert_eq!(decode_poison_position(&members), None);
+    add_poison_position(&mut members, behind);
+    assert_eq!(decode_poison_position(&members), Some(behind));
     assert_eq!(StoredOffset::decode(&members).unwrap(), before);
 }
 
@@ -82,7 +82,7 @@ fn the_value_is_what_debezium_stores_at_a_commit() {
             time_us: 1_700_000_000_123_456,
         },
     );
-    let text = Value::Object(encode(at, None, &Signature::default())).to_string();
+    let text = Value::Object(encode(at, None, &OffsetMetadata::default())).to_string();
     assert_eq!(
         text,
         r#"{"lsn_proc":22275400,"messageType":"COMMIT","lsn_commit":22275400,"lsn":22275400,"txId":727,"ts_usec":1700000000123456}"#
@@ -141,7 +141,8 @@ fn snapshots_in_each_state() {
     ] {
         assert_eq!(read(text).snapshot, SnapshotState::Unfinished, "{text}");
     }
-    let ours = StoredOffset::decode(&encode_unfinished(&Signature::default())).unwrap();
+    let ours =
+        StoredOffset::decode(&encode_unfinished_snapshot(&OffsetMetadata::default())).unwrap();
     assert_eq!(ours.snapshot, SnapshotState::Unfinished);
     assert_eq!(ours.position, None);
 }
@@ -176,17 +177,17 @@ proptest! {
             ResumePoint::after_commit(lsn(raw), CommitInfo { xid, time_us: time }),
             ResumePoint::idle(lsn(raw)),
         ] {
-            let signature = Signature {
+            let metadata = OffsetMetadata {
                 identity: Some(identity.clone()),
-                ownership: Ownership::default(),
+                ..OffsetMetadata::default()
             };
-            signature.ownership.learn(16_403, Own::Table("größe".to_owned(), "\"a.b".to_owned()));
-            let text = Value::Object(encode(at, None, &signature)).to_string();
+            metadata.ownership.learn(16_403, Own::Table("größe".to_owned(), "\"a.b".to_owned()));
+            let text = Value::Object(encode(at, None, &metadata)).to_string();
             let offset = read(&text);
             prop_assert_eq!(offset.position, Some(at));
             prop_assert_eq!(offset.partial, None);
             prop_assert_eq!(offset.identity.as_ref(), Some(&identity));
-            prop_assert_eq!(offset.tables, signature.ownership.all());
+            prop_assert_eq!(offset.tables, metadata.ownership.all());
             prop_assert_eq!(offset.snapshot, SnapshotState::None);
         }
     }

@@ -8,7 +8,7 @@ use super::convert::avro::{AvroWriters, Pending};
 use super::problem::RowProblem;
 use super::schema::Schema;
 use super::value::Value;
-use super::{convert, topic};
+use super::{convert, document, topic};
 use crate::avro::Side;
 use crate::config::{Converter, Converters};
 use crate::record::{Header, Record};
@@ -32,9 +32,22 @@ pub(super) struct Draft<'a> {
     pub(super) value: Part<'a>,
     pub(super) headers: Vec<DraftHeader<'a>>,
     pub(super) timestamp_ms: i64,
+    /// JSON expansion dropped or altered a value.
+    pub(super) altered: bool,
 }
 
 impl<'a> Draft<'a> {
+    /// Expands the JSON documents that ended up in the key or in headers. A key with a registered
+    /// Avro schema is encoded as it is.
+    pub(super) fn expand_key_and_headers(&mut self, avro: &AvroWriters) -> Result<(), RowProblem> {
+        let headers = self.headers.iter_mut().map(|(_, part)| part);
+        let inferred = !avro.has_registered_schema(Side::Key);
+        headers
+            .chain(inferred.then_some(&mut self.key))
+            .try_for_each(|part| document::infer(part, &mut self.altered))
+            .map_err(RowProblem::new)
+    }
+
     /// Writes the bytes and checks what Kafka or Connect would refuse.
     pub(super) fn finish(
         self,

@@ -1,11 +1,15 @@
 //! Schemas of envelopes, remembered as Debezium remembers them: by the payload's schema alone, or
-//! by the version alone. So the first event fixes the name for all that follow.
+//! by the version alone. So the first event fixes the name for all that follow. For a registered
+//! Avro schema, each event's envelope has its own name and types instead.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::problem::RowProblem;
 use super::schema::{Field, Kind, Schema};
+use crate::record::FastMap;
 
 /// Payload schemas that are remembered; beyond that many all are forgotten.
 const REMEMBERED_MAX: usize = 10_000;
@@ -13,11 +17,15 @@ const REMEMBERED_MAX: usize = 10_000;
 /// Name and members of an envelope.
 type Layout<'n> = (String, Vec<(&'n str, Arc<Schema>)>);
 
+/// The members of an envelope.
+pub(super) type Members<'n> = SmallVec<[(&'n str, Arc<Schema>); 8]>;
+
 /// The envelopes of one router.
 #[derive(Debug, Default)]
 pub(super) struct Envelopes {
     by_payload: HashMap<Box<str>, Arc<Schema>>,
     by_version: HashMap<Option<i32>, Arc<Schema>>,
+    by_route: FastMap<Box<str>, Arc<Schema>>,
     /// The payload schema of the event before, and its envelope: mostly the one wanted again.
     last: Option<(Arc<Schema>, Arc<Schema>)>,
 }
@@ -42,6 +50,30 @@ impl Envelopes {
             self.by_version.clear();
         }
         self.by_version.insert(version, Arc::clone(&schema));
+        Ok(schema)
+    }
+
+    /// An envelope with exactly these members. A remembered one could have a column's former unit.
+    pub(super) fn exact(
+        &mut self,
+        route: &str,
+        version: Option<i32>,
+        members: Members<'_>,
+        name: impl FnOnce() -> String,
+    ) -> Result<Arc<Schema>, RowProblem> {
+        if let Some(known) = self.by_route.get(route)
+            && known.version == version
+            && known.fields().len() == members.len()
+            && (known.fields().iter().zip(&members))
+                .all(|(field, (_, schema))| Arc::ptr_eq(&field.schema, schema))
+        {
+            return Ok(Arc::clone(known));
+        }
+        let schema = build((name(), members.into_vec()), version)?;
+        if self.by_route.len() >= REMEMBERED_MAX {
+            self.by_route.clear();
+        }
+        self.by_route.insert(route.into(), Arc::clone(&schema));
         Ok(schema)
     }
 

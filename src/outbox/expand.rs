@@ -4,10 +4,12 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use super::draft::Part;
 use super::json::{Members, Node};
 use super::schema::{Field, Kind, Schema};
 use super::value::{Struct, Value, fits};
 use super::{json, names};
+use crate::avro::Digits;
 use crate::config::{Expand, NameAdjustment};
 
 /// What became of a payload.
@@ -53,17 +55,19 @@ impl Expansion<'_> {
 #[derive(Debug, Default)]
 pub(super) struct LastSchema(Option<Arc<Schema>>);
 
-/// Expands the text of the column `name`.
+/// Expands the text of the column `name`. Sets `altered` if the result is not the same document;
+/// a null member that is left out does not count.
 pub(super) fn expand<'t>(
     options: &Expand,
     name: &str,
     last: &mut LastSchema,
     text: &'t str,
+    altered: &mut bool,
 ) -> Expansion<'t> {
     if !text.starts_with(['{', '[']) {
         return Expansion::Unchanged;
     }
-    let Ok(node) = json::parse(text) else {
+    let Ok((node, loss)) = json::parse_checked(text) else {
         return Expansion::Unchanged;
     };
     let inference = Inference::of(options);
@@ -71,31 +75,43 @@ pub(super) fn expand<'t>(
     let schema = match known.filter(|schema| inference.would_give(&node, schema)) {
         Some(schema) => Arc::clone(schema),
         None => match inference.schema(Some(name), &node) {
-            Err(NotInferable) => return Expansion::Unchanged,
+            Err(NotInferable) => {
+                *altered = true;
+                return Expansion::Unchanged;
+            }
             Ok(None) => return Expansion::SchemaOnly(None),
             Ok(Some(schema)) => Arc::clone(last.0.insert(schema)),
         },
     };
-    match inference.document(node, &schema) {
-        Ok(value) => Expansion::Expanded(schema, value),
+    let mut lossy = loss.is_some();
+    match inference.document(node, &schema, &mut lossy) {
+        Ok(value) => {
+            *altered |= lossy;
+            Expansion::Expanded(schema, value)
+        }
         Err(DoesNotFit) => Expansion::SchemaOnly(Some(schema)),
     }
 }
 
 /// Decodes the content of a logical message; the root has no name. `None` where the connector
 /// would fail.
-pub(super) fn decode(include_nulls: bool, text: &str) -> Option<Struct<'static>> {
+pub(super) fn decode(
+    include_nulls: bool,
+    text: &str,
+    altered: &mut bool,
+) -> Option<Struct<'static>> {
     if !text.starts_with(['{', '[']) {
         return None;
     }
-    let inference = Inference {
-        keep_nulls: include_nulls,
-        keep_empty_arrays: false,
-        field_names: NameAdjustment::None,
-    };
-    let node = json::parse(text).ok()?;
+    let inference = Inference::of_messages(include_nulls);
+    let (node, loss) = json::parse_checked(text).ok()?;
+    *altered |= loss.is_some();
     let schema = inference.schema(None, &node).ok()??;
-    match inference.document(node, &schema).ok()?.into_owned() {
+    match inference
+        .document(node, &schema, altered)
+        .ok()?
+        .into_owned()
+    {
         Value::Struct(members) => Some(members),
         _ => None,
     }
@@ -107,19 +123,43 @@ struct NotInferable;
 /// The value is none of the schema's.
 struct DoesNotFit;
 
-struct Inference {
+/// The options of expansion.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Inference {
     keep_nulls: bool,
     keep_empty_arrays: bool,
-    field_names: NameAdjustment,
+    pub(super) field_names: NameAdjustment,
 }
 
 impl Inference {
-    fn of(options: &Expand) -> Self {
+    pub(super) fn of(options: &Expand) -> Self {
         Self {
             keep_nulls: options.keep_nulls,
             keep_empty_arrays: options.keep_empty_arrays,
             field_names: options.field_names,
         }
+    }
+
+    pub(super) fn of_messages(include_nulls: bool) -> Self {
+        Self {
+            keep_nulls: include_nulls,
+            keep_empty_arrays: false,
+            field_names: NameAdjustment::None,
+        }
+    }
+
+    /// The Connect value of a node at `path`, if it has one.
+    pub(super) fn part<'t>(
+        &self,
+        path: Option<&str>,
+        node: Node<'t>,
+        altered: &mut bool,
+    ) -> Option<Part<'t>> {
+        let schema = self.schema(path, &node).ok()??;
+        Some(Part {
+            value: self.value(node, &schema, altered).ok()?,
+            schema: Some(schema),
+        })
     }
 
     /// Whether [`Inference::schema`] would give this schema, which was inferred for a node of the
@@ -132,7 +172,7 @@ impl Inference {
                 | (Node::Boolean(_), Kind::Boolean)
                 | (Node::Int(_), Kind::Int32)
                 | (Node::Long(_), Kind::Int64)
-                | (Node::Double(_) | Node::BigInteger, Kind::Float64) => true,
+                | (Node::Double(_) | Node::BigInteger(_), Kind::Float64) => true,
                 (Node::Null, Kind::Bytes) => self.keep_nulls,
                 (Node::Array(items), Kind::Array(item)) if items.is_empty() => {
                     self.keep_empty_arrays && item.kind == Kind::String
@@ -186,7 +226,7 @@ impl Inference {
             Node::Boolean(_) => scalar(Kind::Boolean),
             Node::Int(_) => scalar(Kind::Int32),
             Node::Long(_) => scalar(Kind::Int64),
-            Node::Double(_) | Node::BigInteger => scalar(Kind::Float64),
+            Node::Double(_) | Node::BigInteger(_) => scalar(Kind::Float64),
             Node::Null if self.keep_nulls => scalar(Kind::Bytes),
             Node::Null => Ok(None),
             Node::Array(items) if items.is_empty() && self.keep_empty_arrays => {
@@ -285,31 +325,47 @@ impl Inference {
         }
     }
 
-    fn document<'t>(&self, node: Node<'t>, schema: &Arc<Schema>) -> Result<Value<'t>, DoesNotFit> {
+    fn document<'t>(
+        &self,
+        node: Node<'t>,
+        schema: &Arc<Schema>,
+        altered: &mut bool,
+    ) -> Result<Value<'t>, DoesNotFit> {
         match node {
-            Node::Object(_) => self.value(node, schema),
+            Node::Object(_) => self.value(node, schema, altered),
             _ => Err(DoesNotFit),
         }
     }
 
-    fn value<'t>(&self, node: Node<'t>, schema: &Arc<Schema>) -> Result<Value<'t>, DoesNotFit> {
+    fn value<'t>(
+        &self,
+        node: Node<'t>,
+        schema: &Arc<Schema>,
+        altered: &mut bool,
+    ) -> Result<Value<'t>, DoesNotFit> {
         let value = match node {
             Node::Null => Value::Null,
             Node::Boolean(value) => Value::Boolean(value),
             Node::Int(value) => Value::Int32(value),
             Node::Long(value) => Value::Int64(value),
-            Node::Double(value) => Value::Float64(value),
+            Node::Double(text) => {
+                let number = text.parse().map_err(|_| DoesNotFit)?;
+                *altered |= is_rounded(&text, number);
+                Value::Float64(number)
+            }
             Node::String(text) => Value::String(text),
-            Node::BigInteger => return Err(DoesNotFit),
+            Node::BigInteger(_) => return Err(DoesNotFit),
             Node::Array(items) => {
                 let Kind::Array(item) = &schema.kind else {
                     return Err(DoesNotFit);
                 };
-                let items = items.into_iter().map(|node| self.value(node, item));
+                let items = items
+                    .into_iter()
+                    .map(|node| self.value(node, item, altered));
                 Value::List(items.collect::<Result<_, _>>()?)
             }
             Node::Object(members) => {
-                return self.object(members, schema);
+                return self.object(members, schema, altered);
             }
         };
         if fits(schema, &value) {
@@ -324,6 +380,7 @@ impl Inference {
         &self,
         mut members: Members<'t>,
         schema: &Arc<Schema>,
+        altered: &mut bool,
     ) -> Result<Value<'t>, DoesNotFit> {
         let Kind::Struct(fields) = &schema.kind else {
             return Err(DoesNotFit);
@@ -341,17 +398,24 @@ impl Inference {
                     Some(((_, node), at)) => {
                         next = at + 1;
                         // Names of fields are distinct, so nobody asks for it again.
-                        self.value(std::mem::replace(node, Node::Null), &field.schema)?
+                        self.value(std::mem::replace(node, Node::Null), &field.schema, altered)?
                     }
                     None => Value::Null,
                 },
             );
         }
+        *altered |= members.iter().any(|(_, left)| !matches!(left, Node::Null));
         Ok(Value::Struct(Struct {
             schema: Arc::clone(schema),
             values,
         }))
     }
+}
+
+/// Whether `number` prints as another number than `text`. A double keeps any 15 digits.
+fn is_rounded(text: &str, number: f64) -> bool {
+    (text.len() > 16 || !number.is_normal())
+        && !Digits::parse(text).is_some_and(|digits| digits.equals(&format!("{number:e}")))
 }
 
 /// The first item that is not null. All others must be of its kind, numbers of its very type.
@@ -365,7 +429,7 @@ fn sample<'n, 't>(items: &'n [Node<'t>]) -> Result<&'n Node<'t>, NotInferable> {
             sample = item;
         }
         let alike = match (sample, item) {
-            (Node::Double(_) | Node::BigInteger, Node::Double(_) | Node::BigInteger) => true,
+            (Node::Double(_) | Node::BigInteger(_), Node::Double(_) | Node::BigInteger(_)) => true,
             _ => std::mem::discriminant(sample) == std::mem::discriminant(item),
         };
         if !alike {

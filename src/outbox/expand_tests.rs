@@ -13,6 +13,10 @@ fn options() -> Expand {
     }
 }
 
+fn expand<'t>(options: &Expand, name: &str, last: &mut LastSchema, text: &'t str) -> Expansion<'t> {
+    super::expand(options, name, last, text, &mut false)
+}
+
 fn schema_text(options: &Expand, text: &str) -> String {
     match expand(options, "payload", &mut LastSchema::default(), text) {
         Expansion::Expanded(schema, _) => schema.json(false).to_owned(),
@@ -99,10 +103,49 @@ fn some_documents_change_their_schema_only() {
 }
 
 #[test]
+fn dropped_and_altered_values_are_reported() {
+    let altered = |field_names, text| {
+        let options = Expand {
+            field_names,
+            ..options()
+        };
+        let mut altered = false;
+        super::expand(
+            &options,
+            "payload",
+            &mut LastSchema::default(),
+            text,
+            &mut altered,
+        );
+        altered
+    };
+    assert!(altered(NameAdjustment::Avro, r#"{"order-id": 1}"#));
+    for text in [
+        r#"{"l": [{"item": {"sku": "a"}}, {"item": {"sku": "b", "size": "XL"}}]}"#,
+        r#"{"tags": []}"#,
+        r#"{"prices": [10, 9.99]}"#,
+        r#"{"n": 12345678901234567.89}"#,
+        r#"{"n": 1e400}"#,
+        r#"{"n": 1e-400}"#,
+        r#"{"s": "\ud800"}"#,
+        r#"{"a": 1} {"a": 2}"#,
+    ] {
+        assert!(altered(NameAdjustment::None, text), "{text}");
+    }
+    for text in [
+        r#"{"order-id": 1, "a": null, "l": [{"a": 1}, {"b": [2, null]}]} "#,
+        r#"{"n": [129.90, 0.0, 0.30000000000000004, 1.500000000000000000000, 1E23]}"#,
+        "not JSON",
+    ] {
+        assert!(!altered(NameAdjustment::None, text), "{text}");
+    }
+}
+
+#[test]
 fn messages_must_be_objects() {
-    assert!(decode(false, "{}").is_some());
+    assert!(decode(false, "{}", &mut false).is_some());
     for text in ["", "hello", "[]", "[1]", "{\"a\": 1"] {
-        assert!(decode(false, text).is_none(), "{text}");
+        assert!(decode(false, text, &mut false).is_none(), "{text}");
     }
 }
 

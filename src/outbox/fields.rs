@@ -4,10 +4,11 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::draft::{DraftHeader, Part};
+use super::names::adjusts_to;
 use super::problem::RowProblem;
 use super::schema::{Field, Kind, Schema};
-use super::value;
 use super::value::{Struct, Value};
+use super::{document, value};
 use crate::config::{FieldAction, FieldTransform};
 
 impl FieldTransform {
@@ -27,6 +28,7 @@ impl FieldTransform {
         part: &mut Part<'a>,
         headers: &mut Vec<DraftHeader<'a>>,
     ) -> Result<(), RowProblem> {
+        document::split(part);
         let Value::Struct(members) = &part.value else {
             return self.apply_to_other(part);
         };
@@ -96,10 +98,10 @@ impl FieldTransform {
             .schema
             .fields()
             .iter()
-            .filter(|field| self.keeps(&field.name))
+            .filter(|field| self.keeps(&members.schema, &field.name))
         {
             let name = self
-                .renamed(&field.name)
+                .renamed(&members.schema, &field.name)
                 .map_or_else(|| Arc::clone(&field.name), Arc::from);
             if fields.iter().any(|other| other.name == name) {
                 return Err(RowProblem::column(
@@ -128,15 +130,15 @@ impl FieldTransform {
         })
     }
 
-    fn keeps(&self, name: &str) -> bool {
+    fn keeps(&self, schema: &Schema, name: &str) -> bool {
         let FieldAction::ReplaceField {
             include, exclude, ..
         } = &self.action
         else {
             return true;
         };
-        let names = |list: &[String]| list.iter().any(|other| other == name);
-        !names(exclude) && (include.is_empty() || names(include))
+        !is_listed(schema, name, exclude)
+            && (include.is_empty() || is_listed(schema, name, include))
     }
 
     fn renames(&self) -> &[(String, String)] {
@@ -146,8 +148,11 @@ impl FieldTransform {
         }
     }
 
-    fn renamed(&self, name: &str) -> Option<&str> {
-        let rename = self.renames().iter().find(|(old, _)| old == name);
+    fn renamed(&self, schema: &Schema, name: &str) -> Option<&str> {
+        let rename = self
+            .renames()
+            .iter()
+            .find(|(old, _)| own_name(schema, old) == name);
         rename.map(|(_, new)| new.as_str())
     }
 
@@ -158,7 +163,8 @@ impl FieldTransform {
 
     /// A member with, where asked for, its default in place of NULL.
     fn member<'a>(&self, members: &Struct<'a>, name: &str) -> Result<Part<'a>, RowProblem> {
-        let found = members.members().find(|(other, _, _)| *other == name);
+        let own = own_name(&members.schema, name);
+        let found = members.members().find(|(other, _, _)| *other == own);
         let (_, schema, value) = found.ok_or_else(|| self.no_such(name))?;
         let value = self.or_default(schema, value);
         Ok(Part {
@@ -179,13 +185,30 @@ impl FieldTransform {
     }
 }
 
+/// The name of the member that a configured name means: a JSON key also answers to its adjusted name.
+fn own_name<'n>(schema: &'n Schema, configured: &'n str) -> &'n str {
+    let mode = document::adjustment(schema);
+    let mut keys = schema.fields().iter().map(|field| &*field.name);
+    // An adjusted name must not displace the member that really has it.
+    keys.find(|key| adjusts_to(mode, key, configured))
+        .filter(|_| schema.position(configured).is_none())
+        .unwrap_or(configured)
+}
+
+/// Whether the list has a member's key or its adjusted name.
+fn is_listed(schema: &Schema, key: &str, list: &[String]) -> bool {
+    let mode = document::adjustment(schema);
+    list.iter()
+        .any(|name| name == key || adjusts_to(mode, key, name))
+}
+
 fn without<'a>(members: &Struct<'a>, names: &[String]) -> Struct<'a> {
     let (fields, values) = members
         .schema
         .fields()
         .iter()
         .zip(&members.values)
-        .filter(|(field, _)| names.iter().all(|name| **name != *field.name))
+        .filter(|(field, _)| !is_listed(&members.schema, &field.name, names))
         .map(|(field, value)| (field.clone(), value.clone()))
         .unzip();
     Struct {

@@ -42,6 +42,7 @@ pub(super) fn record(
         value,
         headers: Vec::new(),
         timestamp_ms: -1,
+        altered: false,
     };
     draft.finish(&connector.routing.converters, avro, now_ms).map_err(|problem| {
         Failure::config(format!(

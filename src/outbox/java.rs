@@ -71,6 +71,12 @@ impl Decimal {
         })
     }
 
+    /// The inverse of [`Decimal::unscaled_bytes`].
+    pub(super) fn from_bytes(unscaled: &[u8], scale: i32) -> Self {
+        let unscaled = BigInt::from_signed_bytes_be(unscaled);
+        Self { unscaled, scale }
+    }
+
     /// `setScale(scale)`: `None` when digits would be lost.
     pub(super) fn with_scale(&self, scale: i32) -> Option<Self> {
         if scale >= self.scale {

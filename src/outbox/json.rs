@@ -106,12 +106,34 @@ pub(super) enum Node<'t> {
     /// Fits 64 bits, not 32.
     Long(i64),
     /// Longer than 64 bits; Connect has no type for it.
-    BigInteger,
-    Double(f64),
+    BigInteger(Cow<'t, str>),
+    /// Has a fraction or an exponent.
+    Double(Cow<'t, str>),
     String(Cow<'t, str>),
     Array(Vec<Node<'t>>),
     /// Members in the order of first appearance; of a repeated name the last value.
     Object(Members<'t>),
+}
+
+impl Node<'_> {
+    /// Cut loose from the text.
+    pub(super) fn into_owned(self) -> Node<'static> {
+        let owned = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
+        match self {
+            Node::Null => Node::Null,
+            Node::Boolean(value) => Node::Boolean(value),
+            Node::Int(number) => Node::Int(number),
+            Node::Long(number) => Node::Long(number),
+            Node::BigInteger(text) => Node::BigInteger(owned(text)),
+            Node::Double(text) => Node::Double(owned(text)),
+            Node::String(text) => Node::String(owned(text)),
+            Node::Array(items) => Node::Array(items.into_iter().map(Node::into_owned).collect()),
+            Node::Object(members) => {
+                let member = |(name, node): (_, Node<'_>)| (owned(name), node.into_owned());
+                Node::Object(members.into_iter().map(member).collect())
+            }
+        }
+    }
 }
 
 /// The members of an object.
@@ -121,20 +143,31 @@ pub(super) type Members<'t> = Vec<(Cow<'t, str>, Node<'t>)>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct InvalidJson;
 
-/// Reads the first value of `text`; what follows it is not looked at.
-pub(super) fn parse(text: &str) -> Result<Node<'_>, InvalidJson> {
-    Parser {
+/// Reads the first value of `text`. Also says what of the text that value lacks, if anything.
+pub(super) fn parse_checked(text: &str) -> Result<(Node<'_>, Option<&'static str>), InvalidJson> {
+    let mut parser = Parser {
         bytes: text.as_bytes(),
         text,
         at: 0,
-    }
-    .value(0)
+        replaced_surrogate: false,
+    };
+    let node = parser.value(0)?;
+    parser.blanks();
+    let loss = if parser.replaced_surrogate {
+        Some("a string in the payload has an unpaired surrogate, which UTF-8 cannot represent")
+    } else {
+        parser
+            .peek()
+            .map(|_| "the payload has text after its JSON value")
+    };
+    Ok((node, loss))
 }
 
 struct Parser<'t> {
     text: &'t str,
     bytes: &'t [u8],
     at: usize,
+    replaced_surrogate: bool,
 }
 
 impl<'t> Parser<'t> {
@@ -282,7 +315,9 @@ impl<'t> Parser<'t> {
         let pair_follows = (0xD800..0xDC00).contains(&first)
             && self.bytes.get(self.at..self.at + 2) == Some(b"\\u");
         if !pair_follows {
-            out.push(char::from_u32(u32::from(first)).unwrap_or('?'));
+            let character = char::from_u32(u32::from(first));
+            self.replaced_surrogate |= character.is_none();
+            out.push(character.unwrap_or('?'));
             return Ok(());
         }
         let rewind = self.at;
@@ -292,6 +327,7 @@ impl<'t> Parser<'t> {
             Some(Ok(character)) => out.push(character),
             _ => {
                 out.push('?');
+                self.replaced_surrogate = true;
                 self.at = rewind;
             }
         }
@@ -346,11 +382,11 @@ impl<'t> Parser<'t> {
             return Err(InvalidJson);
         }
         if !integer {
-            return text.parse().map(Node::Double).map_err(|_| InvalidJson);
+            return Ok(Node::Double(text.into()));
         }
         Ok(match text.parse::<i64>() {
             Ok(value) => i32::try_from(value).map_or(Node::Long(value), Node::Int),
-            Err(_) => Node::BigInteger,
+            Err(_) => Node::BigInteger(text.into()),
         })
     }
 }
@@ -358,6 +394,10 @@ impl<'t> Parser<'t> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(text: &str) -> Result<Node<'_>, InvalidJson> {
+        parse_checked(text).map(|(node, _)| node)
+    }
 
     fn quoted(text: &str) -> String {
         let mut out = String::new();
@@ -425,10 +465,10 @@ mod tests {
                 Node::Int(i32::MAX),
                 Node::Long(2_147_483_648),
                 Node::Int(0),
-                Node::Double(-0.0),
-                Node::Double(f64::INFINITY),
-                Node::BigInteger,
-                Node::Double(100.0),
+                Node::Double("-0.0".into()),
+                Node::Double("1e400".into()),
+                Node::BigInteger("9223372036854775808".into()),
+                Node::Double("1E2".into()),
             ]
         );
     }

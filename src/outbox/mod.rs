@@ -9,15 +9,19 @@ mod bound;
 mod columns;
 mod convert;
 mod defaults;
+mod document;
 mod draft;
+mod emitted;
 mod envelope;
 mod event_time;
+mod exact;
 mod expand;
 mod fields;
 mod guess;
 mod heartbeat;
 mod java;
 mod json;
+mod losses;
 mod names;
 mod offline;
 mod plain;
@@ -25,6 +29,7 @@ mod poison;
 mod problem;
 mod router;
 mod schema;
+mod table_router;
 mod topic;
 mod trace;
 mod transaction;
@@ -33,7 +38,7 @@ mod types;
 mod value;
 
 #[cfg(test)]
-mod golden;
+mod golden_tests;
 #[cfg(test)]
 mod tests;
 
@@ -42,16 +47,20 @@ use std::sync::Arc;
 
 pub(crate) use convert::avro::Pending;
 pub use poison::Poison;
+pub(crate) use table_router::{TableRouter, raw_topic, router_of, unrouted_warning};
+pub(crate) use types::calendar::timestamp_micros;
 
 use bound::{Admitted, BoundTable};
 use convert::avro::AvroWriters;
 use draft::{DraftHeader, Part};
+use losses::Losses;
 use problem::RowProblem;
 use router::RouterState;
 use schema::{Kind, Schema};
 use transform::{Raw, RawContent, Routed};
 use value::Value;
 
+use crate::avro::Side;
 use crate::config::{InvalidOp, RecordTime, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::{CommitInfo, Lsn};
@@ -71,6 +80,7 @@ pub struct Outbox {
     by_oid: FastMap<u32, usize>,
     notices: Notices,
     avro: AvroWriters,
+    altered: Losses,
     transaction: Option<transaction::Metadata>,
 }
 
@@ -216,29 +226,20 @@ impl Outbox {
     /// For one run of `connector`; `run_id` is a value of the context headers.
     pub fn new(connector: &SourceConnector, run_id: &str) -> Self {
         let routers = transform::routers(&connector.routing.transforms);
-        let routers = routers.map(RouterState::new).collect();
-        let context_headers = if connector.routing.context_headers {
-            vec![
-                (
-                    "__debezium.context.connectorLogicalName",
-                    connector.topic_prefix.clone(),
-                ),
-                ("__debezium.context.taskId", "0".to_owned()),
-                ("__debezium.context.connectorName", "postgresql".to_owned()),
-                ("__debezium.context.runId", run_id.to_owned()),
-            ]
-        } else {
-            Vec::new()
-        };
+        let avro = AvroWriters::new(&connector.routing.converters);
+        let routers = routers
+            .map(|options| RouterState::new(options, &avro))
+            .collect();
         Self {
             connector: connector.clone(),
             routers,
-            context_headers,
+            context_headers: context_headers(connector, run_id),
             context_schema: Arc::new(Schema::new(Kind::String)),
             tables: Vec::new(),
             by_oid: FastMap::default(),
             notices: Notices::default(),
-            avro: AvroWriters::new(&connector.routing.converters),
+            avro,
+            altered: Losses::json_expansion(),
             transaction: connector
                 .routing
                 .transaction_topic
@@ -285,6 +286,7 @@ impl Outbox {
         item: &Item<'a>,
         now_ms: i64,
     ) -> Result<Conversion<'a>, Poison> {
+        self.avro.begin_event(item.commit());
         match item {
             Item::Change(change) => self.convert_change(change, now_ms),
             Item::Message(message) => self.convert_message(message, now_ms),
@@ -310,6 +312,7 @@ impl Outbox {
             by_oid,
             notices,
             avro,
+            altered,
             ..
         } = self;
         let connector: &'a SourceConnector = connector;
@@ -359,7 +362,7 @@ impl Outbox {
                 lsn: change.lsn,
             });
         }
-        finish(draft, connector, avro, now_ms, poison)
+        finish(draft, connector, avro, altered, now_ms, poison)
     }
 
     /// Routes a logical message. `now_ms` is the wall clock.
@@ -382,13 +385,18 @@ impl Outbox {
         let raw = Raw {
             topic: Cow::Owned(message_topic(&self.connector)),
             headers: Vec::new(),
-            content: RawContent::Message(message.content),
+            content: RawContent::Message {
+                bytes: message.content,
+                payload_as_text: emitted::needs_payload_text(&self.connector),
+                registered: self.avro.has_registered_schema(Side::Value),
+            },
             time_ms: self.record_time(message.commit, now_ms),
         };
         let Outbox {
             connector,
             routers,
             avro,
+            altered,
             ..
         } = self;
         let connector: &'a SourceConnector = connector;
@@ -400,7 +408,14 @@ impl Outbox {
             column: problem.column,
             lsn: message.lsn,
         };
-        finish(routed.map_err(poison)?, connector, avro, now_ms, poison)
+        finish(
+            routed.map_err(poison)?,
+            connector,
+            avro,
+            altered,
+            now_ms,
+            poison,
+        )
     }
 
     /// Whom an event is about, read from its columns whether or not it can become a record.
@@ -450,6 +465,11 @@ impl Outbox {
         std::mem::take(&mut self.notices)
     }
 
+    /// What records lacked of their events since the last call: metric labels and counts.
+    pub(crate) fn take_losses(&mut self) -> [(&'static str, u64); 2] {
+        [self.avro.omitted.take(), self.altered.take()]
+    }
+
     fn record_time(&self, commit: Option<CommitInfo>, now_ms: i64) -> i64 {
         match (self.connector.routing.record_time, commit) {
             (RecordTime::Commit, Some(commit)) => commit.time_us / 1000,
@@ -458,7 +478,8 @@ impl Outbox {
     }
 }
 
-fn message_topic(connector: &SourceConnector) -> String {
+/// The topic of logical messages before any transform.
+pub(crate) fn message_topic(connector: &SourceConnector) -> String {
     format!("{}.message", connector.topic_prefix)
 }
 
@@ -484,6 +505,22 @@ fn undescribed(change: &Change<'_>) -> Poison {
     }
 }
 
+/// The names and values of `extended.headers.enabled`.
+fn context_headers(connector: &SourceConnector, run_id: &str) -> Vec<(&'static str, String)> {
+    if !connector.routing.context_headers {
+        return Vec::new();
+    }
+    vec![
+        (
+            "__debezium.context.connectorLogicalName",
+            connector.topic_prefix.clone(),
+        ),
+        ("__debezium.context.taskId", "0".to_owned()),
+        ("__debezium.context.connectorName", "postgresql".to_owned()),
+        ("__debezium.context.runId", run_id.to_owned()),
+    ]
+}
+
 fn context_header<'a>(name: &'a str, value: &'a str, schema: &Arc<Schema>) -> DraftHeader<'a> {
     let part = Part {
         schema: Some(Arc::clone(schema)),
@@ -496,15 +533,20 @@ fn finish<'a>(
     routed: Routed<'a>,
     connector: &SourceConnector,
     avro: &mut AvroWriters,
+    altered: &mut Losses,
     now_ms: i64,
     poison: impl Fn(RowProblem) -> Poison,
 ) -> Result<Conversion<'a>, Poison> {
-    let (record, mut pending) = match routed {
+    let mut draft = match routed {
+        Ok(draft) => draft,
         Err(dropped) => return Ok(Conversion::Dropped(dropped)),
-        Ok(draft) => draft
-            .finish(&connector.routing.converters, avro, now_ms)
-            .map_err(&poison)?,
     };
+    draft.expand_key_and_headers(avro).map_err(&poison)?;
+    let is_altered = draft.altered;
+    let (record, mut pending) = draft
+        .finish(&connector.routing.converters, avro, now_ms)
+        .map_err(&poison)?;
+    altered.add(&record.topic, is_altered.into());
     if let Some(pending) = &mut pending {
         // The row is gone by the time the registry responds.
         pending.event = Some(poison(RowProblem::new("")));

@@ -38,6 +38,13 @@ pub(super) fn field_name(mode: NameAdjustment, name: &str) -> String {
     }
 }
 
+/// Whether `field.name.adjustment.mode` turns the JSON key into `field`.
+pub(super) fn adjusts_to(mode: NameAdjustment, key: &str, field: &str) -> bool {
+    mode != NameAdjustment::None
+        && !key.bytes().all(|byte| byte.is_ascii_alphabetic())
+        && field_name(mode, key) == field
+}
+
 fn is_topic_unit(unit: u16) -> bool {
     ascii(unit).is_some_and(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

@@ -5,15 +5,19 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use smallvec::smallvec;
+
 use super::columns::{Row, Table};
+use super::convert::avro::AvroWriters;
 use super::draft::{Draft, DraftHeader, Part};
-use super::envelope::Envelopes;
-use super::expand::{Expansion, LastSchema};
+use super::envelope::{Envelopes, Members};
+use super::expand::{Expansion, Inference, LastSchema};
 use super::problem::RowProblem;
 use super::schema::{Kind, Schema};
 use super::topic::TopicCache;
 use super::value::{Struct, Value};
-use super::{Replaced, event_time, expand, trace};
+use super::{Replaced, document, event_time, exact, expand, trace};
+use crate::avro::Side;
 use crate::config::{self, Place};
 
 /// What a router looks up: columns of a table or members of a decoded message.
@@ -70,6 +74,11 @@ impl<'a> Content<'_, 'a> {
                 format!("the column is not of type {}", kind.label()),
             ));
         }
+        self.stored(at)
+    }
+
+    /// A column, NULL as it is.
+    fn stored(self, at: usize) -> Result<Value<'a>, RowProblem> {
         match self {
             Content::Row(table, row) => match table.columns.get(at) {
                 Some(column) => column.read(row),
@@ -79,6 +88,31 @@ impl<'a> Content<'_, 'a> {
                 Ok(members.values.get(at).cloned().unwrap_or(Value::Null))
             }
         }
+    }
+
+    /// The same for a registered Avro schema, which must not get a rounded value.
+    fn exact(self, at: usize) -> Result<Value<'a>, RowProblem> {
+        match self {
+            Content::Row(table, row) => match table.columns.get(at) {
+                Some(column) => exact::read(column, row),
+                None => Ok(Value::Null),
+            },
+            Content::Document(_) => self.stored(at),
+        }
+    }
+
+    /// [`Self::get`], without rounding if the column is written with a `registered` Avro schema.
+    fn part(self, at: usize, registered: bool) -> Result<Part<'a>, RowProblem> {
+        if !registered {
+            return self.get(at);
+        }
+        let schema = self.schema(at);
+        let default = schema.as_ref().and_then(|schema| schema.default.as_ref());
+        let value = match (self.exact(at)?, default) {
+            (Value::Null, Some(default)) => default.clone(),
+            (value, _) => value,
+        };
+        Ok(Part { schema, value })
     }
 
     /// The moment in a `timestamptz` or `date` column, in milliseconds; inside, `None` for NULL.
@@ -152,15 +186,22 @@ pub(super) struct RouterState {
     pub(super) topics: TopicCache,
     envelopes: Envelopes,
     expanded: LastSchema,
+    /// The schema of JSON payloads, if values are written with a registered Avro schema.
+    documents: Option<Arc<Schema>>,
+    /// Keys are written with a registered Avro schema.
+    registered_key: bool,
 }
 
 impl RouterState {
     /// Nothing remembered yet.
-    pub(super) fn new(options: &config::Router) -> Self {
+    pub(super) fn new(options: &config::Router, avro: &AvroWriters) -> Self {
+        let registered = avro.has_registered_schema(Side::Value);
         Self {
             topics: TopicCache::new(options.topic.clone()),
             envelopes: Envelopes::default(),
             expanded: LastSchema::default(),
+            documents: registered.then(|| Arc::new(document::schema(&options.payload))),
+            registered_key: avro.has_registered_schema(Side::Key),
         }
     }
 }
@@ -190,12 +231,13 @@ pub(super) fn route<'a>(
     let timestamp_ms = event_time::of(options, roles, content, time_ms)?;
     let id_at = require(roles.id, &options.id, "event id column")?;
     let id = content.get(id_at)?;
-    let payload = content.get(payload_at)?;
+    let payload = content.part(payload_at, state.documents.is_some())?;
     if let (Some(name), Some(at)) = (&options.tracing, roles.tracing) {
         trace::carry_on(&content.read(at, name, &Kind::String)?, &mut headers);
     }
     headers.push((Cow::Borrowed("id"), id));
-    let payload = expanded(options, &mut state.expanded, payload);
+    let mut altered = false;
+    let payload = expanded(options, state, payload, &mut altered);
     let empty = payload.value.is_blank();
 
     let mut value = envelope(options, roles, state, content, payload)?;
@@ -207,9 +249,9 @@ pub(super) fn route<'a>(
         };
     }
     let key_at = require(roles.key, &options.key, "event key column")?;
-    let mut key = content.get(key_at)?;
+    let mut key = content.part(key_at, state.registered_key)?;
     if let (Value::Null, Some(at)) = (&key.value, roles.key_fallback) {
-        key.value = content.get(at)?.value;
+        key.value = content.part(at, state.registered_key)?.value;
     }
     let topic = match routing_value(options, roles, content)? {
         Value::String(text) => state.topics.any(text.as_bytes()),
@@ -225,6 +267,7 @@ pub(super) fn route<'a>(
         value,
         headers,
         timestamp_ms,
+        altered,
     })
 }
 
@@ -249,18 +292,26 @@ fn routing_value<'a>(
     content.read(at, &options.route_by, &Kind::String)
 }
 
-fn expanded<'a>(options: &config::Router, last: &mut LastSchema, payload: Part<'a>) -> Part<'a> {
+fn expanded<'a>(
+    options: &config::Router,
+    state: &mut RouterState,
+    payload: Part<'a>,
+    altered: &mut bool,
+) -> Part<'a> {
     let Some(wanted) = &options.expand else {
         return payload;
     };
-    let column = &options.payload;
+    if let Some(schema) = &state.documents {
+        return document::read(Inference::of(wanted), schema, payload);
+    }
+    let (column, last) = (&options.payload, &mut state.expanded);
     let (expansion, text) = match payload.value {
         Value::String(Cow::Borrowed(text)) => {
-            let expansion = expand::expand(wanted, column, last, text);
+            let expansion = expand::expand(wanted, column, last, text, altered);
             (expansion, Cow::Borrowed(text))
         }
         Value::String(Cow::Owned(text)) => {
-            let expansion = expand::expand(wanted, column, last, &text).into_owned();
+            let expansion = expand::expand(wanted, column, last, &text, altered).into_owned();
             (expansion, Cow::Owned(text))
         }
         value => return Part { value, ..payload },
@@ -298,8 +349,8 @@ fn envelope<'a>(
         ));
     };
     let version = version(options, roles, content)?;
-    let schema = state.envelopes.schema(&payload_schema, version, || {
-        let mut fields = vec![("payload", Arc::clone(&payload_schema))];
+    let fields = || {
+        let mut fields: Members<'_> = smallvec![("payload", Arc::clone(&payload_schema))];
         for (placement, at) in members() {
             match at.and_then(|at| content.schema(at)) {
                 Some(schema) => fields.push((&placement.alias, schema)),
@@ -309,9 +360,21 @@ fn envelope<'a>(
                 }
             }
         }
-        let routing_value = routing_value(options, roles, content)?;
-        Ok((envelope_name(content, &routing_value), fields))
-    })?;
+        Ok((fields, routing_value(options, roles, content)?))
+    };
+    let registered = state.documents.is_some();
+    let schema = if registered {
+        let (fields, route) = fields()?;
+        let name = || envelope_name(content, &route);
+        state
+            .envelopes
+            .exact(route_text(&route), version.flatten(), fields, name)?
+    } else {
+        state.envelopes.schema(&payload_schema, version, || {
+            let (fields, route) = fields()?;
+            Ok((envelope_name(content, &route), fields.into_vec()))
+        })?
+    };
     let mut envelope = Struct::new(Arc::clone(&schema));
     let half_expanded = expand::half_expanded(&payload_schema, &payload.value);
     envelope
@@ -322,9 +385,13 @@ fn envelope<'a>(
         })?;
     for (placement, at) in members() {
         if let Some(at) = at {
-            let member = content.get(*at)?;
+            let member = if registered {
+                content.exact(*at)?
+            } else {
+                content.get(*at)?.value
+            };
             envelope
-                .put(&placement.alias, member.value)
+                .put(&placement.alias, member)
                 .map_err(|_| does_not_fit(options, &placement.column))?;
         } else if !options.ignore_missing {
             require(None, &placement.column, "additional column")?;
@@ -370,12 +437,16 @@ fn does_not_fit(options: &config::Router, column: &str) -> RowProblem {
     RowProblem::column(column, reason)
 }
 
+fn route_text<'v>(routing_value: &'v Value<'_>) -> &'v str {
+    match routing_value {
+        Value::String(text) => text,
+        _ => "null",
+    }
+}
+
 /// The row's schema name with the routing value put before its last part.
 fn envelope_name(content: Content<'_, '_>, routing_value: &Value<'_>) -> String {
-    let route = match routing_value {
-        Value::String(text) => text.as_ref(),
-        _ => "null",
-    };
+    let route = route_text(routing_value);
     match content.row_schema_name() {
         None => route.to_owned(),
         Some(name) => match name.rsplit_once('.') {

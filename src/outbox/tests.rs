@@ -1,5 +1,7 @@
 //! The doors of the module: what is borrowed, what is dropped, what an error says.
 
+mod avro;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 

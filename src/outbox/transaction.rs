@@ -161,6 +161,7 @@ impl Metadata {
             ),
             headers: Vec::new(),
             timestamp_ms,
+            altered: false,
         }
     }
 }

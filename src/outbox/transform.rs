@@ -8,7 +8,7 @@ use super::guess::literal;
 use super::problem::RowProblem;
 use super::router::{Content, Roles, RouterInput, RouterState};
 use super::value::{Struct, Value};
-use super::{Dropped, Subject, expand, router, topic};
+use super::{Dropped, Subject, TableRouter, document, emitted, expand, router, topic};
 use crate::config::{self, Predicate, PredicateTest, Transform, TransformKind};
 
 /// A change that no router has turned into a record yet.
@@ -27,9 +27,15 @@ pub(super) enum RawContent<'r, 'a> {
     /// A row, and where each router finds its columns.
     Row(&'a Table, &'r Row<'a>, &'r [Roles]),
     /// A logical message whose bytes nobody has looked at.
-    Message(&'a [u8]),
-    /// The members of a decoded message.
-    Document(Struct<'static>),
+    Message {
+        bytes: &'a [u8],
+        /// See [`emitted::needs_payload_text`].
+        payload_as_text: bool,
+        /// Values are written with a registered Avro schema, so nothing is inferred.
+        registered: bool,
+    },
+    /// The members of a decoded message, and whether decoding dropped or altered a value.
+    Document(Struct<'static>, bool),
 }
 
 enum ChainRecord<'r, 'a> {
@@ -64,6 +70,39 @@ pub(super) fn first_router<'c>(chain: &'c [Transform], topic: &str) -> Option<&'
             _ => None,
         })
         .flatten()
+}
+
+/// The router that a change with this topic and these headers reaches, or why it reaches none.
+pub(super) fn router_for<'c>(
+    chain: &'c [Transform],
+    topic: Cow<'c, str>,
+    headers: Vec<DraftHeader<'c>>,
+) -> Result<TableRouter<'c>, Dropped> {
+    let mut record = ChainRecord::Raw(Raw {
+        topic,
+        headers,
+        content: RawContent::Message {
+            bytes: &[],
+            payload_as_text: false,
+            registered: false,
+        },
+        time_ms: 0,
+    });
+    for transform in chain {
+        if !applies(transform.predicate.as_ref(), &record) {
+            continue;
+        }
+        match &transform.kind {
+            TransformKind::Filter => return Err(Dropped::Filtered),
+            TransformKind::EventRouter(options) => {
+                let alias = transform.property_alias();
+                return Ok(TableRouter { alias, options });
+            }
+            // Only changes of topic and headers matter; a failure is reported with the row.
+            kind => drop(apply(kind, &mut record)),
+        }
+    }
+    Err(Dropped::NotRouted)
 }
 
 /// What comes out of the chain: a record, or why there is none.
@@ -261,7 +300,12 @@ fn too_early(transform: &str) -> RowProblem {
 
 /// DecodeLogicalDecodingMessageContent; a row passes.
 fn decode(include_nulls: bool, binary: bool, raw: &mut Raw<'_, '_>) -> Result<(), RowProblem> {
-    let RawContent::Message(bytes) = raw.content else {
+    let RawContent::Message {
+        bytes,
+        payload_as_text,
+        registered,
+    } = raw.content
+    else {
         return Ok(());
     };
     if !binary {
@@ -269,12 +313,24 @@ fn decode(include_nulls: bool, binary: bool, raw: &mut Raw<'_, '_>) -> Result<()
             "logical messages can be decoded with binary.handling.mode=bytes only",
         ));
     }
-    let document = expand::decode(include_nulls, &String::from_utf8_lossy(bytes));
-    raw.content = RawContent::Document(document.ok_or_else(|| {
+    let text = std::str::from_utf8(bytes).map_err(|_| {
+        RowProblem::new(
+            "the logical message is not valid UTF-8; install the current sql/message.sql, or emit \
+             convert_to(content, 'UTF8')",
+        )
+    })?;
+    let emitted = payload_as_text.then(|| emitted::decode(text)).flatten();
+    let mut altered = false;
+    let members = emitted.or_else(|| match registered {
+        true => document::of_message(include_nulls, text),
+        false => expand::decode(include_nulls, text, &mut altered),
+    });
+    let members = members.ok_or_else(|| {
         RowProblem::new(
             "the content of the logical message is not a JSON object with an inferable Connect schema",
         )
-    })?);
+    })?;
+    raw.content = RawContent::Document(members, altered);
     Ok(())
 }
 
@@ -284,8 +340,12 @@ pub(super) fn subject(chain: &[Transform], content: &[u8]) -> Subject {
         TransformKind::DecodeMessage { include_nulls, .. } => Some(include_nulls),
         _ => None,
     });
-    let document =
-        decodes.and_then(|nulls| expand::decode(nulls, &String::from_utf8_lossy(content)));
+    let content = String::from_utf8_lossy(content);
+    let document = decodes.and_then(|nulls| {
+        emitted::decode(&content)
+            .or_else(|| expand::decode(nulls, &content, &mut false))
+            .or_else(|| document::of_message(nulls, &content))
+    });
     let (Some(document), Some(options)) = (document, routers(chain).next()) else {
         return Subject::default();
     };
@@ -322,11 +382,13 @@ fn route<'r, 'a>(
         time_ms: raw.time_ms,
     };
     let draft = match &raw.content {
-        RawContent::Message(_) => return Ok(ChainRecord::Raw(raw)),
-        RawContent::Document(document) => {
+        RawContent::Message { .. } => return Ok(ChainRecord::Raw(raw)),
+        RawContent::Document(document, altered) => {
             let content = Content::Document(document);
             let roles = Roles::resolve(options, |name| content.position(name));
-            router::route(options, &roles, state, event(content))?
+            let mut draft = router::route(options, &roles, state, event(content))?;
+            draft.altered |= altered;
+            draft
         }
         RawContent::Row(table, row, roles) => {
             let Some(roles) = roles.get(number) else {

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use super::document::Document;
 use super::java::Decimal;
 use super::schema::{Kind, Schema};
 
@@ -31,6 +32,8 @@ pub(super) enum Value<'a> {
     /// Entries in the order in which Java walks them. Keys are strings in all that we map.
     Map(Vec<(String, Value<'a>)>),
     Struct(Struct<'a>),
+    /// JSON for a registered Avro schema. No other converter gets one.
+    Document(Box<Document<'a>>),
 }
 
 /// A struct with its schema; values in the order of its fields.
@@ -98,6 +101,7 @@ impl Value<'_> {
                     .map(|(key, value)| (key, value.into_owned()))
                     .collect(),
             ),
+            Value::Document(document) => Value::Document(Box::new(document.into_owned())),
             Value::Struct(members) => Value::Struct(Struct {
                 schema: members.schema,
                 values: members.values.into_iter().map(Value::into_owned).collect(),
@@ -133,6 +137,7 @@ pub(super) fn fits(schema: &Schema, value: &Value<'_>) -> bool {
         | (Value::Float64(_), Kind::Float64)
         | (Value::String(_), Kind::String)
         | (Value::Buffer(_) | Value::Bytes(_) | Value::Decimal(_), Kind::Bytes)
+        | (Value::Document(_), Kind::Struct(_) | Kind::Float64)
         | (Value::Date(_), Kind::Int32 | Kind::Int64) => true,
         (Value::List(items), Kind::Array(item)) => items.iter().all(|value| fits(item, value)),
         (Value::Map(entries), Kind::Map(_, item)) => {

@@ -14,11 +14,13 @@ use postgres_protocol::message::backend::{AuthenticationSaslBody, ErrorFields, M
 use postgres_protocol::message::frontend;
 use tokio::io::AsyncWriteExt;
 
+use super::auth::AuthCheck;
 use super::buffer::{Frame, ReadBuffer, ReadError};
 use super::protocol::parse_data_row;
 use super::row::{Cell, Tuple};
 use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
+use super::watchdog::Watchdog;
 use crate::config::Database;
 use crate::error::Failure;
 
@@ -35,6 +37,8 @@ pub(crate) struct Connection {
     pub(crate) buffer: ReadBuffer,
     peer: String,
     server_major: u32,
+    watchdog: Watchdog,
+    pub(crate) server_encoding: String,
 }
 
 /// What the connection is for.
@@ -64,9 +68,15 @@ impl Connection {
         };
         attempts.succeeded();
         let settings = super::session_settings(connection.server_major);
-        connection
-            .query("configure the session", Doing::Anything, &settings)
-            .await?;
+        // A pooler's BackendKeyData is not the backend's.
+        let (attempt, sql) = (
+            "configure the session",
+            format!("{settings}; SELECT pg_backend_pid()"),
+        );
+        let rows = connection.query(attempt, Doing::Anything, &sql).await?;
+        let pid = rows.first().and_then(|row| row.first()?.as_deref());
+        let pid = super::number(attempt, pid.unwrap_or_default())?;
+        connection.watchdog.set_backend_pid(pid);
         Ok(connection)
     }
 
@@ -89,9 +99,11 @@ impl Connection {
         let attempt = format!("log in to {peer} as {:?}", db.user);
         let mut connection = Self {
             buffer: ReadBuffer::new(opened.stream.is_roomy()),
+            watchdog: Watchdog::new(db, &opened.host),
             stream: opened.stream,
             peer,
             server_major: 0,
+            server_encoding: String::new(),
         };
         connection.send(&startup(db, purpose)?).await?;
         connection
@@ -108,8 +120,13 @@ impl Connection {
         attempt: &str,
     ) -> Result<(), Failure> {
         let mut scram = None;
+        let mut check = AuthCheck::new(db, end_point.is_some());
         loop {
-            let answer = match self.message().await? {
+            let frame = self.frame().await?;
+            check
+                .message(frame.tag, self.buffer.bytes(frame.body.clone()))
+                .map_err(|violation| violation.failure(attempt))?;
+            let answer = match self.parse(&frame)? {
                 Message::AuthenticationOk => None,
                 Message::AuthenticationCleartextPassword => Some(cleartext(db, attempt)?),
                 Message::AuthenticationMd5Password(body) => {
@@ -144,8 +161,11 @@ impl Connection {
                     None
                 }
                 Message::ParameterStatus(body) => {
-                    if body.name().is_ok_and(|name| name == "server_version") {
-                        self.server_major = body.value().map_or(0, super::major_version);
+                    let value = body.value().unwrap_or_default();
+                    match body.name() {
+                        Ok("server_version") => self.server_major = super::major_version(value),
+                        Ok("server_encoding") => value.clone_into(&mut self.server_encoding),
+                        _ => {}
                     }
                     None
                 }
@@ -229,7 +249,25 @@ impl Connection {
 
     /// Waits until a whole message is in the buffer. Cancel-safe.
     pub(crate) async fn fill(&mut self) -> Result<(), Failure> {
-        match self.buffer.fill(&mut self.stream).await {
+        let filled = self.buffer.fill(&mut self.stream).await;
+        self.check_read(filled)
+    }
+
+    /// As [`Connection::fill`], for the response to a statement: fails if none can come any more.
+    pub(crate) async fn fill_response(&mut self) -> Result<(), Failure> {
+        let filled = tokio::select! {
+            biased;
+            filled = self.buffer.fill(&mut self.stream) => filled,
+            failure = self.watchdog.expired() => {
+                return Err(failure.within(&format!("read from {}", self.peer)));
+            }
+        };
+        self.watchdog.reset();
+        self.check_read(filled)
+    }
+
+    fn check_read(&self, filled: Result<bool, ReadError>) -> Result<(), Failure> {
+        match filled {
             Ok(true) => Ok(()),
             Ok(false) => Err(Failure::retriable(format!(
                 "read from {}: the server closed the connection",
@@ -254,7 +292,7 @@ impl Connection {
                 self.buffer.consume(&frame);
                 return Ok(frame);
             }
-            self.fill().await?;
+            self.fill_response().await?;
         }
     }
 
@@ -272,11 +310,6 @@ impl Connection {
             Message::NoticeResponse(body) => server_error(body.fields()),
             _ => Err(unexpected_tag("read a notice of the server", frame.tag)),
         }
-    }
-
-    async fn message(&mut self) -> Result<Message, Failure> {
-        let frame = self.frame().await?;
-        self.parse(&frame)
     }
 
     /// A message off the hot path, copied out and parsed by the library.

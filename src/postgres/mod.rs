@@ -6,9 +6,11 @@
 //! Two kinds: [`Session`] for ordinary SQL, which any task may use; and a connection of our own for
 //! replication, where rows are parsed in place.
 
+mod auth;
 mod buffer;
 mod connection;
 mod cursor;
+mod encoding;
 mod fallback;
 mod pooling;
 mod prepared;
@@ -19,10 +21,12 @@ mod socket;
 mod sqlstate;
 mod tls;
 mod transactional;
+mod watchdog;
 
 pub(crate) use connection::{Connection, Purpose, TextRow, unexpected_tag};
 pub(crate) use cursor::Cursor;
 pub use cursor::Malformed;
+pub(crate) use encoding::to_utf8;
 pub(crate) use pooling::transaction_pooler;
 pub use prepared::Prepared;
 pub(crate) use prepared::Rows;

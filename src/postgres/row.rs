@@ -64,6 +64,12 @@ impl<'a> Tuple<'a> {
         self.spans.is_empty()
     }
 
+    /// The leading columns, and the last `count`.
+    pub(crate) fn split_last(self, count: usize) -> (Self, Self) {
+        let (first, last) = self.spans.split_at(self.len().saturating_sub(count));
+        (Self::new(self.bytes, first), Self::new(self.bytes, last))
+    }
+
     /// The value at `index`; NULL past the end.
     pub fn cell(&self, index: usize) -> Cell<'a> {
         match self.spans.get(index) {

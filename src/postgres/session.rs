@@ -14,6 +14,7 @@ use tokio_postgres::error::ErrorPosition;
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
+use super::auth::{AuthCheck, Checked, Violation};
 use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
 use crate::config::{Database, Host};
@@ -267,8 +268,9 @@ async fn log_in(
         config.password(password.reveal());
     }
     let (host, end_point) = (opened.host, opened.end_point);
+    let stream = Checked::new(opened.stream, AuthCheck::new(db, end_point.is_some()));
     let (client, connection) = config
-        .connect_raw(opened.stream, ReadyTls { end_point })
+        .connect_raw(stream, ReadyTls { end_point })
         .await
         .map_err(|error| login_failure(db, &attempt, &error))?;
     let server_major = connection
@@ -291,6 +293,10 @@ async fn log_in(
 }
 
 fn login_failure(db: &Database, attempt: &str, error: &tokio_postgres::Error) -> Failure {
+    let inner = cause(error).and_then(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
+    if let Some(violation) = inner.and_then(|inner| inner.downcast_ref::<Violation>()) {
+        return violation.failure(attempt);
+    }
     let of_the_server = error.as_db_error().is_some();
     let of_the_line =
         error.is_closed() || cause(error).is_some_and(|cause| cause.is::<io::Error>());

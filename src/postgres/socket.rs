@@ -320,7 +320,7 @@ async fn open_stream(
     // there is named even when the server would refuse.
     let prepared = match encryption {
         Encryption::Never | Encryption::IfOffered => None,
-        Encryption::Always => Some(tls::Client::new(&db.tls)?),
+        Encryption::Always => Some(tls::Client::new(db)?),
     };
     let mut tcp = connect(address, db.tcp_keepalive).await.map_err(reach)?;
     if encryption == Encryption::Never {
@@ -337,7 +337,7 @@ async fn open_stream(
     }
     let client = match prepared {
         Some(client) => client,
-        None => tls::Client::new(&db.tls)?,
+        None => tls::Client::new(db)?,
     };
     let stream = client.connect(&host.name, tcp).await?;
     let end_point = tls::server_end_point(&stream);
@@ -405,7 +405,7 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
             Stream::Unix(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Tls(stream) => tls::pinned(stream).poll_read(context, buffer),
+            Stream::Tls(stream) => Pin::new(&mut **stream).poll_read(context, buffer),
         }
     }
 }
@@ -419,7 +419,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
             Stream::Unix(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Tls(stream) => tls::pinned(stream).poll_write(context, bytes),
+            Stream::Tls(stream) => Pin::new(&mut **stream).poll_write(context, bytes),
         }
     }
 
@@ -427,7 +427,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_flush(context),
             Stream::Unix(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Tls(stream) => tls::pinned(stream).poll_flush(context),
+            Stream::Tls(stream) => Pin::new(&mut **stream).poll_flush(context),
         }
     }
 
@@ -435,7 +435,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
             Stream::Unix(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Tls(stream) => tls::pinned(stream).poll_shutdown(context),
+            Stream::Tls(stream) => Pin::new(&mut **stream).poll_shutdown(context),
         }
     }
 }

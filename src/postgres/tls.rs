@@ -1,32 +1,25 @@
 //! TLS to Postgres: the meaning of `database.sslmode`, and the channel binding of a certificate.
-//!
-//! It uses OpenSSL, as libpq does, so that certificates that work with `psql` work here. A web PKI
-//! verifier rejects many of them: X.509 version 1, a host name in the common name only.
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::pin::Pin;
 
-use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
-use openssl::pkey::PKey;
-use openssl::ssl::{self, Ssl, SslContext, SslContextBuilder, SslVerifyMode};
-use openssl::x509::verify::X509VerifyFlags;
-use openssl::x509::{X509, X509Ref, X509VerifyResult};
-use rustls::pki_types::CertificateDer;
+use openssl::ssl::{self, SslContext, SslContextBuilder, SslVerifyMode, SslVersion};
+use openssl::x509::{X509Ref, X509VerifyResult};
+use rustls_pki_types::CertificateDer;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
-use tokio_openssl::SslStream;
 
-use crate::config::{Secret, SslMode, Tls};
+use crate::config::{Database, Secret, SslMode, Tls, TlsVersion};
 use crate::error::Failure;
 use crate::keystore::{self, StoreError};
+use crate::tls::{self, setup};
 
 /// A walsender writes one TLS record per row; unbuffered, each would cost two system calls.
 const READ_BUFFER: usize = 64 << 10;
 
-pub(super) type TlsStream = SslStream<BufReader<TcpStream>>;
+pub(super) type TlsStream = tls::TlsStream<BufReader<TcpStream>>;
 
 /// The client side of one connection. Files are read each time, so the next connection picks up a
 /// renewed certificate.
@@ -36,14 +29,15 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(tls: &Tls) -> Result<Self, Failure> {
-        let mut builder = SslContext::builder(ssl::SslMethod::tls_client()).map_err(setup)?;
-        let oldest = Some(ssl::SslVersion::TLS1_2);
-        builder.set_min_proto_version(oldest).map_err(setup)?;
-        // An asynchronous writer may retry with another buffer.
-        builder.set_mode(
-            ssl::SslMode::ACCEPT_MOVING_WRITE_BUFFER | ssl::SslMode::ENABLE_PARTIAL_WRITE,
-        );
+    pub(super) fn new(db: &Database) -> Result<Self, Failure> {
+        let tls = &db.tls;
+        let mut builder = tls::context(ssl::SslMethod::tls_client())?;
+        match db.requirements().tls_version {
+            Some(TlsVersion::V1_2) => builder.set_max_proto_version(Some(SslVersion::TLS1_2)),
+            Some(TlsVersion::V1_3) => builder.set_min_proto_version(Some(SslVersion::TLS1_3)),
+            None => Ok(()),
+        }
+        .map_err(setup)?;
         if verifies(tls.mode) {
             trust(&mut builder, &roots(tls)?)?;
         }
@@ -56,14 +50,10 @@ impl Client {
 
     /// Performs the handshake and verifies as much as the mode asks for.
     pub(super) async fn connect(&self, host: &str, tcp: TcpStream) -> Result<TlsStream, Failure> {
-        let mut ssl = Ssl::new(&self.context).map_err(setup)?;
-        if host.parse::<IpAddr>().is_err() {
-            ssl.set_hostname(host).map_err(setup)?;
-        }
+        let ssl = tls::session(&self.context, host).map_err(setup)?;
         let tcp = BufReader::with_capacity(READ_BUFFER, tcp);
-        let mut stream = SslStream::new(ssl, tcp).map_err(setup)?;
-        let handshake = std::future::poll_fn(|context| pinned(&mut stream).poll_connect(context));
-        if let Err(error) = handshake.await {
+        let mut stream = TlsStream::new(ssl, tcp).map_err(setup)?;
+        if let Err(error) = stream.connect().await {
             return Err(self.handshake_failure(host, stream.ssl().verify_result(), error));
         }
         let certificate = stream.ssl().peer_certificate();
@@ -94,60 +84,36 @@ impl Client {
             };
             return rejected(host, advice).caused_by(verdict);
         }
-        let reason = error
-            .ssl_error()
-            .and_then(|stack| stack.errors().first()?.reason());
-        match reason {
-            Some(reason) if !reason.contains("unexpected eof") => rejected(
+        match tls::rejection(&error) {
+            Some(reason) => rejected(
                 host,
                 "no common TLS version or cipher, or the server rejected database.sslcert",
             )
             .caused_by(reason),
-            _ => Failure::retriable(format!("TLS handshake with {host}"))
+            None => Failure::retriable(format!("TLS handshake with {host}"))
                 .caused_by(error.to_string()),
         }
     }
-}
-
-/// The stream, ready to be polled. OpenSSL's error queue belongs to the thread, and an entry that
-/// librdkafka left there would turn "no data yet" into a fatal error.
-pub(super) fn pinned(stream: &mut TlsStream) -> Pin<&mut TlsStream> {
-    drop(ErrorStack::get());
-    Pin::new(stream)
 }
 
 fn verifies(mode: SslMode) -> bool {
     matches!(mode, SslMode::VerifyCa | SslMode::VerifyFull)
 }
 
-fn setup(error: ErrorStack) -> Failure {
-    Failure::internal("set up TLS").caused_by(error)
-}
-
 fn rejected(host: &str, advice: &str) -> Failure {
     Failure::config(format!("TLS handshake with {host}: {advice}")).about_access()
 }
 
-/// Every certificate of the file is a trust anchor, as in JDBC: also an intermediate, or the
-/// server's own.
+/// As in JDBC, a server whose own certificate is in the file passes without further checks.
 fn trust(builder: &mut SslContextBuilder, roots: &[CertificateDer<'_>]) -> Result<(), Failure> {
-    let roots: Vec<X509> = roots
-        .iter()
-        .filter_map(|der| X509::from_der(der).ok())
-        .collect();
+    let roots = tls::parse(roots);
     if roots.is_empty() {
         return Err(
             Failure::config("database.sslrootcert contains no usable CA certificate")
                 .about_access(),
         );
     }
-    let store = builder.cert_store_mut();
-    store
-        .set_flags(X509VerifyFlags::PARTIAL_CHAIN)
-        .map_err(setup)?;
-    for root in &roots {
-        store.add_cert(root.clone()).map_err(setup)?;
-    }
+    builder.set_cert_store(tls::trust_store(&roots).map_err(setup)?);
     builder.set_verify_callback(SslVerifyMode::PEER, move |valid, context| {
         let own = context.chain().and_then(|chain| chain.get(0));
         valid || own.is_some_and(|own| roots.iter().any(|root| **root == *own))
@@ -160,26 +126,12 @@ fn present_certificate(builder: &mut SslContextBuilder, tls: &Tls) -> Result<(),
     let key = tls.key.as_ref().ok_or_else(|| {
         Failure::config("database.sslcert requires database.sslkey").about_access()
     })?;
-    for (index, der) in load(tls, "database.sslcert", cert, keystore::certificates)?
-        .iter()
-        .enumerate()
-    {
-        X509::from_der(der)
-            .and_then(|certificate| match index {
-                0 => builder.set_certificate(&certificate),
-                _ => builder.add_extra_chain_cert(certificate),
-            })
-            .map_err(|error| {
-                file_failure("database.sslcert", cert, "is not a usable certificate")
-                    .caused_by(error)
-            })?;
-    }
-    PKey::private_key_from_der(
-        load(tls, "database.sslkey", key, keystore::private_key)?.secret_der(),
-    )
-    .and_then(|key| builder.set_private_key(&key))
-    .and_then(|()| builder.check_private_key())
-    .map_err(|error| {
+    let chain = load(tls, "database.sslcert", cert, keystore::certificates)?;
+    tls::set_chain(builder, &chain).map_err(|error| {
+        file_failure("database.sslcert", cert, "is not a usable certificate").caused_by(error)
+    })?;
+    let der = load(tls, "database.sslkey", key, keystore::private_key)?;
+    tls::set_key(builder, der.secret_der()).map_err(|error| {
         file_failure("database.sslkey", key, "does not match the certificate").caused_by(error)
     })
 }
@@ -257,13 +209,13 @@ fn load<T>(
 }
 
 fn roots(tls: &Tls) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    if let Some(path) = &tls.root_cert {
+    if let Some(path) = tls.root_cert.as_ref().filter(|_| !tls.trusts_system()) {
         return load(tls, "database.sslrootcert", path, keystore::certificates);
     }
-    let system = rustls_native_certs::load_native_certs().certs;
+    let system = tls::system_roots();
     if system.is_empty() {
         return Err(Failure::config(
-            "database.sslmode verifies the server, but database.sslrootcert is not set and the system has no \
+            "database.sslmode verifies the server, but database.sslrootcert names no file and the system has no \
              CA certificates",
         ));
     }

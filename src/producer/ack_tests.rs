@@ -26,9 +26,9 @@ fn end(raw: u64) -> ResumePoint {
 }
 
 fn enter(tracker: &mut Tracker, raw: u64) -> usize {
-    let mark = tracker.mark(origin(raw));
-    tracker.entered(10);
-    mark
+    let opaque = tracker.assign_opaque(origin(raw));
+    tracker.count_enqueued(10);
+    opaque
 }
 
 #[test]
@@ -54,19 +54,19 @@ fn with_every_slot_taken_the_last_batch_stays_open() {
     let last = SLOTS as u64 + 3;
     let mut marks = (1..=last)
         .map(|raw| {
-            let mark = enter(&mut tracker, raw);
+            let opaque = enter(&mut tracker, raw);
             tracker.seal(Some(end(raw)));
             assert_eq!(tracker.advance(), None);
-            mark
+            opaque
         })
         .collect::<Vec<_>>()
         .into_iter();
     marks
         .next()
         .into_iter()
-        .for_each(|mark| acks.acknowledge(mark));
+        .for_each(|opaque| acks.acknowledge(opaque));
     assert_eq!(tracker.advance(), Some(end(1)));
-    marks.for_each(|mark| acks.acknowledge(mark));
+    marks.for_each(|opaque| acks.acknowledge(opaque));
     assert_eq!(tracker.advance(), Some(end(last)));
     assert_eq!(tracker.in_flight(), InFlight::default());
 }
@@ -77,12 +77,12 @@ fn an_idle_position_travels_behind_what_is_in_flight() {
     let acks = tracker.acks().clone();
     tracker.seal(Some(end(5)));
     assert_eq!(tracker.advance(), Some(end(5)));
-    let mark = enter(&mut tracker, 10);
+    let opaque = enter(&mut tracker, 10);
     tracker.seal(None);
     tracker.seal(Some(end(40)));
     assert_eq!(tracker.in_flight().oldest, Some(end(40)));
     assert_eq!(tracker.advance(), None);
-    acks.acknowledge(mark);
+    acks.acknowledge(opaque);
     assert_eq!(tracker.advance(), Some(end(40)));
 }
 
@@ -90,8 +90,8 @@ fn an_idle_position_travels_behind_what_is_in_flight() {
 fn an_unsealed_batch_is_never_finished() {
     let mut tracker = Tracker::new(limits(1000, 100_000));
     let acks = tracker.acks().clone();
-    let mark = enter(&mut tracker, 10);
-    acks.acknowledge(mark);
+    let opaque = enter(&mut tracker, 10);
+    acks.acknowledge(opaque);
     assert_eq!(tracker.advance(), None);
     tracker.seal(Some(end(11)));
     assert_eq!(tracker.advance(), Some(end(11)));
@@ -100,7 +100,7 @@ fn an_unsealed_batch_is_never_finished() {
 #[test]
 fn a_record_that_never_entered_is_not_waited_for() {
     let mut tracker = Tracker::new(limits(1000, 100_000));
-    tracker.mark(origin(10));
+    tracker.assign_opaque(origin(10));
     tracker.seal(Some(end(11)));
     assert_eq!(tracker.advance(), Some(end(11)));
 }
@@ -124,14 +124,14 @@ fn a_full_ring_loses_no_position() {
     let count = SLOTS as u64 + 100;
     let marks: Vec<usize> = (1..=count)
         .map(|i| {
-            let mark = enter(&mut tracker, i * 10);
+            let opaque = enter(&mut tracker, i * 10);
             tracker.seal(Some(end(i * 10 + 5)));
-            mark
+            opaque
         })
         .collect();
     assert!(!tracker.has_room());
-    for mark in marks {
-        acks.acknowledge(mark);
+    for opaque in marks {
+        acks.acknowledge(opaque);
     }
     assert_eq!(tracker.advance(), Some(end(count * 10 + 5)));
     assert_eq!(tracker.in_flight().records, 0);
@@ -184,9 +184,9 @@ fn the_last_record_of_a_batch_keeps_its_place_and_is_reported_once() {
     let acks = tracker.acks().clone();
     enter(&mut tracker, 10);
     let marked = enter(&mut tracker, 9) | LAST;
-    assert_eq!(acks.place(marked).unwrap().origin, origin(9));
-    acks.acknowledge_batch("orders", 3);
-    assert_eq!(acks.take_batches(), [("orders".to_owned(), 3)]);
+    assert_eq!(acks.locate(marked).unwrap().origin, origin(9));
+    acks.acknowledge_batch("orders", 3, 7);
+    assert_eq!(acks.take_batches(), [("orders".to_owned(), 3, 7)]);
     assert_eq!(acks.take_batches(), []);
 }
 
@@ -202,9 +202,12 @@ fn a_batch_reaches_as_far_as_the_opaque() {
     ] {
         let mut tracker = Tracker::new(limits(1000, 100_000));
         enter(&mut tracker, base);
-        let mark = enter(&mut tracker, raw);
-        let place = tracker.acks().place(mark).unwrap();
-        assert_eq!((place.origin, place.batch), (origin(raw), batches - 1));
+        let opaque = enter(&mut tracker, raw);
+        let location = tracker.acks().locate(opaque).unwrap();
+        assert_eq!(
+            (location.origin, location.batch),
+            (origin(raw), batches - 1)
+        );
         assert_eq!(tracker.in_flight().batches as u64, batches);
     }
 }
@@ -214,8 +217,8 @@ fn the_opaque_names_the_row() {
     let mut tracker = Tracker::new(limits(1000, 100_000));
     let acks = tracker.acks().clone();
     for raw in [1 << 40, (1 << 40) - 77, 1 << 62, 5] {
-        let mark = enter(&mut tracker, raw);
-        assert_eq!(acks.place(mark).unwrap().origin, origin(raw));
+        let opaque = enter(&mut tracker, raw);
+        assert_eq!(acks.locate(opaque).unwrap().origin, origin(raw));
     }
 }
 
@@ -256,8 +259,8 @@ proptest! {
                     last_end = Some(end(clock));
                 }
                 Step::Acknowledge(index) if !waiting.is_empty() => {
-                    let (_, mark) = waiting.remove(index.index(waiting.len()));
-                    acks.acknowledge(mark);
+                    let (_, opaque) = waiting.remove(index.index(waiting.len()));
+                    acks.acknowledge(opaque);
                 }
                 Step::Acknowledge(_) => {}
             }
@@ -268,8 +271,8 @@ proptest! {
                 reached = Some(at);
             }
         }
-        for (_, mark) in waiting.drain(..) {
-            acks.acknowledge(mark);
+        for (_, opaque) in waiting.drain(..) {
+            acks.acknowledge(opaque);
         }
         tracker.seal(None);
         reached = tracker.advance().or(reached);

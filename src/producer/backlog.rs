@@ -9,11 +9,12 @@ use tokio::time::Instant;
 
 use crate::record::wall_clock_ms;
 
-/// A backlog brings at least this many records per [`PERIOD`]. Age alone could be clock skew.
+/// A backlog has at least this many records per [`PERIOD`]. Old commit times alone could be clock
+/// skew.
 const RECORDS: u64 = 1_000;
 const PERIOD: Duration = Duration::from_millis(250);
 
-/// This many partitions of a broker get large batches without waiting.
+/// With up to this many busy partitions on a broker, batches grow large without lingering.
 const FEW_PARTITIONS: u32 = 8;
 
 /// Aims at 4,000 requests per second and broker.
@@ -36,7 +37,8 @@ impl BacklogDetector {
         }
     }
 
-    /// Counts a record. Snapshot rows have no commit time.
+    /// Counts a record, and detects a backlog if old records arrive fast. Snapshot rows have no
+    /// commit time and count as old.
     pub(super) fn count(&mut self, committed_us: Option<i64>) {
         self.records += 1;
         if !self.records.is_multiple_of(RECORDS) {
@@ -50,7 +52,7 @@ impl BacklogDetector {
         }
     }
 
-    /// How long records should wait for a broker with `busy` partitions.
+    /// How long records should linger for a broker with `busy` partitions; zero without a backlog.
     pub(super) fn linger(&self, busy: u32, now: Instant) -> Duration {
         match now < self.until {
             true => LONGEST_LINGER.min(LINGER_PER_PARTITION * busy.saturating_sub(FEW_PARTITIONS)),

@@ -1,14 +1,17 @@
-//! What one producer tells the next about rejected batches.
+//! State that one producer passes to the next: rejected batches, timed-out transactions and stalls.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::partitioner::murmur2;
 use crate::record::Record;
 
-/// The largest batch that brokers are known to take. Brokers compare `max.message.bytes` of a topic
-/// with whole batches and do not say by how much one was too large, so it is learned, and kept
-/// across producers: copies share what one has learned.
+/// The largest batch that the brokers are known to accept. Brokers compare a topic's
+/// `max.message.bytes` with whole batches, and do not report by how much one was too large. So the
+/// size is learned from rejections and kept across producers. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct BatchSize(Arc<Mutex<Learned>>);
 
@@ -17,10 +20,20 @@ struct Learned {
     bytes: Option<usize>,
     suspects: Suspects,
     revision: u64,
+    /// How often the transaction window is divided by [`WINDOW_STEP`].
+    window_steps: u32,
+    /// When a producer last failed because of a stall, and the timeout that applied.
+    last_stall: Option<(Instant, Duration)>,
+    /// The longest time that records may wait; set once records have expired by waiting longer.
+    longest_wait: Option<Duration>,
 }
 
+/// Each timeout divides the transaction window by 8, down to a few kilobytes.
+const WINDOW_STEP: u64 = 8;
+const MAX_WINDOW_STEPS: u32 = 3;
+
 impl BatchSize {
-    /// In bytes; `None` while no batch was too large.
+    /// The learned size in bytes; `None` if no batch has been too large.
     pub fn learned(&self) -> Option<usize> {
         self.lock().bytes
     }
@@ -30,14 +43,16 @@ impl BatchSize {
         self.lock().revision
     }
 
-    pub(super) fn limit(&self, bytes: usize) {
+    /// Limits the batch size of later producers.
+    pub(super) fn set_max_bytes(&self, bytes: usize) {
         let mut learned = self.lock();
         if learned.bytes.replace(bytes) != Some(bytes) {
             learned.revision += 1;
         }
     }
 
-    /// Makes the next producer send the records with these [`fingerprint`]s alone.
+    /// Makes the next producer send each record with one of these [`fingerprint`]s in its own
+    /// request.
     pub(super) fn suspect(&self, fingerprints: &[u32]) {
         let mut learned = self.lock();
         learned.revision += 1;
@@ -46,13 +61,44 @@ impl BatchSize {
         }
     }
 
-    /// The invalid record has been identified.
+    /// Forgets the suspects, once the invalid record has been identified.
     pub(super) fn clear_suspects(&self) {
         self.lock().suspects = Suspects::default();
     }
 
     pub(super) fn suspects(&self) -> Suspects {
         self.lock().suspects.clone()
+    }
+
+    /// The factor by which transaction timeouts have reduced the in-flight window.
+    pub(super) fn window_divisor(&self) -> u64 {
+        WINDOW_STEP.pow(self.lock().window_steps)
+    }
+
+    pub(super) fn narrow_window(&self) {
+        let steps = &mut self.lock().window_steps;
+        *steps = MAX_WINDOW_STEPS.min(*steps + 1);
+    }
+
+    pub(super) fn widen_window(&self) {
+        let steps = &mut self.lock().window_steps;
+        *steps = steps.saturating_sub(1);
+    }
+
+    pub(super) fn last_stall(&self) -> Option<(Instant, Duration)> {
+        self.lock().last_stall
+    }
+
+    pub(super) fn stalled(&self, limit: Duration) {
+        self.lock().last_stall = Some((Instant::now(), limit));
+    }
+
+    pub(super) fn longest_wait(&self) -> Option<Duration> {
+        self.lock().longest_wait
+    }
+
+    pub(super) fn limit_wait(&self, limit: Duration) {
+        self.lock().longest_wait = Some(limit);
     }
 
     fn lock(&self) -> MutexGuard<'_, Learned> {
@@ -79,7 +125,8 @@ impl Suspects {
     }
 }
 
-/// Recognizes a record when it is read again. A collision only costs a round trip.
+/// A hash of the event id, or else the key, that identifies a record when it is read again. A
+/// collision only costs a round trip.
 pub(super) fn fingerprint(event_id: Option<&str>, key: Option<&[u8]>) -> u32 {
     murmur2(event_id.map(str::as_bytes).or(key).unwrap_or_default())
 }

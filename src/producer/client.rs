@@ -1,8 +1,8 @@
-//! One librdkafka producer, with the settings that make the guarantees.
+//! One librdkafka producer, with the settings that the delivery guarantees depend on.
 //!
-//! librdkafka queues what it is given, sends it in order per partition, retries by itself, and says
-//! of each record exactly once what became of it, when polled. A record that is refused takes its
-//! batch with it and ends the producer, so that nothing overtakes it; the next one reads it again.
+//! librdkafka queues records, sends them in order per partition, retries by itself, and gives
+//! exactly one delivery report per record when polled. A rejected record fails its batch and the
+//! producer, so that no record overtakes it. The next attempt reads it again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,30 +11,31 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{OwnedMessage, Timestamp};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
 
+use super::Anomalies;
 use super::ack::{Acks, LAST};
 use super::batch_size::BatchSize;
 use super::queued::QueuedRecord;
-use super::refusal::Refusal;
+use super::rejection::Rejection;
 use super::reports::Reports;
 use super::spans::Spans;
 use super::transaction::PositionRecord;
 use crate::error::Failure;
-use crate::kafka::{self, ClientTrouble, PolledProducer, Settings};
+use crate::kafka::{self, ClientErrors, PolledProducer, Settings};
 use crate::record::{Origin, Record};
 
-/// How long a batch may wait to fill. At 1,000 records/s this adds under a millisecond to the median
-/// that no wait at all has, and takes half its tail away; under load batches fill while earlier ones
-/// are in flight, and a longer wait gains nothing.
+/// How long a batch may wait to fill. At 1,000 records/s this adds less than a millisecond to the
+/// median latency and halves the tail. Under load, batches fill while earlier ones are in flight,
+/// so a longer wait gains nothing.
 const LINGER_MS: &str = "1";
 
 /// Requests in flight per connection: the most with which an idempotent producer keeps order.
-const IN_FLIGHT: &str = "5";
+const MAX_IN_FLIGHT: &str = "5";
 
-/// Records refused for the size of their batch are tried again in batches this much smaller.
-const SHRINK: usize = 8;
+/// A batch that was rejected as too large is retried with the batch size divided by this.
+const SHRINK_FACTOR: usize = 8;
 
-/// Settings of the producer over the user's.
-pub(super) fn complete(
+/// Applies the producer's mandatory settings and defaults to the user's settings.
+pub(super) fn apply_settings(
     settings: &mut Settings,
     create_topics_ourselves: bool,
     batch_size: &BatchSize,
@@ -42,12 +43,12 @@ pub(super) fn complete(
     for (name, value) in [
         ("enable.idempotence", "true"),
         ("acks", "all"),
-        // A record given up on would be a gap; trouble is shown instead.
+        // A timed-out record would be a gap, so retry forever and report the error.
         ("message.timeout.ms", "0"),
-        // After a batch that a broker refuses nothing behind it is sent: the order of first
-        // deliveries is kept, and with it the order by aggregate of dead letters.
+        // Send nothing after a rejected batch. This keeps the order of first deliveries, and with
+        // it the ordering by aggregate of dead letters.
         ("enable.gapless.guarantee", "true"),
-        // The producer's own limits bound memory, so these must not be met first.
+        // The producer's own limits bound memory, so librdkafka's must never be reached first.
         ("queue.buffering.max.messages", "0"),
         ("queue.buffering.max.kbytes", "2147483647"),
     ] {
@@ -57,7 +58,7 @@ pub(super) fn complete(
         ("partitioner", "murmur2_random"),
         ("batch.num.messages", "100000"),
         ("linger.ms", LINGER_MS),
-        ("max.in.flight", IN_FLIGHT),
+        ("max.in.flight", MAX_IN_FLIGHT),
     ] {
         settings.default(name, value);
     }
@@ -75,7 +76,8 @@ pub(super) fn complete(
 /// One client of the pool.
 pub(super) struct Client {
     polled: PolledProducer<Reports>,
-    batch_bytes: usize,
+    /// `batch.size`: librdkafka splits more than this into several requests.
+    pub(super) batch_bytes: usize,
     batch_size: BatchSize,
 }
 
@@ -94,8 +96,8 @@ impl Client {
         })
     }
 
-    /// Another client for the same producer.
-    pub(super) fn sibling(&self, settings: &Settings) -> Result<Self, Failure> {
+    /// Starts another client that shares this one's acknowledgement tracker and spans.
+    pub(super) fn start_sibling(&self, settings: &Settings) -> Result<Self, Failure> {
         let Reports { acks, spans, .. } = self.reports();
         Ok(Self {
             polled: PolledProducer::start(settings, Reports::new(Arc::clone(acks), spans.clone()))?,
@@ -104,23 +106,29 @@ impl Client {
         })
     }
 
-    /// Copies a record for this client or a sibling, and begins its span.
-    pub(super) fn copy(&self, record: &Record<'_>, origin: Origin, mark: usize) -> QueuedRecord {
+    /// Copies a record for queuing, and starts its trace span.
+    pub(super) fn copy_for_queue(
+        &self,
+        record: &Record<'_>,
+        origin: Origin,
+        opaque: usize,
+    ) -> QueuedRecord {
         if let Some(spans) = &self.reports().spans {
-            spans.begin(record, origin, mark);
+            spans.begin(record, origin, opaque);
         }
-        QueuedRecord::new(record, mark)
+        QueuedRecord::new(record, opaque)
     }
 
-    /// Hands one record over; never blocks. `false`: it was rejected, and the client has failed.
+    /// Passes one record to librdkafka; never blocks. Returns `false` if it was rejected, which
+    /// fails the client.
     pub(super) fn send(
         &self,
         (topic, partition): (&str, i32),
         record: &QueuedRecord,
         is_last: bool,
     ) -> bool {
-        let mark = record.mark | if is_last { LAST } else { 0 };
-        let mut ours = BaseRecord::<[u8], [u8], usize>::with_opaque_to(topic, mark);
+        let opaque = record.opaque | if is_last { LAST } else { 0 };
+        let mut ours = BaseRecord::<[u8], [u8], usize>::with_opaque_to(topic, opaque);
         ours.partition = Some(partition);
         (ours.key, ours.payload, ours.headers) = record.parts();
         ours.timestamp = record.timestamp_ms;
@@ -131,7 +139,7 @@ impl Client {
         let (topic, time) = (topic.to_owned(), Timestamp::NotAvailable);
         let message = OwnedMessage::new(value, key, topic, time, partition, 0, unsent.headers);
         self.reports()
-            .refuse(kafka::code_of(&error), &message, mark);
+            .record_rejection(kafka::code_of(&error), &message, opaque);
         false
     }
 
@@ -140,9 +148,9 @@ impl Client {
         self.reports().disconnects.load(Ordering::Relaxed)
     }
 
-    /// Hands over the record of a position; never blocks.
-    pub(super) fn send_position(&self, record: &PositionRecord, mark: usize) -> Result<(), Code> {
-        let ours = BaseRecord::<[u8], [u8], usize>::with_opaque_to(&record.topic, mark)
+    /// Passes an offset record to librdkafka; never blocks.
+    pub(super) fn send_position(&self, record: &PositionRecord, opaque: usize) -> Result<(), Code> {
+        let ours = BaseRecord::<[u8], [u8], usize>::with_opaque_to(&record.topic, opaque)
             .key(&record.key)
             .payload(&record.value);
         match self.client().send(ours) {
@@ -160,96 +168,122 @@ impl Client {
         self.client().client().context()
     }
 
-    /// What librdkafka is struggling with.
-    pub(super) fn trouble(&self) -> &ClientTrouble {
-        &self.reports().trouble
+    /// The errors that librdkafka has reported for this client.
+    pub(super) fn errors(&self) -> &ClientErrors {
+        &self.reports().errors
     }
 
-    /// Whether anything was refused or the producer died.
+    /// Whether a record was rejected or the client has failed for another reason.
     pub(super) fn has_failed(&self) -> bool {
         self.reports().has_failed()
     }
 
-    /// Ends the producer.
+    /// Marks the client as failed, which ends the producer.
     pub(super) fn fail(&self) {
         self.reports().fail();
     }
 
-    /// Whether a record was refused that is itself to blame.
-    pub(super) fn has_culprit(&self) -> bool {
-        self.first_refusal()
-            .is_some_and(|refusal| !refusal.is_consequence())
+    /// Whether a record was rejected for its own error, and not as a consequence of another.
+    pub(super) fn has_causal_rejection(&self) -> bool {
+        self.first_rejection()
+            .is_some_and(|rejection| !rejection.is_consequence())
     }
 
-    /// The error that ended the client, and librdkafka's words for it.
+    /// The topic of the first rejected record, if it was rejected for its timestamp.
+    pub(super) fn topic_of_invalid_timestamp(&self) -> Option<String> {
+        let rejection = self.first_rejection()?;
+        (rejection.code == Code::InvalidTimestamp).then_some(rejection.topic)
+    }
+
+    /// The client's fatal error and librdkafka's message for it.
     pub(super) fn fatal(&self) -> Option<(Code, String)> {
         self.client().client().fatal_error()
     }
 
-    /// Gives up everything that is queued or in flight.
+    /// Discards all records that are queued or in flight.
     pub(super) fn purge(&self) {
         self.client()
             .purge(PurgeConfig::default().queue().inflight());
     }
 
-    /// Records whose report has not been taken yet.
-    pub(super) fn unreported(&self) -> i32 {
+    /// The number of records whose delivery report has not been handled yet.
+    pub(super) fn pending_reports(&self) -> i32 {
         self.client().in_flight_count()
     }
 
-    fn first_refusal(&self) -> Option<Refusal> {
-        self.reports().refusals().first.clone()
+    /// Moves this client's anomalies into `all`.
+    pub(super) fn take_anomalies(&self, all: &mut Anomalies) {
+        // A sequence error that only follows a rejection is not fatal, and reorders nothing.
+        let lost_sequence = matches!(self.fatal(), Some((Code::OutOfOrderSequenceNumber, _)));
+        let mut rejections = self.reports().rejections();
+        for (topic, records) in std::mem::take(&mut rejections.unconfirmed) {
+            all.reordered.insert(topic.clone());
+            *all.unconfirmed.entry(topic).or_default() += records;
+        }
+        if lost_sequence {
+            all.reordered.append(&mut rejections.out_of_sequence);
+        }
+    }
+
+    fn first_rejection(&self) -> Option<Rejection> {
+        self.reports().rejections().first.clone()
     }
 
     /// Orders failed clients: the earliest rejected record, then a client's own error, then purges.
     pub(super) fn failure_rank(&self) -> (u8, u64) {
-        match self.first_refusal().map(|refusal| refusal.rank()) {
+        match self.first_rejection().map(|rejection| rejection.rank()) {
             Some((false, batch)) => (0, batch),
-            _ if self.fatal().is_some() || self.trouble().hopeless().is_some() => (1, 0),
+            _ if self.fatal().is_some() || self.errors().config_error().is_some() => (1, 0),
             Some((true, batch)) => (2, batch),
             None => (3, u64::from(!self.has_failed())),
         }
     }
 
-    /// Why it failed: the first refusal in order, a fatal error, or the thread's end.
+    /// The error to report for a failed client: the first rejection, a fatal error, or the end of
+    /// the poll thread.
     pub(super) fn failure(&self) -> Failure {
         let reports = self.reports();
-        let first = self.first_refusal();
+        let first = self.first_rejection();
         let fatal = self.fatal();
-        if let Some(refusal) = first.filter(|first| fatal.is_none() || !first.is_consequence()) {
+        if let Some(rejection) = first.filter(|first| fatal.is_none() || !first.is_consequence()) {
             return self
-                .shrink(&refusal)
-                .unwrap_or_else(|| refusal.into_failure());
+                .retry_in_smaller_batches(&rejection)
+                .unwrap_or_else(|| rejection.into_failure());
         }
-        // With the sequence state lost a fresh producer has none.
-        let spoken = fatal.or_else(|| reports.trouble.hopeless());
-        if let Some((code, text)) = spoken {
+        // A new producer starts without the lost sequence state.
+        let reported = fatal.or_else(|| reports.errors.config_error());
+        if let Some((code, text)) = reported {
             return kafka::failed_with(&format!("produce to Kafka: {text}"), code);
         }
         if reports.ended.load(Ordering::Acquire) {
             return Failure::retriable("the delivery report thread has ended");
         }
-        let aside = reports.trouble.aside();
+        let aside = reports.errors.message_suffix();
         Failure::retriable(format!("produce to Kafka: the producer has ended{aside}"))
     }
 
-    /// A batch was rejected as a whole: which record is to blame, if any, shows only in smaller
-    /// batches. `None` when it is this one.
-    fn shrink(&self, refusal: &Refusal) -> Option<Failure> {
-        let refusals = self.reports().refusals();
-        match (refusal.code, refusals.suspects(refusal)) {
+    /// If a batch was rejected as a whole, makes the next producer send smaller batches or single
+    /// records, and returns a retriable failure. `None` if the rejected record itself is the cause.
+    fn retry_in_smaller_batches(&self, rejection: &Rejection) -> Option<Failure> {
+        let rejections = self.reports().rejections();
+        match (rejection.code, rejections.suspects(rejection)) {
             (Code::MessageSizeTooLarge | Code::MessageBatchTooLarge, Some(_))
-                if self.batch_bytes > refusal.bytes.max(1) =>
+                if self.batch_bytes > rejection.bytes.max(1) =>
             {
-                Some(self.make_smaller(&refusal.topic, (self.batch_bytes / SHRINK).max(1)))
+                Some(
+                    self.reduce_batch_size(
+                        &rejection.topic,
+                        (self.batch_bytes / SHRINK_FACTOR).max(1),
+                    ),
+                )
             }
             (Code::InvalidRecord | Code::InvalidTimestamp, Some(suspects)) => {
                 self.batch_size.suspect(suspects);
                 Some(Failure::retriable(format!(
                     "produce {} records to topic {:?}: {}; the broker does not name the invalid one",
                     suspects.len(),
-                    refusal.topic,
-                    kafka::describe(refusal.code)
+                    rejection.topic,
+                    kafka::describe(rejection.code)
                 )))
             }
             _ => {
@@ -259,16 +293,19 @@ impl Client {
         }
     }
 
-    /// Makes batches as small as `topic` wants them, which takes a new producer.
-    pub(super) fn fit(&self, topic: &str, bytes: usize) -> Result<(), Failure> {
+    /// Fails if batches may be larger than the `bytes` that `topic` accepts, so that a new producer
+    /// uses that size.
+    pub(super) fn require_batch_size(&self, topic: &str, bytes: usize) -> Result<(), Failure> {
         match bytes < self.batch_bytes {
-            true => Err(self.make_smaller(topic, bytes)),
+            true => Err(self.reduce_batch_size(topic, bytes)),
             false => Ok(()),
         }
     }
 
-    fn make_smaller(&self, topic: &str, bytes: usize) -> Failure {
-        self.batch_size.limit(bytes);
+    /// Limits the next producer's batches to `bytes`, and returns the retriable failure that
+    /// restarts it.
+    fn reduce_batch_size(&self, topic: &str, bytes: usize) -> Failure {
+        self.batch_size.set_max_bytes(bytes);
         Failure::retriable(format!(
             "batches of up to {} bytes are larger than max.message.bytes of topic {topic:?}; they \
              hold up to {bytes} bytes from now on",

@@ -1,4 +1,4 @@
-//! The part of the producer that is about transactions: without them nothing here does anything.
+//! The producer's methods for Kafka transactions.
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 
@@ -10,11 +10,11 @@ use crate::lsn::{Lsn, ResumePoint};
 use crate::record::{Origin, TableIndex};
 
 impl Producer {
-    /// Fences off every earlier producer with the same transactional id and ends what it left open;
-    /// without transactions there is nothing to do. The stored position counts only after this.
+    /// Fences every earlier producer with the same transactional id, and ends its open transaction.
+    /// Does nothing without transactions. The stored offset is reliable only afterwards.
     ///
     /// # Errors
-    /// `Config` for a missing right, `Retriable` when no coordinator answers in time.
+    /// `Config` for a missing ACL, `Retriable` if the transaction coordinator times out.
     pub async fn fence(&self) -> Result<(), Failure> {
         match &self.transactions {
             Some(transactions) => transactions.fence(&self.client).await,
@@ -27,38 +27,47 @@ impl Producer {
         self.transactions.as_ref().map_or(0, Transactions::records)
     }
 
-    /// Whether a commit is under way.
+    /// Whether a commit is in progress.
     pub fn is_committing(&self) -> bool {
         self.transactions
             .as_ref()
             .is_some_and(Transactions::is_committing)
     }
 
-    /// Whether the source's transaction is larger than one of Kafka may be: it has to be committed
-    /// in parts.
+    /// Whether the open Postgres transaction has reached `transaction.max.records`, so that it must
+    /// be committed in parts.
     pub fn is_cut(&self) -> bool {
-        self.transactions.as_ref().is_some_and(Transactions::is_cut)
+        self.transactions
+            .as_ref()
+            .is_some_and(Transactions::must_split)
     }
 
-    /// Whether events of a whole transaction of the source are among those that are not committed.
+    /// Whether the uncommitted records include a complete Postgres transaction.
     pub fn has_whole(&self) -> bool {
         self.transactions
             .as_ref()
-            .is_some_and(Transactions::has_whole)
+            .is_some_and(Transactions::has_complete)
     }
 
-    /// A transaction of the source has ended: the limit on its size counts anew.
+    /// Whether there are uncommitted records, and all belong to complete Postgres transactions.
+    pub(crate) fn has_only_complete(&self) -> bool {
+        let transactions = self.transactions.as_ref();
+        transactions.is_some_and(Transactions::has_only_complete)
+    }
+
+    /// Marks the end of a Postgres transaction, which restarts the count for
+    /// `transaction.max.records`.
     pub fn source_committed(&mut self) {
         if let Some(transactions) = &mut self.transactions {
-            transactions.ended();
+            transactions.mark_source_commit();
         }
     }
 
-    /// Commits the open transaction with `position` in it, or `position` alone.
-    /// [`Producer::progressed`] says what came of it; until then there is no room.
+    /// Adds the offset record `position` to the open transaction, or to a new one, and starts the
+    /// commit. [`Producer::progressed`] returns the result; until then there is no room.
     ///
     /// # Errors
-    /// The producer is finished.
+    /// The producer has failed and cannot be used again.
     pub fn commit(&mut self, position: &PositionRecord) -> Result<(), Failure> {
         let Some(transactions) = &mut self.transactions else {
             return Err(Failure::internal("commit without transactions"));
@@ -76,23 +85,25 @@ impl Producer {
             table: TableIndex::POSITION,
             committed_us: None,
         };
-        let mark = self.tracker.mark(origin);
-        if let Err(code) = self.client.send_position(position, mark) {
+        let opaque = self.tracker.assign_opaque(origin);
+        if let Err(code) = self.client.send_position(position, opaque) {
             let text = format!("store the offset in topic {:?}", position.topic);
-            return Err(self.cause(code).unwrap_or_else(|| failed_with(&text, code)));
+            return Err(self
+                .transaction_failure(code)
+                .unwrap_or_else(|| failed_with(&text, code)));
         }
         self.tracker
-            .entered(position.key.len() + position.value.len());
+            .count_enqueued(position.key.len() + position.value.len());
         self.tracker.seal(None);
         transactions.commit(position.at);
         self.dispatch();
         Ok(())
     }
 
-    /// Commits as [`Producer::commit`] does, and waits for the answer.
+    /// Commits as [`Producer::commit`] does, and waits for the result.
     ///
     /// # Errors
-    /// The producer is finished.
+    /// The producer has failed and cannot be used again.
     pub async fn commit_now(&mut self, position: &PositionRecord) -> Result<Committed, Failure> {
         self.commit(position)?;
         loop {
@@ -102,20 +113,28 @@ impl Producer {
         }
     }
 
-    /// Gives up the open transaction and commits `position` in one of its own.
+    /// Aborts the open transaction and commits `position` in a new one.
     ///
     /// # Errors
-    /// The producer is finished.
+    /// The producer has failed and cannot be used again.
     pub async fn replace(&mut self, position: &PositionRecord) -> Result<Committed, Failure> {
-        // What is still on its way would be purged, and count as refused.
-        while self.in_flight().records > 0 {
-            self.progressed().await?;
-        }
-        self.abandon().await;
+        self.abort_when_acknowledged().await?;
         self.commit_now(position).await
     }
 
-    /// Whether nothing has failed yet that makes this producer useless.
+    /// Waits until Kafka has accepted or rejected the records of the open transaction, and aborts it.
+    /// After `Ok` the producer can be used again, which it could not after purging records.
+    pub(crate) async fn abort_when_acknowledged(&mut self) -> Result<(), Failure> {
+        self.seal(None);
+        let mut outcome = Ok(());
+        while outcome.is_ok() && self.in_flight().records > 0 {
+            outcome = self.progressed().await.map(drop);
+        }
+        self.abandon().await;
+        outcome
+    }
+
+    /// Whether the producer is still usable: no client and no commit has failed.
     pub fn is_sound(&self) -> bool {
         let broken = self
             .transactions
@@ -124,23 +143,27 @@ impl Producer {
         !broken && !self.dispatcher.pool.has_failed()
     }
 
-    /// Gives up the open transaction, if there is one: nothing of it becomes visible.
+    /// Aborts the open transaction, if any, so that none of it becomes visible. Without
+    /// transactions, only checks whether the last records went to a recreated topic.
     pub async fn abandon(&mut self) {
         if let Some(transactions) = &mut self.transactions {
             // Records that are still queued must not reach a later transaction.
             if self.tracker.in_flight().records > 0 {
                 self.client.fail();
             }
-            transactions.abandon(&self.client).await;
+            transactions.abort(&self.client).await;
+        } else {
+            self.dispatcher.verify_before_closing().await;
         }
     }
 
-    /// Why nothing can be produced, where the transaction is to blame.
-    pub(super) fn cause(&self, code: Code) -> Option<Failure> {
+    /// The client's fatal error or the transaction's error, if that is why producing failed with
+    /// `code`.
+    pub(super) fn transaction_failure(&self, code: Code) -> Option<Failure> {
         let transactions = self.transactions.as_ref()?;
         match self.client.fatal() {
-            Some((code, words)) => Some(transactions.explain("produce to Kafka", code, &words)),
-            None if code == Code::State => transactions.cause(&self.client),
+            Some((code, words)) => Some(transactions.failure_for("produce to Kafka", code, &words)),
+            None if code == Code::State => transactions.pending_error(&self.client),
             None => None,
         }
     }

@@ -8,7 +8,7 @@ use super::client::Client;
 use super::pool::Pool;
 use super::queue::PartitionQueue;
 
-/// Established connections that were lost while the same batch was in flight.
+/// A batch is suspected once this many established connections were lost while it was in flight.
 const DISCONNECTS: u64 = 5;
 
 /// No service limits requests to less than this.
@@ -25,6 +25,7 @@ impl DisconnectDiagnosis {
         self.message.as_deref()
     }
 
+    /// Looks for a large in-flight batch with repeated disconnects, and logs it when first found.
     pub(super) fn update(&mut self, pool: &Pool, queues: &[PartitionQueue], acks: &Acks) {
         let disconnects = pool.clients().map(Client::disconnects).sum();
         if std::mem::replace(&mut self.disconnects, disconnects) == disconnects
@@ -41,8 +42,8 @@ impl DisconnectDiagnosis {
             })
             .max_by_key(|(_, batch)| batch.largest);
         let message = suspect.map(|(queue, batch)| {
-            let (size, mark) = batch.largest;
-            let at = acks.place(mark).map(|place| format!(" at {}", place.origin.lsn));
+            let (size, opaque) = batch.largest;
+            let at = acks.locate(opaque).map(|location| format!(" at {}", location.origin.lsn));
             format!(
                 "the broker keeps closing the connection on a large request: {} bytes for partition \
                  {} of topic {:?}, of which the largest event{} has {size}; it is probably too large, \

@@ -3,13 +3,12 @@
 //! Records wait here until librdkafka can send them. Inside librdkafka they would be tied to one client,
 //! their partitions would be served in no fair order, and its broker thread would busy-poll.
 
+mod metadata;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rdkafka::producer::Producer as _;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::ack::Acks;
@@ -17,23 +16,28 @@ use super::backlog::BacklogDetector;
 use super::batch_size::BatchSize;
 use super::client::Client;
 use super::disconnects::DisconnectDiagnosis;
-use super::partitioner::Partitioner;
+use super::partitioner::{Partitioner, Placement};
 use super::pool::{MAX_CLIENTS, Pool};
 use super::queue::PartitionQueue;
 use super::queued::QueuedRecord;
+use super::stall::StallDetector;
+use super::watch::TopicWatch;
 use crate::error::Failure;
-use crate::kafka::{Leaders, Settings, detached, leaders_of};
+use crate::kafka::Settings;
 use crate::record::Record;
 
 /// librdkafka's share of `linger.ms`: the time to hand over a batch before its first request is built.
 /// The rest is spent here, where a waiting partition does not occupy a connection.
-const HANDOVER: Duration = Duration::from_millis(1);
+const CLIENT_LINGER: Duration = Duration::from_millis(1);
 
 /// Bytes in the clients at which no further batch is sent. librdkafka keeps two copies of them.
-const SENT_BYTES: usize = 6 << 20;
+const MAX_SENT_BYTES: usize = 6 << 20;
 
-/// The load is averaged over at least this long to size the pool.
-const SAMPLE: Duration = Duration::from_millis(200);
+/// The load is averaged over at least this interval to size the pool.
+const LOAD_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The longest time between two dispatches.
+const MAX_DISPATCH_INTERVAL: Duration = Duration::from_secs(300);
 
 /// How soon waiting records are to be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,9 +52,18 @@ pub(super) enum Urgency {
 
 struct Topic {
     partitioner: Partitioner,
-    /// Index of each partition's queue. Longer than `partitions` after the topic was recreated smaller.
+    /// Index of each partition's queue.
     queues: Vec<usize>,
-    partitions: usize,
+    /// Index in the [`TopicWatch`].
+    watched: usize,
+}
+
+impl Topic {
+    /// Index of the queue for a record.
+    fn queue_index(&mut self, placement: Placement) -> Option<usize> {
+        let partition = self.partitioner.partition(placement, self.queues.len());
+        self.queues.get(partition).copied()
+    }
 }
 
 #[derive(Default)]
@@ -62,11 +75,13 @@ struct Broker {
     in_flight: [usize; MAX_CLIENTS],
     /// Partitions with records waiting or in flight.
     busy: u32,
-    /// `busy` at the last dispatch without the lingering ones, and its integral over the current sample.
+    /// `busy` at the last dispatch, without the lingering partitions, and its integral over the
+    /// current sample.
     was_busy: u32,
     busy_time: Duration,
 }
 
+/// Whether `client` has no batch in flight to any broker.
 fn is_idle(brokers: &[Broker], client: usize) -> bool {
     brokers.iter().all(|broker| broker.in_flight[client] == 0)
 }
@@ -75,23 +90,28 @@ pub(super) struct Dispatcher {
     pub(super) pool: Pool,
     pub(super) diagnosis: DisconnectDiagnosis,
     pub(super) backlog: BacklogDetector,
+    /// The error with which the dispatcher itself failed the clients.
+    pub(super) failure: Option<Failure>,
+    /// Topics that were deleted while records were in flight.
+    pub(super) deleted_in_flight: Vec<String>,
+    /// Topics whose records have waited long enough to become late, and the longest wait.
+    pub(super) delayed: BTreeMap<Arc<str>, Duration>,
+    watch: TopicWatch,
+    stall: StallDetector,
     acks: Arc<Acks>,
     partitioner: Partitioner,
     topics: BTreeMap<Arc<str>, Topic>,
     queues: Vec<PartitionQueue>,
     brokers: Vec<Broker>,
     transactional: bool,
-    /// Batches per connection.
-    window: usize,
+    /// The maximum number of batches per connection.
+    max_batches_per_connection: usize,
     linger: Duration,
     sent_bytes: usize,
     dispatched_at: Instant,
     sampled_at: Instant,
-    /// When a dispatch is due without any event.
+    /// When to dispatch again if nothing else happens.
     wake_at: Instant,
-    refresh_interval: Duration,
-    refresh_at: Instant,
-    refreshing: Option<oneshot::Receiver<Leaders>>,
 }
 
 impl Dispatcher {
@@ -102,18 +122,16 @@ impl Dispatcher {
         batch_size: BatchSize,
     ) -> Result<Self, Failure> {
         let linger = Duration::from_millis(settings.number("linger.ms").unwrap_or(0));
-        if linger > HANDOVER {
-            settings.force("linger.ms", &HANDOVER.as_millis().to_string());
+        if linger > CLIENT_LINGER {
+            settings.force("linger.ms", &CLIENT_LINGER.as_millis().to_string());
         }
-        let refresh_ms = settings.number("topic.metadata.refresh.interval.ms");
-        let refresh_interval =
-            Duration::from_millis(refresh_ms.filter(|ms| *ms > 0).unwrap_or(300_000));
+        let stall = StallDetector::new(batch_size.clone());
         let transactional = settings.get("transactional.id").is_some();
         let client = Arc::new(Client::start(&settings, Arc::clone(&acks), batch_size)?);
-        let (window, max_clients) = match transactional {
+        let (max_batches_per_connection, max_clients) = match transactional {
             // All partitions at once, so that they share one AddPartitionsToTxn request.
             true => (usize::MAX, 1),
-            // One more than can be in flight is being handed over.
+            // One more than the in-flight limit, because one batch is being passed to librdkafka.
             false => (
                 settings.number("max.in.flight").unwrap_or(1) + 1,
                 max_clients,
@@ -125,25 +143,27 @@ impl Dispatcher {
             pool: Pool::new(client, settings, max_clients),
             diagnosis: DisconnectDiagnosis::default(),
             backlog: BacklogDetector::new(),
+            failure: None,
+            deleted_in_flight: Vec::new(),
+            delayed: BTreeMap::new(),
+            watch: TopicWatch::new(),
+            stall,
             acks,
             topics: BTreeMap::new(),
             queues: Vec::new(),
             brokers: Vec::new(),
             transactional,
-            window,
-            linger: linger.saturating_sub(HANDOVER),
+            max_batches_per_connection,
+            linger: linger.saturating_sub(CLIENT_LINGER),
             sent_bytes: 0,
             dispatched_at: now,
             sampled_at: now,
             wake_at: now,
-            refresh_interval,
-            refresh_at: now + refresh_interval,
-            refreshing: None,
         })
     }
 
-    /// Adds a topic or updates its partitions.
-    pub(super) fn set_leaders(&mut self, name: &str, leaders: &[i32]) {
+    /// Adds a topic or updates its partitions and leaders, from metadata fetched at `at`.
+    pub(super) fn set_leaders(&mut self, name: &str, leaders: &[i32], at: Instant) {
         let name: Arc<str> = name.into();
         let topic = self
             .topics
@@ -151,9 +171,8 @@ impl Dispatcher {
             .or_insert_with(|| Topic {
                 partitioner: self.partitioner.clone(),
                 queues: Vec::new(),
-                partitions: 0,
+                watched: self.watch.add(Arc::clone(&name), at),
             });
-        topic.partitions = leaders.len();
         for (partition, &id) in leaders.iter().enumerate() {
             let known = self.brokers.iter().position(|broker| broker.id == id);
             let leader = known.unwrap_or_else(|| {
@@ -173,11 +192,18 @@ impl Dispatcher {
         }
     }
 
-    /// Queues the copy of `record`. `None`: its topic or partition is unknown.
+    /// Queues the `copy` of `record`. Returns `None` if its topic or partition is unknown.
     pub(super) fn push(&mut self, record: &Record<'_>, copy: QueuedRecord) -> Option<()> {
         let topic = self.topics.get_mut(record.topic.as_ref())?;
-        let partition = topic.partitioner.partition(record, topic.partitions);
-        let index = *topic.queues.get(partition)?;
+        let placement = topic.partitioner.placement(record);
+        if let Some((placement, copy)) = self.watch.pass_or_hold(topic.watched, (placement, copy)) {
+            let index = topic.queue_index(placement)?;
+            self.push_to(index, copy);
+        }
+        Some(())
+    }
+
+    fn push_to(&mut self, index: usize, copy: QueuedRecord) {
         let queue = &mut self.queues[index];
         if queue.is_idle() {
             queue.broker = queue.leader;
@@ -185,9 +211,9 @@ impl Dispatcher {
         }
         queue.push(copy);
         self.schedule(index);
-        Some(())
     }
 
+    /// Adds a queue that can send a batch to its broker's ready list, ordered by waiting time.
     fn schedule(&mut self, index: usize) {
         let queue = &mut self.queues[index];
         if !queue.is_scheduled && queue.is_ready(false) {
@@ -198,21 +224,22 @@ impl Dispatcher {
         }
     }
 
-    /// Takes the acknowledgements and sends what can be sent. Never blocks.
+    /// Processes acknowledgements, sends the batches that are ready, and resizes the pool. Never
+    /// blocks.
     pub(super) fn dispatch(&mut self, urgency: Urgency) {
         let now = Instant::now();
         let acknowledged = self.acks.take_batches();
-        for (topic, partition) in &acknowledged {
-            self.acknowledged(topic, *partition);
+        for (topic, partition, offset) in &acknowledged {
+            self.on_batch_acknowledged(topic, *partition, *offset, now);
         }
-        self.refresh_if_due(now);
-        self.wake_at = self.refresh_at;
+        self.wake_at = now + MAX_DISPATCH_INTERVAL;
         if self.pool.has_failed() {
             return;
         }
+        self.refresh_metadata_if_due(now, urgency);
         if urgency == Urgency::Flush {
             for index in 0..self.queues.len() {
-                while self.queues[index].is_ready(true) && self.has_budget() {
+                while self.queues[index].is_ready(true) && self.can_send_more() {
                     self.send(index, 0);
                 }
             }
@@ -225,12 +252,12 @@ impl Dispatcher {
                     .max(self.backlog.linger(self.brokers[index].busy, now)),
                 Urgency::Full | Urgency::Flush => Duration::ZERO,
             };
-            let lingering = self.serve(index, linger, now);
+            let lingering = self.send_ready_partitions(index, linger, now);
             let broker = &mut self.brokers[index];
             broker.busy_time += elapsed * broker.was_busy;
             broker.was_busy = broker.busy.saturating_sub(lingering);
         }
-        self.size_pool(now);
+        self.resize_pool(now);
         // More connections do not help while no broker responds.
         if !acknowledged.is_empty() {
             let topics = || self.topics.keys().cloned().collect();
@@ -239,25 +266,40 @@ impl Dispatcher {
         self.diagnosis.update(&self.pool, &self.queues, &self.acks);
     }
 
-    fn acknowledged(&mut self, topic: &str, partition: i32) -> Option<()> {
-        let index = *self.topics.get(topic)?.queues.get(partition as usize)?;
+    /// Removes a partition's oldest in-flight batch from the load, and schedules its next one.
+    /// `None` if there is no such batch.
+    fn on_batch_acknowledged(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        offset: i64,
+        now: Instant,
+    ) -> Option<()> {
+        let topic = self.topics.get(topic)?;
+        let index = *topic.queues.get(partition as usize)?;
         let queue = &mut self.queues[index];
-        let batch = queue.acknowledged()?;
+        let (batch, is_contiguous) = queue.acknowledged(offset)?;
+        metadata::record_wait(&mut self.delayed, &queue.topic, now - batch.queued_at);
+        if !is_contiguous {
+            self.watch.mark_unverified_ack(topic.watched, now);
+        }
         let broker = &mut self.brokers[queue.broker];
         broker.in_flight[batch.client] -= 1;
         broker.busy -= u32::from(queue.is_idle());
         self.sent_bytes -= batch.bytes;
+        self.stall.acknowledged(batch.sent_at, now);
         self.schedule(index);
         Some(())
     }
 
-    fn has_budget(&self) -> bool {
-        self.sent_bytes < SENT_BYTES && !self.pool.has_failed()
+    /// Whether the clients hold less than [`MAX_SENT_BYTES`] and none has failed.
+    fn can_send_more(&self) -> bool {
+        self.sent_bytes < MAX_SENT_BYTES && !self.pool.has_failed()
     }
 
-    /// Sends a broker's ready partitions, oldest first, while its connections have room. Returns how
-    /// many only linger, for which more clients are of no use.
-    fn serve(&mut self, broker: usize, linger: Duration, now: Instant) -> u32 {
+    /// Sends a broker's ready partitions, oldest first, while its connections have room. Returns
+    /// how many are only lingering, which more clients would not speed up.
+    fn send_ready_partitions(&mut self, broker: usize, linger: Duration, now: Instant) -> u32 {
         while let Some(&index) = self.brokers[broker].ready.front() {
             let queue = &self.queues[index];
             if queue.is_ready(false) {
@@ -265,10 +307,11 @@ impl Dispatcher {
                     self.wake_at = self.wake_at.min(queue.since + linger);
                     return self.brokers[broker].ready.len() as u32;
                 }
-                match self.choose_client(index).filter(|_| self.has_budget()) {
+                match self.choose_client(index).filter(|_| self.can_send_more()) {
                     Some(client) => self.send(index, client),
                     None if queue.in_flight().is_empty() => break,
-                    // Its acknowledgement schedules it again; others may use another client.
+                    // Its acknowledgement will schedule it again. Other queues may use another
+                    // client.
                     None => {}
                 }
             }
@@ -287,7 +330,10 @@ impl Dispatcher {
             None => 0..self.pool.len(),
         };
         candidates
-            .filter(|&client| load[client] < self.window && self.pool.serves(client, index))
+            .filter(|&client| {
+                load[client] < self.max_batches_per_connection
+                    && self.pool.can_send_queue(client, index)
+            })
             .min_by_key(|&client| (queue.is_delayed_by(client), load[client]))
     }
 
@@ -297,8 +343,9 @@ impl Dispatcher {
         self.sent_bytes += queue.send(client, self.pool.client(client), self.transactional);
     }
 
-    fn size_pool(&mut self, now: Instant) {
-        if now - self.sampled_at >= SAMPLE {
+    /// Updates the pool's target size from the sampled load, and closes surplus clients.
+    fn resize_pool(&mut self, now: Instant) {
+        if now - self.sampled_at >= LOAD_SAMPLE_INTERVAL {
             let sample = now - std::mem::replace(&mut self.sampled_at, now);
             let brokers = self.brokers.iter_mut();
             let busiest = brokers
@@ -311,63 +358,38 @@ impl Dispatcher {
             self.forget_clients(self.pool.len());
         }
         if self.pool.len() > 1 {
-            self.wake_at = self.wake_at.min(self.sampled_at + 5 * SAMPLE);
+            self.wake_at = self.wake_at.min(self.sampled_at + 5 * LOAD_SAMPLE_INTERVAL);
         }
     }
 
+    /// Clears each queue's acknowledgement times for the closed clients from index `first` on.
     fn forget_clients(&mut self, first: usize) {
         for queue in &mut self.queues {
             queue.forget_clients(first);
         }
     }
 
-    /// Looks for new partitions and leaders every `metadata.max.age.ms`.
-    fn refresh_if_due(&mut self, now: Instant) {
-        if now < self.refresh_at {
-            return;
-        }
-        self.refresh_at = now + self.refresh_interval;
-        // Brokers expire the producer ids of quiet partitions.
-        self.forget_clients(0);
-        if self.refreshing.is_none() && !self.topics.is_empty() {
-            let client = Arc::clone(self.pool.client(0).client());
-            let topics: Vec<_> = self.topics.keys().cloned().collect();
-            let lookup = move || leaders_of(client.client(), &topics).unwrap_or_default();
-            self.refreshing = Some(detached(lookup));
-        }
-    }
-
     /// Resolves when [`Dispatcher::dispatch`] may have something to do. Cancel-safe.
     pub(super) async fn changed(&mut self) {
-        let refreshed = async {
-            match &mut self.refreshing {
-                Some(leaders) => leaders.await.unwrap_or_default(),
-                None => pending().await,
-            }
-        };
         tokio::select! {
             biased;
             () = self.pool.connected() => {}
-            topics = refreshed => {
-                self.refreshing = None;
-                for (topic, leaders) in topics {
-                    self.set_leaders(&topic, &leaders);
-                }
-            }
+            results = self.watch.lookup_results() => self.apply_lookup_results(results),
             () = self.acks.changed.notified() => {}
             () = sleep_until(self.wake_at) => {}
         }
     }
 
-    /// A client's current error and its age. Only a delivery clears it, so idle extra clients do not count.
+    /// The current error of a client in use, and its age. Idle extra clients are ignored, because
+    /// only a delivery clears an error.
     pub(super) fn trouble(&self) -> Option<(String, Duration)> {
         let in_use = |&client: &usize| client == 0 || !is_idle(&self.brokers, client);
         let mut clients = (0..self.pool.len()).filter(in_use);
-        clients.find_map(|client| self.pool.client(client).trouble().current())
+        clients.find_map(|client| self.pool.client(client).errors().current())
     }
 
     /// Keeps sending while `work` is awaited.
-    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn keep_sending_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {

@@ -1,13 +1,13 @@
-//! Records into Kafka, in order; and the prefix that Kafka has acknowledged.
+//! Produces records to Kafka in order, and tracks the prefix that Kafka has acknowledged.
 //!
-//! Owns: the producer and every librdkafka key, the acknowledgement tracker, topic creation.
-//! Never: a slot, a table.
+//! This module owns the producer and its librdkafka properties, the acknowledgement tracker and
+//! topic creation. It knows nothing of slots or tables.
 //!
-//! The life of a producer: [`Producer::open`], then for each topic once [`Producer::prepare`], then
-//! [`Producer::enqueue`] while there is room, [`Producer::seal`] at the end of each burst, and
-//! [`Producer::progressed`] whenever nothing else is to be done. With transactions [`Producer::fence`] comes
-//! first, and positions travel with [`Producer::commit`] instead of [`Producer::seal`]. After the first failure it is finished:
-//! the caller drops it and begins again from the stored position.
+//! Call [`Producer::open`], then [`Producer::prepare`] once per topic, [`Producer::enqueue`] while
+//! there is room, [`Producer::seal`] at the end of each batch, and [`Producer::progressed`]
+//! whenever there is nothing else to do. With transactions, call [`Producer::fence`] first, and
+//! pass offsets to [`Producer::commit`] instead of [`Producer::seal`]. After its first failure a
+//! producer is unusable: the caller drops it and restarts from the stored offset.
 
 mod ack;
 mod backlog;
@@ -21,14 +21,19 @@ mod pool;
 mod preparing;
 mod queue;
 mod queued;
-mod refusal;
+mod rejection;
 mod reports;
+mod retention;
 mod rules;
 mod sizing;
 mod spans;
+mod stall;
 mod topics;
 mod transaction;
+mod watch;
+mod window;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,10 +48,12 @@ use batch_size::Suspects;
 use client::Client;
 use dispatcher::{Dispatcher, Urgency};
 pub(crate) use partitioner::murmur2;
+pub(crate) use preparing::Lateness;
 use rules::Rules;
 use topics::Topics;
+use transaction::{CommitError, Transactions};
 pub use transaction::{Committed, PositionRecord};
-use transaction::{Failed, Transactions};
+use window::Window;
 
 use crate::config::{Delivery, KafkaProperties};
 use crate::error::Failure;
@@ -54,7 +61,8 @@ use crate::kafka::{self, Role, Settings};
 use crate::lsn::ResumePoint;
 use crate::record::{Origin, Record};
 
-/// Proof that Kafka acknowledged every record up to a resume point. Only this module makes one.
+/// Proof that Kafka has acknowledged every record up to a resume point. Only this module creates
+/// one.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Delivered(ResumePoint);
 
@@ -65,34 +73,43 @@ impl Delivered {
     }
 }
 
-/// What a producer needs to know.
+/// The configuration of a [`Producer`].
 #[derive(Debug, Clone)]
 pub struct ProducerOptions {
-    /// The producer, its topics and bounds, and whether it produces in transactions.
+    /// Producer properties, topic creation, in-flight limits and the exactly-once settings.
     pub delivery: Delivery,
     /// Java client properties for creating topics.
     pub admin: KafkaProperties,
     /// `client.id`, unless the properties give one.
     pub client_id: String,
-    /// What producers opened with these options have learned; keep the options from one to the next.
+    /// The limits that earlier producers have learned. Reuse it for the next producer.
     pub batch_size: BatchSize,
 }
 
-/// What has moved since the last look.
+/// The progress that [`Producer::progressed`] reports.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Moved {
-    /// There is room again, at most.
+    /// No position has advanced, but there may be room for more records.
     Room,
     /// Kafka has acknowledged everything up to a position.
     Delivered(Delivered),
-    /// Kafka has committed everything up to a position, and the position.
+    /// Kafka has committed a transaction with its offset record.
     Committed(Committed),
 }
 
-/// How long a failed producer waits for the reports that say what failed first.
-const LAST_REPORTS: Duration = Duration::from_millis(500);
+/// Possible duplicates and reorderings that a failed producer has detected.
+#[derive(Debug, Default)]
+pub(crate) struct Anomalies {
+    /// The number of records that were acknowledged without an offset, by topic.
+    pub(crate) unconfirmed: BTreeMap<String, u64>,
+    /// Topics in which a record may have overtaken an earlier one.
+    pub(crate) reordered: BTreeSet<String>,
+}
 
-/// One producer and what it owes.
+/// How long a failed producer waits for outstanding delivery reports, to find the first cause.
+const LAST_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A Kafka producer that tracks its unacknowledged records and its open transaction.
 pub struct Producer {
     /// The pool's first client, for metadata and transactions.
     client: Arc<Client>,
@@ -100,30 +117,35 @@ pub struct Producer {
     tracker: Tracker,
     topics: Topics,
     transactions: Option<Transactions>,
+    /// An additional in-flight limit, set once records have expired while waiting.
+    window: Option<Window>,
+    learned: BatchSize,
     suspects: Suspects,
+    /// An acknowledged position that waits for [`Producer::check_delayed_records`].
+    acknowledged: Option<ResumePoint>,
     /// The client's own limit on one record.
     record_limit: usize,
 }
 
 impl Producer {
-    /// Creates the producer. It connects in the background; [`Producer::prepare`] and [`Producer::probe`]
-    /// say whether that went well.
+    /// Creates the producer. It connects in the background; [`Producer::prepare`] and
+    /// [`Producer::probe`] report connection errors.
     ///
     /// # Errors
-    /// `Config` when a property cannot be used, naming it.
+    /// `Config`, naming the invalid property.
     pub fn open(options: &ProducerOptions) -> Result<Self, Failure> {
         let mut settings = Settings::translate(
             &options.delivery.producer,
             Role::Producer,
             &options.client_id,
         )?;
-        client::complete(
+        client::apply_settings(
             &mut settings,
             options.delivery.topic_creation.is_some(),
             &options.batch_size,
         );
         if let Some(options) = &options.delivery.exactly_once {
-            transaction::complete(&mut settings, options);
+            transaction::apply_settings(&mut settings, options);
         }
         settings.log_notices();
         let record_limit = settings.number("message.max.bytes");
@@ -142,6 +164,7 @@ impl Producer {
             tracker.acks().clone(),
             options.batch_size.clone(),
         )?;
+        let learned = &options.batch_size;
         Ok(Self {
             client: Arc::clone(dispatcher.pool.client(0)),
             dispatcher,
@@ -151,155 +174,221 @@ impl Producer {
                 .delivery
                 .exactly_once
                 .as_ref()
-                .map(Transactions::new),
-            suspects: options.batch_size.suspects(),
+                .map(|exactly_once| Transactions::new(exactly_once, learned)),
+            window: learned
+                .longest_wait()
+                .map(|limit| Window::new(limit, BatchSize::default())),
+            learned: learned.clone(),
+            suspects: learned.suspects(),
+            acknowledged: None,
             record_limit: record_limit.unwrap_or(usize::MAX),
         })
     }
 
     /// Whether another record may be enqueued.
     pub fn has_room(&self) -> bool {
-        let open =
-            |transactions: &Transactions| !transactions.is_committing() && !transactions.is_cut();
-        self.tracker.has_room() && self.transactions.as_ref().is_none_or(open)
+        let fits = |window: &Window| self.tracker.outstanding().1 < window.bytes();
+        let open = |transactions: &Transactions| {
+            !transactions.is_committing()
+                && !transactions.must_split()
+                && fits(&transactions.window)
+        };
+        self.tracker.has_room()
+            && self.window.as_ref().is_none_or(fits)
+            && self.transactions.as_ref().is_none_or(open)
     }
 
-    /// Always true: the producer itself holds a record back until its partition can take it.
+    /// Leaves no room until Kafka has acknowledged the records that are enqueued.
+    pub(crate) fn pause_until_acknowledged(&mut self) {
+        self.tracker.set_barrier();
+    }
+
+    /// Always `true`: the producer queues a record until its partition can take it.
     pub fn admits(&mut self, _record: &Record<'_>) -> bool {
         true
     }
 
-    /// Queues a record behind all earlier ones of its partition. [`Producer::seal`] and
+    /// Queues a record after all earlier ones of its partition. [`Producer::seal`] and
     /// [`Producer::progressed`] send it. Never blocks.
     ///
     /// # Errors
-    /// `Poison` when the record itself cannot be sent; the producer goes on without it. `Internal` when
-    /// the topic was not prepared. Any other class: the producer is finished.
+    /// `Poison` if the record itself cannot be sent; the producer remains usable. `Internal` if the
+    /// topic was not prepared. After any other class the producer is unusable.
     pub fn enqueue(&mut self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
         #[cfg(feature = "sabotage")]
         if let Some(records) = crate::sabotage::instead_of(record, origin) {
             return records
                 .iter()
-                .try_for_each(|(record, origin)| self.hand_over(record, *origin));
+                .try_for_each(|(record, origin)| self.validate_and_queue(record, *origin));
         }
-        self.hand_over(record, origin)
+        self.validate_and_queue(record, origin)
     }
 
-    fn hand_over(&mut self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
+    fn validate_and_queue(&mut self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
         self.judge(record, origin)?;
         if let Some(transactions) = &mut self.transactions {
             transactions.begin(&self.client)?;
         }
-        let mut copy = self.client.copy(record, origin, self.tracker.mark(origin));
+        let mut copy =
+            self.client
+                .copy_for_queue(record, origin, self.tracker.assign_opaque(origin));
         copy.alone = self.suspects.take(record);
         let size = copy.size;
         let queued = self.dispatcher.push(record, copy);
         queued.ok_or_else(|| Failure::internal("enqueue a record for an unknown partition"))?;
         self.dispatcher.backlog.count(origin.committed_us);
-        self.tracker.entered(size);
+        self.tracker.count_enqueued(size);
         if let Some(transactions) = &mut self.transactions {
-            transactions.entered();
+            transactions.count_enqueued();
         }
         Ok(())
     }
 
+    /// Updates the in-flight windows and runs the dispatcher with the current urgency.
     fn dispatch(&mut self) {
-        self.dispatcher.dispatch(match self.tracker.has_room() {
+        let of_transactions = self.transactions.as_mut().map(|it| &mut it.window);
+        for window in self.window.iter_mut().chain(of_transactions) {
+            window.update(self.tracker.acknowledged_bytes());
+        }
+        self.dispatcher.dispatch(match self.has_room() {
             _ if self.is_committing() => Urgency::Flush,
             true => Urgency::Normal,
             false => Urgency::Full,
         });
     }
 
-    /// Ends the current batch. `end` is the position reached when it and all before it are
-    /// delivered: `None` when the burst ended inside a transaction. With nothing enqueued since the
-    /// last seal this is how an idle position travels. In transactions a position is delivered by
-    /// [`Producer::commit`] only.
+    /// Closes the current batch. `end` is the position reached once this batch and all earlier ones
+    /// are acknowledged; `None` if the batch ends inside a Postgres transaction. Sealing an empty
+    /// batch reports an idle position. With transactions, only [`Producer::commit`] delivers a
+    /// position.
     pub fn seal(&mut self, end: Option<ResumePoint>) {
         #[cfg(feature = "sabotage")]
         if let Some((record, origin)) = crate::sabotage::held() {
-            let _late = self.hand_over(&record, origin);
+            let _late = self.validate_and_queue(&record, origin);
         }
         self.tracker
             .seal(end.filter(|_| self.transactions.is_none()));
         self.dispatch();
     }
 
-    /// Waits until Kafka has acknowledged something, or has answered a commit. Cancel-safe. While
-    /// brokers are away it waits; [`Producer::trouble`] says why.
+    /// Waits for an acknowledgement or the result of a commit. Cancel-safe. While brokers are
+    /// unavailable it keeps waiting, and [`Producer::trouble`] has the reason.
     ///
     /// # Errors
-    /// The first refusal in order, after every position before it has been given out; the loss of the
-    /// producer; a commit that did not happen, or may not have. The producer is finished.
+    /// The first rejected record, once every earlier position has been returned; a client failure;
+    /// or a commit that failed or has an unknown outcome. The producer is then unusable.
     pub async fn progressed(&mut self) -> Result<Moved, Failure> {
         self.dispatch();
-        while self.is_committing() && self.in_flight().records > 0 && !self.client.has_failed() {
-            // With the ring full, the offset record's batch stayed open, and an open batch never ends.
+        while self.is_committing() && !self.is_ready_to_commit() && !self.client.has_failed() {
+            // If the ring was full, the offset record's batch stayed open, and an open batch never
+            // completes.
             self.tracker.advance();
             self.tracker.seal(None);
             self.dispatcher.changed().await;
             self.dispatch();
         }
+        if self.is_committing() && self.is_ready_to_commit() {
+            self.check_delayed_records().await?;
+        }
         if let Some(transactions) = &mut self.transactions
             && transactions.is_committing()
         {
-            return match transactions.outcome(&self.client).await {
+            return match transactions.wait_for_commit(&self.client).await {
                 Ok(committed) => {
                     self.tracker.advance();
                     Ok(Moved::Committed(committed))
                 }
-                Err(Failed::Refused(failure) | Failed::Unknown(failure)) => Err(failure),
-                Err(Failed::Undelivered) => Err(self.give_up().await),
+                Err(CommitError::Rejected(failure) | CommitError::Unknown(failure)) => Err(failure),
+                Err(CommitError::Undelivered) => Err(self.purge_and_diagnose().await),
             };
         }
         let failed = self.dispatcher.pool.has_failed();
-        if let Some(point) = self.tracker.advance() {
-            return Ok(Moved::Delivered(Delivered(point)));
+        if let Some(delivered) = self.take_delivered().await? {
+            return Ok(Moved::Delivered(delivered));
         }
         if failed {
-            return Err(self.give_up().await);
+            return Err(self.purge_and_diagnose().await);
         }
         self.dispatcher.changed().await;
-        Ok(match self.tracker.advance() {
-            Some(point) => Moved::Delivered(Delivered(point)),
-            None => Moved::Room,
-        })
+        let delivered = self.take_delivered().await?;
+        Ok(delivered.map_or(Moved::Room, Moved::Delivered))
     }
 
-    /// How full the way to Kafka is, 0 to 1.
+    /// The newest acknowledged resume point, if it has advanced. Fails if its records may have
+    /// expired while waiting.
+    async fn take_delivered(&mut self) -> Result<Option<Delivered>, Failure> {
+        self.acknowledged = self.tracker.advance().or(self.acknowledged);
+        if self.acknowledged.is_some() {
+            self.check_delayed_records().await?;
+        }
+        Ok(self.acknowledged.take().map(Delivered))
+    }
+
+    /// Whether all records are acknowledged, and none may have gone to a recreated topic.
+    fn is_ready_to_commit(&self) -> bool {
+        self.in_flight().records == 0 && self.dispatcher.is_verified()
+    }
+
+    /// The used fraction of the in-flight limits, from 0 to 1.
     pub fn fill_ratio(&self) -> f64 {
         self.tracker.fill_ratio()
     }
 
-    /// Purges, and waits shortly for reports already under way, since one refused record makes
-    /// others of its batch fail before or after it.
-    async fn give_up(&mut self) -> Failure {
+    /// Purges the clients and returns the root cause of the failure. Waits briefly for outstanding
+    /// delivery reports, because a rejected record can be reported before or after the others of
+    /// its batch.
+    async fn purge_and_diagnose(&mut self) -> Failure {
         let pool = &self.dispatcher.pool;
         pool.purge();
-        let deadline = Instant::now() + LAST_REPORTS;
-        while pool.clients().any(|client| client.unreported() > 0) && Instant::now() < deadline {
+        let deadline = Instant::now() + LAST_REPORTS_TIMEOUT;
+        while pool.clients().any(|client| client.pending_reports() > 0) && Instant::now() < deadline
+        {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
+        if let Some(failure) = self.dispatcher.failure.take() {
+            return failure;
+        }
         let client = pool.first_failed();
-        let cause = match client.has_culprit() {
+        if let Some(topic) = client.topic_of_invalid_timestamp()
+            && self.dispatcher.delayed.contains_key(topic.as_str())
+        {
+            return preparing::expired_failure(&topic);
+        }
+        let cause = match client.has_causal_rejection() {
             true => None,
-            false => self.cause(Code::State),
+            false => self.transaction_failure(Code::State),
         };
         cause.unwrap_or_else(|| client.failure())
     }
 
-    /// Whether Kafka has everything, and [`Producer::progressed`] has said so.
-    pub fn is_idle(&self) -> bool {
-        self.tracker.is_idle()
+    /// The anomalies since the last call.
+    pub(crate) fn take_anomalies(&mut self) -> Anomalies {
+        let mut anomalies = Anomalies::default();
+        for client in self.dispatcher.pool.clients() {
+            client.take_anomalies(&mut anomalies);
+        }
+        let deleted = self.dispatcher.deleted_in_flight.drain(..);
+        anomalies.reordered.extend(deleted);
+        if self.transactions.is_some() {
+            // The abort hides the reordered records from consumers.
+            anomalies.reordered.clear();
+        }
+        anomalies
     }
 
-    /// What is handed over and not yet acknowledged.
+    /// Whether every record is acknowledged, and [`Producer::progressed`] has returned every
+    /// position.
+    pub fn is_idle(&self) -> bool {
+        self.tracker.is_idle() && self.acknowledged.is_none()
+    }
+
+    /// The records that are enqueued and not yet acknowledged.
     pub fn in_flight(&self) -> InFlight {
         self.tracker.in_flight()
     }
 
-    /// What the client is struggling with while it retries by itself, and for how long; `None`
-    /// when the last word was a delivery.
+    /// The error that the client is retrying, and for how long; `None` if a delivery has succeeded
+    /// since.
     pub fn trouble(&self) -> Option<String> {
         if let Some(message) = self.dispatcher.diagnosis.message() {
             return Some(message.to_owned());
@@ -308,27 +397,23 @@ impl Producer {
         Some(format!("{text} (for {} s)", since.as_secs()))
     }
 
-    /// Ends the producer: its client cannot get over what it struggles with, and another one may.
-    /// [`Producer::progressed`] says what that is.
+    /// Fails the producer, for an error that only a new client may overcome.
+    /// [`Producer::progressed`] then returns the error.
     pub fn fail(&self) {
         self.client.fail();
     }
 
-    /// Checks, within a bounded time, that a broker answers and lets us in.
+    /// Checks, with a timeout, that a broker is reachable and accepts the credentials.
     ///
     /// # Errors
-    /// `Config` for refused credentials or certificates, `Retriable` when nobody answers.
+    /// `Config` for rejected credentials or certificates, `Retriable` if no broker responds.
     pub async fn probe(&self) -> Result<(), Failure> {
         let client = self.client.client().clone();
-        kafka::reach(self.client.trouble(), move || {
-            kafka::answers(client.client())
-        })
-        .await
+        kafka::wait_for_broker(self.client.errors(), move || kafka::ping(client.client())).await
     }
 }
 
-/// The Kafka client inside this binary, for `--version`: its version, and what was built in
-/// (codecs, TLS, SASL mechanisms).
+/// The version and built-in features (codecs, TLS, SASL mechanisms) of librdkafka, for `--version`.
 pub fn client_build() -> String {
     let (_, version) = rdkafka::util::get_rdkafka_version();
     let features = rdkafka::ClientConfig::new()

@@ -5,6 +5,14 @@ use std::time::{Duration, Instant};
 use crate::kafka::Settings;
 use crate::record::Record;
 
+/// What decides a record's partition, once the number of partitions is known.
+#[derive(Clone, Copy)]
+pub(super) enum Placement {
+    Explicit(u32),
+    Hash(u32),
+    Any,
+}
+
 /// The partitioner of one topic.
 #[derive(Clone)]
 pub(super) struct Partitioner {
@@ -26,14 +34,20 @@ impl Partitioner {
         }
     }
 
-    /// One of `count` partitions. An explicit partition has been validated by the caller.
-    pub(super) fn partition(&mut self, record: &Record<'_>, count: usize) -> usize {
+    pub(super) fn placement(&self, record: &Record<'_>) -> Placement {
         match (record.partition, &record.key) {
-            (Some(partition), _) => partition.unsigned_abs() as usize,
-            (None, Some(key)) if !self.ignores_keys => {
-                (murmur2(key) & 0x7fff_ffff) as usize % count
-            }
-            _ => {
+            (Some(partition), _) => Placement::Explicit(partition.unsigned_abs()),
+            (None, Some(key)) if !self.ignores_keys => Placement::Hash(murmur2(key) & 0x7fff_ffff),
+            _ => Placement::Any,
+        }
+    }
+
+    /// One of `count` partitions. An explicit partition has been validated by the caller.
+    pub(super) fn partition(&mut self, placement: Placement, count: usize) -> usize {
+        match placement {
+            Placement::Explicit(partition) => partition as usize,
+            Placement::Hash(hash) => hash as usize % count,
+            Placement::Any => {
                 if self.sticky_since.elapsed() >= self.sticky_for {
                     self.sticky_since = Instant::now();
                     self.sticky += 1;
@@ -44,7 +58,7 @@ impl Partitioner {
     }
 }
 
-/// The hash by which Java's producer, and ours, places a key.
+/// The hash with which Java's producer, and this one, maps a key to a partition.
 pub(crate) fn murmur2(data: &[u8]) -> u32 {
     const M: u32 = 0x5bd1_e995;
     let mut hash = 0x9747_b28c_u32 ^ data.len() as u32;

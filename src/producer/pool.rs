@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::client::Client;
 use super::sizing::Sizing;
 use crate::error::Failure;
-use crate::kafka::{Settings, detached, failed, failed_with, leaders_of};
+use crate::kafka::{Settings, failed, failed_with, leaders_of, spawn_detached};
 
 /// The upper bound of `pool.max.clients`, and its default.
 pub(super) const MAX_CLIENTS: usize = 32;
@@ -35,7 +35,7 @@ struct Member {
 pub(super) struct Pool {
     settings: Arc<Settings>,
     members: Vec<Member>,
-    /// The wanted size. Members beyond it get no new batches.
+    /// The target size. Members beyond it get no new batches.
     target: usize,
     sizing: Sizing,
     connecting: Option<oneshot::Receiver<Result<(usize, Member), Failure>>>,
@@ -67,12 +67,12 @@ impl Pool {
         self.members.iter().map(|member| &*member.client)
     }
 
-    /// Whether a client takes batches of a partition queue.
-    pub(super) fn serves(&self, client: usize, queue: usize) -> bool {
+    /// Whether `client` may send new batches of the partition queue with index `queue`.
+    pub(super) fn can_send_queue(&self, client: usize, queue: usize) -> bool {
         client < self.target && queue < self.members[client].queues
     }
 
-    /// One failed client stops all.
+    /// Whether any client has failed, which stops all of them.
     pub(super) fn has_failed(&self) -> bool {
         self.clients().any(Client::has_failed)
     }
@@ -83,7 +83,8 @@ impl Pool {
         first.unwrap_or(self.client(0))
     }
 
-    /// Takes the average number of busy partitions on the busiest broker.
+    /// Sets the target size from `busy`, the average number of busy partitions on the busiest
+    /// broker.
     pub(super) fn resize(&mut self, busy: f64, now: Instant) {
         self.target = self.sizing.target(self.target.min(self.len()), busy, now);
     }
@@ -100,8 +101,8 @@ impl Pool {
         self.len() < before
     }
 
-    /// In the background, prepares a client for new partitions or adds one. One at a time, since managed
-    /// services limit the rate of new connections.
+    /// In the background, connects a client to the leaders of new partitions, or adds a client.
+    /// Only one at a time, because managed services limit the rate of new connections.
     pub(super) fn grow(&mut self, queues: usize, topics: impl FnOnce() -> Vec<Arc<str>>) {
         let outdated = self
             .members
@@ -113,17 +114,18 @@ impl Pool {
         }
         let known = Arc::clone(self.client(outdated.unwrap_or(0)));
         let (settings, topics) = (Arc::clone(&self.settings), topics());
-        self.connecting = Some(detached(move || {
+        self.connecting = Some(spawn_detached(move || {
             let client = match outdated {
                 Some(_) => known,
-                None => Arc::new(known.sibling(&settings)?),
+                None => Arc::new(known.start_sibling(&settings)?),
             };
-            connect(&client, &topics)?;
+            connect_to_leaders(&client, &topics)?;
             Ok((index, Member { client, queues }))
         }));
     }
 
-    /// Resolves when the work of [`Pool::grow`] has ended. Cancel-safe.
+    /// Waits for the connection that [`Pool::grow`] started, and adds its client to the pool.
+    /// Cancel-safe.
     pub(super) async fn connected(&mut self) {
         let Some(connecting) = &mut self.connecting else {
             return pending().await;
@@ -157,8 +159,9 @@ impl Drop for Pool {
     }
 }
 
-/// Connects to every leader, so that no record waits for a handshake or for a client that is locked out.
-fn connect(client: &Client, topics: &[Arc<str>]) -> Result<(), Failure> {
+/// Connects to every leader, so that no record waits for a handshake or for a client that cannot
+/// connect.
+fn connect_to_leaders(client: &Client, topics: &[Arc<str>]) -> Result<(), Failure> {
     let (attempt, native) = ("connect to Kafka", client.client().client());
     let mut connected = HashSet::new();
     for (topic, leaders) in leaders_of(native, topics).map_err(|code| failed_with(attempt, code))? {
@@ -172,7 +175,7 @@ fn connect(client: &Client, topics: &[Arc<str>]) -> Result<(), Failure> {
     match client.has_failed() {
         true => Err(Failure::retriable(format!(
             "{attempt}{}",
-            client.trouble().aside()
+            client.errors().message_suffix()
         ))),
         false => Ok(()),
     }

@@ -1,71 +1,136 @@
-//! The part of the producer that comes before a record: its topic, and whether it can be sent at all.
+//! The producer's work before it enqueues a record: preparing the topic and validating the record.
+
+use std::sync::Arc;
 
 use super::Producer;
-use crate::error::Failure;
-use crate::record::{Origin, Record};
+use crate::error::{Failure, Restart};
+use crate::record::{Origin, Record, wall_clock_ms};
+
+/// The result of [`Producer::renew_if_late`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Lateness {
+    Timely,
+    /// The record's timestamp was replaced with the current time.
+    Renewed,
+    /// The record is late by its timestamp column, whose value is kept.
+    ByColumn,
+}
 
 impl Producer {
-    /// Something was refused before: from now on each topic is asked what it refuses, so that the
-    /// next such record is known without reading everything again.
+    /// From now on, reads every topic's limits and checks records against them. Call this after a
+    /// rejection, so that the next such record is detected without a restart.
     pub fn be_wary(&mut self) {
-        self.topics.rules.be_wary();
+        self.topics.rules.check_all_topics();
     }
 
-    /// Whether [`Producer::prepare_for`] must be called before this record: it names a partition that its
-    /// topic did not have when last looked at, or may be one that the topic refuses.
+    /// Call this before enqueuing newly read events, so that no earlier lookup is used to reject
+    /// them.
+    pub(crate) fn expire_lookups(&mut self) {
+        self.topics.expire_lookups();
+    }
+
+    /// Whether [`Producer::prepare_for`] must be called before this record: it names a partition
+    /// that its topic did not have at the last lookup, or the topic may reject or expire it.
     pub fn is_unsure(&mut self, record: &Record<'_>) -> bool {
-        let named = record.partition;
-        named.is_some_and(|partition| self.topics.outgrown(&record.topic, partition))
-            || self.topics.rules.lacks(record)
+        let explicit = record.partition;
+        explicit.is_some_and(|partition| {
+            self.topics
+                .evict_if_partition_unknown(&record.topic, partition)
+        }) || self.topics.needs_rules_lookup(record)
+            || self.topics.retention.needs_lookup(record)
     }
 
-    /// [`Producer::prepare`] for the topic of a record, with what has to be known of it for this one.
+    /// Calls [`Producer::prepare`] for the record's topic, and looks up the partitions, retention
+    /// and limits that this record needs.
     ///
     /// # Errors
-    /// As [`Producer::prepare`]; `Retriable` when the topic wants smaller batches than this producer makes.
+    /// As [`Producer::prepare`]; `Retriable` if the topic needs smaller batches than this producer
+    /// sends.
     pub async fn prepare_for(&mut self, record: &Record<'_>) -> Result<(), Failure> {
         self.prepare(&record.topic).await?;
         // The first result may come from a listing that predates the record's partition.
-        if record
-            .partition
-            .is_some_and(|partition| self.topics.outgrown(&record.topic, partition))
-        {
+        if record.partition.is_some_and(|partition| {
+            self.topics
+                .evict_if_partition_unknown(&record.topic, partition)
+        }) {
             self.prepare(&record.topic).await?;
         }
-        if self.topics.rules.lacks(record) {
-            let rules = self.topics.learn_rules(&record.topic);
-            let batch_bytes = self.dispatcher.during(rules).await?;
+        if self.topics.retention.needs_lookup(record) {
+            let retention = self.topics.look_up_retention(&record.topic);
+            self.dispatcher.keep_sending_during(retention).await?;
+        }
+        if self.topics.needs_rules_lookup(record) {
+            let rules = self.topics.look_up_rules(record);
+            let batch_bytes = self.dispatcher.keep_sending_during(rules).await?;
             return match batch_bytes {
-                Some(bytes) => self.client.fit(&record.topic, bytes),
+                Some(bytes) => self.client.require_batch_size(&record.topic, bytes),
                 None => Ok(()),
             };
         }
         Ok(())
     }
 
-    /// Looks the topic up once per run. A missing one is created as `topic.creation.*` says, or by
-    /// the broker. Cancel-safe.
+    /// Looks up the topic, once per producer. A missing topic is created according to
+    /// `topic.creation.*`, or by the broker. Cancel-safe.
     ///
     /// # Errors
-    /// `Config` names topic, property and right; `Retriable` when no broker answers in time.
+    /// `Config`, naming the topic, property or ACL; `Retriable` on a broker timeout.
     pub async fn prepare(&mut self, topic: &str) -> Result<(), Failure> {
         if self.topics.partitions(topic).is_none() {
             let lookup = self.topics.prepare(topic, &self.client);
-            let leaders = self.dispatcher.during(lookup).await?;
-            self.dispatcher.set_leaders(topic, &leaders);
+            let (leaders, at) = self.dispatcher.keep_sending_during(lookup).await?;
+            self.dispatcher.set_leaders(topic, &leaders, at.into());
+        }
+        Ok(())
+    }
+
+    /// Replaces a prepared record's timestamp with the current time if it is the commit time and so
+    /// old that the topic would soon delete the record.
+    pub(crate) fn renew_if_late(
+        &self,
+        record: &mut Record<'_>,
+        committed_us: Option<i64>,
+    ) -> Lateness {
+        let is_commit_time = record.timestamp_ms == committed_us.map(|us| us / 1000);
+        if !self.topics.retention.is_late(record, is_commit_time) {
+            return Lateness::Timely;
+        }
+        if !is_commit_time {
+            return Lateness::ByColumn;
+        }
+        record.timestamp_ms = Some(wall_clock_ms());
+        Lateness::Renewed
+    }
+
+    /// Fails if acknowledged records may have expired while they waited for Kafka. The next attempt sends
+    /// them with the current time. Cancel-safe.
+    pub(super) async fn check_delayed_records(&mut self) -> Result<(), Failure> {
+        while let Some((topic, &waited)) = self.dispatcher.delayed.first_key_value() {
+            let topic = Arc::clone(topic);
+            if !self.topics.retention.is_cached(&topic) {
+                let retention = self.topics.look_up_retention(&topic);
+                self.dispatcher.keep_sending_during(retention).await?;
+            }
+            let limit = self.topics.retention.longest_wait(&topic);
+            if waited > limit {
+                self.learned.limit_wait(limit);
+                self.dispatcher.fail(expired_failure(&topic));
+                return Err(expired_failure(&topic));
+            }
+            self.dispatcher.delayed.remove(&topic);
         }
         Ok(())
     }
 
     /// Keeps sending the queued records while `work` is awaited.
-    pub(crate) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
-        self.dispatcher.during(work).await
+    pub(crate) async fn keep_sending_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        self.dispatcher.keep_sending_during(work).await
     }
 
-    /// Whether `record` could be enqueued, as far as that is known without sending it.
+    /// Validates `record` against its topic's partitions and the known limits, without sending it.
     ///
     /// # Errors
-    /// As [`Producer::enqueue`] for the record itself, or a topic that was not prepared.
+    /// As [`Producer::enqueue`], for an invalid record or a topic that was not prepared.
     pub fn judge(&self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
         let Some(partitions) = self.topics.partitions(&record.topic) else {
             return Err(Failure::internal(format!(
@@ -74,29 +139,44 @@ impl Producer {
             )));
         };
         if let Some(partition) = record.partition.filter(|p| !(0..partitions).contains(p)) {
-            return Err(unsendable(
+            return Err(invalid_record_failure(
                 record,
                 origin,
                 &format!("partition {partition} does not exist, the topic has {partitions}"),
             ));
         }
+        self.validate_ignoring_partition(record, origin)
+    }
+
+    /// The checks of [`Producer::judge`] that also apply before the topic exists.
+    pub(crate) fn validate_ignoring_partition(
+        &self,
+        record: &Record<'_>,
+        origin: Origin,
+    ) -> Result<(), Failure> {
         if record.timestamp_ms.is_some_and(|time| time < 0) {
-            return Err(unsendable(
+            return Err(invalid_record_failure(
                 record,
                 origin,
                 "the timestamp is before 1970, which Kafka cannot store",
             ));
         }
-        if let Some(why) = self.topics.rules.refusal(record) {
-            return Err(unsendable(record, origin, &why));
+        if let Some(why) = self.topics.rules.violation(record) {
+            return Err(invalid_record_failure(record, origin, &why));
         }
         let limit = self.record_limit;
         if wire_size(record) > limit {
             let why = format!("larger than the client limit max.request.size ({limit} bytes)");
-            return Err(unsendable(record, origin, &why));
+            return Err(invalid_record_failure(record, origin, &why));
         }
         Ok(())
     }
+}
+
+/// The failure of records whose timestamps have become too old for `topic` while they waited.
+pub(super) fn expired_failure(topic: &str) -> Failure {
+    let cause = Restart("the records have waited so long that their timestamps may have expired");
+    Failure::retriable(format!("produce to topic {topic:?}")).caused_by(cause)
 }
 
 /// The size that librdkafka compares with its limit.
@@ -109,7 +189,8 @@ fn wire_size(record: &Record<'_>) -> usize {
     RECORD_OVERHEAD + record.size() + lengths.sum::<usize>()
 }
 
-fn unsendable(record: &Record<'_>, origin: Origin, why: &str) -> Failure {
+/// The poison failure for a record that is rejected before it is sent.
+fn invalid_record_failure(record: &Record<'_>, origin: Origin, why: &str) -> Failure {
     let event = record
         .event_id()
         .map_or("an event".to_owned(), |id| format!("event {id}"));

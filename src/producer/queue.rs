@@ -1,9 +1,9 @@
 //! The records of one partition that wait for a client, and its batches in flight.
 //!
-//! Nothing may overtake a rejected record. A broker that knows a producer id rejects what follows, for
-//! the gap in its sequence numbers, but from a new producer id it accepts any number. So a client's
-//! first record for a partition is sent alone, and a partition changes client only while nothing is
-//! in flight.
+//! No record may overtake a rejected one. A broker that knows the producer id rejects later records
+//! because of the gap in their sequence numbers. From a new or expired producer id it accepts any
+//! sequence number. So a record is sent alone unless the partition has recently acknowledged one
+//! from the same client, and a partition changes client only while nothing is in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,20 +13,31 @@ use tokio::time::Instant;
 
 use super::client::Client;
 use super::queued::QueuedRecord;
+use crate::record::wall_clock_ms;
 
 /// With this many records of a partition in flight, librdkafka sends no more of it, and busy-polls
 /// for as long as it holds any.
 const PIPELINED_RECORDS: usize = 5;
 
-/// A batch ends here. librdkafka splits it into requests of `batch.size`.
+/// The maximum size of a batch. librdkafka splits it into requests of `batch.size`.
 const BATCH_BYTES: usize = 3 << 20;
 
-/// This many records are handed over before librdkafka builds their request. It would busy-poll for
-/// any that miss it.
+/// The number of records that can be passed to librdkafka before it builds their request. It would
+/// busy-poll for any that miss the request.
 const BATCH_RECORDS: usize = 1_000;
 
 /// A partition that has had waiting records for this long needs full requests, even at that cost.
 const BEHIND_AFTER: Duration = Duration::from_millis(50);
+
+/// How long after an acknowledgement the broker is assumed to remember the producer id.
+const PRODUCER_ID_KNOWN_FOR: Duration = Duration::from_secs(1);
+
+/// Brokers expire a producer id by the timestamp of its last record, by default after a day. After a
+/// record as old as this, even a busy partition has only one request in flight.
+const OLD_TIMESTAMP_MS: i64 = 3_600_000;
+
+/// An upper bound for the bytes that a request adds to each record.
+const RECORD_OVERHEAD: usize = 100;
 
 /// Records handed to a client together.
 #[derive(Debug, Clone, Copy)]
@@ -37,10 +48,13 @@ pub(super) struct Batch {
     records: usize,
     /// Nothing may follow until it is acknowledged.
     pub(super) alone: bool,
-    /// Size and mark of its largest record.
+    /// The size and opaque of its largest record.
     pub(super) largest: (usize, usize),
     /// [`Client::disconnects`] when it was sent.
     pub(super) disconnects: u64,
+    /// When its first record was enqueued.
+    pub(super) queued_at: Instant,
+    pub(super) sent_at: Instant,
 }
 
 pub(super) struct PartitionQueue {
@@ -48,16 +62,21 @@ pub(super) struct PartitionQueue {
     pub(super) partition: i32,
     /// Index of the leader in the latest metadata.
     pub(super) leader: usize,
-    /// Index of the broker that it is accounted to; follows `leader` whenever it is idle.
+    /// Index of the broker whose load includes this queue. Set to `leader` whenever the queue is
+    /// idle.
     pub(super) broker: usize,
-    /// It is in that broker's list of ready partitions.
+    /// Whether the queue is in that broker's ready list.
     pub(super) is_scheduled: bool,
     /// Since when it has had waiting records.
     pub(super) since: Instant,
     waiting: VecDeque<QueuedRecord>,
     in_flight: VecDeque<Batch>,
-    /// Bit set of the clients whose first record has been acknowledged.
-    known_clients: u64,
+    /// The time of each client's last acknowledgement, by its index in the pool.
+    acknowledged_at: Vec<Option<Instant>>,
+    /// The timestamp of the last record that was sent is older than [`OLD_TIMESTAMP_MS`].
+    has_old_timestamp: bool,
+    /// The offset of the last acknowledged record.
+    last_offset: Option<i64>,
 }
 
 impl PartitionQueue {
@@ -71,7 +90,9 @@ impl PartitionQueue {
             since: Instant::now(),
             waiting: VecDeque::new(),
             in_flight: VecDeque::new(),
-            known_clients: 0,
+            acknowledged_at: Vec::new(),
+            has_old_timestamp: false,
+            last_offset: None,
         }
     }
 
@@ -90,62 +111,80 @@ impl PartitionQueue {
         &self.in_flight
     }
 
+    fn records_in_flight(&self) -> usize {
+        self.in_flight.iter().map(|batch| batch.records).sum()
+    }
+
     /// Whether a batch can be sent now. `flush` does not wait for librdkafka to be able to send it.
     pub(super) fn is_ready(&self, flush: bool) -> bool {
-        let pipelined = || {
-            self.in_flight
-                .iter()
-                .map(|batch| batch.records)
-                .sum::<usize>()
-        };
         match (self.waiting.front(), self.in_flight.back()) {
             (None, _) => false,
             (Some(_), None) => true,
             (Some(next), Some(last)) => {
-                !next.alone && !last.alone && (flush || pipelined() < PIPELINED_RECORDS)
+                !next.alone
+                    && !last.alone
+                    && (flush || self.records_in_flight() < PIPELINED_RECORDS)
             }
         }
     }
 
-    fn is_new(&self, client: usize) -> bool {
+    /// Whether the broker may not know `client`'s producer id for this partition: nothing is in
+    /// flight or was acknowledged recently.
+    fn may_be_unknown_producer(&self, client: usize) -> bool {
         #[cfg(feature = "sabotage")]
-        if crate::sabotage::is("overtake") {
+        if crate::sabotage::is("overtake") || crate::sabotage::is("trust-implicit-acks") {
             return false;
         }
-        self.in_flight.is_empty() && self.known_clients & (1 << client) == 0
+        let acknowledged_at = self.acknowledged_at.get(client).copied().flatten();
+        self.in_flight.is_empty()
+            && acknowledged_at.is_none_or(|at| at.elapsed() > PRODUCER_ID_KNOWN_FOR)
     }
 
-    /// Whether the waiting records would need an extra round trip on `client`.
+    /// Whether the waiting records would need an extra round trip on `client`, because the first
+    /// must be sent alone.
     pub(super) fn is_delayed_by(&self, client: usize) -> bool {
-        self.waiting.len() > 1 && self.is_new(client)
+        self.waiting.len() > 1 && self.may_be_unknown_producer(client)
     }
 
-    /// Treats the clients from index `first` on as new.
+    /// Clears the acknowledgement times of the clients from index `first` on.
     pub(super) fn forget_clients(&mut self, first: usize) {
-        self.known_clients &= (1 << first) - 1;
+        self.acknowledged_at.truncate(first);
     }
 
-    /// Hands the next batch to a client and returns its size. In a transaction the first record need not
-    /// go alone: a rejection aborts what follows too.
+    /// Passes the next batch to a client and returns its size. In a transaction the first record
+    /// need not be sent alone, because a rejection aborts the later records too.
     pub(super) fn send(&mut self, index: usize, client: &Client, transactional: bool) -> usize {
         let mut batch = Batch {
             client: index,
             bytes: 0,
             records: 0,
-            alone: !transactional && self.is_new(index),
+            alone: !transactional && self.may_be_unknown_producer(index),
             largest: (0, 0),
             disconnects: client.disconnects(),
+            queued_at: self
+                .waiting
+                .front()
+                .map_or(self.since, |first| first.queued_at),
+            sent_at: Instant::now(),
         };
         let is_behind = self.since.elapsed() > BEHIND_AFTER;
+        let one_request = self.has_old_timestamp && !transactional;
+        let old_before_ms = wall_clock_ms() - OLD_TIMESTAMP_MS;
         while let Some(record) = self.waiting.pop_front() {
+            self.has_old_timestamp = record.timestamp_ms.is_some_and(|ms| ms < old_before_ms);
             batch.bytes += record.size;
             batch.records += 1;
             batch.alone |= record.alone;
-            batch.largest = batch.largest.max((record.size, record.mark));
+            batch.largest = batch.largest.max((record.size, record.opaque));
+            let fills_request = |next: &QueuedRecord| {
+                batch.bytes + next.size + (batch.records + 1) * RECORD_OVERHEAD > client.batch_bytes
+            };
+            let ends_batch =
+                |next: &QueuedRecord| next.alone || (one_request && fills_request(next));
             let is_last = batch.alone
                 || (batch.records >= BATCH_RECORDS && !is_behind)
                 || batch.bytes >= BATCH_BYTES
-                || self.waiting.front().is_none_or(|next| next.alone);
+                || self.waiting.front().is_none_or(ends_batch);
             if !client.send((&self.topic, self.partition), &record, is_last) || is_last {
                 break;
             }
@@ -154,14 +193,21 @@ impl PartitionQueue {
             // Otherwise every partition would keep the capacity of its largest backlog.
             self.waiting.shrink_to(16);
         }
+        batch.alone |= one_request;
         self.in_flight.push_back(batch);
         batch.bytes
     }
 
-    /// The oldest batch in flight is acknowledged.
-    pub(super) fn acknowledged(&mut self) -> Option<Batch> {
+    /// Removes and returns the oldest in-flight batch, whose last record was acknowledged at
+    /// `offset`. Also returns whether the batch follows the previous one in the log, as it would
+    /// not in a recreated topic.
+    pub(super) fn acknowledged(&mut self, offset: i64) -> Option<(Batch, bool)> {
         let batch = self.in_flight.pop_front()?;
-        self.known_clients |= 1 << batch.client;
-        Some(batch)
+        let previous = self.last_offset.replace(offset);
+        let follows = previous.is_some_and(|previous| offset - previous >= batch.records as i64);
+        let clients = self.acknowledged_at.len().max(batch.client + 1);
+        self.acknowledged_at.resize(clients, None);
+        self.acknowledged_at[batch.client] = Some(Instant::now());
+        Some((batch, follows))
     }
 }

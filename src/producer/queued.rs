@@ -3,6 +3,7 @@
 //! A backlog keeps tens of thousands of them, so key, value and headers share one allocation.
 
 use rdkafka::message::{Header, OwnedHeaders};
+use tokio::time::Instant;
 
 use crate::record::Record;
 
@@ -14,15 +15,16 @@ pub(super) struct QueuedRecord {
     fields: Box<[u8]>,
     headers: u32,
     pub(super) timestamp_ms: Option<i64>,
+    pub(super) queued_at: Instant,
     pub(super) size: usize,
-    pub(super) mark: usize,
+    pub(super) opaque: usize,
     /// It must not share a request with other records.
     pub(super) alone: bool,
 }
 
 impl QueuedRecord {
     /// Copies a record that is within the client's size limit, which is at most 1 GB.
-    pub(super) fn new(record: &Record<'_>, mark: usize) -> Self {
+    pub(super) fn new(record: &Record<'_>, opaque: usize) -> Self {
         let (size, headers) = (record.size(), record.headers.len());
         let mut fields = Vec::with_capacity(size + 2 * (1 + headers) * size_of::<u32>());
         let mut put = |field: Option<&[u8]>| {
@@ -40,8 +42,9 @@ impl QueuedRecord {
             fields: fields.into_boxed_slice(),
             headers: headers as u32,
             timestamp_ms: record.timestamp_ms,
+            queued_at: Instant::now(),
             size,
-            mark,
+            opaque,
             alone: false,
         }
     }

@@ -10,31 +10,32 @@ use rdkafka::message::{Headers, Message};
 use rdkafka::producer::{DeliveryResult, ProducerContext};
 
 use super::ack::{Acks, LAST};
-use super::refusal::{Refusal, Refusals};
+use super::rejection::{Rejection, Rejections};
 use super::spans::Spans;
-use crate::kafka::{self, ClientTrouble, Rebootstrap, Rebootstraps};
+use crate::event_id::decode_event_id;
+use crate::kafka::{self, ClientErrors, Rebootstrap, RebootstrapContext};
 
-/// What is heard of the records.
+/// The librdkafka context of one client, which collects its delivery reports and errors.
 pub(super) struct Reports {
     pub(super) acks: Arc<Acks>,
-    pub(super) trouble: ClientTrouble,
+    pub(super) errors: ClientErrors,
     failed: AtomicBool,
-    refusals: Mutex<Refusals>,
+    rejections: Mutex<Rejections>,
     /// Established connections that were lost.
     pub(super) disconnects: AtomicU64,
-    /// Nobody takes reports any more.
+    /// The poll thread has stopped.
     pub(super) ended: AtomicBool,
     rebootstrap: Rebootstrap,
-    /// `None`: traces are off.
+    /// `None` if tracing is disabled.
     pub(super) spans: Option<Arc<Spans>>,
 }
 
-impl Rebootstraps for Reports {
+impl RebootstrapContext for Reports {
     fn rebootstrap(&self) -> &Rebootstrap {
         &self.rebootstrap
     }
 
-    fn abandoned(&self) {
+    fn on_polling_stopped(&self) {
         self.ended.store(true, Ordering::Release);
         self.fail();
     }
@@ -44,9 +45,9 @@ impl Reports {
     pub(super) fn new(acks: Arc<Acks>, spans: Option<Arc<Spans>>) -> Self {
         Self {
             acks,
-            trouble: ClientTrouble::default(),
+            errors: ClientErrors::default(),
             failed: AtomicBool::new(false),
-            refusals: Mutex::default(),
+            rejections: Mutex::default(),
             disconnects: AtomicU64::new(0),
             ended: AtomicBool::new(false),
             rebootstrap: Rebootstrap::default(),
@@ -54,17 +55,20 @@ impl Reports {
         }
     }
 
-    pub(super) fn refusals(&self) -> MutexGuard<'_, Refusals> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn rejections(&self) -> MutexGuard<'_, Rejections> {
+        self.rejections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The broker's message is left out: `rd_kafka_message_produce_errstr` points into a response that
-    /// librdkafka 2.16 has freed by now.
-    pub(super) fn refuse(&self, code: Code, message: &impl Message, mark: usize) {
+    /// Records a rejected record and fails the client. The broker's message is left out:
+    /// `rd_kafka_message_produce_errstr` points into a response that librdkafka 2.16 has freed by
+    /// now.
+    pub(super) fn record_rejection(&self, code: Code, message: &impl Message, opaque: usize) {
         let headers = message.headers();
         let event_id = headers.and_then(|headers| {
             let id = headers.iter().find(|header| header.key == "id")?;
-            Some(String::from_utf8_lossy(id.value?).into_owned())
+            Some(decode_event_id(id.value?).into_owned())
         });
         let header_bytes = headers.map_or(0, |headers| {
             headers
@@ -72,9 +76,9 @@ impl Reports {
                 .map(|header| header.key.len() + header.value.map_or(0, <[u8]>::len))
                 .sum()
         });
-        let refusal = Refusal {
+        let rejection = Rejection {
             code,
-            place: self.acks.place(mark),
+            location: self.acks.locate(opaque),
             topic: message.topic().to_owned(),
             partition: message.partition(),
             event_id,
@@ -82,11 +86,11 @@ impl Reports {
                 + message.payload().map_or(0, <[u8]>::len)
                 + header_bytes,
         };
-        self.refusals().add(refusal, message.key());
+        self.rejections().add(rejection, message.key());
         self.fail();
     }
 
-    /// Whether anything was refused or the producer died.
+    /// Whether a record was rejected or the client has failed for another reason.
     pub(super) fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
@@ -108,20 +112,21 @@ impl ClientContext for Reports {
                 self.acks.changed.notify_one();
             }
         } else {
-            self.trouble.remark(level, facility, message);
+            self.errors.record_disconnect(level, facility, message);
         }
         kafka::log(level, facility, message);
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
         let code = kafka::code_of(&error);
-        self.rebootstrap.hear(code);
-        // The second is a broker's refusal, which the report of the record tells better.
+        self.rebootstrap.on_error(code);
+        // `GaplessGuarantee` follows a broker's rejection, which the record's delivery report
+        // describes better.
         if !matches!(code, Code::Fatal | Code::GaplessGuarantee) {
-            kafka::hear(&self.trouble, &error, reason);
+            kafka::record_client_error(&self.errors, &error, reason);
         }
-        // The second is the answer to the request for a producer id, which librdkafka repeats for
-        // ever while the records wait in silence.
+        // `ClusterAuthorizationFailed` is the response to InitProducerId, which librdkafka would
+        // retry forever without failing any record.
         if matches!(code, Code::Fatal | Code::ClusterAuthorizationFailed) {
             self.fail();
         }
@@ -131,22 +136,19 @@ impl ClientContext for Reports {
 impl ProducerContext for Reports {
     type DeliveryOpaque = usize;
 
-    fn delivery(&self, result: &DeliveryResult<'_>, mark: usize) {
+    fn delivery(&self, result: &DeliveryResult<'_>, opaque: usize) {
+        let (message, outcome) = kafka::delivery_outcome(result);
         if let Some(spans) = &self.spans {
-            spans.end(result, mark & !LAST);
+            spans.end(message, outcome, opaque & !LAST);
         }
-        match result {
-            Ok(message) => {
-                self.trouble.clear();
-                self.acks.acknowledge(mark);
-                if mark & LAST != 0 {
-                    self.acks
-                        .acknowledge_batch(message.topic(), message.partition());
-                }
-            }
-            Err((error, message)) => {
-                self.refuse(kafka::code_of(error), message, mark);
-            }
+        if let Err(code) = outcome {
+            return self.record_rejection(code, message, opaque);
+        }
+        self.errors.clear();
+        self.acks.acknowledge(opaque);
+        if opaque & LAST != 0 {
+            self.acks
+                .acknowledge_batch(message.topic(), message.partition(), message.offset());
         }
     }
 }

@@ -1,43 +1,46 @@
-//! What brokers refuse for good, read from their settings, so that a record is judged before it is
-//! sent. A refusal ends the producer, and all that Kafka had not acknowledged is read again; a
-//! request that is too large even costs the connection, without an answer.
+//! Reads broker and topic limits, so that a record that they would reject is detected before it is
+//! sent. A rejection fails the producer, and everything unacknowledged is read again. An oversized
+//! request even closes the connection without a response.
 //!
-//! The question takes a right that producing does not, and few records need it. So it is asked before
-//! a record that is larger than any default, and for every topic once something was refused. Without
-//! an answer the broker's refusal tells, one record at a time.
+//! Reading the limits needs an ACL that producing does not, and few records need them. So they are
+//! read before a record that is larger than any default, and for every topic once a record has been
+//! rejected. If they cannot be read, the broker rejects such records one at a time. Limits can
+//! change, so they are read again before they are used to reject a record.
 
 use std::collections::HashMap;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use rdkafka::admin::ConfigResource;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::topics::Freshness;
 use crate::kafka::{Admin, BATCH_BYTES, REQUEST_OVERHEAD, Settings, describe};
-use crate::record::Record;
+use crate::record::{Record, wall_clock_ms};
 
-/// The least that a batch adds to the bytes of its only record.
+/// The minimum overhead of a batch with one record.
 const BATCH_OVERHEAD: usize = 68;
 
-/// How far a broker's clock may be from ours, in milliseconds: a time so near to the limit is left
+/// The allowed clock skew to a broker, in milliseconds. A timestamp this close to a limit is left
 /// to the broker.
-const CLOCKS: i64 = 60_000;
+const MAX_CLOCK_SKEW_MS: i64 = 60_000;
 
-/// What is known of the brokers that one producer produces to.
+/// The known limits of the brokers and topics that one producer writes to.
 pub(super) struct Rules {
-    topics: HashMap<String, TopicRules>,
-    /// `socket.request.max.bytes`, once asked for and where it is told.
+    /// Each topic's limits, with the time of their lookup.
+    topics: HashMap<String, (TopicRules, Instant)>,
+    /// `socket.request.max.bytes`: `None` before the lookup, `Some(None)` if it could not be read.
     request_bytes: Option<Option<usize>>,
-    /// Sizes are compared after compression, so they say nothing before.
+    /// Brokers check sizes after compression, so the uncompressed size proves nothing.
     compresses: bool,
-    is_wary: bool,
+    checks_all_topics: bool,
 }
 
-/// What one topic refuses; what is not known refuses nothing.
+/// One topic's limits. An unknown limit rejects nothing.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct TopicRules {
     batch_bytes: Option<usize>,
-    wants_key: bool,
-    /// How far a timestamp may lie behind the clock and ahead of it, in milliseconds.
+    requires_key: bool,
+    /// How far a timestamp may be behind and ahead of the clock, in milliseconds.
     behind_ms: Option<i64>,
     ahead_ms: Option<i64>,
 }
@@ -49,42 +52,49 @@ impl Rules {
             topics: HashMap::new(),
             request_bytes: None,
             compresses: codec.is_some_and(|codec| codec != "none"),
-            is_wary: false,
+            checks_all_topics: false,
         }
     }
 
-    /// Something was refused: from now on every topic is asked.
-    pub(super) fn be_wary(&mut self) {
-        self.is_wary = true;
+    /// From now on, looks up the limits of every topic.
+    pub(super) fn check_all_topics(&mut self) {
+        self.checks_all_topics = true;
     }
 
-    /// Whether the topic is to be asked before `record`.
-    pub(super) fn lacks(&self, record: &Record<'_>) -> bool {
-        (self.is_wary || record.size() > BATCH_BYTES)
-            && !self.topics.contains_key(record.topic.as_ref())
+    /// Whether the topic's limits must be looked up before `record` is sent or rejected.
+    pub(super) fn needs_lookup(&self, record: &Record<'_>, freshness: Freshness) -> bool {
+        match self.topics.get(record.topic.as_ref()) {
+            Some((_, at)) => self.violation(record).is_some() && freshness.is_stale(*at),
+            None => self.checks_all_topics || record.size() > BATCH_BYTES,
+        }
     }
 
-    /// Asks for a topic's rules, and for the brokers' if that was not done. Returns the largest batch
-    /// that the topic takes.
-    pub(super) async fn learn(&mut self, topic: &str, admin: &Admin) -> Option<usize> {
+    /// Looks up the limits of the record's topic and, if needed, of the brokers. Returns the
+    /// largest batch that the topic accepts.
+    pub(super) async fn look_up(&mut self, record: &Record<'_>, admin: &Admin) -> Option<usize> {
+        let (topic, began) = (record.topic.as_ref(), Instant::now());
         let of_cluster = async {
             match self.request_bytes {
-                Some(known) => known,
-                None => unless_denied(admin.broker_settings().await, "the cluster")
-                    .and_then(|told| number(&told, "socket.request.max.bytes")),
+                Some(known)
+                    if known.is_none_or(|most| record.size() + REQUEST_OVERHEAD <= most) =>
+                {
+                    known
+                }
+                _ => config_or_log(admin.broker_settings().await, "the cluster")
+                    .and_then(|config| config_number(&config, "socket.request.max.bytes")),
             }
         };
-        // Side by side: brokers that do not answer are waited for once.
-        let (bytes, told) = tokio::join!(of_cluster, admin.topic_settings(topic));
+        // Concurrently, so that unresponsive brokers cost one timeout.
+        let (bytes, config) = tokio::join!(of_cluster, admin.topic_settings(topic));
         self.request_bytes = Some(bytes);
-        let rules = unless_denied(told, topic)
-            .map_or_else(TopicRules::default, |told| TopicRules::read(&told));
-        self.topics.insert(topic.to_owned(), rules);
+        let rules = config_or_log(config, topic)
+            .map_or_else(TopicRules::default, |config| TopicRules::read(&config));
+        self.topics.insert(topic.to_owned(), (rules, began));
         rules.batch_bytes
     }
 
-    /// Why `record` would be refused, where that is certain.
-    pub(super) fn refusal(&self, record: &Record<'_>) -> Option<String> {
+    /// Why Kafka would reject `record`, if that is certain.
+    pub(super) fn violation(&self, record: &Record<'_>) -> Option<String> {
         if self.topics.is_empty() {
             return None;
         }
@@ -99,30 +109,28 @@ impl Rules {
                 "larger than the request size limit; raise socket.request.max.bytes of the brokers ({most})"
             ));
         }
-        let rules = self.topics.get(record.topic.as_ref())?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now_ms = now.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0));
-        rules.refuse(record, size, now_ms)
+        let (rules, _) = self.topics.get(record.topic.as_ref())?;
+        rules.violation(record, size, wall_clock_ms())
     }
 }
 
 impl TopicRules {
     fn read(settings: &ConfigResource) -> Self {
-        let text = |name: &str| settings.get(name).and_then(|entry| entry.value.as_deref());
-        // Appended records get the broker's time.
-        let created = text("message.timestamp.type") != Some("LogAppendTime");
-        let bound = |name: &str| number::<i64>(settings, name).filter(|_| created);
-        let batch = number::<usize>(settings, "max.message.bytes");
-        let segment = number::<usize>(settings, "segment.bytes");
+        let created = uses_record_timestamps(settings);
+        let bound = |name: &str| config_number::<i64>(settings, name).filter(|_| created);
+        let batch = config_number::<usize>(settings, "max.message.bytes");
+        let segment = config_number::<usize>(settings, "segment.bytes");
         Self {
             batch_bytes: batch.into_iter().chain(segment).min(),
-            wants_key: text("cleanup.policy").is_some_and(|policy| policy.contains("compact")),
+            requires_key: config_text(settings, "cleanup.policy")
+                .is_some_and(|policy| policy.contains("compact")),
             behind_ms: bound("message.timestamp.before.max.ms"),
             ahead_ms: bound("message.timestamp.after.max.ms"),
         }
     }
 
-    fn refuse(&self, record: &Record<'_>, size: usize, now_ms: i64) -> Option<String> {
+    /// Which of the topic's limits a record of `size` bytes violates, if any.
+    fn violation(&self, record: &Record<'_>, size: usize, now_ms: i64) -> Option<String> {
         if let Some(most) = self.batch_bytes
             && size + BATCH_OVERHEAD > most
         {
@@ -130,12 +138,12 @@ impl TopicRules {
                 "larger than the topic's limit; raise its max.message.bytes ({most})"
             ));
         }
-        if self.wants_key && record.key.is_none() {
+        if self.requires_key && record.key.is_none() {
             return Some("a compacted topic needs a key on every record".to_owned());
         }
         let ahead_ms = record.timestamp_ms?.saturating_sub(now_ms);
         let beyond = |bound: Option<i64>, distance: i64| {
-            bound.is_some_and(|most| distance > most.saturating_add(CLOCKS))
+            bound.is_some_and(|most| distance > most.saturating_add(MAX_CLOCK_SKEW_MS))
         };
         let outside =
             beyond(self.ahead_ms, ahead_ms) || beyond(self.behind_ms, ahead_ms.saturating_neg());
@@ -147,13 +155,26 @@ impl TopicRules {
     }
 }
 
-fn number<N: std::str::FromStr>(settings: &ConfigResource, name: &str) -> Option<N> {
-    settings.get(name)?.value.as_ref()?.parse().ok()
+pub(super) fn config_text<'s>(settings: &'s ConfigResource, name: &str) -> Option<&'s str> {
+    settings.get(name)?.value.as_deref()
 }
 
-/// An answer that is not given changes nothing but how soon a refusal is known.
-fn unless_denied(answer: Result<ConfigResource, Code>, of: &str) -> Option<ConfigResource> {
-    answer
+pub(super) fn config_number<N: std::str::FromStr>(
+    settings: &ConfigResource,
+    name: &str,
+) -> Option<N> {
+    config_text(settings, name)?.parse().ok()
+}
+
+/// Whether the topic keeps the records' timestamps instead of using `LogAppendTime`.
+pub(super) fn uses_record_timestamps(settings: &ConfigResource) -> bool {
+    config_text(settings, "message.timestamp.type") != Some("LogAppendTime")
+}
+
+/// Returns the configuration, or logs why it cannot be read. That only delays the detection of a
+/// rejected record.
+fn config_or_log(response: Result<ConfigResource, Code>, of: &str) -> Option<ConfigResource> {
+    response
         .inspect_err(|code| {
             tracing::info!(
                 of,
@@ -175,24 +196,24 @@ mod tests {
         let now = 1_700_000_000_000;
         let rules = TopicRules {
             batch_bytes: Some(1000),
-            wants_key: true,
+            requires_key: true,
             behind_ms: Some(5_000),
             ahead_ms: Some(i64::MAX),
         };
         let refused = |record: &Record<'_>, now_ms| {
-            let why = rules.refuse(record, record.size(), now_ms);
+            let why = rules.violation(record, record.size(), now_ms);
             why.unwrap_or_default()
         };
         let good = record("k", "1", b"{}");
         assert_eq!(refused(&good, now), "");
-        assert_eq!(refused(&good, now + 5_000 + CLOCKS), "");
-        assert!(refused(&good, now + 5_001 + CLOCKS).contains("timestamp"));
+        assert_eq!(refused(&good, now + 5_000 + MAX_CLOCK_SKEW_MS), "");
+        assert!(refused(&good, now + 5_001 + MAX_CLOCK_SKEW_MS).contains("timestamp"));
         assert!(
             refused(&record("k", "1", &[b'x'; 1000]), now).contains("max.message.bytes (1000)")
         );
         let mut keyless = record("k", "1", b"{}");
         keyless.key = None;
         assert!(refused(&keyless, now).contains("key"));
-        assert_eq!(TopicRules::default().refuse(&keyless, 1 << 40, 0), None);
+        assert_eq!(TopicRules::default().violation(&keyless, 1 << 40, 0), None);
     }
 }

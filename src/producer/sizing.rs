@@ -17,7 +17,7 @@ pub(super) struct Sizing {
     max: usize,
     keep: Duration,
     has_shrunk: bool,
-    /// The highest need since `since`.
+    /// The most clients that were needed since `since`.
     peak: usize,
     since: Instant,
 }

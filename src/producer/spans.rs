@@ -1,36 +1,36 @@
-//! The spans of records on their way: from the commit of an event to Kafka's answer.
+//! Trace spans of in-flight records, from the event's commit in Postgres to Kafka's response.
 //!
-//! What comes back with a delivery report is the record itself; only the moment of its commit is kept
-//! here. With traces off there is none of this.
+//! A delivery report returns the record itself, so only the commit time is kept here. Nothing is
+//! kept if tracing is disabled.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use rdkafka::producer::DeliveryResult;
+use rdkafka::Message;
+use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::refusal::follows_another;
-use crate::kafka::{code_of, describe};
+use super::rejection::is_consequential_error;
+use crate::kafka::describe;
 use crate::record::{Origin, Record};
 use crate::traces::{Operation, PARENT, Refused, Tracer};
 
-/// The producer's spans.
 pub(super) struct Spans {
     tracer: Tracer,
-    /// By a record's mark, as long as it is on its way.
-    commits: Mutex<HashMap<usize, Committed>>,
+    /// The commit times of in-flight records, by opaque.
+    commits: Mutex<HashMap<usize, CommitTime>>,
 }
 
-/// When the records behind a mark were committed. Several have one only if they share a position in
-/// the log, and so a transaction.
-struct Committed {
+/// The commit time of the records with one opaque. Records share an opaque only if they share an
+/// LSN, and so a transaction.
+struct CommitTime {
     at: SystemTime,
     records: usize,
 }
 
 impl Spans {
-    /// `None`: traces are off.
+    /// Returns `None` if tracing is disabled.
     pub(super) fn new(client_id: &str) -> Option<Self> {
         Some(Self {
             tracer: Tracer::new(Operation::Send, client_id)?,
@@ -38,43 +38,41 @@ impl Spans {
         })
     }
 
-    /// The record is about to be Kafka's.
-    pub(super) fn begin(&self, record: &Record<'_>, origin: Origin, mark: usize) {
+    /// Keeps the commit time of a record that has a trace parent, before it is queued.
+    pub(super) fn begin(&self, record: &Record<'_>, origin: Origin, opaque: usize) {
         let Some(committed_us) = origin.committed_us else {
             return;
         };
         if record.headers.iter().any(|header| header.name == PARENT) {
             let since_epoch = Duration::from_micros(committed_us.unsigned_abs());
-            let committed = Committed {
+            let committed = CommitTime {
                 at: SystemTime::UNIX_EPOCH + since_epoch,
                 records: 0,
             };
-            self.commits().entry(mark).or_insert(committed).records += 1;
+            self.commits().entry(opaque).or_insert(committed).records += 1;
         }
     }
 
-    /// The record came back: acknowledged, or refused.
-    pub(super) fn end(&self, result: &DeliveryResult<'_>, mark: usize) {
-        let Some(committed) = self.take(mark) else {
+    /// Emits the span of a record that was acknowledged or rejected.
+    pub(super) fn end(&self, record: &impl Message, outcome: Result<(), Code>, opaque: usize) {
+        let Some(committed) = self.take_commit_time(opaque) else {
             return;
         };
-        match result {
-            Ok(record) => self.tracer.tell(record, committed, None),
-            Err((error, record)) => {
-                let code = code_of(error);
-                // Otherwise it is not to blame, and the next producer sends it again.
-                if !follows_another(code) {
-                    let (kind, text) = (&*format!("{code:?}"), &*describe(code));
-                    self.tracer
-                        .tell(record, committed, Some(Refused { kind, text }));
-                }
+        match outcome {
+            Ok(()) => self.tracer.tell(record, committed, None),
+            // The record did not cause the error, and the next producer sends it again.
+            Err(code) if is_consequential_error(code) => {}
+            Err(code) => {
+                let (kind, text) = (&*format!("{code:?}"), &*describe(code));
+                self.tracer
+                    .tell(record, committed, Some(Refused { kind, text }));
             }
         }
     }
 
-    /// The moment of the commit; with it one record fewer is on its way.
-    fn take(&self, mark: usize) -> Option<SystemTime> {
-        match self.commits().entry(mark) {
+    /// Returns the commit time for `opaque`, and removes the entry with its last record.
+    fn take_commit_time(&self, opaque: usize) -> Option<SystemTime> {
+        match self.commits().entry(opaque) {
             Entry::Occupied(mut entry) => {
                 let committed = entry.get_mut();
                 committed.records -= 1;
@@ -87,7 +85,7 @@ impl Spans {
         }
     }
 
-    fn commits(&self) -> MutexGuard<'_, HashMap<usize, Committed>> {
+    fn commits(&self) -> MutexGuard<'_, HashMap<usize, CommitTime>> {
         self.commits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! Topics before their first record: found, created, or refused with a name and a remedy.
+//! Looks up or creates each topic before its first record. Errors name the topic and a remedy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,19 +8,24 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 
 use super::client::Client;
+use super::retention::Retention;
 use super::rules::Rules;
 use crate::config::{KafkaProperties, TopicCreation, TopicGroup};
 use crate::error::{Class, Failure};
 use crate::kafka::{
-    Admin, Leaders, NotCreated, Plan, describe, detached, failed_with, find, list_topics, look,
-    verdict,
+    Admin, CreateTopicError, Creation, Leaders, TopicSpec, classify, describe, failed_with,
+    fetch_topic_state, find_topic, list_topics, spawn_detached,
 };
+use crate::record::Record;
 
-/// How long a broker that creates topics by itself may take.
-const AUTO_CREATION: Duration = Duration::from_secs(5);
+/// How long to wait for a topic that is being created.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// For so long a partition that was not there is believed not to be there.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// A lookup of this age no longer justifies rejecting a record.
+const MAX_LOOKUP_AGE: Duration = Duration::from_secs(1);
+
+/// The admin client is closed after this long without a request.
+const ADMIN_IDLE: Duration = Duration::from_secs(10);
 
 /// After this many lookups, which together took this long, one request lists all topics of the
 /// cluster. That response can be large, so connectors with few topics never ask for it.
@@ -29,7 +34,19 @@ const LIST_AFTER: (usize, Duration) = (8, Duration::from_millis(100));
 /// How long that listing is used.
 const LISTING_AGE: Duration = Duration::from_secs(10);
 
-/// What is known of the topics of this run.
+/// Decides whether a lookup is recent enough to reject a record. It holds the time at which the
+/// current events were read: a limit that was raised before an event was written must apply to that
+/// event.
+#[derive(Clone, Copy)]
+pub(super) struct Freshness(Instant);
+
+impl Freshness {
+    pub(super) fn is_stale(self, looked_up_at: Instant) -> bool {
+        looked_up_at < self.0 || looked_up_at.elapsed() > MAX_LOOKUP_AGE
+    }
+}
+
+/// The cached metadata and limits of the topics that one producer uses.
 pub(super) struct Topics {
     /// Number of partitions, and when they were counted.
     partitions: BTreeMap<String, (i32, Instant)>,
@@ -38,8 +55,11 @@ pub(super) struct Topics {
     creation: Option<TopicCreation>,
     admin_properties: KafkaProperties,
     client_id: String,
-    admin: Option<Admin>,
+    /// The admin client, with the time of its last use.
+    admin: Option<(Arc<Admin>, Instant)>,
+    freshness: Freshness,
     pub(super) rules: Rules,
+    pub(super) retention: Retention,
 }
 
 impl Topics {
@@ -57,8 +77,21 @@ impl Topics {
             admin_properties,
             client_id,
             admin: None,
+            freshness: Freshness(Instant::now()),
             rules,
+            retention: Retention::default(),
         }
+    }
+
+    /// Marks all earlier lookups as too old to reject a record, and closes an idle admin client.
+    pub(super) fn expire_lookups(&mut self) {
+        self.freshness = Freshness(Instant::now());
+        self.admin.take_if(|(_, used)| used.elapsed() > ADMIN_IDLE);
+    }
+
+    /// Whether [`Topics::look_up_rules`] must be called before this record.
+    pub(super) fn needs_rules_lookup(&self, record: &Record<'_>) -> bool {
+        self.rules.needs_lookup(record, self.freshness)
     }
 
     /// Number of partitions of a topic that has been prepared.
@@ -68,11 +101,11 @@ impl Topics {
             .map(|&(partitions, _)| partitions)
     }
 
-    /// Whether a topic has to be prepared again: it had no such partition when it was last looked
-    /// at, and may have grown since.
-    pub(super) fn outgrown(&mut self, topic: &str, partition: i32) -> bool {
+    /// Drops a topic's cached partition count if it is stale and lacks `partition`. Returns whether
+    /// it did, in which case the topic must be prepared again.
+    pub(super) fn evict_if_partition_unknown(&mut self, topic: &str, partition: i32) -> bool {
         let beyond = |&(partitions, counted): &(i32, Instant)| {
-            partition >= partitions && counted.elapsed() > LOOK_AGAIN
+            partition >= partitions && self.freshness.is_stale(counted)
         };
         let outgrown = self.partitions.get(topic).is_some_and(beyond);
         if outgrown {
@@ -81,29 +114,36 @@ impl Topics {
         outgrown
     }
 
-    /// Finds the topic, or sees to it that it comes to be. The look goes through the producer, so
-    /// that it knows the topic's partitions before the first record arrives. Returns their leaders.
+    /// Looks up or creates the topic. The lookup uses the producer's client, so that the client
+    /// knows the partitions before the first record. Returns their leaders and the time of the
+    /// metadata.
     pub(super) async fn prepare(
         &mut self,
         topic: &str,
         producer: &Client,
-    ) -> Result<Vec<i32>, Failure> {
+    ) -> Result<(Vec<i32>, Instant), Failure> {
         let began = Instant::now();
-        let (leaders, at) = match self.listed(topic, producer).await {
+        let (leaders, at) = match self.take_from_listing(topic, producer).await {
             Some(listed) => listed,
             None => (self.find_or_create(topic, producer).await?, Instant::now()),
         };
         self.lookup_time += began.elapsed();
         let counted = (leaders.len() as i32, at);
         self.partitions.insert(topic.to_owned(), counted);
-        Ok(leaders)
+        Ok((leaders, at))
     }
 
-    async fn listed(&mut self, topic: &str, producer: &Client) -> Option<(Vec<i32>, Instant)> {
+    /// Takes a topic's leaders from the listing of all topics, which is fetched once single lookups
+    /// have become slow.
+    async fn take_from_listing(
+        &mut self,
+        topic: &str,
+        producer: &Client,
+    ) -> Option<(Vec<i32>, Instant)> {
         let (lookups, time) = LIST_AFTER;
         if self.listing.is_none() && self.partitions.len() >= lookups && self.lookup_time >= time {
             let client = Arc::clone(producer.client());
-            let listed = detached(move || list_topics(client.client()).unwrap_or_default());
+            let listed = spawn_detached(move || list_topics(client.client()).unwrap_or_default());
             let mut listed = listed.await.unwrap_or_default();
             // A second lookup of a topic is for new partitions, and needs fresh metadata.
             listed.retain(|name, _| !self.partitions.contains_key(name));
@@ -121,21 +161,21 @@ impl Topics {
         topic: &str,
         producer: &Client,
     ) -> Result<Vec<i32>, Failure> {
-        let patience = match self.creation {
+        let timeout = match self.creation {
             Some(_) => Duration::ZERO,
-            None => AUTO_CREATION,
+            None => CREATION_TIMEOUT,
         };
-        let found = match Self::find(topic, producer, patience).await? {
+        let found = match Self::find_topic(topic, producer, timeout).await? {
             Some(leaders) => leaders,
             None => {
-                let Some(group) = self.group(topic)? else {
+                let Some(group) = self.creation_group(topic)? else {
                     return Err(failed_with(
                         &format!("produce to topic {topic:?}"),
                         Code::UnknownTopic,
                     ));
                 };
                 self.create(topic, &group).await?;
-                Self::find(topic, producer, AUTO_CREATION)
+                Self::find_topic(topic, producer, CREATION_TIMEOUT)
                     .await?
                     .ok_or_else(|| {
                         Failure::retriable(format!(
@@ -147,19 +187,20 @@ impl Topics {
         Ok(found)
     }
 
-    async fn find(
+    /// Looks up a topic's partition leaders; `None` if the topic is still missing after `timeout`.
+    async fn find_topic(
         topic: &str,
         producer: &Client,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<Vec<i32>>, Failure> {
         let client = Arc::clone(producer.client());
         let name = topic.to_owned();
-        let look = move || look(client.client(), &name);
-        find(topic, producer.trouble(), patience, look).await
+        let fetch_state = move || fetch_topic_state(client.client(), &name);
+        find_topic(topic, producer.errors(), timeout, fetch_state).await
     }
 
-    /// The first group that takes the topic.
-    fn group(&self, topic: &str) -> Result<Option<TopicGroup>, Failure> {
+    /// The first `topic.creation` group that matches the topic.
+    fn creation_group(&self, topic: &str) -> Result<Option<TopicGroup>, Failure> {
         let Some(creation) = &self.creation else {
             return Ok(None);
         };
@@ -186,40 +227,67 @@ impl Topics {
         Ok(None)
     }
 
-    /// Asks for the rules of a topic. Returns the largest batch that it takes, where it says so.
-    pub(super) async fn learn_rules(&mut self, topic: &str) -> Result<Option<usize>, Failure> {
-        let admin = self.take_admin()?;
-        Ok(self.rules.learn(topic, self.admin.insert(admin)).await)
+    /// Looks up the limits of the record's topic. Returns the largest batch that it accepts, if
+    /// known.
+    pub(super) async fn look_up_rules(
+        &mut self,
+        record: &Record<'_>,
+    ) -> Result<Option<usize>, Failure> {
+        let admin = self.admin()?;
+        Ok(self.rules.look_up(record, &admin).await)
     }
 
-    fn take_admin(&mut self) -> Result<Admin, Failure> {
-        match self.admin.take() {
-            Some(admin) => Ok(admin),
-            None => Admin::start(&self.admin_properties, &self.client_id),
-        }
+    /// Looks up the retention of `topic`, and of the topics that will probably follow: those in use, and
+    /// the listed ones that have the same prefix.
+    pub(super) async fn look_up_retention(&mut self, topic: &str) -> Result<(), Failure> {
+        let admin = self.admin()?;
+        let used = self.partitions.keys().map(String::as_str);
+        let prefix = topic.rsplit_once('.').map_or("", |(prefix, _)| prefix);
+        let listed = self.listing.iter().flat_map(|(listed, _)| listed.keys());
+        let similar = listed
+            .map(String::as_str)
+            .filter(|name| name.starts_with(prefix));
+        self.retention
+            .look_up(topic, used.chain(similar), admin)
+            .await;
+        Ok(())
+    }
+
+    /// Returns the admin client, and starts one if there is none.
+    fn admin(&mut self) -> Result<Arc<Admin>, Failure> {
+        let admin = match self.admin.take() {
+            Some((admin, _)) => admin,
+            None => Arc::new(Admin::start(&self.admin_properties, &self.client_id)?),
+        };
+        self.admin = Some((Arc::clone(&admin), Instant::now()));
+        Ok(admin)
     }
 
     async fn create(&mut self, topic: &str, group: &TopicGroup) -> Result<(), Failure> {
-        let admin = self.take_admin()?;
-        let plan = Plan {
+        let admin = self.admin()?;
+        let plan = TopicSpec {
             topic,
             partitions: group.partitions,
             replication_factor: group.replication_factor,
             settings: &group.settings,
         };
-        let created = admin.create(&plan).await;
-        let admin = self.admin.insert(admin);
-        match created {
+        match admin.create(&plan, Creation::Create).await {
             Ok(()) => {
                 tracing::info!(topic, group = group.name, "created the topic");
                 Ok(())
             }
-            Err(error) => Err(not_created(&plan, group, &error, admin)),
+            Err(error) => Err(creation_failure(&plan, group, &error, &admin)),
         }
     }
 }
 
-fn not_created(plan: &Plan<'_>, group: &TopicGroup, error: &NotCreated, admin: &Admin) -> Failure {
+/// Classifies a failed topic creation and adds a remedy.
+fn creation_failure(
+    plan: &TopicSpec<'_>,
+    group: &TopicGroup,
+    error: &CreateTopicError,
+    admin: &Admin,
+) -> Failure {
     let code = error.code;
     let by = format!("topic.creation.{}", group.name);
     let attempt = format!("create topic {:?} by {by}", plan.topic);
@@ -234,7 +302,7 @@ fn not_created(plan: &Plan<'_>, group: &TopicGroup, error: &NotCreated, admin: &
         }
         // The name comes from the event.
         Code::InvalidTopic => Failure::poison(plan.failure(&attempt, &by, error).to_string()),
-        _ => match (admin.trouble().hopeless(), verdict(code).0) {
+        _ => match (admin.errors().config_error(), classify(code).0) {
             (Some((cause, text)), Class::Retriable) => {
                 failed_with(&format!("{attempt}: connect to Kafka: {text}"), cause)
             }

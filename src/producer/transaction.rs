@@ -1,9 +1,9 @@
-//! Kafka transactions: records and the position behind them become visible together, or not at all.
+//! Kafka transactions: records and their offset become visible together, or not at all.
 //!
 //! One transaction is open at a time. It begins with its first record and ends with
-//! [`Transactions::commit`], after which nothing can be produced until Kafka has answered. There is
-//! no abort and carry on: after the first failure the producer is finished, and the next one, which
-//! begins by fencing this one off, finds in the offsets topic what came of it.
+//! [`Transactions::commit`], after which nothing can be produced until Kafka has responded. A
+//! producer does not continue after a failure. The next producer fences it, and reads the outcome
+//! from the offsets topic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,57 +14,59 @@ use rdkafka::util::Timeout;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::batch_size::BatchSize;
 use super::client::Client;
 use super::reports::Reports;
+use super::window::Window;
 use crate::config::ExactlyOnce;
 use crate::error::{Class, Failure};
-use crate::kafka::{Settings, answers, code_of, describe, failed_with};
+use crate::kafka::{Settings, code_of, describe, failed_with, ping};
 use crate::lsn::ResumePoint;
 
-/// How long the coordinator is asked for before the attempt is given up; the next one asks again.
-const FENCE: Duration = Duration::from_secs(30);
-/// One such question.
-const FENCE_ANSWER: Duration = Duration::from_secs(5);
-/// Pause before a call that may be repeated is repeated.
-const PAUSE: Duration = Duration::from_millis(50);
-/// How often a commit looks whether the last report has been taken.
-const LOOK: Duration = Duration::from_micros(200);
-/// How long a transaction that is given up may take to be aborted. Otherwise the next producer or the
-/// coordinator's clock does it, and readers of committed records wait that long.
-const ABORT: Duration = Duration::from_secs(3);
+/// How long to retry initializing transactions before the attempt fails.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout of one `init_transactions` call.
+const INIT_CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before a retriable call is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often a commit checks whether all delivery reports have been handled.
+const REPORT_POLL_INTERVAL: Duration = Duration::from_micros(200);
+/// The timeout for aborting a transaction. After it, the next producer or the coordinator's timeout
+/// aborts it, and `read_committed` consumers wait until then.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Proof that Kafka has committed a transaction with the record of a position in it. Only this
-/// module makes one.
+/// Proof that Kafka has committed a transaction that contains an offset record. Only this module
+/// creates one.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Committed(Option<ResumePoint>);
 
 impl Committed {
-    /// The position whose record was in the transaction; `None` inside a snapshot.
+    /// The resume point of the offset record; `None` during a snapshot.
     pub fn resume_point(&self) -> Option<ResumePoint> {
         self.0
     }
 }
 
-/// The record of a position, to ride in the transaction of the events before it.
+/// An offset record, to be sent in the same transaction as the events before it.
 #[derive(Debug)]
 pub struct PositionRecord {
     /// The offsets topic.
     pub topic: String,
-    /// Its key.
+    /// The record's key.
     pub key: Vec<u8>,
-    /// Its value.
+    /// The record's value.
     pub value: Vec<u8>,
-    /// The resume point that it says, if it says one.
+    /// The resume point in the value, if it has one.
     pub at: Option<ResumePoint>,
 }
 
-/// Over the producer's usual settings.
-pub(super) fn complete(settings: &mut Settings, options: &ExactlyOnce) {
+/// Applies the transactional id and timeouts on top of the producer's other settings.
+pub(super) fn apply_settings(settings: &mut Settings, options: &ExactlyOnce) {
     let timeout = options.timeout.as_millis().to_string();
     settings.force("transactional.id", &options.transactional_id);
     settings.force("transaction.timeout.ms", &timeout);
-    // It may not be longer than the transaction. What is given up then is not lost: the transaction
-    // fails with it, and all of it is produced again.
+    // The message timeout must not exceed the transaction's. A timed-out record is not lost: the
+    // transaction fails with it, and all of it is produced again.
     settings.force("message.timeout.ms", &timeout);
     for name in ["socket.timeout.ms", "request.timeout.ms"] {
         let set: Option<u128> = settings.get(name).and_then(|value| value.parse().ok());
@@ -78,50 +80,56 @@ pub(super) fn complete(settings: &mut Settings, options: &ExactlyOnce) {
 pub(super) struct Transactions {
     id: String,
     timeout: Duration,
-    /// Records that one transaction of the source may have before it is cut.
+    /// The number of records after which a Postgres transaction is split.
     limit: u64,
+    pub(super) window: Window,
     is_open: bool,
+    /// When the last transaction began, unless it was committed.
+    began: Option<Instant>,
     /// A commit has failed.
     is_broken: bool,
-    /// Records in the open transaction, that of the position left out.
+    /// Records in the open transaction, without the offset record.
     records: u64,
-    /// Those of them whose transaction of the source has ended.
-    whole: u64,
-    commit: Option<Commit>,
+    /// How many of them belong to complete Postgres transactions.
+    complete_records: u64,
+    commit: Option<PendingCommit>,
 }
 
-/// A commit on its way.
-struct Commit {
+/// A commit in progress.
+struct PendingCommit {
     at: Option<ResumePoint>,
+    requested_at: Instant,
     /// `None` while its records are still being delivered.
-    outcome: Option<JoinHandle<Result<(), Failed>>>,
+    outcome: Option<JoinHandle<Result<(), CommitError>>>,
 }
 
-/// Why a commit did not happen.
-pub(super) enum Failed {
-    /// A record was refused before, so that it was not even tried; the producer knows which.
+/// Why a commit failed.
+pub(super) enum CommitError {
+    /// A record was rejected, so the commit was not attempted. The client has the details.
     Undelivered,
-    /// Kafka has refused it, and the transaction is still open.
-    Refused(Failure),
-    /// It may have happened.
+    /// Kafka rejected the commit, and the transaction is still open.
+    Rejected(Failure),
+    /// The commit may have succeeded.
     Unknown(Failure),
 }
 
 impl Transactions {
-    pub(super) fn new(options: &ExactlyOnce) -> Self {
+    pub(super) fn new(options: &ExactlyOnce, learned: &BatchSize) -> Self {
         Self {
             id: options.transactional_id.clone(),
             timeout: options.timeout,
             limit: options.max_records,
+            window: Window::new(options.timeout, learned.clone()),
             is_open: false,
+            began: None,
             is_broken: false,
             records: 0,
-            whole: 0,
+            complete_records: 0,
             commit: None,
         }
     }
 
-    /// Fences off every producer that used this transactional id before, and ends its transaction.
+    /// Fences every earlier producer with this transactional id, and ends its open transaction.
     pub(super) async fn fence(&self, producer: &Client) -> Result<(), Failure> {
         let attempt = format!("initialize transactional id {:?}", self.id);
         let began = Instant::now();
@@ -129,44 +137,49 @@ impl Transactions {
             let client = Arc::clone(producer.client());
             let begin = move || {
                 // Without a connection the client would look for the coordinator half a second later.
-                answers(client.client()).ok();
-                client.init_transactions(FENCE_ANSWER)
+                ping(client.client()).ok();
+                client.init_transactions(INIT_CALL_TIMEOUT)
             };
-            let answer = tokio::task::spawn_blocking(begin)
+            let response = tokio::task::spawn_blocking(begin)
                 .await
                 .map_err(|error| Failure::internal(attempt.clone()).caused_by(error))?;
-            let Err(error) = answer else { return Ok(()) };
-            if let Some((cause, text)) = producer.trouble().hopeless() {
+            let Err(error) = response else { return Ok(()) };
+            if let Some((cause, text)) = producer.errors().config_error() {
                 return Err(failed_with(&format!("{attempt}: {text}"), cause));
             }
-            let late = began.elapsed() >= FENCE;
-            if late || !may_repeat(&error) {
-                return Err(self.explain(&attempt, code_of(&error), &words(&error)));
+            let timed_out = began.elapsed() >= FENCE_TIMEOUT;
+            if timed_out || !is_retriable_call(&error) {
+                return Err(self.failure_for(&attempt, code_of(&error), &error_text(&error)));
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Begins a transaction unless one is open. A local matter, without a word to the broker.
+    /// Begins a transaction unless one is open. This sends no request to the broker.
     pub(super) fn begin(&mut self, producer: &Client) -> Result<(), Failure> {
         if self.is_open {
             return Ok(());
         }
         producer.client().begin_transaction().map_err(|error| {
-            self.explain("begin a Kafka transaction", code_of(&error), &words(&error))
+            self.failure_for(
+                "begin a Kafka transaction",
+                code_of(&error),
+                &error_text(&error),
+            )
         })?;
         self.is_open = true;
+        self.began = Some(Instant::now());
         Ok(())
     }
 
-    /// A record has entered the open transaction.
-    pub(super) fn entered(&mut self) {
+    /// Counts a record in the open transaction.
+    pub(super) fn count_enqueued(&mut self) {
         self.records += 1;
     }
 
-    /// A transaction of the source has ended with the last record.
-    pub(super) fn ended(&mut self) {
-        self.whole = self.records;
+    /// Marks all records so far as belonging to complete Postgres transactions.
+    pub(super) fn mark_source_commit(&mut self) {
+        self.complete_records = self.records;
     }
 
     pub(super) fn records(&self) -> u64 {
@@ -181,78 +194,97 @@ impl Transactions {
         self.commit.is_some()
     }
 
-    /// Whether the source's transaction has reached the limit.
-    pub(super) fn is_cut(&self) -> bool {
-        self.records - self.whole >= self.limit
+    /// Whether the open Postgres transaction has reached `transaction.max.records`.
+    pub(super) fn must_split(&self) -> bool {
+        self.records - self.complete_records >= self.limit
     }
 
-    /// Whether events of a whole transaction of the source wait to be committed.
-    pub(super) fn has_whole(&self) -> bool {
-        self.whole > 0
+    /// Whether the uncommitted records include a complete Postgres transaction.
+    pub(super) fn has_complete(&self) -> bool {
+        self.complete_records > 0
     }
 
-    /// Ends the open transaction; the record of the position is in it already. The answer comes
-    /// from [`Transactions::outcome`].
+    /// Whether there are records, and all belong to complete Postgres transactions.
+    pub(super) fn has_only_complete(&self) -> bool {
+        self.has_complete() && self.complete_records == self.records
+    }
+
+    /// Requests the commit of the open transaction, which already contains the offset record.
+    /// [`Transactions::wait_for_commit`] performs it.
     pub(super) fn commit(&mut self, at: Option<ResumePoint>) {
-        self.commit = Some(Commit { at, outcome: None });
+        self.commit = Some(PendingCommit {
+            at,
+            requested_at: Instant::now(),
+            outcome: None,
+        });
     }
 
+    /// Commits on a blocking thread, and classifies a failure as rejected or of unknown outcome.
     fn spawn_commit(
         producer: &Client,
         id: String,
         timeout: Duration,
-    ) -> JoinHandle<Result<(), Failed>> {
+    ) -> JoinHandle<Result<(), CommitError>> {
         let client = Arc::clone(producer.client());
         tokio::task::spawn_blocking(move || {
-            commit(&client).map_err(|error| match error {
-                None => Failed::Undelivered,
+            commit_blocking(&client).map_err(|error| match error {
+                None => CommitError::Undelivered,
                 Some(error) => {
                     let attempt = "commit a Kafka transaction";
-                    let failure = explain(&id, timeout, attempt, code_of(&error), &words(&error));
+                    let failure =
+                        failure_for(&id, timeout, attempt, code_of(&error), &error_text(&error));
                     match error {
                         KafkaError::Transaction(error) if error.txn_requires_abort() => {
-                            Failed::Refused(failure)
+                            CommitError::Rejected(failure)
                         }
-                        _ => Failed::Unknown(failure),
+                        _ => CommitError::Unknown(failure),
                     }
                 }
             })
         })
     }
 
-    /// What came of the commit under way; without one this never ends. To be called only once every
-    /// record is acknowledged or the client has failed. Cancel-safe.
-    pub(super) async fn outcome(&mut self, producer: &Client) -> Result<Committed, Failed> {
+    /// Performs the requested commit and returns its result; never resolves if none is requested.
+    /// Call this only once every record is acknowledged or the client has failed. Cancel-safe.
+    pub(super) async fn wait_for_commit(
+        &mut self,
+        producer: &Client,
+    ) -> Result<Committed, CommitError> {
         let Some(commit) = &mut self.commit else {
             return std::future::pending().await;
         };
         let spawn = || Self::spawn_commit(producer, self.id.clone(), self.timeout);
-        let answer = commit.outcome.get_or_insert_with(spawn).await;
-        let at = commit.at;
+        let response = commit.outcome.get_or_insert_with(spawn).await;
+        let (at, waited) = (commit.at, commit.requested_at.elapsed());
         self.commit = None;
-        match answer {
+        match response {
             Ok(Ok(())) => {
-                (self.is_open, self.records, self.whole) = (false, 0, 0);
+                (self.is_open, self.records, self.complete_records) = (false, 0, 0);
+                self.began = None;
+                self.window.on_commit(waited);
                 Ok(Committed(at))
             }
             Ok(Err(failed)) => {
                 self.is_broken = true;
-                if matches!(failed, Failed::Unknown(_)) {
-                    // Not to be aborted: the next producer will find out.
+                if matches!(failed, CommitError::Unknown(_)) {
+                    // Do not abort: the next producer finds out the outcome.
                     self.is_open = false;
                 }
                 Err(failed)
             }
-            Err(error) => Err(Failed::Unknown(
+            Err(error) => Err(CommitError::Unknown(
                 Failure::internal("commit a Kafka transaction").caused_by(error),
             )),
         }
     }
 
-    /// Aborts what is open, so that readers need not wait for it. Nothing depends on it. A commit
-    /// under way is left to itself: whether it happened shows when the next producer has begun.
-    pub(super) async fn abandon(&mut self, producer: &Client) {
+    /// Aborts the open transaction, best effort, so that consumers need not wait for it. A commit
+    /// in progress is left running; the next producer finds out its outcome.
+    pub(super) async fn abort(&mut self, producer: &Client) {
         let client = Arc::clone(producer.client());
+        if let Some(began) = self.began.take() {
+            self.window.on_failure(began.elapsed());
+        }
         self.commit.take_if(|commit| commit.outcome.is_none());
         if !std::mem::take(&mut self.is_open)
             || self.is_committing()
@@ -260,32 +292,35 @@ impl Transactions {
         {
             return;
         }
-        (self.records, self.whole) = (0, 0);
+        (self.records, self.complete_records) = (0, 0);
         producer.purge();
-        let abort = tokio::task::spawn_blocking(move || client.abort_transaction(ABORT));
-        match tokio::time::timeout(ABORT * 2, abort).await {
+        let abort = tokio::task::spawn_blocking(move || client.abort_transaction(ABORT_TIMEOUT));
+        match tokio::time::timeout(ABORT_TIMEOUT * 2, abort).await {
             Ok(Ok(Ok(()))) => tracing::debug!("aborted the open Kafka transaction"),
             _ => tracing::debug!("left the open Kafka transaction to time out"),
         }
     }
 
-    /// What librdkafka knows of a transaction that failed without a record to blame: the right to a
-    /// topic is asked for all records at once, and each of them only fails as a consequence.
-    pub(super) fn cause(&self, producer: &Client) -> Option<Failure> {
-        // Not allowed while a transaction is open, failed or not, so nothing begins.
+    /// librdkafka's error for a transaction that failed without a record as the cause. For example,
+    /// a topic's ACL is checked for all records at once, and each record only fails as a
+    /// consequence.
+    pub(super) fn pending_error(&self, producer: &Client) -> Option<Failure> {
+        // This is not allowed while a transaction is open, failed or not, so it only returns the
+        // error.
         let error = producer.client().begin_transaction().err()?;
         let code = code_of(&error);
-        (code != Code::State).then(|| self.explain("produce to Kafka", code, &words(&error)))
+        (code != Code::State)
+            .then(|| self.failure_for("produce to Kafka", code, &error_text(&error)))
     }
 
-    /// A failure with the class and the remedy of `code`; `words` are librdkafka's.
-    pub(super) fn explain(&self, attempt: &str, code: Code, words: &str) -> Failure {
-        explain(&self.id, self.timeout, attempt, code, words)
+    /// A failure with the class and the remedy for `code`. `words` is librdkafka's message.
+    pub(super) fn failure_for(&self, attempt: &str, code: Code, words: &str) -> Failure {
+        failure_for(&self.id, self.timeout, attempt, code, words)
     }
 }
 
-fn explain(id: &str, timeout: Duration, attempt: &str, code: Code, words: &str) -> Failure {
-    if is_fence(code) {
+fn failure_for(id: &str, timeout: Duration, attempt: &str, code: Code, words: &str) -> Failure {
+    if is_fenced(code) {
         return Failure::retriable(format!(
             "{attempt}: fenced: another producer has initialized transactional id {id:?}, or the \
              transaction was open for longer than transaction.timeout.ms ({} ms): {}; releasing \
@@ -296,41 +331,42 @@ fn explain(id: &str, timeout: Duration, attempt: &str, code: Code, words: &str) 
     }
     let failure = failed_with(&format!("{attempt}: {words}"), code);
     match failure.class() {
-        // A transaction is not an event: nothing about it is poison.
+        // A transaction error is not about one event, so it is never poison.
         Class::Poison => Failure::retriable(failure.to_string()),
         _ => failure,
     }
 }
 
-/// Somebody else has begun with the same transactional id, or the coordinator has lost patience.
-pub(super) fn is_fence(code: Code) -> bool {
+/// Whether the producer was fenced: by another one with the same transactional id, or by a
+/// transaction timeout.
+pub(super) fn is_fenced(code: Code) -> bool {
     matches!(
         code,
         Code::Fenced | Code::InvalidProducerEpoch | Code::ProducerFenced
     )
 }
 
-/// Commits, once every report has been taken: what fails to be delivered must be known before.
-/// `None`: a record was refused.
-fn commit(client: &BaseProducer<Reports>) -> Result<(), Option<KafkaError>> {
+/// Waits for all delivery reports, so that any rejection is known, then commits with retries.
+/// Blocks. `Err(None)` if a record was rejected.
+fn commit_blocking(client: &BaseProducer<Reports>) -> Result<(), Option<KafkaError>> {
     let reports = client.client().context();
     loop {
         while client.in_flight_count() > 0 && !reports.has_failed() {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(REPORT_POLL_INTERVAL);
         }
         if reports.has_failed() {
             return Err(None);
         }
         match client.commit_transaction(Timeout::Never) {
             Ok(()) => return Ok(()),
-            Err(error) if may_repeat(&error) => std::thread::sleep(PAUSE),
+            Err(error) if is_retriable_call(&error) => std::thread::sleep(RETRY_DELAY),
             Err(error) => return Err(Some(error)),
         }
     }
 }
 
-/// Whether the same call may be made again, and must be: its outcome is open.
-fn may_repeat(error: &KafkaError) -> bool {
+/// Whether the call's outcome is undecided, so that it can and must be repeated.
+fn is_retriable_call(error: &KafkaError) -> bool {
     match error {
         KafkaError::Transaction(error) => {
             !error.txn_requires_abort() && !error.is_fatal() && error.is_retriable()
@@ -340,8 +376,8 @@ fn may_repeat(error: &KafkaError) -> bool {
     }
 }
 
-/// What librdkafka says of it, which quotes no data.
-fn words(error: &KafkaError) -> String {
+/// librdkafka's message for the error, which contains no record data.
+fn error_text(error: &KafkaError) -> String {
     match error {
         KafkaError::Transaction(error) => RDKafkaError::string(error),
         other => other.to_string(),

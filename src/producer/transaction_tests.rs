@@ -212,3 +212,20 @@ async fn a_beginning_that_only_an_operator_can_make_possible_is_config() {
         assert!(failure.to_string().contains(word), "{failure}");
     }
 }
+
+#[tokio::test]
+async fn a_dropped_producer_leaves_its_transaction_before_the_client_is_destroyed() {
+    let mock = mock();
+    let mut producer = fenced(&mock).await;
+    enqueue(&mut producer, 1).unwrap();
+    let client = Arc::clone(producer.client.client());
+    drop(producer);
+    let deadline = Instant::now() + PATIENCE;
+    while Arc::strong_count(&client) > 1 {
+        assert!(Instant::now() < deadline, "the report thread did not end");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let record = rdkafka::producer::BaseRecord::<str, str, usize>::with_opaque_to(TOPIC, 0);
+    let sent = client.send(record).map_err(|(error, _)| code_of(&error));
+    assert_eq!(sent, Err(Code::State));
+}

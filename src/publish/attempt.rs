@@ -1,4 +1,4 @@
-//! One attempt: from start-up to a clean stop or the first error.
+//! One attempt to run the connector: from startup to a clean stop or the first error.
 
 use std::sync::Arc;
 
@@ -6,22 +6,21 @@ use tracing::{info, warn};
 
 use super::dead_letters::ReadFrom;
 use super::slot_reader::SlotReader;
-use super::startup::{Ready, prepare};
+use super::startup::{Prepared, prepare};
 use super::stream::RunningStream;
 use super::supervisor::Context;
 use super::transfer::EventSource as _;
-use super::{creation, snapshot};
+use super::{publication, slot_creation, snapshot, verifier};
 use crate::config::{Slot, SnapshotMode, SourceConnector, Worker};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
-use crate::offset::{Decision, Partial, SlotFate, Stored};
+use crate::offset::{Decision, Horizon, Partial, Scope, SlotFate, Stored};
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, Producer, ProducerOptions};
 use crate::source::{CreatedSlot, Foreign, Replication, StartOptions};
 
-/// One attempt of one connector.
 pub(super) struct Attempt<'c> {
-    context: &'c mut Context,
+    pub(super) context: &'c mut Context,
 }
 
 impl<'c> Attempt<'c> {
@@ -32,11 +31,12 @@ impl<'c> Attempt<'c> {
     /// Runs to a clean stop, or to the first error.
     pub(super) async fn run(self) -> Result<(), Failure> {
         let stop = self.context.control.stop.clone();
-        // Until the stream runs nothing is confirmed, so a stop may leave it at any point: creating
-        // a slot can wait for hours on somebody's open transaction, an answer for minutes.
+        // Nothing is confirmed before the stream runs, so a shutdown may cancel startup at any
+        // point. Creating a slot can wait hours for an open transaction, and a request can take
+        // minutes.
         let begun = tokio::select! {
             biased;
-            begun = self.begin() => begun?,
+            begun = self.start() => begun?,
             () = stop.cancelled() => {
                 info!("shutdown requested before streaming started");
                 None
@@ -48,9 +48,9 @@ impl<'c> Attempt<'c> {
         }
     }
 
-    /// Everything up to the running stream; `None` when there is nothing to stream.
-    async fn begin(self) -> Result<Option<RunningStream<'c>>, Failure> {
-        let Some((ready, decision)) = prepare(self.context).await? else {
+    /// Runs startup and any snapshot, and starts the stream; `None` if there is nothing to stream.
+    async fn start(self) -> Result<Option<RunningStream<'c>>, Failure> {
+        let Some((mut ready, decision)) = prepare(self.context).await? else {
             return Ok(None);
         };
         self.context.connector = Arc::clone(&ready.connector);
@@ -63,10 +63,14 @@ impl<'c> Attempt<'c> {
             Some((_, failure)) if !matches!(decision, Decision::Stop(_)) => return Err(failure),
             _ => {}
         }
+        if let Some(recovery) = ready.recovery.take() {
+            return self.recover(ready, recovery).await;
+        }
         let slot = &self.context.connector.slot.name;
         match decision {
             Decision::Create { snapshot } => {
-                self.begin_anew(ready, SlotFate::Create, snapshot).await
+                self.set_up_slot_and_start(ready, SlotFate::Create, snapshot)
+                    .await
             }
             Decision::SnapshotAgain { slot, reason } => {
                 let always = self.context.connector.snapshot.mode == SnapshotMode::Always;
@@ -74,7 +78,7 @@ impl<'c> Attempt<'c> {
                     SlotFate::Keep(_) if always => info!("{reason}"),
                     _ => warn!("{reason}"),
                 }
-                self.begin_anew(ready, slot, true).await
+                self.set_up_slot_and_start(ready, slot, true).await
             }
             Decision::Done => {
                 info!(
@@ -89,7 +93,7 @@ impl<'c> Attempt<'c> {
                     "no stored offset: streaming from the slot's confirmed LSN; rows older than the \
                      slot are not published again, insert them again if they are needed"
                 );
-                self.go_on(ready, at, None, false).await
+                self.start_from_existing_slot(ready, at, None, false).await
             }
             Decision::Resume {
                 at,
@@ -102,7 +106,8 @@ impl<'c> Attempt<'c> {
                 }
                 let store = ready.store.describe();
                 info!(lsn = %at.lsn(), store, "resuming from the stored offset");
-                self.go_on(ready, at, partial, true).await
+                self.start_from_existing_slot(ready, at, partial, true)
+                    .await
             }
             Decision::Stop(failure) => Err(failure),
             Decision::Wait { .. } => {
@@ -111,41 +116,42 @@ impl<'c> Attempt<'c> {
         }
     }
 
-    /// Streams from the slot that is there. `resumes`: its rows were streamed before.
-    async fn go_on(
+    /// Starts streaming from the existing slot. `resumes`: an earlier run has streamed from it.
+    async fn start_from_existing_slot(
         self,
-        mut ready: Ready,
+        mut ready: Prepared,
         at: ResumePoint,
         partial: Option<Partial>,
         resumes: bool,
     ) -> Result<Option<RunningStream<'c>>, Failure> {
         let connector = &self.context.connector;
-        let report = ready.session.ensure_publication(connector).await?;
-        if resumes && !report.statements.is_empty() {
+        let report = publication::prepare(self.context, &ready.session).await?;
+        if resumes && report.created {
             warn!(
                 statements = report.statements.join("; "),
                 "changed the publication of an existing slot: rows that were written while it lacked their \
                  table are not sent, insert them again if they are needed"
             );
         }
-        self.look_at_stop(&mut ready, at).await?;
+        self.recheck_poison_event(&mut ready, at).await?;
         let mut replication = match ready.replication.take() {
             Some(made) => made,
             None => Replication::connect_for(connector).await?,
         };
         replication.expect(&ready.server).await?;
-        let (transfer, again) = (&mut ready.transfer, ReadFrom::Stream(at.lsn(), partial));
-        transfer.open_dead_letters(self.context, again).await?;
-        self.stream(ready, replication, at, partial, None).await
+        let (transfer, read_from) = (&mut ready.transfer, ReadFrom::Stream(at.lsn(), partial));
+        transfer.open_dead_letters(self.context, read_from).await?;
+        self.start_stream(ready, replication, at, partial, None)
+            .await
     }
 
-    /// Reads the existing rows, if asked to, and streams what follows.
+    /// Creates, replaces or keeps the slot, takes a snapshot if requested, and starts the stream.
     ///
-    /// Publication first, then the slot: pgoutput looks a publication up as it was at each
-    /// position, so one that is younger than the slot would be missing for the first rows.
-    async fn begin_anew(
+    /// The publication is created before the slot. pgoutput looks up the publication as of each
+    /// change, so a publication newer than the slot would be missing for the first rows.
+    async fn set_up_slot_and_start(
         self,
-        mut ready: Ready,
+        mut ready: Prepared,
         slot: SlotFate,
         with_snapshot: bool,
     ) -> Result<Option<RunningStream<'c>>, Failure> {
@@ -156,26 +162,38 @@ impl<'c> Attempt<'c> {
         if slot == SlotFate::Replace {
             ready.session.drop_slot(&connector.slot.name).await?;
         }
-        ready.session.ensure_publication(&connector).await?;
-        let mut replication = self.replication(&ready.server).await?;
+        publication::prepare(self.context, &ready.session).await?;
+        let is_complete = with_snapshot && connector.snapshot.select_overrides.is_empty();
+        let horizon = Horizon {
+            scope: if is_complete {
+                Scope::All
+            } else {
+                Scope::Unknown
+            },
+            ..Horizon::default()
+        };
+        self.context.horizon.reset(horizon, None);
+        // A sample from before the slot is valid with the first offset.
+        ready.sampler.sample(&ready.session).await?;
+        let mut replication = self.connect_replication(&ready.server).await?;
         if with_snapshot {
-            // Written before the slot exists, so that a crash from here on is not mistaken for a
-            // slot that somebody else prepared.
+            // Stored before the slot exists, so that after a crash the slot is not mistaken for one
+            // that an operator prepared.
             ready.transfer.begin_snapshot().await?;
         }
         let created = self.create_slot(&ready, &mut replication, slot).await?;
         let (snapshot, at) = match (created, slot) {
             (Some(created), _) => (Some(created.snapshot_name), created.consistent_point),
-            // What changed between the two comes twice, nothing is left out.
+            // Changes between the slot's LSN and the snapshot are duplicated, but none is lost.
             (None, SlotFate::Keep(at)) => (None, ResumePoint::slot_start(at)),
             (None, _) => return Err(Failure::internal("no slot was created")),
         };
-        let again = match with_snapshot {
+        let read_from = match with_snapshot {
             true => ReadFrom::Snapshot(at.lsn()),
             false => ReadFrom::Stream(at.lsn(), None),
         };
         let transfer = &mut ready.transfer;
-        transfer.open_dead_letters(self.context, again).await?;
+        transfer.open_dead_letters(self.context, read_from).await?;
         let mut stored = None;
         if with_snapshot {
             stored = snapshot::take(self.context, &mut ready, snapshot.as_deref(), at).await?;
@@ -188,17 +206,18 @@ impl<'c> Attempt<'c> {
             return Ok(None);
         }
         if slot == SlotFate::PassOver {
-            // The temporary slot ends with its connection, so that it holds back no wal any more.
-            replication = self.replication(&ready.server).await?;
+            // Closing the connection drops the temporary slot, which releases its WAL.
+            replication = self.connect_replication(&ready.server).await?;
         }
-        self.stream(ready, replication, at, None, stored).await
+        self.start_stream(ready, replication, at, None, stored)
+            .await
     }
 
-    /// Creates the slot, unless it is kept. Where it is passed over, a temporary one says where the
-    /// snapshot stands.
-    async fn create_slot(
+    /// Creates the slot, unless it is kept. For [`SlotFate::PassOver`], creates a temporary slot
+    /// that provides the snapshot and its LSN.
+    pub(super) async fn create_slot(
         &self,
-        ready: &Ready,
+        ready: &Prepared,
         replication: &mut Replication,
         fate: SlotFate,
     ) -> Result<Option<CreatedSlot>, Failure> {
@@ -220,7 +239,13 @@ impl<'c> Attempt<'c> {
                 false => replication.create_slot(&slot).await,
             }
         };
-        let created = creation::of(self.context, &ready.session, &slot.name, creation).await?;
+        let created = slot_creation::wait_and_log_blockers(
+            self.context,
+            &ready.session,
+            &slot.name,
+            creation,
+        )
+        .await?;
         info!(
             slot = slot.name,
             lsn = %created.consistent_point.lsn(),
@@ -231,26 +256,36 @@ impl<'c> Attempt<'c> {
         Ok(Some(created))
     }
 
-    /// Connects for the stream, to the server on which the decision was made: behind a proxy even
-    /// one address can lead to two.
-    async fn replication(&self, server: &ServerIdentity) -> Result<Replication, Failure> {
+    /// Opens a replication connection and verifies that it reaches the server that startup checked.
+    /// Behind a proxy, one address can lead to several servers.
+    pub(super) async fn connect_replication(
+        &self,
+        server: &ServerIdentity,
+    ) -> Result<Replication, Failure> {
         let mut replication = Replication::connect_for(&self.context.connector).await?;
         replication.expect(server).await?;
         Ok(replication)
     }
 
-    /// Where an event has stopped the connector before: whether it still would, before anything is
-    /// produced. The slot is free again afterwards.
-    async fn look_at_stop(&self, ready: &mut Ready, at: ResumePoint) -> Result<(), Failure> {
+    /// If a poison event stopped the last run, fails if it is still poison, before anything is
+    /// produced. Releases the slot afterwards.
+    async fn recheck_poison_event(
+        &self,
+        ready: &mut Prepared,
+        at: ResumePoint,
+    ) -> Result<(), Failure> {
         let behind = ready.store.stopped_behind();
         let Some(behind) = behind.filter(|_| !self.context.connector.errors.tolerate) else {
             return Ok(());
         };
-        let replication = self.replication(&ready.server).await?;
+        let replication = self.connect_replication(&ready.server).await?;
         let options = self.start_options(at, Some(behind), ready.foreign);
         let mut source = replication.start(options).await?;
-        ready.transfer.be_wary();
-        ready.transfer.look(&mut source, &ready.session).await?;
+        ready.transfer.enable_prechecks();
+        ready
+            .transfer
+            .verify_next_event(&mut source, &ready.session)
+            .await?;
         source.stop().await
     }
 
@@ -271,14 +306,16 @@ impl<'c> Attempt<'c> {
             foreign,
             stream_params: connector.slot.stream_params.clone(),
             status_interval: connector.status_interval,
-            // Where Debezium did not say which transaction it stopped in, all of it comes again.
+            // If Debezium stored no transaction id, the whole transaction is redelivered.
             skip: partial.filter(|partial| partial.xid.is_some()),
         }
     }
 
-    async fn stream(
+    /// Starts replication at `at`, releases the setup lock, and confirms the snapshot's `stored`
+    /// offset, if any.
+    pub(super) async fn start_stream(
         self,
-        mut ready: Ready,
+        mut ready: Prepared,
         replication: Replication,
         at: ResumePoint,
         partial: Option<Partial>,
@@ -287,18 +324,20 @@ impl<'c> Attempt<'c> {
         let connector = self.context.connector.clone();
         let options = self.start_options(at, partial, ready.foreign);
         if partial.is_some() {
-            // What ended the last stream there may come first.
-            ready.transfer.be_wary();
+            // The next event may be the one that ended the last stream.
+            ready.transfer.enable_prechecks();
         }
-        let source = replication.start(options).await?;
+        let mut source = replication.start(options).await?;
+        source.skip_recovered(self.context.horizon.current().1.recovered);
         if let Some(lock) = ready.lock {
-            // From here on the slot itself keeps others out, and only for a process that still answers.
+            // From here on the active slot excludes other instances, and only while this process is
+            // responsive.
             lock.release().await?;
         }
         let served = (source.backend_pid(), &ready.session);
-        self.context.monitor.streams(Some(served));
-        announce(&connector.slot, at.lsn(), &ready.session).await?;
-        if std::mem::replace(&mut self.context.has_worked, true) {
+        self.context.monitor.set_stream(Some(served));
+        log_stream_start(&connector.slot, at.lsn(), &ready.session).await?;
+        if std::mem::replace(&mut self.context.has_streamed, true) {
             self.context.telemetry.reconnected();
         }
         let context = &*self.context;
@@ -311,16 +350,19 @@ impl<'c> Attempt<'c> {
             context,
             reader,
             transfer: ready.transfer,
+            sampler: ready.sampler.spawn(context, ready.session.clone()),
+            _verifier: verifier::start(context)?,
             session: ready.session,
             heartbeat: ready.heartbeat,
-            _seat: ready.seat,
+            _permit: ready.permit,
             outdated: ready.outdated,
         }))
     }
 }
 
-/// Says what the slot costs, and what frees it: a slot that is forgotten fills the disk.
-async fn announce(slot: &Slot, at: Lsn, session: &Session) -> Result<(), Failure> {
+/// Logs that streaming has started, how much WAL the slot retains and how to drop it: a forgotten
+/// slot fills the disk.
+async fn log_stream_start(slot: &Slot, at: Lsn, session: &Session) -> Result<(), Failure> {
     let state = session.slot(&slot.name).await?;
     info!(
         slot = slot.name,
@@ -340,7 +382,6 @@ async fn announce(slot: &Slot, at: Lsn, session: &Session) -> Result<(), Failure
     Ok(())
 }
 
-/// How the connector produces.
 pub(crate) fn producer_options(
     worker: &Worker,
     connector: &SourceConnector,

@@ -1,5 +1,5 @@
-//! Several instances and one slot: whose turn it is, and what keeps the others out until the slot
-//! itself does.
+//! Coordinates instances that share a slot: waiting for the slot, and excluding other instances
+//! until the stream has made it active.
 
 use std::time::Duration;
 
@@ -8,37 +8,38 @@ use tracing::{info, warn};
 
 use super::attempt::open_producer;
 use super::supervisor::Context;
-use crate::control::Seat;
+use crate::control::SlotPermit;
 use crate::error::Failure;
 use crate::observability::{Awaited, State, Trouble};
 use crate::postgres::Session;
 use crate::producer::Producer;
 use crate::source::{SetupLock, SlotHolder, UNIDENTIFIED_HOLDER};
 
-/// How often whoever waits looks whether the slot is free.
-const INTERVAL: Duration = Duration::from_millis(100);
+/// How often a waiting instance checks whether the slot is free.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Says what the wait for the slot is about, once.
-pub(super) struct Turn<'c> {
+/// Reports why this instance is waiting for the slot, and logs each reason once.
+pub(super) struct SlotWait<'c> {
     context: &'c Context,
-    told: Option<String>,
+    logged_reason: Option<String>,
 }
 
-impl<'c> Turn<'c> {
+impl<'c> SlotWait<'c> {
     pub(super) fn new(context: &'c Context) -> Self {
         Self {
             context,
-            told: None,
+            logged_reason: None,
         }
     }
 
-    /// Another process streams from the slot.
-    pub(super) async fn stand_by(
+    /// Enters the standby state because another process streams from the slot. Fails if that
+    /// process is a different connector.
+    pub(super) async fn report_standby(
         &mut self,
         session: &Session,
         holder: String,
     ) -> Result<(), Failure> {
-        if self.told.as_ref() == Some(&holder) {
+        if self.logged_reason.as_ref() == Some(&holder) {
             return Ok(());
         }
         let connector = &self.context.connector;
@@ -46,7 +47,7 @@ impl<'c> Turn<'c> {
         let mut found = session.verify_holder(connector).await?;
         if found == SlotHolder::Unidentified {
             // A walsender that exits releases its locks just before its slot.
-            sleep(INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             found = session.verify_holder(connector).await?;
         }
         match found {
@@ -55,97 +56,98 @@ impl<'c> Turn<'c> {
             SlotHolder::Unidentified => warn!(slot, %holder, "{UNIDENTIFIED_HOLDER}"),
         }
         info!(slot, %holder, "waiting as standby while the slot is in use");
-        self.context.monitor.stands_by(true);
+        self.context.monitor.set_standby(true);
         self.context.telemetry.state(State::Standby {
             holder: holder.clone(),
         });
-        self.told = Some(holder);
+        self.logged_reason = Some(holder);
         Ok(())
     }
 
-    /// Nobody streams from the slot, and another instance has the lock of its set-up: no standby,
-    /// since nothing flows that one could take over.
-    pub(super) fn queue(&mut self) {
+    /// Reports that another instance holds the setup lock. This is not the standby state, because
+    /// there is no stream to take over yet.
+    pub(super) fn report_setup_lock_wait(&mut self) {
         const BEHIND: &str = "another instance is setting up the slot";
-        if self.told.as_deref() == Some(BEHIND) {
+        if self.logged_reason.as_deref() == Some(BEHIND) {
             return;
         }
         let slot = &self.context.connector.slot.name;
         info!(slot, "waiting: {BEHIND}");
-        self.context.monitor.stands_by(true);
+        self.context.monitor.set_standby(true);
         self.context.telemetry.state(State::Starting);
         self.context
             .telemetry
             .trouble(Trouble::SetUp, Some(BEHIND.to_owned()));
-        self.told = Some(BEHIND.to_owned());
+        self.logged_reason = Some(BEHIND.to_owned());
     }
 
-    /// It has come.
-    pub(super) fn come(self) {
-        self.context.monitor.stands_by(false);
+    pub(super) fn stop_waiting(self) {
+        self.context.monitor.set_standby(false);
         self.context.telemetry.trouble(Trouble::SetUp, None);
     }
 }
 
-/// What keeps other instances out until the slot itself does.
+/// What an instance holds to exclude others until its stream has made the slot active.
 #[derive(Default)]
 pub(super) struct Claim {
     pub(super) lock: Option<SetupLock>,
-    /// Exactly once: the producer that has fenced all others off.
+    /// With exactly-once delivery: the producer that has fenced all others.
     pub(super) producer: Option<Producer>,
-    /// The slot among those of this process.
-    pub(super) seat: Option<Seat>,
+    /// Counts the slot among those that this process holds.
+    pub(super) permit: Option<SlotPermit>,
 }
 
-/// What came of a [`Claim`].
-pub(super) enum Claimed {
-    /// Go on and decide.
-    Settled,
-    /// Look at the slot again: what was seen of it may be over.
-    LookAgain,
-    /// Another instance has the lock.
-    Taken,
+/// The result of [`Claim::acquire`].
+pub(super) enum ClaimOutcome {
+    /// Continue with the startup decision.
+    Proceed,
+    /// Query the slot again, because its state may have changed.
+    Recheck,
+    /// Another instance holds the setup lock.
+    LockedByOther,
 }
 
 impl Claim {
-    /// Leaves a free slot to processes that have fewer for a moment.
+    /// Takes the next step toward claiming a free slot, or releases the claim if the slot is
+    /// `held`. It first waits briefly, so that a process with fewer slots can take the slot.
     ///
-    /// Exactly once: fences all other producers off, which must come before the stored position is
-    /// read, and which nobody may do while another instance has the slot or is about to take it.
-    pub(super) async fn lay(
+    /// With exactly-once delivery it then takes the setup lock and fences all other producers.
+    /// Fencing must precede reading the stored offset, and must not happen while another instance
+    /// has the slot or is about to take it.
+    pub(super) async fn acquire(
         &mut self,
         context: &Context,
         session: &Session,
         held: bool,
-    ) -> Result<Claimed, Failure> {
+    ) -> Result<ClaimOutcome, Failure> {
         if held {
-            self.seat = None;
-        } else if self.seat.is_none() {
-            let seat = self.seat.insert(context.control.seats.take());
-            if !seat.courtesy.is_zero() {
+            self.permit = None;
+        } else if self.permit.is_none() {
+            let permit = self.permit.insert(context.control.slot_permits.take());
+            if !permit.claim_delay.is_zero() {
                 tokio::select! {
                     () = context.control.stop.cancelled() => {}
-                    () = sleep(seat.courtesy) => {}
+                    () = sleep(permit.claim_delay) => {}
                 }
-                return Ok(Claimed::LookAgain);
+                return Ok(ClaimOutcome::Recheck);
             }
         }
         let slot = &context.connector.slot.name;
         if context.connector.delivery.exactly_once.is_none() {
-            return Ok(Claimed::Settled);
+            return Ok(ClaimOutcome::Proceed);
         }
         if held {
             self.producer = None;
             if let Some(lock) = self.lock.take() {
                 lock.release().await?;
             }
-            return Ok(Claimed::Settled);
+            return Ok(ClaimOutcome::Proceed);
         }
         if self.lock.is_none() {
             self.lock = session.lock_setup(slot).await?;
             return Ok(match self.lock {
-                Some(_) => Claimed::LookAgain,
-                None => Claimed::Taken,
+                Some(_) => ClaimOutcome::Recheck,
+                None => ClaimOutcome::LockedByOther,
             });
         }
         if self.producer.is_none() {
@@ -154,14 +156,14 @@ impl Claim {
             producer.fence().await?;
             self.producer = Some(producer);
         }
-        Ok(Claimed::Settled)
+        Ok(ClaimOutcome::Proceed)
     }
 }
 
-/// Waits before the next look; whether a stop was asked for meanwhile.
-pub(super) async fn pause(context: &Context) -> bool {
+/// Sleeps for one poll interval. Returns whether a shutdown was requested.
+pub(super) async fn sleep_or_shutdown(context: &Context) -> bool {
     tokio::select! {
         () = context.control.stop.cancelled() => true,
-        () = sleep(INTERVAL) => false,
+        () = sleep(POLL_INTERVAL) => false,
     }
 }

@@ -1,5 +1,5 @@
-//! What the transfer does with an event that cannot be published: a letter for it and, in order by
-//! aggregate, for every later event of its aggregate.
+//! Builds the dead-letter record of an event that cannot be published. With ordering by aggregate,
+//! every later event of that aggregate is dead-lettered too.
 
 use std::future::pending;
 use std::sync::mpsc;
@@ -23,27 +23,27 @@ use crate::postgres::row::{Cell, Tuple};
 use crate::record::Record;
 use crate::source::row::{Change, Operation};
 
-/// How long the stream pauses at most for somebody who replays an aggregate.
-const PAUSE: Duration = Duration::from_secs(10);
+/// The longest time that the stream pauses while an aggregate is replayed.
+const MAX_REPLAY_PAUSE: Duration = Duration::from_secs(10);
 
-/// Why an event is set aside.
+/// Why an event cannot be published.
 pub(super) enum Unpublishable {
-    /// The router or a converter refuses it.
+    /// The router or a converter rejects the event.
     Poison(Poison),
-    /// The producer refuses its record.
-    Unsendable(Failure),
-    /// Kafka refused its record in an earlier attempt, for this reason.
-    Refused(String),
-    /// A letter of its aggregate waits.
-    Follows,
+    /// The producer rejects its record.
+    RejectedByProducer(Failure),
+    /// Kafka rejected its record in an earlier attempt, for this reason.
+    RejectedByKafka(String),
+    /// Its aggregate has a pending dead-letter record.
+    AggregateBlocked,
 }
 
-/// What an attempt reads again.
+/// Where an attempt starts reading, which determines the events that it reads again.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ReadFrom {
     /// Every existing row.
     Snapshot(Lsn),
-    /// Every commit behind this position, less what is delivered of the first.
+    /// Every commit after this LSN, except the delivered part of the first.
     Stream(Lsn, Option<Partial>),
 }
 
@@ -54,9 +54,10 @@ impl ReadFrom {
         }
     }
 
-    /// Behind which position the event of `letter` will be read again, if it will.
-    fn brings(self, letter: &Letter) -> Option<Lsn> {
-        let again = match self {
+    /// If this attempt will read the event of `letter` again: the resume LSN that precedes the
+    /// event.
+    fn reread_after(self, letter: &Letter) -> Option<Lsn> {
+        let is_reread = match self {
             ReadFrom::Snapshot(_) => letter.is_of_snapshot(),
             ReadFrom::Stream(at, partial) => {
                 let xid = letter.commit.map(|commit| commit.xid);
@@ -66,32 +67,36 @@ impl ReadFrom {
                 !letter.is_of_snapshot() && letter.after >= at && !delivered
             }
         };
-        again.then_some(letter.after)
+        is_reread.then_some(letter.after)
     }
 }
 
-/// The dead letters of one attempt.
+/// The dead-letter state of one attempt.
 pub(super) struct DeadLetterQueue {
     connector: String,
     topics: config::DeadLetters,
     audit_topic: String,
     telemetry: Telemetry,
-    /// The newest position at which a transaction or an idle stretch ended.
+    /// The newest resume LSN: the end of a transaction, or an idle position.
     after: Lsn,
-    order: Option<Order>,
+    order: Option<AggregateOrder>,
 }
 
-/// What order by aggregate needs.
-struct Order {
+/// The state for ordering by aggregate: the pending dead-letter records and a consumer of the audit
+/// topic.
+struct AggregateOrder {
     waiting: Waiting,
     tail: Tail,
     paused_until: Option<Instant>,
 }
 
 impl DeadLetterQueue {
-    /// Finds or creates the topics and, for order by aggregate, reads from them which letters wait.
-    /// `None` when the connector wants no dead letters.
-    pub(super) async fn open(context: &Context, again: ReadFrom) -> Result<Option<Self>, Failure> {
+    /// Creates the topics if they are missing and, with ordering by aggregate, loads the pending
+    /// dead-letter records. `None` if the connector has no dead-letter queue.
+    pub(super) async fn open(
+        context: &Context,
+        read_from: ReadFrom,
+    ) -> Result<Option<Self>, Failure> {
         let Some(topics) = context.connector.errors.letters_in_use() else {
             return Ok(None);
         };
@@ -103,7 +108,7 @@ impl DeadLetterQueue {
         );
         log.create(topics.by_aggregate).await?;
         let order = match topics.by_aggregate {
-            true => Some(Order::recover(&log, again).await?),
+            true => Some(AggregateOrder::recover(&log, read_from).await?),
             false => None,
         };
         let letters = Self {
@@ -111,21 +116,22 @@ impl DeadLetterQueue {
             audit_topic: topics.audit_topic(),
             topics: topics.clone(),
             telemetry: context.telemetry.clone(),
-            after: again.at(),
+            after: read_from.at(),
             order,
         };
-        letters.tell();
+        letters.update_metrics();
         Ok(Some(letters))
     }
 
-    /// The topics that are written to.
+    /// The dead-letter topic and, with ordering by aggregate, the audit topic.
     pub(super) fn topics(&self) -> impl Iterator<Item = &str> {
         let audit = self.order.is_some().then_some(&*self.audit_topic);
         std::iter::once(&*self.topics.topic).chain(audit)
     }
 
-    /// Whether the event follows a letter of its aggregate.
-    pub(super) fn follows(&self, outbox: &Outbox, item: &Item<'_>) -> bool {
+    /// Whether the event must be dead-lettered to keep order: its aggregate is blocked, or the
+    /// event already has a pending dead-letter record.
+    pub(super) fn is_aggregate_blocked(&self, outbox: &Outbox, item: &Item<'_>) -> bool {
         let Some(order) = self.order.as_ref().filter(|order| !order.waiting.is_idle()) else {
             return false;
         };
@@ -134,24 +140,30 @@ impl DeadLetterQueue {
             return true;
         }
         order.waiting.expects_any()
-            && order
-                .waiting
-                .expects(self.letter(outbox, item, Unpublishable::Follows).id())
+            && order.waiting.expects(
+                self.build_letter(outbox, item, Unpublishable::AggregateBlocked)
+                    .id(),
+            )
     }
 
-    /// The letter of an event.
-    pub(super) fn letter(&self, outbox: &Outbox, item: &Item<'_>, why: Unpublishable) -> Letter {
+    /// Builds the dead letter for an event, without registering or sending it.
+    pub(super) fn build_letter(
+        &self,
+        outbox: &Outbox,
+        item: &Item<'_>,
+        why: Unpublishable,
+    ) -> Letter {
         let (cause, stage, reason) = match why {
             Unpublishable::Poison(poison) => {
                 let column = poison.column.map(|column| format!("column {column:?}: "));
                 let reason = format!("{}{}", column.unwrap_or_default(), poison.reason);
                 (Cause::Poison, ErrorStage::Transformation, reason)
             }
-            Unpublishable::Unsendable(failure) => {
+            Unpublishable::RejectedByProducer(failure) => {
                 (Cause::Poison, ErrorStage::Produce, failure.to_string())
             }
-            Unpublishable::Refused(reason) => (Cause::Poison, ErrorStage::Produce, reason),
-            Unpublishable::Follows => (
+            Unpublishable::RejectedByKafka(reason) => (Cause::Poison, ErrorStage::Produce, reason),
+            Unpublishable::AggregateBlocked => (
                 Cause::Order,
                 ErrorStage::Produce,
                 "an earlier event of the aggregate is a dead letter".to_owned(),
@@ -159,7 +171,7 @@ impl DeadLetterQueue {
         };
         let subject = outbox.subject(item);
         let (commit, body) = match item {
-            Item::Change(change) => (change.commit, row(outbox, change)),
+            Item::Change(change) => (change.commit, row_body(outbox, change)),
             Item::Message(message) => (
                 message.commit,
                 Body::Message {
@@ -183,8 +195,9 @@ impl DeadLetterQueue {
         }
     }
 
-    /// Takes a letter in; its record, unless an earlier run wrote it.
-    pub(super) fn take(
+    /// Registers, logs and counts a dead letter. Returns the record to produce, or `None` if an
+    /// earlier run wrote it.
+    pub(super) fn register(
         &mut self,
         letter: &Letter,
         raw_topic: &str,
@@ -198,7 +211,7 @@ impl DeadLetterQueue {
                 .waiting
                 .admit(letter.id(), letter.aggregate.as_deref())
                 .map_err(|full| Failure::poison(format!("{}: {full}", letter.describe())))?;
-            self.tell();
+            self.update_metrics();
             if admitted == Admission::Known {
                 debug!(
                     "{}: its dead-letter record already exists",
@@ -224,41 +237,44 @@ impl DeadLetterQueue {
         Ok(Some(letter.record(&self.topics.topic, described, now_ms)))
     }
 
-    /// A transaction or an idle stretch has ended at `at`.
-    pub(super) fn ended(&mut self, at: Lsn) -> Result<(), Failure> {
+    /// Records that the stream has reached the resume LSN `at`.
+    pub(super) fn advance_to(&mut self, at: Lsn) -> Result<(), Failure> {
         self.after = at;
         match &mut self.order {
-            Some(order) if order.waiting.expects_any() => order.waiting.passed(at).map_err(full),
+            Some(order) if order.waiting.expects_any() => {
+                order.waiting.passed(at).map_err(limit_failure)
+            }
             _ => Ok(()),
         }
     }
 
-    /// The snapshot is over: no row of it comes again.
+    /// Records that the snapshot has ended, so that none of its rows is expected again.
     pub(super) fn snapshot_ended(&mut self) -> Result<(), Failure> {
         match &mut self.order {
-            Some(order) => order.waiting.expect_no_more().map_err(full),
+            Some(order) => order.waiting.expect_no_more().map_err(limit_failure),
             None => Ok(()),
         }
     }
 
-    /// Applies what was said in the audit topic; what to answer there.
-    pub(super) fn apply_audit(&mut self, said: &Audit, now_ms: i64) -> Option<Record<'static>> {
+    /// Applies a record from the audit topic. If that releases an aggregate, returns the `Released`
+    /// record to produce there.
+    pub(super) fn apply_audit(&mut self, audit: &Audit, now_ms: i64) -> Option<Record<'static>> {
         let order = self.order.as_mut()?;
-        let aggregate = said.aggregate.as_deref();
-        let free = match (said.action, said.letter) {
+        let aggregate = audit.aggregate.as_deref();
+        let free = match (audit.action, audit.letter) {
             (Action::Replayed | Action::Discarded, Some(letter)) => {
                 order.waiting.settle(letter, aggregate)
             }
             (Action::Hold, _) => {
                 let holds = aggregate.is_some_and(|aggregate| order.waiting.holds(aggregate));
                 if holds {
-                    order.paused_until = Some(Instant::now() + PAUSE);
+                    order.paused_until = Some(Instant::now() + MAX_REPLAY_PAUSE);
                 }
                 !holds
             }
             _ => return None,
         };
-        self.tell();
+        self.update_metrics();
         let aggregate = aggregate.filter(|_| free)?;
         if let Some(order) = &mut self.order {
             order.paused_until = None;
@@ -274,7 +290,7 @@ impl DeadLetterQueue {
         Some(answer.record(&self.audit_topic))
     }
 
-    /// Until when reading pauses for somebody who replays; `None` when it does not.
+    /// Until when reading is paused for a replay; `None` if it is not paused.
     pub(super) fn paused_until(&self) -> Option<Instant> {
         self.order
             .as_ref()?
@@ -282,7 +298,8 @@ impl DeadLetterQueue {
             .filter(|until| Instant::now() < *until)
     }
 
-    fn tell(&self) {
+    /// Reports the number of blocked aggregates and pending dead-letter records.
+    fn update_metrics(&self) {
         if let Some(order) = &self.order {
             self.telemetry
                 .blocked(order.waiting.aggregates(), order.waiting.letters());
@@ -290,23 +307,24 @@ impl DeadLetterQueue {
     }
 }
 
-impl Order {
-    async fn recover(log: &Log, again: ReadFrom) -> Result<Self, Failure> {
+impl AggregateOrder {
+    /// Loads the unresolved dead-letter records and starts following the audit topic.
+    async fn recover(log: &Log, read_from: ReadFrom) -> Result<Self, Failure> {
         let (sender, found) = mpsc::channel();
         let news = log
             .read(move |found| {
                 if found.settled.is_none() {
-                    let again = again.brings(&found.letter);
-                    // The receiver waits until all is read.
-                    let _ = sender.send((found.id, found.letter.aggregate, again));
+                    let reread_after = read_from.reread_after(&found.letter);
+                    // The receiver lives until the whole topic is read.
+                    let _ = sender.send((found.id, found.letter.aggregate, reread_after));
                 }
             })
             .await?;
         let mut waiting = Waiting::default();
-        for (id, aggregate, again) in found {
+        for (id, aggregate, reread_after) in found {
             waiting
-                .recover(id, aggregate.as_deref(), again)
-                .map_err(full)?;
+                .recover(id, aggregate.as_deref(), reread_after)
+                .map_err(limit_failure)?;
         }
         if !waiting.is_idle() {
             info!(
@@ -321,7 +339,8 @@ impl Order {
     }
 }
 
-/// What is said in the audit topic, as it is said; never, where nobody listens. Cancel-safe.
+/// Waits for the next record of the audit topic; forever without ordering by aggregate.
+/// Cancel-safe.
 pub(super) async fn next_audit(letters: &mut Option<DeadLetterQueue>) -> Result<Audit, Failure> {
     match letters.as_mut().and_then(|letters| letters.order.as_mut()) {
         Some(order) => order.tail.next().await,
@@ -329,12 +348,13 @@ pub(super) async fn next_audit(letters: &mut Option<DeadLetterQueue>) -> Result<
     }
 }
 
-fn full(full: Full) -> Failure {
+/// Turns an exceeded limit on pending dead-letter records into a poison failure.
+fn limit_failure(full: Full) -> Failure {
     Failure::poison(full.to_string())
 }
 
-/// The row as it may leave the database.
-fn row(outbox: &Outbox, change: &Change<'_>) -> Body {
+/// Copies a row change into a dead-letter body, without excluded columns and with masks applied.
+fn row_body(outbox: &Outbox, change: &Change<'_>) -> Body {
     let (operation, new, old) = match change.operation {
         Operation::Insert { new } => (RowOperation::Insert, Some(new), None),
         Operation::Read { new } => (RowOperation::Read, Some(new), None),

@@ -1,27 +1,36 @@
-//! The loop, and the only place where a position moves.
+//! The main loop of a source connector, and the only place that advances an offset.
 //!
-//! Owns: the order delivered → stored → confirmed, the start-up of an attempt, retries, shutdown.
-//! Never: wire formats, column names, librdkafka keys. An `attempt` runs from start-up to its
-//! first error; the `supervisor` decides by the error's class whether there is another one.
+//! This module owns the order delivered → stored → confirmed, startup, retries and shutdown. It
+//! knows nothing of wire formats, column names or librdkafka properties. An `attempt` runs from
+//! startup to its first error; the `supervisor` decides by the error's class whether to retry.
 
 mod attempt;
 mod claim;
-mod creation;
+mod counters;
 mod dead_letters;
+mod facts;
+mod forced_commits;
 mod heartbeat;
+mod horizon;
 mod outage;
 pub(crate) mod ownership;
 mod positions;
 mod progress;
+mod publication;
+mod recovery;
+mod slot_creation;
 mod slot_monitor;
 mod slot_reader;
 mod snapshot;
 mod startup;
 mod stream;
 mod supervisor;
-mod tally;
 mod transfer;
+mod verifier;
 
 pub(crate) use attempt::producer_options;
-pub(crate) use startup::{identity, not_promoted, past_timelines, server_facts, slot_facts};
-pub(crate) use supervisor::{about, run};
+pub(crate) use facts::Facts;
+pub(crate) use horizon::LateTables;
+pub(crate) use recovery::{RecoverOptions, Recovered, Recovery};
+pub(crate) use startup::{combine_failures, identity};
+pub(crate) use supervisor::{about, recover, run};

@@ -1,5 +1,5 @@
-//! Notices that a server is back. Attempts are dear, so they come ever more rarely; a look at a
-//! server that is away costs next to nothing, so it can be taken often.
+//! Detects the end of a Postgres or Kafka outage. Attempts are expensive and back off, whereas
+//! probing an unavailable server is cheap enough to do often.
 
 use std::time::Duration;
 
@@ -11,48 +11,49 @@ use crate::config::SourceConnector;
 use crate::error::Class;
 use crate::postgres::Session;
 
-/// Between two looks, at least.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The minimum time between two probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a broker may take to accept a connection.
-const ACCEPT: Duration = Duration::from_secs(2);
+const BROKER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Resolves when Postgres or Kafka was away and answers again; never when both were there.
-pub(super) async fn is_over(connector: &SourceConnector) {
+/// Resolves when Postgres or Kafka was unavailable and is reachable again; never if both were
+/// available.
+pub(super) async fn wait_for_recovery(connector: &SourceConnector) {
     let postgres = async || match Session::connect(&connector.database, "outage").await {
         Ok(_) => true,
         Err(failure) => failure.class() != Class::Retriable,
     };
     let servers = connector.delivery.producer.get("bootstrap.servers");
-    let kafka = async || accepts(servers.unwrap_or_default()).await;
+    let kafka = async || any_broker_reachable(servers.unwrap_or_default()).await;
     tokio::select! {
-        () = returns(postgres) => {}
-        () = returns(kafka) => {}
+        () = wait_until_available_again(postgres) => {}
+        () = wait_until_available_again(kafka) => {}
     }
 }
 
-async fn returns(answers: impl AsyncFn() -> bool) {
-    let mut was_away = false;
-    for pause in jittered(PAUSE) {
+/// Resolves when `probe` succeeds after having failed; never if the first probe succeeds.
+async fn wait_until_available_again(probe: impl AsyncFn() -> bool) {
+    let mut was_unavailable = false;
+    for pause in jittered(PROBE_INTERVAL) {
         let began = Instant::now();
-        if answers().await {
-            if was_away {
+        if probe().await {
+            if was_unavailable {
                 return;
             }
             break;
         }
-        was_away = true;
-        // A look that takes its time, such as a log-in that is refused in the end, is not as cheap.
+        was_unavailable = true;
+        // Probe less often if probes are slow, such as an authentication that fails late.
         sleep(pause + began.elapsed() * 5).await;
     }
     std::future::pending().await
 }
 
-/// Whether any of these brokers takes a connection.
-async fn accepts(servers: &str) -> bool {
+/// Whether any of these brokers accepts a TCP connection.
+async fn any_broker_reachable(servers: &str) -> bool {
     for server in servers.split(',') {
         let connecting = TcpStream::connect(server.trim());
-        if matches!(timeout(ACCEPT, connecting).await, Ok(Ok(_))) {
+        if matches!(timeout(BROKER_CONNECT_TIMEOUT, connecting).await, Ok(Ok(_))) {
             return true;
         }
     }
@@ -70,18 +71,18 @@ mod tests {
         let began = Instant::now();
         let away_for = Duration::from_secs(3600);
         let looks = Cell::new(0);
-        returns(async || {
+        wait_until_available_again(async || {
             looks.set(looks.get() + 1);
             began.elapsed() >= away_for
         })
         .await;
         assert!(
-            began.elapsed() - away_for <= PAUSE * 2,
+            began.elapsed() - away_for <= PROBE_INTERVAL * 2,
             "{:?}",
             began.elapsed()
         );
         assert!(looks.get() > 1000);
-        let present = timeout(away_for, returns(async || true));
+        let present = timeout(away_for, wait_until_available_again(async || true));
         assert!(present.await.is_err(), "it never went");
     }
 }

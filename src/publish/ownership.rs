@@ -1,4 +1,4 @@
-//! Follows our tables when they are renamed, from one session to the next, until the file does.
+//! Tracks renamed outbox tables across restarts, until the configuration has their new names.
 
 use tracing::{info, warn};
 
@@ -11,15 +11,17 @@ use crate::offset::{OffsetStore, Ownership};
 use crate::postgres::Session;
 use crate::source::Preflight;
 
-/// Looks at which tables are ours now. Returns the connector with their present names.
-pub(super) async fn follow(
+/// Updates `ownership` from the catalog and logs renamed tables. Returns the connector with the
+/// current table names.
+pub(super) async fn track_renames(
     session: &Session,
     connector: &SourceConnector,
     ownership: &Ownership,
     telemetry: &Telemetry,
 ) -> Result<SourceConnector, Failure> {
     let known = ownership.all();
-    let (found, until) = session.inventory(connector, &known).await?;
+    let (found, ordinary, until) = session.inventory_with_kinds(connector, &known).await?;
+    ownership.add_unpartitioned(ordinary);
     ownership.settle(&known, found.own, found.former, until);
     telemetry.renamed_tables(found.renamed.len());
     for (schema, table) in &found.given_up {
@@ -43,8 +45,9 @@ pub(super) async fn follow(
     Ok(connector.following(found.renamed))
 }
 
-/// The same from outside, with what is stored; changes nothing.
-pub(crate) async fn look(
+/// Returns the connector with the current names of the tables in its stored offset. Changes
+/// nothing, so it can run outside the connector.
+pub(crate) async fn resolve_stored_renames(
     session: &Session,
     worker: &Worker,
     connector: &SourceConnector,
@@ -65,24 +68,25 @@ pub(crate) async fn look(
     Ok(connector.following(found.renamed))
 }
 
-/// The pre-flight check. What it finds missing may only have another name.
+/// Runs the preflight check. If it finds problems, repeats it with the current names of renamed
+/// tables.
 pub(super) async fn preflight(
     session: &Session,
     worker: &Worker,
     connector: &SourceConnector,
 ) -> Result<Preflight, Vec<Failure>> {
-    let mut found = session.preflight(connector).await;
+    let mut found = session.preflight_for_run(connector).await;
     // A killed predecessor is not fenced yet, and its open transaction would block the full read.
     for end in [ReadEnd::LastStableOffset, ReadEnd::HighWatermark] {
         if matches!(&found, Ok(preflight) if preflight.outdated.is_empty()) {
             break;
         }
         // Without the stored offset, the findings stand; startup reports the error if it needs the offset.
-        let Ok(following) = look(session, worker, connector, end).await else {
+        let Ok(following) = resolve_stored_renames(session, worker, connector, end).await else {
             break;
         };
         if !following.tables.renamed.is_empty() {
-            found = session.preflight(&following).await;
+            found = session.preflight_for_run(&following).await;
         }
     }
     found

@@ -1,5 +1,6 @@
-//! How positions become durable: each is written by itself, once Kafka has acknowledged what is
-//! before it, or is committed in one Kafka transaction with it. Nothing else knows which of the two.
+//! Makes offsets durable. With at-least-once delivery an offset is written after Kafka has
+//! acknowledged the events before it. With exactly-once delivery it is committed in the same Kafka
+//! transaction as those events. This module hides the difference from the rest.
 
 mod commits;
 
@@ -11,73 +12,81 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
+use super::forced_commits::ForcedCommits;
 use super::supervisor::Context;
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{OffsetStore, Partial, Stored};
 use crate::producer::{Committed, Delivered, PositionRecord, Producer};
 use crate::source::Unfinished;
-use commits::Commits;
+use commits::CommitSchedule;
 
-/// Longest pause between two stored positions, whatever `offset.flush.interval.ms` allows: sooner
-/// costs nothing and repeats less.
+/// The longest interval between offset writes, even if `offset.flush.interval.ms` is larger.
+/// Frequent writes are cheap and reduce duplicates after a crash.
 const STORE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A position behind which no commit stands, on a quiet table, is worth a write this often.
+/// How often to store an offset that advanced without a commit, as on an idle table.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Tracks the offset of one attempt, and decides when to store or commit it.
 pub(super) struct Positions {
     store: Arc<OffsetStore>,
-    /// The last position read at which a restart may begin; `None` while the existing rows are read.
+    /// The last resume point read; `None` during the snapshot.
     reached: Option<ResumePoint>,
     unfinished: Unfinished,
-    /// What was stored last, or at first what the stream began from.
+    /// The last stored offset; initially the one at which the stream started.
     stored: Option<(ResumePoint, Option<Partial>)>,
-    /// Nothing more is read: what is whole becomes durable without a pause.
+    /// Reading has ended: complete transactions are made durable without delay.
     closing: bool,
+    forced_commits: ForcedCommits,
+    /// Nothing more is read until the complete transactions are committed.
+    is_commit_forced: bool,
+    /// The delivered part of a transaction that the current commit stores.
+    committing: Option<Partial>,
     mode: Mode,
 }
 
 enum Mode {
-    AtLeastOnce(Writes),
-    ExactlyOnce(Commits),
+    AtLeastOnce(OffsetWriter),
+    ExactlyOnce(CommitSchedule),
 }
 
-/// Yields no [`Stored`] when only the tables beside the position were written.
-type Writing = Pin<Box<dyn Future<Output = Result<Option<Stored>, Failure>>>>;
+/// An offset write in progress. Yields `None` if it only updated the outbox tables.
+type PendingWrite = Pin<Box<dyn Future<Output = Result<Option<Stored>, Failure>>>>;
 
-/// Writes the newest delivered position, at a bounded rate and without holding up the stream.
-struct Writes {
+/// Writes the newest delivered offset, at a bounded rate and without blocking the stream.
+struct OffsetWriter {
     interval: Duration,
     waiting: Option<(Delivered, Option<Partial>)>,
-    under_way: Option<Writing>,
+    in_progress: Option<PendingWrite>,
     last: Option<Instant>,
 }
 
 impl Positions {
-    /// Positions of an attempt, which reads the existing rows until [`Positions::stream_from`] is called.
+    /// Starts in the snapshot phase, which lasts until [`Positions::stream_from`] is called.
     pub(super) fn new(context: &Context, store: Arc<OffsetStore>) -> Self {
-        let apart = context.apart.as_ref().map(|apart| apart.until);
         Self {
             store,
             reached: None,
             unfinished: Unfinished::default(),
             stored: None,
             closing: false,
+            forced_commits: context.forced_commits.clone(),
+            is_commit_forced: false,
+            committing: None,
             mode: match &context.connector.delivery.exactly_once {
-                Some(options) => Mode::ExactlyOnce(Commits::new(options, apart)),
-                None => Mode::AtLeastOnce(Writes {
+                Some(options) => Mode::ExactlyOnce(CommitSchedule::new(options)),
+                None => Mode::AtLeastOnce(OffsetWriter {
                     interval: context.worker.flush_interval.min(STORE_INTERVAL),
                     waiting: None,
-                    under_way: None,
+                    in_progress: None,
                     last: None,
                 }),
             },
         }
     }
 
-    /// Notes that the existing rows are read from now on, so that a crash meanwhile is seen.
+    /// Stores the mark that a snapshot is in progress, so that a crash during it is detected.
     pub(super) async fn begin_snapshot(&mut self, producer: &mut Producer) -> Result<(), Failure> {
         self.unfinished.is_open = true;
         match &self.mode {
@@ -89,7 +98,7 @@ impl Positions {
         }
     }
 
-    /// The stream begins at `at`, without what `partial` says is delivered.
+    /// Switches to streaming from `at`. `partial` is the delivered part of the first transaction.
     pub(super) fn stream_from(
         &mut self,
         at: ResumePoint,
@@ -102,53 +111,76 @@ impl Positions {
         self.closing = false;
     }
 
-    /// The last position read at which a restart may begin.
-    pub(super) fn reached(&self) -> Option<ResumePoint> {
+    /// The last resume point read; `None` during the snapshot.
+    pub(super) fn resume_point(&self) -> Option<ResumePoint> {
         self.reached
     }
 
-    /// Whether the stream runs, and is not about to end.
-    pub(super) fn are_streamed(&self) -> bool {
+    /// Whether the stream has started and is not closing.
+    pub(super) fn is_streaming(&self) -> bool {
         self.reached.is_some() && !self.closing
     }
 
-    /// Whether a transaction of the source is partly read, or the existing rows are.
-    pub(super) fn are_inside(&self) -> bool {
+    /// Whether a Postgres transaction or the snapshot is partly read.
+    pub(super) fn is_transaction_open(&self) -> bool {
         self.unfinished.is_open
     }
 
-    /// Events were read, up to here.
-    pub(super) fn read(&mut self, unfinished: Unfinished) {
+    /// Records how much of the open Postgres transaction has been read.
+    pub(super) fn set_unfinished(&mut self, unfinished: Unfinished) {
         self.unfinished = unfinished;
     }
 
-    /// A batch was handed over that reaches `end`, if it reaches a position at all.
-    pub(super) fn sealed(&mut self, end: Option<ResumePoint>, producer: &Producer) {
+    /// Records that a batch was sealed, with its last resume point if it has one.
+    pub(super) fn on_batch_sealed(&mut self, end: Option<ResumePoint>, producer: &Producer) {
         let newer = |end: &ResumePoint| self.reached.is_none_or(|at| end.lsn() > at.lsn());
         self.reached = end.filter(newer).or(self.reached);
         if let Mode::ExactlyOnce(commits) = &mut self.mode {
-            commits.enqueued(producer.uncommitted());
+            commits.set_record_count(producer.uncommitted());
         }
     }
 
-    /// Nothing more is read: everything whole is worth storing at once, and of what is not, how far
-    /// Kafka has it.
+    /// Ends reading. From now on complete transactions are stored at once, and so is the delivered
+    /// part of an open transaction.
     pub(super) fn close(&mut self, producer: &mut Producer) {
         self.closing = true;
-        // Given out again once all that was read of the open transaction is delivered.
+        // The producer reports this resume point again once the read part of the open transaction
+        // is delivered.
         producer.seal(self.reached.filter(|_| self.unfinished.is_open));
     }
 
-    /// Whether the next burst has to stop at the first commit it meets.
-    pub(super) fn want_boundary(&self) -> bool {
+    /// Whether reading must stop at the next Postgres commit, so that the Kafka transaction can end
+    /// there.
+    pub(super) fn must_stop_at_commit(&self) -> bool {
         match &self.mode {
             Mode::AtLeastOnce(_) => false,
-            Mode::ExactlyOnce(commits) => commits.want_boundary(self.stored_lsn()),
+            Mode::ExactlyOnce(commits) => commits.must_stop_at_commit(),
         }
     }
 
-    /// When [`Positions::commit`] is to be called. Inside a transaction of the source only when that
-    /// has become too large, or too old.
+    /// Records that a Postgres transaction ended at `end`, and forces a commit if one is planned
+    /// there.
+    pub(super) fn on_source_commit(&mut self, end: Lsn, producer: &Producer) {
+        self.is_commit_forced |=
+            producer.has_only_complete() && self.forced_commits.is_due_after(end);
+    }
+
+    /// Commits before anything more is read. The producer must have only complete transactions.
+    pub(super) fn force_commit(&mut self) {
+        self.is_commit_forced = true;
+    }
+
+    pub(super) fn is_commit_forced(&self) -> bool {
+        self.is_commit_forced
+    }
+
+    /// Whether a commit now would split a Postgres transaction, or publish nothing of it.
+    fn is_mid_transaction(&self, producer: &Producer) -> bool {
+        self.unfinished.is_open && !producer.has_only_complete()
+    }
+
+    /// When to call [`Positions::commit`]; `None` if no commit is pending. A Postgres transaction
+    /// is split only if the Kafka transaction has become too large or too old.
     pub(super) fn commit_at(&self, producer: &Producer) -> Option<Instant> {
         let Mode::ExactlyOnce(commits) = &self.mode else {
             return None;
@@ -156,26 +188,32 @@ impl Positions {
         if producer.is_committing() || !producer.is_sound() {
             return None;
         }
-        if producer.is_cut() {
+        if producer.is_cut() || self.is_commit_forced {
             return Some(Instant::now());
         }
-        if self.unfinished.is_open {
-            return commits.overdue();
+        if self.is_mid_transaction(producer) {
+            return commits.deadline();
         }
-        let owes = self.owes_position();
+        let has_unstored = self.has_unstored_offset();
         if self.closing {
-            return (owes || commits.has_records()).then(Instant::now);
+            return (has_unstored || commits.has_records()).then(Instant::now);
         }
-        commits.due(owes, self.stored_lsn())
+        commits.due_at(has_unstored)
     }
 
-    /// Commits what was handed over, and the position behind it.
+    /// Starts committing the Kafka transaction with the enqueued events and their offset.
     pub(super) fn commit(&mut self, producer: &mut Producer) -> Result<(), Failure> {
         let Mode::ExactlyOnce(commits) = &mut self.mode else {
             return Ok(());
         };
+        self.is_commit_forced = false;
+        // The open transaction's first event may have been read, but rejected.
+        self.committing = match producer.has_only_complete() {
+            true => self.unfinished.left_out,
+            false => self.unfinished.read,
+        };
         let record = match self.reached {
-            Some(at) => self.store.record(at, self.unfinished.read)?,
+            Some(at) => self.store.record(at, self.committing)?,
             None => {
                 if commits.is_first() {
                     warn!(
@@ -188,26 +226,27 @@ impl Positions {
                 self.store.snapshot_record()?
             }
         };
-        commits.begun();
+        commits.on_commit_started();
         producer.commit(&record)
     }
 
-    /// Kafka has committed, and with the events their position, if the transaction said one.
-    pub(super) fn committed(&mut self, committed: &Committed) -> Option<Lsn> {
+    /// Records a finished Kafka commit. Returns the LSN of its offset, if it had one.
+    pub(super) fn on_kafka_commit(&mut self, committed: &Committed) -> Option<Lsn> {
         let Mode::ExactlyOnce(commits) = &mut self.mode else {
             return None;
         };
         let stored = Stored::with(committed);
         let at = stored.as_ref().map(Stored::resume_point);
         if let Some(at) = at {
-            self.stored = Some((at, self.unfinished.read));
+            self.stored = Some((at, self.committing));
         }
-        commits.ended(stored);
+        commits.on_commit_finished(stored);
         at.map(ResumePoint::lsn)
     }
 
-    /// Kafka has acknowledged everything up to a newer position; one that still waits is covered by it.
-    pub(super) fn delivered(&mut self, delivered: Delivered, producer: &Producer) -> Lsn {
+    /// Queues a delivered offset for writing, in place of any older one that is still queued.
+    /// Returns its LSN.
+    pub(super) fn on_delivered(&mut self, delivered: Delivered, producer: &Producer) -> Lsn {
         let lsn = delivered.resume_point().lsn();
         let partial = match self.closing && producer.in_flight().records == 0 {
             true => self.unfinished.read_but_last,
@@ -219,9 +258,9 @@ impl Positions {
         lsn
     }
 
-    /// Resolves when a position has become durable; with `None` when it was only written again.
-    /// Cancel-safe: a write under way goes on.
-    pub(super) async fn stored(&mut self) -> Result<Option<Stored>, Failure> {
+    /// Drives the offset writes, and resolves when an offset is durable. Yields `None` if only the
+    /// outbox tables were updated. Cancel-safe: a write in progress continues at the next call.
+    pub(super) async fn next_stored(&mut self) -> Result<Option<Stored>, Failure> {
         let writes = match &mut self.mode {
             Mode::AtLeastOnce(writes) => writes,
             Mode::ExactlyOnce(commits) => match commits.take_stored() {
@@ -230,9 +269,9 @@ impl Positions {
             },
         };
         loop {
-            if let Some(writing) = &mut writes.under_way {
+            if let Some(writing) = &mut writes.in_progress {
                 let result = writing.await;
-                writes.under_way = None;
+                writes.in_progress = None;
                 return result;
             }
             match (&writes.waiting, writes.last) {
@@ -253,41 +292,41 @@ impl Positions {
             if let Some((delivered, partial)) = writes.waiting.take() {
                 writes.last = Some(Instant::now());
                 self.stored = Some((delivered.resume_point(), partial));
-                writes.under_way = Some(Box::pin(async move {
+                writes.in_progress = Some(Box::pin(async move {
                     store.store(delivered, partial).await.map(Some)
                 }));
             } else if let Some((at, partial)) = self.stored {
-                writes.under_way = Some(Box::pin(async move {
+                writes.in_progress = Some(Box::pin(async move {
                     store.store_tables(at, partial).await.map(|()| None)
                 }));
             }
         }
     }
 
-    /// Whether everything is durable that can be without reading on. `producer` is `None` when it has
-    /// failed.
-    pub(super) fn is_settled(&self, producer: Option<&Producer>) -> bool {
+    /// Whether nothing more can become durable without reading further. `producer` is `None` if it
+    /// has failed.
+    pub(super) fn is_flushed(&self, producer: Option<&Producer>) -> bool {
         match &self.mode {
             Mode::AtLeastOnce(writes) => {
-                let written = writes.waiting.is_none() && writes.under_way.is_none();
+                let written = writes.waiting.is_none() && writes.in_progress.is_none();
                 written && !self.store.owes_tables() && producer.is_none_or(Producer::is_idle)
             }
             Mode::ExactlyOnce(commits) => {
                 let Some(producer) = producer.filter(|producer| producer.is_sound()) else {
                     return true;
                 };
-                let owes = commits.has_records() || self.owes_position();
+                let has_unstored = commits.has_records() || self.has_unstored_offset();
                 !producer.is_committing()
                     && !commits.has_stored()
-                    && (self.unfinished.is_open || !owes)
+                    && (self.is_mid_transaction(producer) || !has_unstored)
             }
         }
     }
 
-    /// Where an event ends the stream inside its transaction, with exactly-once delivery and nothing
-    /// else to commit: what to store so that the next start can look at the event before it produces
-    /// what is before it in vain.
-    pub(super) fn stop_record(
+    /// With exactly-once delivery, builds the offset record that locates a poison event inside its
+    /// transaction. The next start can then recheck the event before it produces the preceding
+    /// events in vain. `None` if there are complete transactions to commit.
+    pub(super) fn poison_position_record(
         &self,
         producer: &Producer,
     ) -> Result<Option<PositionRecord>, Failure> {
@@ -303,8 +342,8 @@ impl Positions {
         }
     }
 
-    /// Whether there is something to store, be it only which tables are ours.
-    fn owes_position(&self) -> bool {
+    /// Whether there is a newer offset or a change of the outbox tables to store.
+    fn has_unstored_offset(&self) -> bool {
         self.reached.map(ResumePoint::lsn) > self.stored_lsn() || self.store.owes_tables()
     }
 

@@ -1,4 +1,4 @@
-//! How far each stage has come. The only place that compares two positions of a running stream.
+//! Tracks the LSN of each stage of a running stream, and enforces their order.
 
 use std::collections::VecDeque;
 
@@ -6,44 +6,44 @@ use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::observability::Stage;
 
-/// Where the stream is: received ≥ delivered ≥ stored ≥ confirmed, each only ever rising.
+/// The LSN of each stage: received ≥ delivered ≥ stored ≥ confirmed. None ever decreases.
 #[derive(Debug)]
 pub(super) struct StageProgress {
     received: Lsn,
     delivered: Lsn,
     stored: Lsn,
     confirmed: Lsn,
-    /// One for each burst with commits, kept until confirmed.
-    commits: VecDeque<Mark>,
+    /// One entry per batch with commits, kept until it is confirmed.
+    commits: VecDeque<BatchMark>,
     newest_commit_us: Option<i64>,
 }
 
-/// What ended in one burst: commit times are in microseconds since the epoch.
+/// The Postgres transactions that ended in one batch. Times are in microseconds since the epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Commits {
+pub(super) struct BatchCommits {
     pub(super) oldest_us: i64,
     pub(super) newest_us: i64,
     /// Events of these transactions.
     pub(super) events: u64,
 }
 
-/// What is remembered of a burst.
+/// The data for lag and latency metrics of one batch.
 #[derive(Debug)]
-struct Mark {
-    /// The end of its last commit.
+struct BatchMark {
+    /// The end LSN of its last commit.
     end: Lsn,
-    /// The time of its first.
+    /// The time of its first commit.
     oldest_us: i64,
-    /// Its events, until somebody has been told of their delivery.
+    /// The number of its events; zero once their delivery has been reported.
     events: u64,
 }
 
-/// Marks kept at most. Beyond it the newest is replaced, which makes a lag in seconds a little
-/// too large, never too small.
+/// At this limit, new batches are merged into the newest entry. That can overstate the lag in
+/// seconds slightly, but never understates it.
 const MARKS_MAX: usize = 4096;
 
 impl StageProgress {
-    /// Every stage stands at the position the stream starts from.
+    /// Starts every stage at `at`.
     pub(super) fn starting_at(at: Lsn) -> Self {
         Self {
             received: at,
@@ -55,25 +55,25 @@ impl StageProgress {
         }
     }
 
-    /// The server has mentioned `lsn`.
+    /// Advances the received LSN.
     pub(super) fn received(&mut self, lsn: Lsn) {
         self.received = self.received.max(lsn);
     }
 
-    /// A burst was read whose last restart position is `end`, with these commits, if it had any.
-    pub(super) fn ended(&mut self, end: Lsn, commits: Option<Commits>) {
+    /// Records a batch that was read up to the resume LSN `end`, and its commits, if any.
+    pub(super) fn add_batch(&mut self, end: Lsn, commits: Option<BatchCommits>) {
         self.received(end);
-        let Some(burst) = commits else { return };
-        self.newest_commit_us = Some(burst.newest_us);
+        let Some(batch) = commits else { return };
+        self.newest_commit_us = Some(batch.newest_us);
         if self.commits.len() < MARKS_MAX {
-            self.commits.push_back(Mark {
+            self.commits.push_back(BatchMark {
                 end,
-                oldest_us: burst.oldest_us,
-                events: burst.events,
+                oldest_us: batch.oldest_us,
+                events: batch.events,
             });
         } else if let Some(newest) = self.commits.back_mut() {
             newest.end = end;
-            newest.events += burst.events;
+            newest.events += batch.events;
         }
     }
 
@@ -82,37 +82,37 @@ impl StageProgress {
         self.newest_commit_us
     }
 
-    /// Kafka has everything up to `lsn`.
+    /// Advances the delivered LSN. Fails if that would pass the received LSN.
     pub(super) fn delivered(&mut self, lsn: Lsn) -> Result<(), Failure> {
-        self.rise(Stage::Delivered, lsn)
+        self.advance(Stage::Delivered, lsn)
     }
 
-    /// What was delivered since this was last asked: commit times, and how many events each stands for.
-    /// Those of one burst share its oldest, and so seem a little late, never early.
+    /// Takes the commit time and event count of each batch delivered since the last call. All
+    /// events of a batch get its oldest commit time, which can overstate their latency slightly.
     pub(super) fn take_delivered(&mut self) -> impl Iterator<Item = (i64, u64)> {
         let delivered = self.delivered;
-        // What was taken and is not confirmed yet has no events any more.
+        // Entries that were taken earlier and are not confirmed yet have zero events.
         let marks = self.commits.iter_mut();
         let marks = marks.take_while(move |mark| mark.end <= delivered);
         let taken = marks.map(|mark| (mark.oldest_us, std::mem::take(&mut mark.events)));
         taken.filter(|(_, events)| *events > 0)
     }
 
-    /// The offset store has `lsn`.
+    /// Advances the stored LSN. Fails if that would pass the delivered LSN.
     pub(super) fn stored(&mut self, lsn: Lsn) -> Result<(), Failure> {
-        self.rise(Stage::Stored, lsn)
+        self.advance(Stage::Stored, lsn)
     }
 
-    /// The slot was told `lsn`.
+    /// Advances the confirmed LSN and drops the batches up to it. Fails if that would pass the
+    /// stored LSN.
     pub(super) fn confirmed(&mut self, lsn: Lsn) -> Result<(), Failure> {
-        self.rise(Stage::Confirmed, lsn)?;
+        self.advance(Stage::Confirmed, lsn)?;
         while self.commits.front().is_some_and(|mark| mark.end <= lsn) {
             self.commits.pop_front();
         }
         Ok(())
     }
 
-    /// The position of `stage`.
     pub(super) fn at(&self, stage: Stage) -> Lsn {
         match stage {
             Stage::Received => self.received,
@@ -130,7 +130,8 @@ impl StageProgress {
         self.commits.get(first).map(|mark| mark.oldest_us)
     }
 
-    fn rise(&mut self, stage: Stage, to: Lsn) -> Result<(), Failure> {
+    /// Advances the LSN of `stage`. Fails if that would pass the preceding stage.
+    fn advance(&mut self, stage: Stage, to: Lsn) -> Result<(), Failure> {
         let (now, before, bound) = match stage {
             Stage::Received => (&mut self.received, "server", to),
             Stage::Delivered => (&mut self.delivered, "received", self.received),
@@ -154,8 +155,8 @@ mod tests {
         Lsn::new(raw).unwrap()
     }
 
-    fn times(us: i64) -> Option<Commits> {
-        Some(Commits {
+    fn times(us: i64) -> Option<BatchCommits> {
+        Some(BatchCommits {
             oldest_us: us,
             newest_us: us,
             events: 1,
@@ -177,8 +178,8 @@ mod tests {
     #[test]
     fn the_age_of_a_stage_is_that_of_its_oldest_pending_commit() {
         let mut progress = StageProgress::starting_at(lsn(10));
-        progress.ended(lsn(20), times(100));
-        progress.ended(lsn(30), times(200));
+        progress.add_batch(lsn(20), times(100));
+        progress.add_batch(lsn(30), times(200));
         assert_eq!(progress.oldest_pending_us(Stage::Delivered), Some(100));
         progress.delivered(lsn(20)).unwrap();
         assert_eq!(progress.oldest_pending_us(Stage::Delivered), Some(200));
@@ -196,7 +197,7 @@ mod tests {
         let mut progress = StageProgress::starting_at(lsn(10));
         let taken = |progress: &mut StageProgress| progress.take_delivered().collect::<Vec<_>>();
         for n in 0..MARKS_MAX as u64 + 10 {
-            progress.ended(lsn(20 + n), times(100));
+            progress.add_batch(lsn(20 + n), times(100));
         }
         assert_eq!(taken(&mut progress), []);
         progress.delivered(lsn(21)).unwrap();
@@ -212,7 +213,7 @@ mod tests {
         let mut progress = StageProgress::starting_at(lsn(1));
         let count = MARKS_MAX as u64 + 10;
         for n in 1..=count {
-            progress.ended(lsn(n * 10), times(n as i64));
+            progress.add_batch(lsn(n * 10), times(n as i64));
         }
         assert_eq!(progress.commits.len(), MARKS_MAX);
         progress.delivered(lsn(count * 10 - 1)).unwrap();

@@ -1,7 +1,6 @@
-//! Keeps an eye on the server and the slot for as long as the connector runs, whether an attempt
-//! streams or waits for Kafka: lag, the WAL that the slot holds back, the thresholds of
-//! `slot.retained.wal.*`. It moves no position. The only thing it does to the slot is to drop it,
-//! when the operator has asked for that.
+//! Monitors the server and the slot while the connector runs, also between attempts: lag, retained
+//! WAL and the `slot.retained.wal.*` thresholds. It never advances an offset. Its only change to
+//! the slot is to drop it at `slot.retained.wal.drop.bytes`.
 
 mod retained_wal;
 
@@ -21,175 +20,178 @@ use crate::postgres::Session;
 use crate::source::{SYNCHRONOUS_STANDBY, ServerSample, SlotState};
 use retained_wal::{Assessment, RetainedWal};
 
-/// How long a walsender may take to notice that we have let go of the slot.
-const RELEASE: Duration = Duration::from_secs(30);
+/// How long a walsender may take to release the slot after we disconnect.
+const SLOT_RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A slot that could not be dropped is left alone for so long: each try costs the attempt.
-const RESPITE: Duration = Duration::from_secs(60);
+/// The delay before trying again to drop the slot, because each try cancels the running attempt.
+const DROP_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// What the attempts let the monitor know.
+/// The state of the current attempt, as reported to the monitor.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Watched {
-    /// The connector led to the server of the attempt; `None` before the first connection.
+pub(super) struct AttemptState {
+    /// The connector, pinned to the attempt's server; `None` before the first connection.
     connector: Option<Arc<SourceConnector>>,
-    /// Another process has the slot, and looks after it.
+    /// Another process holds the slot and monitors it.
     standby: bool,
-    /// The server's process that streams to us.
-    stream: Option<i32>,
+    /// The pid of our walsender.
+    walsender_pid: Option<i32>,
 }
 
-/// The attempts' side: says where they are, hears what concerns the stream.
+/// Lets attempts report their state to the monitor, and learn of a server shutdown.
 pub(super) struct MonitorHandle {
-    watched: watch::Sender<Watched>,
-    spare: Spare,
+    attempt: watch::Sender<AttemptState>,
+    shared_session: SharedSession,
     stopping: Arc<Notify>,
 }
 
-/// The session beside the stream, until the monitor takes it.
-type Spare = Arc<Mutex<Option<Session>>>;
+/// The attempt's SQL session, until the monitor takes it.
+type SharedSession = Arc<Mutex<Option<Session>>>;
 
 impl MonitorHandle {
-    /// An attempt has chosen its server. Whether another process has the slot it does not know yet.
-    pub(super) fn chosen(&self, connector: &Arc<SourceConnector>) {
-        self.watched.send_modify(|watched| {
-            watched.connector = Some(Arc::clone(connector));
-            watched.standby = false;
+    /// Sets the server that the attempt has connected to, and clears the standby flag.
+    pub(super) fn set_server(&self, connector: &Arc<SourceConnector>) {
+        self.attempt.send_modify(|attempt| {
+            attempt.connector = Some(Arc::clone(connector));
+            attempt.standby = false;
         });
     }
 
-    /// Another process has the slot, or no longer.
-    pub(super) fn stands_by(&self, standby: bool) {
-        self.watched
-            .send_modify(|watched| watched.standby = standby);
+    /// Sets whether another process holds the slot.
+    pub(super) fn set_standby(&self, standby: bool) {
+        self.attempt
+            .send_modify(|attempt| attempt.standby = standby);
     }
 
-    /// A stream has begun, served by this process of the server; `None`: it has ended. With the stream
-    /// comes a session for the monitor to share, since nothing takes long in it from now on.
-    pub(super) fn streams(&self, begun: Option<(i32, &Session)>) {
+    /// Reports that a stream has started, with its walsender's pid, or has ended (`None`). The
+    /// monitor then shares the attempt's session, which runs no more long queries.
+    pub(super) fn set_stream(&self, begun: Option<(i32, &Session)>) {
         if let Some((_, session)) = begun {
-            let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
-            *spare = Some(session.clone());
+            let mut shared_session = self
+                .shared_session
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            *shared_session = Some(session.clone());
         }
         let backend_pid = begun.map(|(backend_pid, _)| backend_pid);
-        self.watched
-            .send_modify(|watched| watched.stream = backend_pid);
+        self.attempt
+            .send_modify(|attempt| attempt.walsender_pid = backend_pid);
     }
 
-    /// Resolves when the server is shutting down and waits for us: let go of the stream.
+    /// Resolves when the server is shutting down and waits for the stream to be closed.
     pub(super) async fn server_stopping(&self) {
         self.stopping.notified().await;
     }
 }
 
-/// See the module.
+/// Periodically samples the slot, updates its metrics, and decides when to drop it.
 pub(super) struct SlotMonitor {
-    watched: watch::Receiver<Watched>,
+    attempt: watch::Receiver<AttemptState>,
     stopping: Arc<Notify>,
-    access: Arc<CredentialSource>,
+    credential_source: Arc<CredentialSource>,
     telemetry: Telemetry,
     stop: CancellationToken,
     retained_wal: RetainedWal,
-    spare: Spare,
+    shared_session: SharedSession,
     session: Option<Session>,
-    /// Until then an assessment is not carried out.
+    /// The slot is not dropped before this time.
     kept_until: Option<Instant>,
-    /// The last thing warned about, so that a lasting condition is said once.
-    told: Option<&'static str>,
-    /// At the last sample we counted as a synchronous standby.
+    /// The kind of the last warning, so that a persistent condition is logged once.
+    last_warning: Option<&'static str>,
+    /// At the last sample, walpost counted as a synchronous standby.
     synchronous: bool,
 }
 
-/// What comes of a slot that was to be dropped.
+/// The result of trying to drop the slot.
 pub(super) enum DropOutcome {
-    /// It is dropped; this is what to stop with.
+    /// The slot was dropped; the connector stops with this failure.
     Dropped(Failure),
-    /// It is not, for this reason.
+    /// The slot was not dropped, for this reason.
     Kept(String),
 }
 
 impl SlotMonitor {
-    /// A monitor for `connector`, and the handle at which attempts report to it.
+    /// Creates a monitor for `connector`, and the handle through which attempts report to it.
     pub(super) fn new(
         connector: &SourceConnector,
-        access: Arc<CredentialSource>,
+        credential_source: Arc<CredentialSource>,
         telemetry: Telemetry,
         stop: CancellationToken,
     ) -> (Self, MonitorHandle) {
-        let (sender, watched) = watch::channel(Watched::default());
-        let (spare, stopping) = (Spare::default(), Arc::new(Notify::new()));
+        let (sender, attempt) = watch::channel(AttemptState::default());
+        let (shared_session, stopping) = (SharedSession::default(), Arc::new(Notify::new()));
         let monitor = Self {
-            watched,
-            spare: Arc::clone(&spare),
+            attempt,
+            shared_session: Arc::clone(&shared_session),
             stopping: Arc::clone(&stopping),
-            access,
+            credential_source,
             telemetry,
             stop,
             retained_wal: RetainedWal::new(connector.slot.retained_wal.clone()),
             session: None,
             kept_until: None,
-            told: None,
+            last_warning: None,
             synchronous: false,
         };
         let handle = MonitorHandle {
-            watched: sender,
-            spare,
+            attempt: sender,
+            shared_session,
             stopping,
         };
         (monitor, handle)
     }
 
-    /// Watches until the slot has to go; says why. Cancel-safe.
+    /// Samples the slot until it has to be dropped, and returns the reason. Cancel-safe.
     pub(super) async fn watch(&mut self) -> String {
-        let mut looks = interval(SAMPLE_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval(SAMPLE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = looks.tick() => {}
-                // A new server or a new stream is looked at at once.
-                changed = self.watched.changed() => {
+                _ = ticks.tick() => {}
+                // Sample a new server or stream at once.
+                changed = self.attempt.changed() => {
                     if changed.is_err() {
-                        // The attempts are over, and whoever polls us with them.
+                        // The supervisor has ended, and is about to drop this future.
                         return std::future::pending().await;
                     }
                 }
             }
-            let watched = self.watched.borrow_and_update().clone();
-            let Some(connector) = watched.connector.clone().filter(|_| !watched.standby) else {
+            let attempt = self.attempt.borrow_and_update().clone();
+            let Some(connector) = attempt.connector.clone().filter(|_| !attempt.standby) else {
                 continue;
             };
             match self.sample(&connector).await {
                 Ok(sample) => {
-                    let assessment = self.assess(&connector, &watched, sample);
+                    let assessment = self.assess(&connector, &attempt, sample);
                     let kept = self.kept_until.is_some_and(|end| Instant::now() < end);
-                    if let Some(reason) = assessment.drop_because
+                    if let Some(reason) = assessment.drop_reason
                         && !kept
                         && !self.stop.is_cancelled()
                     {
                         return reason;
                     }
                 }
-                Err(failure) => self.cannot_sample(&watched, &failure),
+                Err(failure) => self.on_sample_error(&attempt, &failure),
             }
         }
     }
 
-    /// Drops the slot. The attempt has been abandoned, but its walsender may still be there.
-    pub(super) async fn execute(
+    /// Drops the slot, with retries while the walsender of the cancelled attempt still holds it.
+    pub(super) async fn drop_slot(
         &mut self,
         connector: &SourceConnector,
         reason: &str,
     ) -> DropOutcome {
-        let watched = self.watched.borrow().clone();
+        let attempt = self.attempt.borrow().clone();
         let name = &connector.slot.name;
-        self.kept_until = Some(Instant::now() + RESPITE);
-        let Some(pinned) = watched.connector else {
+        self.kept_until = Some(Instant::now() + DROP_RETRY_DELAY);
+        let Some(pinned) = attempt.connector else {
             return DropOutcome::Kept("its server is not known yet".to_owned());
         };
-        let deadline = Instant::now() + RELEASE;
+        let deadline = Instant::now() + SLOT_RELEASE_TIMEOUT;
         loop {
-            let outcome = self.try_to_drop(&pinned, watched.stream).await;
+            let outcome = self.try_to_drop(&pinned, attempt.walsender_pid).await;
             match outcome {
-                Ok(last) => return DropOutcome::Dropped(dropped(name, reason, &last)),
+                Ok(last) => return DropOutcome::Dropped(slot_dropped_failure(name, reason, &last)),
                 Err(failure)
                     if failure.class() == Class::Retriable && Instant::now() < deadline => {}
                 Err(failure) => return DropOutcome::Kept(failure.to_string()),
@@ -198,10 +200,12 @@ impl SlotMonitor {
         }
     }
 
+    /// Drops the slot if it is inactive, and returns the last sample before that. Retriable while
+    /// our own walsender holds the slot.
     async fn try_to_drop(
         &mut self,
         connector: &Arc<SourceConnector>,
-        our_stream: Option<i32>,
+        our_pid: Option<i32>,
     ) -> Result<ServerSample, Failure> {
         let name = &connector.slot.name;
         let session = self.session(connector).await?;
@@ -211,7 +215,7 @@ impl SlotMonitor {
         };
         match slot.active_pid {
             None => session.drop_slot(name).await.map(|()| last),
-            pid if pid == our_stream => Err(Failure::retriable(format!(
+            pid if pid == our_pid => Err(Failure::retriable(format!(
                 "slot {name:?} is still in use by this connector's stream"
             ))),
             Some(_) => Err(Failure::config(format!(
@@ -220,27 +224,31 @@ impl SlotMonitor {
         }
     }
 
-    /// A session with the connector's server: the one beside the stream once there is one, before that
-    /// one of its own.
+    /// Returns a session with the connector's server: the attempt's session once a stream has
+    /// provided it, otherwise a new one.
     async fn session(&mut self, connector: &SourceConnector) -> Result<&Session, Failure> {
-        let spare = || {
-            let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
-            spare.take()
+        let shared_session = || {
+            let mut shared_session = self
+                .shared_session
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            shared_session.take()
         };
-        let session = spare().or_else(|| self.session.take());
+        let session = shared_session().or_else(|| self.session.take());
         let usable = |session: &Session| {
             !session.is_closed() && connector.database.hosts.contains(session.host())
         };
         let session = match session.filter(usable) {
             Some(session) => session,
             None => {
-                let database = self.access.database(&connector.database);
+                let database = self.credential_source.database(&connector.database);
                 Session::connect(&database, "slot monitor").await?
             }
         };
         Ok(self.session.insert(session))
     }
 
+    /// Queries the server and the slot, and warns if walpost has become a synchronous standby.
     async fn sample(&mut self, connector: &Arc<SourceConnector>) -> Result<ServerSample, Failure> {
         let session = self.session(connector).await?;
         let (sample, synchronous) = session.monitor_sample(&connector.slot.name).await?;
@@ -252,17 +260,22 @@ impl SlotMonitor {
         Ok(sample)
     }
 
+    /// Evaluates a sample against the WAL limits, and updates metrics, readiness and warnings.
     fn assess(
         &mut self,
         connector: &SourceConnector,
-        watched: &Watched,
+        attempt: &AttemptState,
         sample: ServerSample,
     ) -> Assessment {
         let at = std::time::Instant::now();
-        let slot = sample.slot.as_ref().filter(|slot| is_ours(slot, connector));
-        let ours =
-            slot.is_some_and(|slot| slot.active_pid.is_none() || slot.active_pid == watched.stream);
-        let assessment = self.retained_wal.look(slot, ours, at);
+        let slot = sample
+            .slot
+            .as_ref()
+            .filter(|slot| matches_connector(slot, connector));
+        let ours = slot.is_some_and(|slot| {
+            slot.active_pid.is_none() || slot.active_pid == attempt.walsender_pid
+        });
+        let assessment = self.retained_wal.assess(slot, ours, at);
         self.telemetry.server(Some(ServerHealth {
             wal_position: sample.wal_position,
             clock_us: sample.clock_us,
@@ -280,41 +293,42 @@ impl SlotMonitor {
         self.telemetry
             .trouble(Trouble::Slot, assessment.unready.clone());
         match &assessment.warning {
-            Some((kind, text)) => self.tell(kind, text),
-            None => self.told = None,
+            Some((kind, text)) => self.warn_if_new(kind, text),
+            None => self.last_warning = None,
         }
         assessment
     }
 
-    /// The server cannot be asked.
-    fn cannot_sample(&mut self, watched: &Watched, failure: &Failure) {
+    /// Handles a failed sample: clears the server metrics, signals a server shutdown, and logs the
+    /// error.
+    fn on_sample_error(&mut self, attempt: &AttemptState, failure: &Failure) {
         self.session = None;
         self.telemetry.server(None);
         if failure.is_server_stopping() {
             self.stopping.notify_waiters();
         }
-        // Without a stream the attempts say themselves what is wrong.
-        match watched.stream {
-            Some(_) => self.tell("blind", &failure.to_string()),
+        // Without a stream, the attempt reports the error itself.
+        match attempt.walsender_pid {
+            Some(_) => self.warn_if_new("blind", &failure.to_string()),
             None => debug!(error = %failure, "cannot query the slot"),
         }
     }
 
-    fn tell(&mut self, kind: &'static str, text: &str) {
-        if self.told != Some(kind) {
+    fn warn_if_new(&mut self, kind: &'static str, text: &str) {
+        if self.last_warning != Some(kind) {
             warn!("{text}");
-            self.told = Some(kind);
+            self.last_warning = Some(kind);
         }
     }
 }
 
-/// A slot of another kind or database is none of our business.
-fn is_ours(slot: &SlotState, connector: &SourceConnector) -> bool {
+/// Whether the slot uses pgoutput in the connector's database. Other slots are not monitored.
+fn matches_connector(slot: &SlotState, connector: &SourceConnector) -> bool {
     slot.plugin.as_deref() == Some("pgoutput")
         && slot.database.as_ref() == Some(&connector.database.dbname)
 }
 
-fn dropped(name: &str, reason: &str, last: &ServerSample) -> Failure {
+fn slot_dropped_failure(name: &str, reason: &str, last: &ServerSample) -> Failure {
     let confirmed = last.slot.as_ref().and_then(|slot| slot.confirmed);
     let missing = match confirmed {
         Some(confirmed) => format!(
@@ -327,8 +341,8 @@ fn dropped(name: &str, reason: &str, last: &ServerSample) -> Failure {
     };
     Failure::gap(format!(
         "dropped slot {name:?} at the limit slot.retained.wal.drop.bytes, so that the server does not run \
-         out of disk: {reason}; {missing}; publish every row of the table again with \
-         snapshot.mode=when_needed, or continue without these rows with \"walpost offsets reset\" and \
+         out of disk: {reason}; {missing}; publish the rows that Kafka lacks with \"walpost recover\" or \
+         offset.gap.strategy=recover; otherwise publish every row again with snapshot.mode=when_needed, or continue without these rows with \"walpost offsets reset\" and \
          snapshot.mode=no_data"
     ))
 }

@@ -1,4 +1,4 @@
-//! The stream's side towards Postgres: events in, status replies and confirmed positions out.
+//! The Postgres side of the stream: reads events, sends status updates and confirms offsets.
 
 use std::future::Future;
 
@@ -14,7 +14,7 @@ use crate::offset::Stored;
 use crate::source::row::Event;
 use crate::source::{Source, Unfinished};
 
-/// A slot being read, and how far each stage has come behind it.
+/// A slot being read, and the LSN of each later stage.
 pub(super) struct SlotReader<'c> {
     context: &'c Context,
     pub(super) source: Source,
@@ -31,7 +31,7 @@ impl<'c> SlotReader<'c> {
         }
     }
 
-    /// Kafka has everything up to `at`.
+    /// Records that Kafka has acknowledged everything up to `at`, and reports the delivery latency.
     pub(super) fn delivered(&mut self, at: Lsn) -> Result<(), Failure> {
         self.progress.delivered(at)?;
         self.context
@@ -40,7 +40,8 @@ impl<'c> SlotReader<'c> {
         Ok(())
     }
 
-    /// The one place where the slot hears of a position.
+    /// Records a stored offset and confirms it to the slot. This is the only place that confirms
+    /// one.
     pub(super) async fn confirm(&mut self, stored: Stored) -> Result<(), Failure> {
         let lsn = stored.resume_point().lsn();
         self.progress.stored(lsn)?;
@@ -48,12 +49,12 @@ impl<'c> SlotReader<'c> {
         if self.context.connector.confirm_to_slot {
             self.source.confirm(stored).await?;
         }
-        // Also where the slot is never told: nothing is owed to it then, and nothing is remembered.
+        // Advance even if confirming is disabled, so that the tracked batches are released.
         self.progress.confirmed(lsn)
     }
 
-    pub(super) fn tell_telemetry(&self) {
-        // A slot that is never told is not behind: nothing is owed to it.
+    pub(super) fn update_metrics(&self) {
+        // If confirming is disabled, there is no confirmation lag to report.
         let confirms = self.context.connector.confirm_to_slot;
         let at = |stage| Some(self.progress.at(stage));
         let pending = |stage| self.progress.oldest_pending_us(stage);
@@ -80,25 +81,28 @@ impl EventSource for SlotReader<'_> {
         self.source.unfinished()
     }
 
-    fn handed_over(&mut self, batch: BatchEnd) {
+    fn on_batch_enqueued(&mut self, batch: BatchEnd) {
+        let foreign = self.source.take_foreign_changes();
+        self.context.telemetry.other_table_rows(foreign);
         self.progress.received(self.source.received());
         if let Some(end) = batch.last {
-            self.progress.ended(end.lsn(), batch.commits);
+            self.progress.add_batch(end.lsn(), batch.commits);
         }
     }
 
-    /// The server keeps getting its status replies. A stop bounds the wait.
-    async fn beside<T>(
+    /// Keeps sending status updates while `work` runs. After a shutdown request, fails at the
+    /// shutdown deadline.
+    async fn with_keepalive<T>(
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         self.progress.received(self.source.received());
-        self.tell_telemetry();
+        self.update_metrics();
         let mut work = std::pin::pin!(work);
         let context = self.context;
         let mut stopped = std::pin::pin!(async {
             context.control.stop.cancelled().await;
-            sleep_until(context.stop_by()).await;
+            sleep_until(context.shutdown_deadline()).await;
         });
         loop {
             tokio::select! {

@@ -1,4 +1,4 @@
-//! Rows that existed before the slot, read under its exported snapshot and produced like any other.
+//! Publishes the rows that existed before the slot, read with its exported snapshot.
 
 use std::time::Duration;
 
@@ -6,105 +6,136 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, interval};
 use tracing::info;
 
-use super::startup::Ready;
+use super::startup::Prepared;
 use super::supervisor::Context;
-use super::transfer::{EventSource, Reached};
+use super::transfer::{EventSource, OffsetProgress};
 use crate::error::Failure;
 use crate::lsn::ResumePoint;
 use crate::observability::{SnapshotView, State};
-use crate::offset::Stored;
+use crate::offset::{Partial, Stored};
 use crate::source::row::Event;
-use crate::source::{SnapshotReader, Unfinished};
+use crate::source::{OutboxReader, SnapshotProgress, SnapshotReader};
 
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-const VIEW_INTERVAL: Duration = Duration::from_millis(500);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const METRICS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Produces every existing row, waits until Kafka has them all and stores the slot's consistent
-/// point: from there the stream takes over without a gap. `None`: a stop was asked for; the
-/// snapshot is taken again at the next start.
+/// Produces every existing row, waits for Kafka's acknowledgements and stores the slot's consistent
+/// point, from which the stream continues without a gap. Returns `None` on a shutdown request; the
+/// next start takes the snapshot again.
 ///
-/// In transactions all rows are committed at once, together with that point, unless they are too
-/// many for one.
+/// With exactly-once delivery, the rows and that offset are committed in one Kafka transaction if
+/// they fit.
 pub(super) async fn take(
     context: &Context,
-    ready: &mut Ready,
-    snapshot_name: Option<&str>,
-    at: ResumePoint,
-) -> Result<Option<Stored>, Failure> {
-    let taken = read(context, ready, snapshot_name, at).await;
-    if ready.transfer.has_found_topic() {
-        context.kafka_authenticated.set(true);
-    }
-    if let Ok(Some(_)) = &taken {
-        ready.transfer.tell_telemetry();
-        context.telemetry.snapshot_completed();
-    }
-    context.telemetry.snapshot(None);
-    ready.transfer.abandon().await;
-    taken.map_err(|failure| ready.transfer.name(failure))
-}
-
-async fn read(
-    context: &Context,
-    ready: &mut Ready,
+    ready: &mut Prepared,
     snapshot_name: Option<&str>,
     at: ResumePoint,
 ) -> Result<Option<Stored>, Failure> {
     let connector = &context.connector;
+    report_state(context);
+    let mut rows = SnapshotReader::open(&connector.database, connector, snapshot_name, at).await?;
+    let taken = publish(context, ready, &mut rows, (at, None)).await;
+    if let Ok(Some(_)) = &taken {
+        context.telemetry.snapshot_completed();
+    }
+    taken
+}
+
+/// Rows that were read from tables.
+pub(super) trait TableRows: EventSource {
+    /// What logs call the operation.
+    const NAME: &str;
+
+    /// See [`SnapshotReader::fill`].
+    async fn fill(&mut self) -> Result<(), Failure>;
+
+    /// See [`SnapshotReader::ask`].
+    async fn ask(&mut self) -> Result<bool, Failure>;
+
+    fn progress(&self) -> SnapshotProgress;
+}
+
+/// As [`take`], for any rows. `end` is the offset to store, with the delivered part of the next
+/// transaction.
+pub(super) async fn publish(
+    context: &Context,
+    ready: &mut Prepared,
+    rows: &mut impl TableRows,
+    end: (ResumePoint, Option<Partial>),
+) -> Result<Option<Stored>, Failure> {
+    let taken = produce_rows(context, ready, rows, end).await;
+    if ready.transfer.has_found_topic() {
+        context.kafka_authenticated.set(true);
+    }
+    if let Ok(Some(_)) = &taken {
+        ready.transfer.update_metrics();
+    }
+    context.telemetry.snapshot(None);
+    ready.transfer.abort().await;
+    taken.map_err(|failure| ready.transfer.with_table_name(failure))
+}
+
+/// Reads and produces the snapshot's rows until their offset is stored; `None` on a shutdown
+/// request.
+async fn produce_rows<R: TableRows>(
+    context: &Context,
+    ready: &mut Prepared,
+    snapshot: &mut R,
+    (at, partial): (ResumePoint, Option<Partial>),
+) -> Result<Option<Stored>, Failure> {
     let transfer = &mut ready.transfer;
     let mut control = context.control.clone();
-    tell_state(context);
-    let mut snapshot =
-        SnapshotReader::open(&connector.database, connector, snapshot_name, at).await?;
-    let mut views = Views::new(context);
-    let mut ticks = interval(VIEW_INTERVAL);
+    report_state(context);
+    let mut reporter = ProgressReporter::new(context, R::NAME);
+    let mut ticks = interval(METRICS_INTERVAL);
     let mut unread = true;
     loop {
-        // While rows pour in nothing else would get a word in: the session with the lock has to be heard of.
+        // A continuous flow of rows would starve other tasks, including the session that holds the
+        // setup lock.
         yield_now().await;
         let reads = transfer.has_room() && !control.is_paused();
         let holds = transfer.is_holding_record();
         tokio::select! {
             biased;
             () = context.control.stop.cancelled() => {
-                info!("shutdown requested during the snapshot; it will be taken again at the next start");
+                info!("shutdown requested during the {}; it will be taken again at the next start", R::NAME);
                 return Ok(None);
             }
-            () = control.pause_changed() => tell_state(context),
-            reached = transfer.progressed() => match reached? {
-                Some(Reached::Delivered(_)) => {
-                    // Whoever has it by now may have replaced the slot.
+            () = control.pause_changed() => report_state(context),
+            reached = transfer.next_progress() => match reached? {
+                Some(OffsetProgress::Delivered(_)) => {
+                    // If the lock was lost, another instance may have replaced the slot.
                     if let Some(lock) = &ready.lock {
                         lock.check().await?;
                     }
                 }
-                Some(Reached::Stored(stored)) => {
-                    views.end(&snapshot);
+                Some(OffsetProgress::Stored(stored)) => {
+                    reporter.log_completion(&snapshot.progress());
                     return Ok(Some(stored));
                 }
                 None => {}
             },
             _ = ticks.tick() => {
-                views.show(&snapshot);
-                transfer.tell_telemetry();
+                reporter.report(&snapshot.progress());
+                transfer.update_metrics();
             }
             () = std::future::ready(()), if reads && holds => {
-                transfer.read(&mut snapshot, &ready.session, false).await?;
+                transfer.read(snapshot, &ready.session, false).await?;
             }
             filled = snapshot.fill(), if unread && reads => {
                 filled?;
                 unread = snapshot.ask().await?;
                 if unread {
-                    transfer.read(&mut snapshot, &ready.session, false).await?;
+                    transfer.read(snapshot, &ready.session, false).await?;
                 } else {
-                    transfer.end_snapshot(at)?;
+                    transfer.end_snapshot(at, partial)?;
                 }
             }
         }
     }
 }
 
-fn tell_state(context: &Context) {
+fn report_state(context: &Context) {
     context.telemetry.state(match context.control.is_paused() {
         true => State::Paused,
         false => State::Snapshotting,
@@ -115,52 +146,88 @@ impl EventSource for SnapshotReader {
     fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
         SnapshotReader::next_event(self)
     }
+}
 
-    fn unfinished(&self) -> Unfinished {
-        Unfinished {
-            is_open: true,
-            ..Unfinished::default()
-        }
+impl TableRows for SnapshotReader {
+    const NAME: &str = "snapshot";
+
+    async fn fill(&mut self) -> Result<(), Failure> {
+        SnapshotReader::fill(self).await
+    }
+
+    async fn ask(&mut self) -> Result<bool, Failure> {
+        SnapshotReader::ask(self).await
+    }
+
+    fn progress(&self) -> SnapshotProgress {
+        SnapshotReader::progress(self)
     }
 }
 
-/// Shows how far a snapshot has come.
-struct Views<'c> {
-    context: &'c Context,
-    began: Instant,
-    told: Instant,
+impl EventSource for OutboxReader {
+    fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
+        OutboxReader::next_event(self)
+    }
 }
 
-impl<'c> Views<'c> {
-    fn new(context: &'c Context) -> Self {
+impl TableRows for OutboxReader {
+    const NAME: &str = "recovery";
+
+    async fn fill(&mut self) -> Result<(), Failure> {
+        OutboxReader::fill(self).await
+    }
+
+    async fn ask(&mut self) -> Result<bool, Failure> {
+        OutboxReader::ask(self).await
+    }
+
+    fn progress(&self) -> SnapshotProgress {
+        OutboxReader::progress(self)
+    }
+}
+
+/// Reports the snapshot's progress in the log and the metrics.
+struct ProgressReporter<'c> {
+    context: &'c Context,
+    name: &'static str,
+    began: Instant,
+    last_logged: Instant,
+}
+
+impl<'c> ProgressReporter<'c> {
+    fn new(context: &'c Context, name: &'static str) -> Self {
         let began = Instant::now();
         Self {
             context,
+            name,
             began,
-            told: began,
+            last_logged: began,
         }
     }
 
-    fn show(&mut self, snapshot: &SnapshotReader) {
-        let view = self.view(snapshot);
-        if self.told.elapsed() >= PROGRESS_INTERVAL {
-            self.told = Instant::now();
+    fn report(&mut self, progress: &SnapshotProgress) {
+        let view = self.update_metrics(progress);
+        if self.last_logged.elapsed() >= LOG_INTERVAL {
+            self.last_logged = Instant::now();
             info!(
                 rows = view.rows,
                 estimated_rows = view.estimated_rows,
                 rows_per_second = view.rows_per_second as u64,
-                "snapshot in progress"
+                "{} in progress",
+                self.name
             );
         }
     }
 
-    fn end(&self, snapshot: &SnapshotReader) {
-        let (rows, seconds) = (self.view(snapshot).rows, self.began.elapsed().as_secs());
-        info!(rows, seconds, "snapshot complete");
+    fn log_completion(&self, progress: &SnapshotProgress) {
+        let (rows, seconds) = (
+            self.update_metrics(progress).rows,
+            self.began.elapsed().as_secs(),
+        );
+        info!(rows, seconds, "{} complete", self.name);
     }
 
-    fn view(&self, snapshot: &SnapshotReader) -> SnapshotView {
-        let progress = snapshot.progress();
+    fn update_metrics(&self, progress: &SnapshotProgress) -> SnapshotView {
         let seconds = self.began.elapsed().as_secs_f64().max(0.001);
         let view = SnapshotView {
             rows: progress.rows,

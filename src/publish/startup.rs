@@ -1,73 +1,88 @@
-//! From nothing to the point where an attempt knows what to do: connections, checks, the decision.
+//! The startup of an attempt: connects, runs the checks and decides how to start.
 
 use std::sync::Arc;
 
 use tracing::warn;
 
 use super::attempt::open_producer;
-use super::claim::{Claim, Claimed, Turn, pause};
+use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
+use super::facts::{Facts, server_facts, slot_facts};
 use super::heartbeat::HeartbeatTask;
+use super::horizon::{LateTables, Sampler};
 use super::ownership;
+use super::recovery::Recovery;
 use super::supervisor::Context;
 use super::transfer::Transfer;
 use crate::config::{OffsetStorage, SourceConnector};
-use crate::control::Seat;
+use crate::control::SlotPermit;
 use crate::error::{Class, Failure};
 use crate::lsn::{Lsn, ResumePoint};
 use crate::observability::Awaited;
 use crate::offset::{
-    Decision, OffsetIdentity, OffsetStore, OwnTables, Policy, ServerFacts, SlotFacts,
-    SnapshotState, StoredOffset, decide, verify_takeover,
+    Decision, OffsetIdentity, OffsetStore, OwnTables, Policy, SlotFacts, SnapshotState,
+    StoredOffset, decide,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{Foreign, Preflight, Replication, SetupLock, SlotState};
 
-/// Everything an attempt starts from.
-pub(super) struct Ready {
-    /// The connector with its tables as they are called today.
+/// The connections and state that startup hands to the attempt.
+pub(super) struct Prepared {
+    /// The connector with the current names of its tables.
     pub(super) connector: Arc<SourceConnector>,
     pub(super) session: Session,
     pub(super) store: Arc<OffsetStore>,
     pub(super) heartbeat: HeartbeatTask,
     pub(super) transfer: Transfer,
-    /// Keeps other instances out until the stream does.
+    /// Excludes other instances until the slot is active.
     pub(super) lock: Option<SetupLock>,
-    /// A connection for the stream, where one was made beside the rest.
+    /// The replication connection, if startup has already opened one.
     pub(super) replication: Option<Replication>,
-    /// What the catalog no longer has, and how far the rows reach that may have been written before.
+    /// If the catalog no longer matches the configuration: the LSN up to which earlier rows may
+    /// exist, and the error to stop with there.
     pub(super) outdated: Option<(Lsn, Failure)>,
-    /// What rows of other tables mean.
+    /// How to handle rows of other tables.
     pub(super) foreign: Foreign,
     pub(super) server: ServerIdentity,
-    /// See [`Claim::seat`].
-    pub(super) seat: Option<Seat>,
+    /// See [`Claim::permit`].
+    pub(super) permit: Option<SlotPermit>,
+    pub(super) sampler: Sampler,
+    /// What to do instead of the decision.
+    pub(super) recovery: Option<Recovery>,
 }
 
-/// Connects, checks and decides; waits as a standby while another process holds the slot.
-/// `None`: a stop was asked for meanwhile.
-pub(super) async fn prepare(context: &mut Context) -> Result<Option<(Ready, Decision)>, Failure> {
-    context.renew_access();
-    if !context.has_worked {
+/// Connects, runs the checks and decides how to start. Waits as a standby while another process
+/// holds the slot. Returns `None` on a shutdown request.
+pub(super) async fn prepare(
+    context: &mut Context,
+) -> Result<Option<(Prepared, Decision)>, Failure> {
+    context.refresh_credentials();
+    if context.options.reads_topics() || context.recover_once.is_some() {
+        crate::compare::id_header(&context.configured)?;
+    }
+    if !context.has_streamed {
         crate::registry::verify_access(&context.configured.routing.converters).await?;
     }
     let session = Session::connect(&context.configured.database, "setup").await?;
-    // Everything else of the attempt goes to the same server.
+    // Pin all further connections of the attempt to this server.
     context.connector = Arc::new(context.configured.at(session.host()));
     let context = &*context;
     let connector = &context.connector;
-    context.monitor.chosen(connector);
-    let (preflight, mut store) = check(context, &session).await?;
-    let (mut turn, mut claim) = (Turn::new(context), Claim::default());
-    let (decision, seen) = loop {
+    context.monitor.set_server(connector);
+    let (preflight, mut store) = preflight_and_open_store(context, &session).await?;
+    let (mut slot_wait, mut claim) = (SlotWait::new(context), Claim::default());
+    let (decision, observed) = loop {
         let slot = session.slot(&connector.slot.name).await?;
         let held = slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
         let absent = slot.is_none();
-        match claim.lay(context, &session, held).await? {
-            Claimed::LookAgain => continue,
-            Claimed::Taken => turn.queue(),
-            Claimed::Settled => {
-                match look(context, &session, &mut store, slot, &preflight.identity).await? {
-                    // Another instance may have made the slot and stored a position since we looked for it.
+        match claim.acquire(context, &session, held).await? {
+            ClaimOutcome::Recheck => continue,
+            ClaimOutcome::LockedByOther => slot_wait.report_setup_lock_wait(),
+            ClaimOutcome::Proceed => {
+                match load_and_decide(context, &session, &mut store, slot, &preflight.identity)
+                    .await?
+                {
+                    // Another instance may have created the slot and stored an offset since the
+                    // slot was queried.
                     (Decision::Stop(_), _)
                         if absent && session.slot(&connector.slot.name).await?.is_some() =>
                     {
@@ -77,23 +92,25 @@ pub(super) async fn prepare(context: &mut Context) -> Result<Option<(Ready, Deci
                         return Err(with_slot_risk(failure, &session, connector).await);
                     }
                     (Decision::Stop(failure), _) => return Err(failure),
-                    (Decision::Wait { holder }, _) => turn.stand_by(&session, holder).await?,
+                    (Decision::Wait { holder }, _) => {
+                        slot_wait.report_standby(&session, holder).await?
+                    }
                     (Decision::Create { .. } | Decision::SnapshotAgain { .. }, _)
                         if claim.lock.is_none() =>
                     {
-                        // Until the stream runs the slot itself keeps nobody out: a lock does, so that
-                        // two instances do not both read the existing rows.
+                        // The slot excludes nobody until the stream runs. The lock keeps two
+                        // instances from both taking a snapshot.
                         claim.lock = session.lock_setup(&connector.slot.name).await?;
                         if claim.lock.is_some() {
                             continue;
                         }
-                        turn.queue();
+                        slot_wait.report_setup_lock_wait();
                     }
                     decided => break decided,
                 }
             }
         }
-        if pause(context).await {
+        if sleep_or_shutdown(context).await {
             return Ok(None);
         }
     };
@@ -102,25 +119,33 @@ pub(super) async fn prepare(context: &mut Context) -> Result<Option<(Ready, Deci
         None => open_producer(context)?,
     };
     let (ownership, telemetry) = (&context.ownership, &context.telemetry);
-    let following = ownership::follow(&session, connector, ownership, telemetry).await?;
-    turn.come();
-    if connector.slot.failover && seen.failover == Some(false) {
-        stays_behind(&connector.slot.name);
+    let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
+    slot_wait.stop_waiting();
+    if connector.slot.failover && observed.failover == Some(false) {
+        warn_slot_lacks_failover(&connector.slot.name);
     }
     let store = Arc::new(store);
-    let ready = Ready {
+    let following = Arc::new(following);
+    let late_tables = LateTables::new(context, &following, observed.server.version);
+    let ready = Prepared {
         heartbeat: HeartbeatTask::start(context, &session),
         session,
-        connector: Arc::new(following),
-        transfer: Transfer::new(context, producer, Arc::clone(&store)),
+        connector: following,
+        transfer: Transfer::new(context, producer, Arc::clone(&store), late_tables.clone()),
+        sampler: Sampler::new(late_tables),
+        recovery: observed.recovery,
         store,
         lock: claim.lock,
-        replication: seen.replication.filter(|_| decision.streams()),
+        replication: observed.replication.filter(|_| decision.streams()),
         foreign: preflight.foreign(),
-        outdated: (!preflight.outdated.is_empty())
-            .then(|| (seen.server.wal_position, all_at_once(preflight.outdated))),
-        server: seen.server,
-        seat: claim.seat,
+        outdated: (!preflight.outdated.is_empty()).then(|| {
+            (
+                observed.server.wal_position,
+                combine_failures(preflight.outdated),
+            )
+        }),
+        server: observed.server,
+        permit: claim.permit,
     };
     Ok(Some((ready, decision)))
 }
@@ -138,24 +163,27 @@ async fn with_slot_risk(
     }
 }
 
-/// Checks what is there, and opens the store.
-async fn check(context: &Context, session: &Session) -> Result<(Preflight, OffsetStore), Failure> {
+/// Runs the preflight check and opens the offset store.
+async fn preflight_and_open_store(
+    context: &Context,
+    session: &Session,
+) -> Result<(Preflight, OffsetStore), Failure> {
     let connector = &context.connector;
     let checking = async {
         let preflight = ownership::preflight(session, &context.worker, connector).await;
         context.telemetry.awaits(Awaited::Offsets);
-        preflight.map_err(all_at_once)
+        preflight.map_err(combine_failures)
     };
     let opening = OffsetStore::open(&context.worker, connector);
-    let (preflight, opened) = if context.has_worked {
+    let (preflight, opened) = if context.has_streamed {
         tokio::try_join!(checking, async { Ok(opening.await) })?
     } else {
-        // A start that the file spoils must leave nothing behind, no offsets topic either.
+        // An invalid configuration must not create anything, not even the offsets topic.
         (checking.await?, opening.await)
     };
     let store = opened.map_err(|failure| {
         let slot = preflight.slot.clone();
-        unless_lost(failure, slot, &preflight.identity, &policy(context))
+        prefer_invalidation_error(failure, slot, &preflight.identity, &policy(context))
     })?;
     if matches!(context.worker.offsets, OffsetStorage::Topic(_))
         && crate::kafka::authenticate_alike(&context.worker.client, &connector.delivery.producer)
@@ -168,31 +196,32 @@ async fn check(context: &Context, session: &Session) -> Result<(Preflight, Offse
 
 fn policy(context: &Context) -> Policy {
     Policy {
-        starting: !context.has_worked,
+        starting: !context.has_streamed,
         ..Policy::of(&context.connector)
     }
 }
 
-/// What a decision was made on.
-struct Seen {
+/// What was found while making the startup decision.
+struct Observed {
     server: ServerIdentity,
-    /// Whether the slot follows a fail-over, where it says so.
+    /// The slot's `failover` flag, if the server reports one.
     failover: Option<bool>,
-    /// A connection for the stream, made beside the rest.
+    /// A replication connection that was opened while the offset was read.
     replication: Option<Replication>,
+    recovery: Option<Recovery>,
 }
 
-/// Decides by what slot, server and store say now.
-async fn look(
+/// Reads the stored offset and the server's state, and makes the startup decision for `slot`.
+async fn load_and_decide(
     context: &Context,
     session: &Session,
     store: &mut OffsetStore,
     slot: Option<SlotState>,
     known: &ServerIdentity,
-) -> Result<(Decision, Seen), Failure> {
+) -> Result<(Decision, Observed), Failure> {
     let connector = &context.connector;
     let held = slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
-    // Whoever holds the slot also moves the stored position: read it only once it is ours.
+    // The slot's holder also advances the stored offset, so read it only when the slot is free.
     let (stored, mut replication) = match &slot {
         Some(_) if held => (None, None),
         None => {
@@ -203,7 +232,7 @@ async fn look(
             let connecting = async {
                 let made = Replication::connect_for(connector).await;
                 context.telemetry.awaits(Awaited::Offsets);
-                // Why it failed is heard when it is tried again, if it is needed at all.
+                // If the connection is needed, it is opened again and the error is reported then.
                 Ok(made.ok())
             };
             tokio::try_join!(store.load(), connecting)?
@@ -212,32 +241,50 @@ async fn look(
     context.telemetry.awaits(Awaited::Postgres);
     let server = match &mut replication {
         Some(replication) => replication.identify(session).await?,
-        // A standby comes here ten times a second, and decides nothing by the WAL position.
+        // A standby instance gets here ten times a second, and does not need the WAL position.
         None if held => known.clone(),
         None => session.identify_source(&connector.database).await?,
     };
     // A promotion while we wait starts a new timeline.
     store.identify(identity(connector, &server));
     store.recall(context.ownership.clone(), stored.as_ref());
-    if server.in_recovery && !held {
-        not_promoted(&server, slot.as_ref(), stored.as_ref())?;
-    }
-    verify_takeover(connector, stored.as_ref(), slot.is_some() && !held)?;
-    let seen = Seen {
-        failover: slot.as_ref().and_then(|slot| slot.failover),
-        replication,
+    let horizon = stored.as_ref().map(|_| store.loaded_horizon());
+    let facts = Facts::new(
+        connector,
+        (stored, horizon.unwrap_or_default()),
+        slot,
         server,
+    )
+    .await?;
+    context.horizon.reset(facts.horizon.clone(), facts.offset());
+    store.track_horizon(context.horizon.clone());
+    if !held {
+        facts.verify(connector)?;
+    }
+    let policy = policy(context);
+    let mut decision = facts.decide(&policy);
+    let late_tables = LateTables::new(context, connector, facts.server.version);
+    let command = context.recover_once.as_ref().map(|once| once.options);
+    let recovery =
+        Recovery::plan(session, &facts, (&policy, &decision), &late_tables, command).await?;
+    if let Some(recovery) = &recovery {
+        // Like a snapshot, it needs the setup lock.
+        let (slot, reason) = (recovery.slot, recovery.reason.clone());
+        decision = Decision::SnapshotAgain { slot, reason };
+    }
+    let observed = Observed {
+        failover: facts.slot.and_then(|slot| slot.failover),
+        replication,
+        recovery,
+        server: facts.server,
     };
-    let mut facts = server_facts(&seen.server);
-    facts.past_timelines = past_timelines(connector, &seen.server, stored.as_ref()).await?;
-    let slot = slot.map(slot_facts);
-    let decision = decide(stored.as_ref(), slot.as_ref(), &facts, &policy(context));
-    Ok((decision, seen))
+    Ok((decision, observed))
 }
 
-/// Kafka may be away for long. A slot that the server has given up does not come back meanwhile, so
-/// that is said although the stored position cannot be read.
-fn unless_lost(
+/// Replaces an offset store `failure` with a gap error if the slot is invalidated. Kafka may be
+/// unavailable for long, and an invalidation is permanent, so it is reported even without the
+/// stored offset.
+fn prefer_invalidation_error(
     failure: Failure,
     slot: Option<SlotState>,
     server: &ServerIdentity,
@@ -246,7 +293,7 @@ fn unless_lost(
     let Some(slot) = slot.map(slot_facts).filter(SlotFacts::is_invalidated) else {
         return failure;
     };
-    // The slot was told nothing but stored positions.
+    // Only stored offsets are ever confirmed to the slot.
     let stored = slot.confirmed.map(|at| StoredOffset {
         position: Some(ResumePoint::slot_start(at)),
         partial: None,
@@ -260,8 +307,8 @@ fn unless_lost(
     }
 }
 
-/// The slot was made before `slot.failover` was set, which only says how it is made.
-fn stays_behind(slot: &str) {
+/// Warns that the slot was created without `slot.failover`, which only applies at creation.
+fn warn_slot_lacks_failover(slot: &str) {
     warn!(
         slot,
         "slot.failover is set, but the slot was created without it and will not survive a failover; \
@@ -270,60 +317,25 @@ fn stays_behind(slot: &str) {
     );
 }
 
-/// The server's history, where it was promoted since the position was stored.
-pub(crate) async fn past_timelines(
-    connector: &SourceConnector,
-    server: &ServerIdentity,
-    stored: Option<&StoredOffset>,
-) -> Result<Vec<(u32, Lsn)>, Failure> {
-    let before = stored.and_then(|stored| stored.identity.as_ref());
-    if before.is_none_or(|before| before.timeline >= server.timeline) {
-        return Ok(Vec::new());
-    }
-    let mut replication = Replication::connect(&connector.database).await?;
-    let past = replication.past_timelines(server.timeline).await;
-    replication.close().await;
-    Ok(past)
-}
-
-/// During a switch-over a name can lead to a standby for a while. What is missing there is no gap:
-/// it comes with the promotion, or with the primary. A standby with a slot of its own may serve us.
-pub(crate) fn not_promoted(
-    server: &ServerIdentity,
-    slot: Option<&SlotState>,
-    stored: Option<&StoredOffset>,
-) -> Result<(), Failure> {
-    let ahead = stored
-        .and_then(|stored| stored.position)
-        .is_some_and(|at| at.lsn() > server.wal_position);
-    let lacks = if slot.is_some_and(|slot| slot.synced) {
-        "its copy of the slot is not usable before promotion"
-    } else if slot.is_none() && stored.is_some() {
-        "it has no copy of the slot"
-    } else if ahead {
-        "it has not replayed the stored offset"
-    } else {
-        return Ok(());
-    };
-    Err(Failure::retriable(format!(
-        "the server is a standby at {}, and {lacks}; waiting until it is promoted or \
-         database.hostname leads to the primary",
-        server.wal_position
-    )))
-}
-
-/// A refused login is a mistake in the file only until the connector has worked once, and only if the
-/// file still says the same: a standby may have waited for days.
-pub(super) fn first_time_only(context: &Context, failure: Failure) -> Failure {
+/// Makes an authentication or permission failure retriable if the connector has worked before,
+/// Kafka has accepted the credentials, or they may have changed since. A standby may have waited
+/// for days. Otherwise it stays a configuration error.
+pub(super) fn classify_access_failure(context: &Context, failure: Failure) -> Failure {
     let was_accepted = context.kafka_authenticated.get() && failure.is_about_kafka_authentication();
-    if context.has_worked || was_accepted || context.access.may_differ_from(&context.logins) {
+    if context.has_streamed
+        || was_accepted
+        || context
+            .credential_source
+            .may_differ_from(&context.credentials_in_use)
+    {
         failure.once_worked()
     } else {
         failure
     }
 }
 
-/// Who writes the stored position, so that another cluster's is recognised.
+/// The server, database and slot to store with the offset, so that an offset of another cluster is
+/// detected.
 pub(crate) fn identity(connector: &SourceConnector, server: &ServerIdentity) -> OffsetIdentity {
     OffsetIdentity {
         system_id: server.system_id.clone(),
@@ -333,9 +345,9 @@ pub(crate) fn identity(connector: &SourceConnector, server: &ServerIdentity) -> 
     }
 }
 
-/// Several findings as one failure, so that all are read at once. Waiting helps only when it
-/// helps with all of them, so the first class that is not retriable counts.
-pub(super) fn all_at_once(mut failures: Vec<Failure>) -> Failure {
+/// Combines failures into one, so that the operator sees all of them. The result has the first
+/// class that is not retriable, because a retry helps only if it helps with all of them.
+pub(crate) fn combine_failures(mut failures: Vec<Failure>) -> Failure {
     let about_access = failures
         .iter()
         .filter(|failure| failure.class() != Class::Retriable)
@@ -358,31 +370,5 @@ pub(super) fn all_at_once(mut failures: Vec<Failure>) -> Failure {
     match about_access {
         true => failure.about_access(),
         false => failure,
-    }
-}
-
-/// What the start-up decision needs of the server.
-pub(crate) fn server_facts(server: &ServerIdentity) -> ServerFacts {
-    ServerFacts {
-        system_id: server.system_id.clone(),
-        timeline: server.timeline,
-        database: server.database.clone(),
-        wal_position: server.wal_position,
-        past_timelines: Vec::new(),
-    }
-}
-
-/// What the start-up decision needs of the slot.
-pub(crate) fn slot_facts(slot: SlotState) -> SlotFacts {
-    SlotFacts {
-        plugin: slot.plugin,
-        database: slot.database,
-        holder: slot.active_pid.map(|pid| match &slot.active_client {
-            Some(client) => format!("{client}, server process {pid}"),
-            None => format!("server process {pid}"),
-        }),
-        confirmed: slot.confirmed,
-        wal_status: slot.wal_status,
-        invalidation_reason: slot.invalidation_reason,
     }
 }

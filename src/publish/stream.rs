@@ -1,51 +1,73 @@
 //! The loop of a running stream: read, deliver, store, confirm.
 
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout_at};
+use std::time::Duration;
+
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout, timeout_at};
+use tokio_util::sync::DropGuard;
 use tracing::{info, warn};
 
 use super::heartbeat::HeartbeatTask;
+use super::horizon::SamplerTask;
 use super::slot_reader::SlotReader;
 use super::supervisor::Context;
-use super::transfer::{Reached, Transfer};
-use crate::control::Seat;
+use super::transfer::{OffsetProgress, Transfer};
+use crate::control::SlotPermit;
 use crate::credentials;
 use crate::error::{Class, Failure};
 use crate::lsn::Lsn;
 use crate::observability::State;
 use crate::postgres::Session;
 
-/// A stream that has started.
+/// How long a clean stop reads on to reach a last sample of the horizon. By default, Postgres flushes
+/// an asynchronous commit within 600 ms.
+const LAST_SAMPLE_WAIT: Duration = Duration::from_millis(800);
+
+/// It does not try if the sample is more than this many bytes of WAL ahead.
+const LAST_SAMPLE_DISTANCE: u64 = 1 << 20;
+
+/// The last sample that a clean stop waits for.
+struct LastSample {
+    /// `None` until it is taken.
+    lsn: Option<Lsn>,
+    deadline: Instant,
+}
+
 pub(super) struct RunningStream<'c> {
     pub(super) context: &'c Context,
     pub(super) reader: SlotReader<'c>,
     pub(super) transfer: Transfer,
     pub(super) session: Session,
     pub(super) heartbeat: HeartbeatTask,
-    /// Held for as long as the slot is.
-    pub(super) _seat: Option<Seat>,
-    /// Why to stop once the stream has come so far.
+    pub(super) sampler: SamplerTask,
+    /// Background verification runs as long as the stream.
+    pub(super) _verifier: Option<DropGuard>,
+    /// Held while the slot is in use.
+    pub(super) _permit: Option<SlotPermit>,
+    /// An error to stop with once the stream has reached this LSN.
     pub(super) outdated: Option<(Lsn, Failure)>,
 }
 
 impl RunningStream<'_> {
-    /// Runs until a stop is asked for (`Ok`) or something fails.
+    /// Runs until a shutdown is requested (`Ok`) or an error occurs.
     pub(super) async fn run(mut self) -> Result<(), Failure> {
-        self.tell_state();
-        match self.pump().await {
-            Ok(deadline) => self.finish(deadline).await,
-            Err(failure) => Err(self.save_what_stands(failure).await),
+        self.report_state();
+        match self.run_until_shutdown().await {
+            Ok(deadline) => self.shut_down(deadline).await,
+            Err(failure) => Err(self.flush_before_failure(failure).await),
         }
     }
 
-    /// The loop. Arms in order of urgency: a stop, what Kafka acknowledged and what became durable,
-    /// the status the server waits for, a heartbeat, and last the next rows, only with room for
-    /// them. After a stop it reads on to the end of the open transaction, and returns the deadline.
-    async fn pump(&mut self) -> Result<Instant, Failure> {
+    /// The main loop. In order of priority it handles a shutdown request, acknowledgements and
+    /// stored offsets, status updates, heartbeats, and new rows if the producer has room. After a
+    /// shutdown request it reads to the end of the open transaction, and returns the shutdown
+    /// deadline.
+    async fn run_until_shutdown(&mut self) -> Result<Instant, Failure> {
         let mut control = self.context.control.clone();
         let stop = control.stop.clone();
-        let mut stop_by = None;
-        let mut looks = interval(credentials::POLL_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut shutdown_deadline = None;
+        let mut last_sample: Option<LastSample> = None;
+        let mut credential_checks = interval(credentials::POLL_INTERVAL);
+        credential_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let inside = self.reader.source.in_transaction();
             let received = self.reader.source.received();
@@ -54,35 +76,59 @@ impl RunningStream<'_> {
             {
                 return Err(failure);
             }
-            if let Some(deadline) = stop_by.filter(|by| !inside || Instant::now() >= *by) {
+            last_sample.take_if(|sample| {
+                let is_reached = sample.lsn.is_some() && sample.lsn <= self.transfer.resume_lsn();
+                let is_far = sample
+                    .lsn
+                    .is_some_and(|lsn| lsn.bytes_since(received) > LAST_SAMPLE_DISTANCE);
+                is_reached || is_far || Instant::now() >= sample.deadline
+            });
+            let reads_on = inside || last_sample.is_some();
+            if let Some(deadline) =
+                shutdown_deadline.filter(|by| !reads_on || Instant::now() >= *by)
+            {
                 return Ok(deadline);
             }
-            // A timer fires only once the runtime gets a word in, which it may not for many bursts
-            // while rows pour in.
+            // Under sustained load the runtime may not fire timers for many batches.
             if Instant::now() >= self.reader.source.status_due() {
-                self.report().await?;
+                self.send_status().await?;
             }
-            let runs = stop_by.is_none();
+            let runs = shutdown_deadline.is_none();
             let reads = self.transfer.has_room() && !(runs && control.is_paused());
             let holds = self.transfer.is_holding_record();
             let beats = runs && !self.transfer.is_committing();
             let status_due = self.reader.source.status_due();
+            let stop_due = last_sample
+                .as_ref()
+                .map(|sample| sample.deadline)
+                .or(shutdown_deadline);
             tokio::select! {
                 biased;
                 () = stop.cancelled(), if runs => {
                     info!("shutdown requested");
                     self.context.telemetry.state(State::Stopping);
-                    stop_by = Some(self.context.stop_by());
+                    shutdown_deadline = Some(self.context.shutdown_deadline());
+                    last_sample = (!control.is_paused()).then(|| self.request_last_sample());
                 }
-                () = control.pause_changed(), if runs => self.tell_state(),
-                reached = self.transfer.progressed() => self.reached(reached?).await?,
-                () = sleep_until(status_due) => self.report().await?,
-                () = sleep_until(stop_by.unwrap_or(status_due)), if !runs => {}
-                _ = looks.tick(), if runs && self.transfer.waits_for_kafka() => {
-                    self.look_after_login();
+                () = control.pause_changed(), if runs => self.report_state(),
+                reached = self.transfer.next_progress() => self.apply_progress(reached?).await?,
+                () = sleep_until(status_due) => self.send_status().await?,
+                () = sleep_until(stop_due.unwrap_or(status_due)), if !runs => {}
+                sampled = self.sampler.next() => match (sampled?, &mut last_sample) {
+                    (Some(lsn), Some(sample)) => sample.lsn = Some(lsn),
+                    _ if runs => self.sampler.restart_for_late_tables()?,
+                    _ => last_sample = None,
+                },
+                _ = credential_checks.tick(), if runs && self.transfer.waits_for_kafka() => {
+                    self.reconnect_if_credentials_changed();
                 }
                 due = self.heartbeat.due(), if beats => {
                     due?;
+                    // Each heartbeat starts a commit. If that outlasts the interval, no row would be read.
+                    if reads && let Ok(filled) = timeout(Duration::ZERO, self.reader.source.fill()).await {
+                        filled?;
+                        self.read(false).await?;
+                    }
                     self.transfer.heartbeat(&mut self.reader).await?;
                 }
                 () = self.context.monitor.server_stopping(), if runs => {
@@ -97,7 +143,16 @@ impl RunningStream<'_> {
         }
     }
 
-    fn tell_state(&self) {
+    fn request_last_sample(&self) -> LastSample {
+        self.sampler.sample_now();
+        let wait = LAST_SAMPLE_WAIT.min(self.context.worker.shutdown_timeout / 5);
+        LastSample {
+            lsn: None,
+            deadline: Instant::now() + wait,
+        }
+    }
+
+    fn report_state(&self) {
         self.context
             .telemetry
             .state(match self.context.control.is_paused() {
@@ -106,59 +161,61 @@ impl RunningStream<'_> {
             });
     }
 
-    /// Hands what the read buffer holds over to the producer.
+    /// Passes the buffered events to the producer. `to_commit` stops at the first commit.
     async fn read(&mut self, to_commit: bool) -> Result<(), Failure> {
         let read = self
             .transfer
             .read(&mut self.reader, &self.session, to_commit);
         let outcome = read.await;
-        self.tell_telemetry();
+        self.update_metrics();
         outcome
     }
 
-    async fn reached(&mut self, reached: Option<Reached>) -> Result<(), Failure> {
+    /// Records a delivered LSN, or confirms a stored offset to the slot.
+    async fn apply_progress(&mut self, reached: Option<OffsetProgress>) -> Result<(), Failure> {
         match reached {
-            Some(Reached::Delivered(at)) => self.reader.delivered(at)?,
-            Some(Reached::Stored(stored)) => self.reader.confirm(stored).await?,
+            Some(OffsetProgress::Delivered(at)) => self.reader.delivered(at)?,
+            Some(OffsetProgress::Stored(stored)) => self.reader.confirm(stored).await?,
             None => {}
         }
-        self.tell_telemetry();
+        self.update_metrics();
         Ok(())
     }
 
-    /// Tells the server where we are.
-    async fn report(&mut self) -> Result<(), Failure> {
+    /// Sends a status update to the server and updates the metrics.
+    async fn send_status(&mut self) -> Result<(), Failure> {
         self.reader.source.report().await?;
-        self.tell_telemetry();
+        self.update_metrics();
         Ok(())
     }
 
-    fn tell_telemetry(&mut self) {
-        self.reader.tell_telemetry();
-        self.transfer.tell_telemetry();
+    fn update_metrics(&mut self) {
+        self.reader.update_metrics();
+        self.transfer.update_metrics();
     }
 
-    /// Has the next attempt try another login where ours is out of date.
-    fn look_after_login(&self) {
-        if self.has_old_login() {
+    /// Fails the producer if its credentials are stale, so that the next attempt uses the new ones.
+    fn reconnect_if_credentials_changed(&self) {
+        if self.has_stale_credentials() {
             info!("kafka: the credentials have changed, reconnecting");
-            self.transfer.fail();
+            self.transfer.fail_producer();
         }
     }
 
-    /// A Kafka client keeps the login that it was made with. Whether it gets no further, and another one
-    /// is configured by now.
-    fn has_old_login(&self) -> bool {
-        self.transfer.trouble().is_some() && self.context.access.now() != self.context.logins
+    /// Whether the Kafka client has errors and the configured credentials have changed. A client
+    /// keeps the credentials that it was created with.
+    fn has_stale_credentials(&self) -> bool {
+        self.transfer.kafka_error().is_some()
+            && self.context.credential_source.now() != self.context.credentials_in_use
     }
 
-    /// A clean stop: flush, store, confirm, close.
-    async fn finish(mut self, deadline: Instant) -> Result<(), Failure> {
+    /// Shuts down cleanly: flushes, stores and confirms the offset, and closes the stream.
+    async fn shut_down(mut self, deadline: Instant) -> Result<(), Failure> {
         #[cfg(feature = "sabotage")]
         if crate::sabotage::is("hasty") {
             return self.reader.source.stop().await;
         }
-        let left = self.settle(deadline).await?;
+        let left = self.flush(deadline).await?;
         if self.reader.source.in_transaction() {
             warn!("stopped inside a transaction, its events will be redelivered");
         } else if left > 0 {
@@ -179,48 +236,48 @@ impl RunningStream<'_> {
         Ok(())
     }
 
-    /// Before the attempt ends on `failure`, stores and confirms what Kafka has: a poison event or
-    /// a configuration error must not make everything before it come again.
-    async fn save_what_stands(mut self, failure: Failure) -> Failure {
-        let failure = self.transfer.name(failure);
-        let received = self.reader.source.received();
-        self.context.received.set(Some(received));
-        // Nor can a position be stored with a login that is refused.
-        if failure.class() == Class::Internal || self.has_old_login() {
-            self.transfer.abandon().await;
+    /// Stores and confirms what Kafka has acknowledged before the attempt ends with `failure`.
+    /// Otherwise a poison event or a configuration error would cause the earlier events to be
+    /// redelivered.
+    async fn flush_before_failure(mut self, failure: Failure) -> Failure {
+        let failure = self.transfer.with_table_name(failure);
+        // Stale credentials cannot store an offset either.
+        if failure.class() == Class::Internal || self.has_stale_credentials() {
+            self.transfer.abort().await;
             return failure;
         }
         let deadline = if self.context.control.stop.is_cancelled() {
-            self.context.stop_by()
+            self.context.shutdown_deadline()
         } else {
             Instant::now() + self.context.worker.shutdown_timeout
         };
         if failure.class() == Class::Poison {
-            // It only saves work.
-            let _failed_or_late = timeout_at(deadline, self.transfer.note_stop()).await;
+            // This is only an optimization, so errors are ignored.
+            let _failed_or_late = timeout_at(deadline, self.transfer.store_poison_position()).await;
         }
-        if let Err(second) = self.settle(deadline).await {
+        if let Err(second) = self.flush(deadline).await {
             tracing::debug!(error = %second, "could not store the last offset");
         }
         failure
     }
 
-    /// Waits until all that can be is acknowledged, stored and confirmed. Returns how many events are
-    /// left at the deadline.
-    async fn settle(&mut self, deadline: Instant) -> Result<u64, Failure> {
+    /// Waits until everything possible is acknowledged, stored and confirmed, and aborts the rest.
+    /// Returns the number of events still undelivered at the deadline.
+    async fn flush(&mut self, deadline: Instant) -> Result<u64, Failure> {
         self.transfer.close();
         let mut failed = None;
-        while !self.transfer.is_settled() {
-            let outcome = match timeout_at(deadline, self.transfer.progressed()).await {
-                Ok(Ok(reached)) => self.reached(reached).await,
+        while !self.transfer.is_flushed() {
+            let outcome = match timeout_at(deadline, self.transfer.next_progress()).await {
+                Ok(Ok(reached)) => self.apply_progress(reached).await,
                 Ok(Err(failure)) => Err(failure),
                 Err(_) => break,
             };
-            // It says nothing against what else was delivered, and waits to be stored.
+            // Continue after an error: other delivered offsets can still be stored.
             failed = failed.or(outcome.err());
         }
         let left = self.transfer.undelivered();
-        self.transfer.abandon().await;
+        self.context.aborted.set(self.transfer.aborted());
+        self.transfer.abort().await;
         failed.map_or(Ok(left), Err)
     }
 }

@@ -1,102 +1,111 @@
-//! Runs a connector: attempts one after the other, until a stop is asked for or an error says that
-//! only an operator can help.
+//! Runs a connector as a series of attempts, until a shutdown is requested or an error needs an
+//! operator.
 
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
 use super::attempt::Attempt;
+use super::forced_commits::{Aborted, ForcedCommits};
 use super::outage;
+use super::publication::TableLog;
+use super::recovery::{RecoverOptions, Recovered};
 use super::slot_monitor::{DropOutcome, MonitorHandle, SlotMonitor};
-use super::startup::first_time_only;
+use super::startup::classify_access_failure;
+use super::verifier::VerifierState;
 use crate::backoff::Backoff;
-use crate::config::{Definition, OffsetStorage, SourceConnector, Worker};
-use crate::control::Control;
+use crate::config::{Definition, OffsetStorage, RecoveryOptions, SourceConnector, Worker};
+use crate::control::{Control, SlotPermits};
 use crate::credentials::{CredentialSource, Credentials};
-use crate::error::{Class, Failure};
+use crate::error::{Class, Failure, Restart};
 use crate::lsn::Lsn;
-use crate::observability::{About, Direction, State, Telemetry};
-use crate::offset::Ownership;
+use crate::observability::{About, Direction, Observability, State, Telemetry};
+use crate::offset::{HorizonTracker, Ownership};
+use crate::postgres::is_refusal;
 use crate::producer::BatchSize;
 
-/// An attempt counts as success, so that the next failure starts with short waits, once it has stored
-/// a newer position. On a server where nothing is written it has to last this long.
-const SETTLED: Duration = Duration::from_secs(60);
+/// The backoff is reset after an attempt that stored a newer offset or, for idle servers, ran this
+/// long.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 
-/// An event that Kafka refused: the LSN of its change and its id. The rows of one COPY record share
-/// an LSN, and those of a snapshot all have the slot's, so neither alone is enough.
-pub(super) type Refused = (Lsn, Option<String>);
+/// Identifies an event that Kafka rejected, by LSN and event id. Neither is enough alone: the rows
+/// of one COPY record share an LSN, and all rows of a snapshot have the slot's.
+pub(super) type RejectedEvent = (Lsn, Option<String>);
 
-/// What an attempt needs from its surroundings, kept over all attempts of one connector.
+/// The state of one connector that is shared by all its attempts.
 pub(super) struct Context {
     pub(super) worker: Arc<Worker>,
-    /// As the file says it.
+    /// The connector as configured.
     pub(super) configured: Arc<SourceConnector>,
-    /// The same, led to the one server that this attempt has chosen.
+    /// The connector, pinned to the server that this attempt has connected to.
     pub(super) connector: Arc<SourceConnector>,
-    pub(super) access: Arc<CredentialSource>,
-    /// The logins that this attempt takes.
-    pub(super) logins: Credentials,
+    pub(super) credential_source: Arc<CredentialSource>,
+    /// The credentials that this attempt uses.
+    pub(super) credentials_in_use: Credentials,
     pub(super) telemetry: Telemetry,
-    /// Where attempts report to the monitor.
     pub(super) monitor: MonitorHandle,
-    /// Whether it is asked to stop, or to wait.
+    /// Shutdown and pause requests.
     pub(super) control: Control,
-    /// See [`Context::stop_by`].
-    pub(super) stop_by: OnceLock<Instant>,
+    /// See [`Context::shutdown_deadline`].
+    pub(super) shutdown_deadline: OnceLock<Instant>,
     /// A run id for Debezium's context headers.
     pub(super) run_id: String,
-    /// The connector has streamed: a refused login is no longer a mistake in the file.
-    pub(super) has_worked: bool,
+    /// The connector has streamed, so an authentication failure is no longer a configuration error.
+    pub(super) has_streamed: bool,
     /// Kafka has accepted the producer's credentials, possibly hours before streaming begins.
     pub(super) kafka_authenticated: Cell<bool>,
-    /// Events that Kafka refused and the policy tolerates, each with the reason.
-    pub(super) refused: HashMap<Refused, String>,
-    /// The largest batch that the brokers take, learned from refusals.
+    /// Events that Kafka rejected, each with the reason.
+    pub(super) rejected_events: HashMap<RejectedEvent, String>,
+    /// The largest batch that the brokers accept, learned from rejections.
     pub(super) batch_size: BatchSize,
-    /// Kafka has refused something: topics are asked beforehand what they refuse.
-    pub(super) wary: bool,
-    /// Which tables are ours.
+    /// Kafka has rejected a record, so records are checked against their topic's settings before
+    /// they are sent.
+    pub(super) precheck_records: bool,
+    /// The connector's outbox tables.
     pub(super) ownership: Ownership,
-    /// How far the last stream had read when it failed.
-    pub(super) received: Cell<Option<Lsn>>,
-    /// The newest position that was delivered and stored.
+    pub(super) table_log: TableLog,
+    /// What the last stream aborted when it failed.
+    pub(super) aborted: Cell<Option<Aborted>>,
+    /// The newest stored offset.
     pub(super) stored: Cell<Option<Lsn>>,
-    /// With exactly-once delivery: up to here each Postgres transaction is committed by itself, so
-    /// that an event that stops the connector does not hold back those before it.
-    pub(super) apart: Option<Apart>,
+    pub(super) forced_commits: ForcedCommits,
+    pub(super) options: RecoveryOptions,
+    pub(super) horizon: HorizonTracker,
+    /// The offset at which the server last reported a gap.
+    server_gap_at: Option<Option<Lsn>>,
+    pub(super) verifier: Arc<tokio::sync::Mutex<VerifierState>>,
+    /// Set for `walpost recover`, which does not stream.
+    pub(super) recover_once: Option<RecoverOnce>,
 }
 
-/// See [`Context::apart`].
-pub(super) struct Apart {
-    /// Position of the event that stops the connector, where it has one.
-    event: Option<Lsn>,
-    /// How far the stream had read then.
-    pub(super) until: Lsn,
+pub(super) struct RecoverOnce {
+    pub(super) options: RecoverOptions,
+    pub(super) result: Cell<Option<Recovered>>,
 }
 
 impl Context {
-    /// When a stop that was asked for must be done: one deadline for all that is still to do,
-    /// running from the first question.
-    pub(super) fn stop_by(&self) -> Instant {
+    /// The one deadline for all remaining shutdown work. The timeout starts at the first call.
+    pub(super) fn shutdown_deadline(&self) -> Instant {
         *self
-            .stop_by
+            .shutdown_deadline
             .get_or_init(|| Instant::now() + self.worker.shutdown_timeout)
     }
 
-    /// Takes the logins that are configured by now.
-    pub(super) fn renew_access(&mut self) {
-        self.logins = self.access.now();
-        self.logins
+    /// Applies the currently configured credentials to the worker and connector configuration.
+    pub(super) fn refresh_credentials(&mut self) {
+        self.credentials_in_use = self.credential_source.now();
+        self.credentials_in_use
             .apply_to_source(&mut self.worker, &mut self.configured);
     }
 }
 
-/// What is known of `connector` before it runs.
+/// The static description of `connector` for status reports and metrics.
 pub(crate) fn about(worker: &Worker, connector: &SourceConnector) -> About {
     let letters = connector.errors.letters_in_use();
     About {
@@ -105,13 +114,13 @@ pub(crate) fn about(worker: &Worker, connector: &SourceConnector) -> About {
         slot: Some(connector.slot.name.clone()),
         topic_prefix: Some(connector.topic_prefix.clone()),
         database: connector.database.dbname.clone(),
-        offsets: offsets(worker, connector),
+        offsets: describe_offset_store(worker, connector),
         dead_letters: letters.map(|letters| letters.topic.clone()),
     }
 }
 
-/// Runs `connector` until a stop is asked for, or an error says that only an operator can help.
-/// `definition` is what the operator wrote of it.
+/// Runs `connector` until a shutdown is requested or an error needs an operator. `definition` is
+/// the configuration as the operator wrote it.
 pub(crate) async fn run(
     worker: Arc<Worker>,
     connector: Arc<SourceConnector>,
@@ -119,39 +128,81 @@ pub(crate) async fn run(
     telemetry: Telemetry,
     control: Control,
 ) -> Result<(), Failure> {
-    let logins = Credentials::of_source(&worker, &connector);
-    let access = CredentialSource::new(definition, logins.clone());
+    let (context, monitor) = new_context(worker, connector, definition, telemetry, control);
+    supervise(context, monitor).await
+}
+
+/// Recovers once, without retries after an outage, and leaves the connector stopped.
+pub(crate) async fn recover(
+    worker: &Worker,
+    connector: &SourceConnector,
+    definition: &Definition,
+    options: RecoverOptions,
+) -> Result<Recovered, Failure> {
+    let mut connector = connector.clone();
+    connector.errors.max_retries = Some(0);
+    let telemetry = Observability::new().connector(about(worker, &connector));
+    let control = Control::new(
+        CancellationToken::new(),
+        watch::channel(false).1,
+        SlotPermits::default(),
+    );
+    let (worker, connector) = (Arc::new(worker.clone()), Arc::new(connector));
+    let (mut context, _) = new_context(worker, connector, definition.clone(), telemetry, control);
+    let result = Cell::new(None);
+    context.recover_once = Some(RecoverOnce { options, result });
+    run_attempts(&mut context).await?;
+    let recovered = context.recover_once.and_then(|once| once.result.take());
+    recovered.ok_or_else(|| Failure::internal("the recovery ended without a result"))
+}
+
+fn new_context(
+    worker: Arc<Worker>,
+    connector: Arc<SourceConnector>,
+    definition: Definition,
+    telemetry: Telemetry,
+    control: Control,
+) -> (Context, SlotMonitor) {
+    let options = definition.recovery_options(&connector);
+    let credentials_in_use = Credentials::of_source(&worker, &connector);
+    let credential_source = CredentialSource::new(definition, credentials_in_use.clone());
     let (monitor, handle) = SlotMonitor::new(
         &connector,
-        Arc::clone(&access),
+        Arc::clone(&credential_source),
         telemetry.clone(),
         control.stop.clone(),
     );
     let context = Context {
         worker,
-        logins,
-        access,
+        credentials_in_use,
+        credential_source,
         configured: Arc::clone(&connector),
         connector,
         telemetry,
         monitor: handle,
         control,
-        stop_by: OnceLock::new(),
+        shutdown_deadline: OnceLock::new(),
         run_id: uuid::Uuid::new_v4().to_string(),
-        has_worked: false,
+        has_streamed: false,
         kafka_authenticated: Cell::new(false),
-        refused: HashMap::new(),
+        rejected_events: HashMap::new(),
         batch_size: BatchSize::default(),
-        wary: false,
+        precheck_records: false,
         ownership: Ownership::default(),
-        received: Cell::new(None),
+        table_log: TableLog::new(&options),
+        aborted: Cell::new(None),
         stored: Cell::new(None),
-        apart: None,
+        forced_commits: ForcedCommits::default(),
+        options,
+        horizon: HorizonTracker::default(),
+        server_gap_at: None,
+        verifier: Arc::default(),
+        recover_once: None,
     };
-    supervise(context, monitor).await
+    (context, monitor)
 }
 
-fn offsets(worker: &Worker, connector: &SourceConnector) -> String {
+fn describe_offset_store(worker: &Worker, connector: &SourceConnector) -> String {
     match (&connector.own_offset_topic, &worker.offsets) {
         (Some(topic), _) => format!("topic {topic}"),
         (None, OffsetStorage::Topic(topic)) => format!("topic {}", topic.name),
@@ -159,15 +210,16 @@ fn offsets(worker: &Worker, connector: &SourceConnector) -> String {
     }
 }
 
-/// Runs the attempts under the eyes of the monitor, which may end them.
+/// Runs the attempts alongside the slot monitor, and cancels them if the monitor has to drop the
+/// slot.
 async fn supervise(mut context: Context, mut monitor: SlotMonitor) -> Result<(), Failure> {
     loop {
         let reason = tokio::select! {
-            outcome = attempts(&mut context) => return outcome,
+            outcome = run_attempts(&mut context) => return outcome,
             reason = monitor.watch() => reason,
         };
-        // The attempt is gone, and with it our hold on the slot.
-        match monitor.execute(&context.configured, &reason).await {
+        // Cancelling the attempt has closed its replication connection.
+        match monitor.drop_slot(&context.configured, &reason).await {
             DropOutcome::Dropped(failure) => {
                 context.telemetry.error(failure.class());
                 return give_up(&context, failure);
@@ -182,15 +234,16 @@ async fn supervise(mut context: Context, mut monitor: SlotMonitor) -> Result<(),
     }
 }
 
-/// Attempts until one ends cleanly or with an error that is not to be retried.
-async fn attempts(context: &mut Context) -> Result<(), Failure> {
+/// Runs attempts, with backoff, until one ends cleanly or with an error that is not retriable.
+async fn run_attempts(context: &mut Context) -> Result<(), Failure> {
     let mut backoff = Backoff::new(context.connector.errors.clone());
     loop {
         context.telemetry.state(State::Starting);
         let (began, stored) = (Instant::now(), context.stored.get());
         let batch_size = context.batch_size.revision();
+        context.aborted.set(None);
         let outcome = Attempt::new(context).run().await;
-        context.monitor.streams(None);
+        context.monitor.set_stream(None);
         let failure = match outcome {
             Ok(()) => {
                 context.telemetry.state(State::Stopped {
@@ -200,34 +253,34 @@ async fn attempts(context: &mut Context) -> Result<(), Failure> {
                 info!("stopped");
                 return Ok(());
             }
-            // Between our look at the slot and our stream another process was quicker.
+            // Another process took the slot between our check and the start of our stream.
             Err(failure)
                 if failure.is_about_held_slot() && !context.control.stop.is_cancelled() =>
             {
                 info!(%failure, "another process took the slot first");
                 continue;
             }
-            Err(failure) => with_user(context, first_time_only(context, failure)),
+            Err(failure) => with_kafka_user(context, classify_access_failure(context, failure)),
         };
         context.telemetry.error(failure.class());
-        if context.stored.get() > stored || began.elapsed() > SETTLED {
+        if context.stored.get() > stored || began.elapsed() > BACKOFF_RESET_AFTER {
             backoff.reset();
         }
         if context.control.stop.is_cancelled() {
-            return finish_stopping(context, failure);
+            return handle_shutdown_error(context, failure);
         }
         let step = if context.batch_size.revision() == batch_size {
-            next_step(context, &failure)
+            decide_retry(context, &failure)
         } else {
-            context.wary = true;
-            // Nothing to wait for: smaller batches are all that was needed, a few times at most.
+            context.precheck_records = true;
+            // No backoff: only smaller batches are needed, and they shrink a few times at most.
             info!(error = %failure, "reading again from the stored offset, in smaller batches");
-            Step::Again
+            RetryDecision::Immediately
         };
         match step {
-            Step::Again => continue,
-            Step::AfterBackoff => {}
-            Step::GiveUp => return give_up(context, failure),
+            RetryDecision::Immediately => continue,
+            RetryDecision::AfterBackoff => {}
+            RetryDecision::GiveUp => return give_up(context, failure),
         }
         let Some(wait) = backoff.next() else {
             return give_up(context, failure);
@@ -252,8 +305,8 @@ async fn attempts(context: &mut Context) -> Result<(), Failure> {
         tokio::select! {
             () = context.control.stop.cancelled() => {}
             () = tokio::time::sleep(wait) => {}
-            () = context.access.change(&context.logins) => {}
-            () = outage::is_over(&context.configured), if attempt > 1 => {}
+            () = context.credential_source.change(&context.credentials_in_use) => {}
+            () = outage::wait_for_recovery(&context.configured), if attempt > 1 => {}
         }
         if context.control.stop.is_cancelled() {
             context.telemetry.state(State::Stopped {
@@ -266,76 +319,111 @@ async fn attempts(context: &mut Context) -> Result<(), Failure> {
     }
 }
 
-/// Adds the Kafka user's name to the want of a right: a certificate's is only known to the broker.
-fn with_user(context: &Context, failure: Failure) -> Failure {
+/// Adds the Kafka user name to an authorization failure. With certificate authentication, only the
+/// broker knows the name.
+fn with_kafka_user(context: &Context, failure: Failure) -> Failure {
     if !failure.is_about_rights() {
         return failure;
     }
-    match crate::kafka::user(&context.connector.delivery.producer) {
+    match crate::kafka::sasl_user(&context.connector.delivery.producer) {
         Some(user) => failure.within(&format!("as kafka user {user:?}")),
         None => failure,
     }
 }
 
-enum Step {
-    Again,
+enum RetryDecision {
+    Immediately,
     AfterBackoff,
     GiveUp,
 }
 
-fn next_step(context: &mut Context, failure: &Failure) -> Step {
+/// Decides by the failure's class whether and when to retry, and prepares `context` for the next
+/// attempt.
+fn decide_retry(context: &mut Context, failure: &Failure) -> RetryDecision {
     match failure.class() {
-        Class::Retriable => Step::AfterBackoff,
-        Class::Poison => match failure.origin() {
-            Some(origin) if context.connector.errors.tolerate => {
-                let refused = (origin.lsn, failure.event().map(str::to_owned));
-                refuse(context, refused, failure)
+        Class::Retriable => {
+            plan_forced_commits(context);
+            if !failure.is_caused_by::<Restart>() {
+                return RetryDecision::AfterBackoff;
             }
-            // Known beforehand, it stops the stream right there, with all before it delivered.
-            _ if failure.topic().is_some() && !std::mem::replace(&mut context.wary, true) => {
-                info!(error = %failure, "kafka rejects an event, rereading to deliver the earlier \
-                    events before stopping");
-                Step::Again
+            info!(error = %failure, "reading again from the stored offset");
+            RetryDecision::Immediately
+        }
+        Class::Poison => {
+            let event = failure.event().map(str::to_owned);
+            // A snapshot with a new slot has the same row at another LSN.
+            let is_known = context.rejected_events.keys().any(|(_, id)| *id == event);
+            match failure.origin() {
+                Some(origin) if context.connector.errors.tolerate => {
+                    tolerate_rejected_event(context, (origin.lsn, event), is_known, failure)
+                }
+                // The next attempt stops right before the event, and stores its offset there.
+                Some(origin) if failure.topic().is_some() && !is_known => {
+                    context.precheck_records = true;
+                    context
+                        .rejected_events
+                        .insert((origin.lsn, event), failure.to_string());
+                    info!(error = %failure, "kafka rejects an event, rereading to deliver the earlier \
+                        events before stopping");
+                    RetryDecision::Immediately
+                }
+                _ => commit_earlier_or_give_up(context),
             }
-            _ => stop_behind_the_rest(context, failure),
-        },
-        Class::Config | Class::Gap | Class::Internal => Step::GiveUp,
+        }
+        Class::Config => commit_earlier_or_give_up(context),
+        Class::Gap if is_new_server_gap(context, failure) => RetryDecision::AfterBackoff,
+        Class::Gap | Class::Internal => RetryDecision::GiveUp,
     }
 }
 
-/// An event stops the connector. With exactly-once delivery it has taken the events of its Kafka
-/// transaction with it: those of earlier Postgres transactions are delivered first, each by itself.
-fn stop_behind_the_rest(context: &mut Context, failure: &Failure) -> Step {
-    let event = failure.origin().map(|origin| origin.lsn);
-    let again = context
-        .apart
-        .as_ref()
-        .is_some_and(|apart| apart.event == event);
-    if context.connector.delivery.exactly_once.is_none() || again {
-        return Step::GiveUp;
+/// Whether the server has reported a gap that the next startup can recover. If that startup sees
+/// none, the same error ends the connector.
+fn is_new_server_gap(context: &mut Context, failure: &Failure) -> bool {
+    let offset = context.horizon.current().0;
+    context.options.recovers_gaps
+        && is_refusal(failure)
+        && context.server_gap_at.replace(offset) != Some(offset)
+}
+
+/// Plans forced commits for the transactions that the last attempt aborted. Returns whether another
+/// attempt can commit more of them.
+fn plan_forced_commits(context: &mut Context) -> bool {
+    let (aborted, stored) = (context.aborted.take(), context.stored.get());
+    aborted.is_some_and(|aborted| context.forced_commits.plan(aborted, stored))
+}
+
+/// Retries if another attempt can commit complete transactions that the failure aborted; otherwise
+/// stops the connector.
+fn commit_earlier_or_give_up(context: &mut Context) -> RetryDecision {
+    if !plan_forced_commits(context) {
+        return RetryDecision::GiveUp;
     }
-    let Some(until) = context.received.take() else {
-        return Step::GiveUp;
-    };
     info!("an event stops the connector; delivering the earlier events first");
-    context.apart = Some(Apart { event, until });
-    Step::Again
+    RetryDecision::Immediately
 }
 
-/// Kafka refused a tolerated event: the next attempt leaves it out.
-fn refuse(context: &mut Context, refused: Refused, failure: &Failure) -> Step {
-    context.wary = true;
+/// Records a tolerated event that Kafka rejected, so that the next attempt skips or dead-letters
+/// it.
+fn tolerate_rejected_event(
+    context: &mut Context,
+    rejected_events: RejectedEvent,
+    rejected_before: bool,
+    failure: &Failure,
+) -> RetryDecision {
+    context.precheck_records = true;
     let letters = context.connector.errors.letters_in_use();
     let letters = letters.map(|letters| letters.topic.clone());
-    // Its dead letter is refused too: there is no other place for it.
+    // Kafka rejected the dead-letter record too, so the event cannot go anywhere.
     if letters.is_some() && letters.as_deref() == failure.topic() {
-        return stop_behind_the_rest(context, failure);
+        return commit_earlier_or_give_up(context);
     }
-    // A snapshot under a new slot shows the same row at another position.
-    let refused_before = context.refused.keys().any(|(_, id)| *id == refused.1);
     let reason = failure.to_string();
-    if context.refused.insert(refused, reason).is_some() {
-        return stop_behind_the_rest(context, failure);
+    if context
+        .rejected_events
+        .insert(rejected_events, reason)
+        .is_some()
+    {
+        return commit_earlier_or_give_up(context);
     }
     match letters {
         Some(_) => info!(error = %failure, "kafka rejects an event, rereading to dead-letter it"),
@@ -344,22 +432,23 @@ fn refuse(context: &mut Context, refused: Refused, failure: &Failure) -> Step {
             context.telemetry.dropped("poison", 1);
         }
     }
-    if refused_before {
-        Step::AfterBackoff
+    if rejected_before {
+        RetryDecision::AfterBackoff
     } else {
-        Step::Again
+        RetryDecision::Immediately
     }
 }
 
+/// Reports the connector as failed and returns `failure`.
 fn give_up(context: &Context, failure: Failure) -> Result<(), Failure> {
     let text = context.connector.errors.explain(&failure);
     context.telemetry.failed(failure.class(), text);
     Err(failure)
 }
 
-/// An error while stopping: what passes by itself does not spoil the stop, since everything not
-/// yet confirmed is delivered again at the next start.
-fn finish_stopping(context: &Context, failure: Failure) -> Result<(), Failure> {
+/// Handles an error during shutdown. A retriable error still counts as a clean stop, because the
+/// next start redelivers everything that was not confirmed.
+fn handle_shutdown_error(context: &Context, failure: Failure) -> Result<(), Failure> {
     if failure.class() != Class::Retriable {
         return give_up(context, failure);
     }

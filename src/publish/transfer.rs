@@ -1,9 +1,11 @@
-//! From events to records in Kafka and durable positions: what snapshot and stream have in common.
+//! Turns events into Kafka records and durable offsets, for both the snapshot and the stream.
 
 mod batches;
 mod held;
-mod look;
+mod late;
+mod recheck;
 mod unpublishable;
+mod witnesses;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,17 +13,20 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 
-pub(super) use batches::Reached;
-use held::Held;
-use unpublishable::refusal;
+pub(super) use batches::OffsetProgress;
+use held::HeldRecord;
+use late::LateRecords;
+use unpublishable::earlier_rejection;
+use witnesses::Witnesses;
 
+use super::counters::{DeliveryCounters, DropReporter};
 use super::dead_letters::{DeadLetterQueue, Unpublishable};
+use super::horizon::LateTables;
 use super::positions::Positions;
-use super::progress::Commits;
-use super::supervisor::{Context, Refused};
-use super::tally::{Complaints, Tally};
+use super::progress::BatchCommits;
+use super::supervisor::{Context, RejectedEvent};
 use crate::error::{Class, Failure};
-use crate::lsn::ResumePoint;
+use crate::lsn::{Lsn, ResumePoint};
 use crate::observability::Telemetry;
 use crate::offset::OffsetStore;
 use crate::outbox::{Conversion, Item, Outbox, Pending};
@@ -31,19 +36,24 @@ use crate::registry::Resolver;
 use crate::source::Unfinished;
 use crate::source::row::{Change, Event, Operation, Relation};
 
-/// What can be read event by event out of its buffer.
+/// A buffered source of events: the slot or a snapshot.
 pub(super) trait EventSource {
     /// The next event in the buffer, or `None` when it must be filled first.
     fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure>;
 
-    /// What is read of a transaction that has not ended.
-    fn unfinished(&self) -> Unfinished;
+    /// How much of the open transaction has been read. Rows of tables count as one transaction.
+    fn unfinished(&self) -> Unfinished {
+        Unfinished {
+            is_open: true,
+            ..Unfinished::default()
+        }
+    }
 
-    /// What was read so far is the producer's.
-    fn handed_over(&mut self, _batch: BatchEnd) {}
+    /// Called after the events read so far were passed to the producer as one batch.
+    fn on_batch_enqueued(&mut self, _batch: BatchEnd) {}
 
-    /// Awaits `work`, which may take long, without being taken for dead by the server.
-    async fn beside<T>(
+    /// Awaits `work`, which may take long, while keeping the connection to the server alive.
+    async fn with_keepalive<T>(
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
@@ -51,104 +61,123 @@ pub(super) trait EventSource {
     }
 }
 
-/// What has to be done before a burst can go on.
-enum Needed {
-    /// A table must be bound before its rows.
+/// Asynchronous work that must finish before more events can be processed.
+enum Lookup {
+    /// The table's columns must be bound to the router before its rows are converted.
     Binding(Arc<Relation>),
-    /// A record waits for its topic to be looked up: see [`Transfer::release`].
+    /// The held record needs its topic or schema id: see [`Transfer::resolve_held`].
     Topic,
 }
 
-/// The longest burst. Rows are cheap, but a process may be given little time, and the server ends a
-/// connection that does not answer it.
-const LONGEST: Duration = Duration::from_millis(50);
+/// The longest time to process events without yielding. A process may get little CPU time, and the
+/// server closes a connection that sends no status updates.
+const TIME_SLICE: Duration = Duration::from_millis(50);
 
-/// Events between two looks at the clock, which costs a tenth of a row.
-const PER_LOOK: u32 = 64;
+/// Events between two reads of the clock, each of which costs a tenth of a row.
+const EVENTS_PER_CLOCK_CHECK: u32 = 64;
 
 /// Where a batch ends.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct BatchEnd {
-    /// The last position at which a restart may begin.
+    /// The last resume point in the batch.
     pub(super) last: Option<ResumePoint>,
     /// The transactions that ended in the batch.
-    pub(super) commits: Option<Commits>,
+    pub(super) commits: Option<BatchCommits>,
 }
 
-/// Router, producer, positions and what lies between.
+/// The pipeline from events to offsets: router, producer, dead-letter queue and offset tracking.
 pub(super) struct Transfer {
     producer: Producer,
-    /// It has failed, and said why.
-    producer_ended: bool,
+    /// The producer has failed, and its error has been returned.
+    producer_failed: bool,
     positions: Positions,
     outbox: Outbox,
     resolver: Resolver,
     telemetry: Telemetry,
-    tally: Tally,
-    complaints: Complaints,
+    counters: DeliveryCounters,
+    drop_reporter: DropReporter,
+    late: LateRecords,
     tables: Vec<String>,
-    held: Option<Held>,
+    held: Option<HeldRecord>,
     batch: BatchEnd,
-    /// Events handed over of the transaction that is being read.
-    of_open: u64,
+    /// The number of events enqueued from the Postgres transaction being read.
+    open_transaction_events: u64,
+    /// Whether this attempt has enqueued an event.
+    has_sent_event: bool,
+    /// The end of the last complete transaction or non-transactional message.
+    last_complete: Option<Lsn>,
     tolerate: bool,
-    refused: HashMap<Refused, String>,
+    rejected_events: HashMap<RejectedEvent, String>,
     dead_letters: Option<DeadLetterQueue>,
+    witnesses: Witnesses,
+    late_tables: LateTables,
 }
 
-/// What became of an event.
-enum Taken {
+/// The result of routing and enqueuing an event.
+enum EventOutcome {
     /// There is nothing to publish.
-    Done,
-    /// It is the producer's.
-    Sent,
+    Dropped,
+    /// Its record is in the producer's queue.
+    Enqueued,
     /// Its topic or schema id is not known yet.
     Hold(Record<'static>, Option<Box<Pending>>),
     /// It cannot be published.
-    SetAside(Unpublishable),
+    Unpublishable(Unpublishable),
 }
 
 impl Transfer {
-    /// A transfer into `producer` for one attempt, with positions in `store`.
-    pub(super) fn new(context: &Context, mut producer: Producer, store: Arc<OffsetStore>) -> Self {
-        if context.wary {
+    /// Creates the pipeline of one attempt, which writes to `producer` and stores offsets in
+    /// `store`.
+    pub(super) fn new(
+        context: &Context,
+        mut producer: Producer,
+        store: Arc<OffsetStore>,
+        late_tables: LateTables,
+    ) -> Self {
+        if context.precheck_records {
             producer.be_wary();
         }
         Self {
             producer,
-            producer_ended: false,
+            producer_failed: false,
             positions: Positions::new(context, store),
             outbox: Outbox::new(&context.connector, &context.run_id),
             resolver: Resolver::new(&context.connector.routing.converters),
             telemetry: context.telemetry.clone(),
-            tally: Tally::default(),
-            complaints: Complaints::default(),
+            counters: DeliveryCounters::default(),
+            drop_reporter: DropReporter::new(context),
+            late: LateRecords::default(),
             tables: Vec::new(),
             held: None,
             batch: BatchEnd::default(),
-            of_open: 0,
+            open_transaction_events: 0,
+            has_sent_event: false,
+            last_complete: None,
             tolerate: context.connector.errors.tolerate,
-            refused: context.refused.clone(),
+            rejected_events: context.rejected_events.clone(),
             dead_letters: None,
+            witnesses: Witnesses::new(context),
+            late_tables,
         }
     }
 
-    /// Moves events until the buffer is empty or the producer full, for a bounded time; `None` then.
-    /// With `to_commit` it stops at the first commit.
-    fn burst(
+    /// Processes buffered events until the buffer is empty, the producer is full or the time slice
+    /// ends, and then returns `None`. Returns earlier if a lookup is needed. `to_commit` stops at
+    /// the first commit.
+    fn process_buffered(
         &mut self,
         events: &mut impl EventSource,
         to_commit: bool,
-    ) -> Result<Option<Needed>, Failure> {
+    ) -> Result<Option<Lookup>, Failure> {
         if self.held.is_some() {
-            return Ok(Some(Needed::Topic));
+            return Ok(Some(Lookup::Topic));
         }
         let now_ms = wall_clock_ms();
         let began = Instant::now();
         let mut events_moved = 0_u32;
-        while self.producer.has_room() {
+        while self.producer.has_room() && !self.positions.is_commit_forced() {
             events_moved += 1;
-            if events_moved.is_multiple_of(PER_LOOK) && began.elapsed() > LONGEST {
+            if events_moved.is_multiple_of(EVENTS_PER_CLOCK_CHECK) && began.elapsed() > TIME_SLICE {
                 return Ok(None);
             }
             let Some(event) = events.next_event()? else {
@@ -157,116 +186,137 @@ impl Transfer {
             self.outbox.count(&event);
             let item = match event {
                 Event::Boundary(boundary) if self.hold_boundary(boundary, now_ms)? => {
-                    return Ok(Some(Needed::Topic));
+                    return Ok(Some(Lookup::Topic));
                 }
                 Event::Boundary(_) | Event::Skipped(_) => continue,
-                Event::Relation(relation) => return Ok(Some(Needed::Binding(relation))),
+                Event::Relation(relation) => return Ok(Some(Lookup::Binding(relation))),
                 Event::Commit(point) => {
-                    self.ended(point)?;
-                    self.producer.source_committed();
+                    self.on_commit(point)?;
                     if to_commit {
                         return Ok(None);
                     }
                     continue;
                 }
                 Event::Idle(point) => {
-                    self.reached(Some(point))?;
+                    self.set_resume_point(Some(point))?;
                     continue;
                 }
                 Event::Change(change) => {
                     if matches!(change.operation, Operation::Truncate) {
-                        tell_truncate(&change);
+                        log_truncate(&change);
                     }
+                    self.witnesses.on_change(&change);
                     Item::Change(change)
                 }
                 Event::Message(message) => Item::Message(message),
             };
-            if self.take(&item, now_ms)? {
-                return Ok(Some(Needed::Topic));
+            if self.process_event(&item, now_ms)? {
+                return Ok(Some(Lookup::Topic));
             }
         }
         Ok(None)
     }
 
-    /// Moves one event; whether it is held now.
-    fn take(&mut self, item: &Item<'_>, now_ms: i64) -> Result<bool, Failure> {
-        let follows = self.follows(item);
+    /// Enqueues, drops, dead-letters or holds one event. Returns whether it is held.
+    fn process_event(&mut self, item: &Item<'_>, now_ms: i64) -> Result<bool, Failure> {
+        let is_blocked = self.is_aggregate_blocked(item);
         let origin = origin(&mut self.tables, item);
-        let end = end_of(item);
-        match self.publish(item, origin, follows, now_ms)? {
-            Taken::Done => Ok(false),
-            Taken::Sent => {
-                self.of_open += u64::from(end.is_none());
-                self.reached(end)?;
+        let end = resume_point_after(item);
+        match self.route_and_enqueue(item, origin, is_blocked, now_ms)? {
+            EventOutcome::Dropped => Ok(false),
+            EventOutcome::Enqueued => {
+                self.open_transaction_events += u64::from(end.is_none());
+                self.mark_complete(end)?;
                 Ok(false)
             }
-            Taken::Hold(record, pending) => {
-                self.of_open += u64::from(end.is_none());
+            EventOutcome::Hold(record, pending) => {
+                self.open_transaction_events += u64::from(end.is_none());
                 self.hold(item, record, pending, origin);
                 Ok(true)
             }
-            Taken::SetAside(trouble) => {
-                self.set_aside(item, origin, trouble, now_ms)?;
-                self.reached(end)?;
+            EventOutcome::Unpublishable(trouble) => {
+                self.dead_letter_or_skip(item, origin, trouble, now_ms)?;
+                self.mark_complete(end)?;
                 Ok(false)
             }
         }
     }
 
-    /// Routes one event and hands its record to the producer.
-    fn publish(
+    /// Routes one event and enqueues its record. `is_blocked`: its aggregate has a pending
+    /// dead-letter record.
+    fn route_and_enqueue(
         &mut self,
         item: &Item<'_>,
         origin: Origin,
-        follows: bool,
+        is_blocked: bool,
         now_ms: i64,
-    ) -> Result<Taken, Failure> {
-        let (record, pending) = match self.outbox.convert(item, now_ms) {
+    ) -> Result<EventOutcome, Failure> {
+        let (mut record, pending) = match self.outbox.convert(item, now_ms) {
             Ok(Conversion::Record(record, pending)) => (record, pending),
             Ok(Conversion::Dropped(dropped)) => {
-                self.complaints.dropped(&self.telemetry, dropped);
-                return Ok(Taken::Done);
+                self.drop_reporter.dropped(&self.telemetry, item, dropped);
+                return Ok(EventOutcome::Dropped);
             }
             Err(poison) if self.tolerate => {
-                return Ok(Taken::SetAside(Unpublishable::Poison(poison)));
+                return Ok(EventOutcome::Unpublishable(Unpublishable::Poison(poison)));
             }
             Err(poison) => return Err(poison.into()),
         };
-        if follows {
-            return Ok(Taken::SetAside(Unpublishable::Follows));
+        if is_blocked {
+            return Ok(EventOutcome::Unpublishable(Unpublishable::AggregateBlocked));
         }
-        if let Some(reason) = refusal(&self.refused, item, &record) {
-            return Ok(Taken::SetAside(Unpublishable::Refused(reason.clone())));
+        if let Some(reason) = earlier_rejection(&self.rejected_events, item, &record) {
+            return match self.tolerate {
+                true => Ok(EventOutcome::Unpublishable(Unpublishable::RejectedByKafka(
+                    reason.clone(),
+                ))),
+                false => Err(Failure::poison(reason.clone())),
+            };
         }
-        let known = self.tally.find(&record.topic);
+        let lateness = self
+            .producer
+            .renew_if_late(&mut record, origin.committed_us);
+        self.late.add(&record.topic, lateness);
+        let known = self.counters.find(&record.topic);
         let Some(topic) = known.filter(|_| pending.is_none() && !self.producer.is_unsure(&record))
         else {
-            return Ok(Taken::Hold(record.into_owned(), pending));
+            return Ok(EventOutcome::Hold(record.into_owned(), pending));
         };
         match self.producer.enqueue(&record, origin) {
             Ok(()) => {
-                self.tally.count(topic, &record);
-                Ok(Taken::Sent)
+                self.counters.count(topic, &record);
+                Ok(EventOutcome::Enqueued)
             }
-            Err(failure) if self.tolerate && failure.class() == Class::Poison => {
-                Ok(Taken::SetAside(Unpublishable::Unsendable(failure)))
-            }
+            Err(failure) if self.tolerate && failure.class() == Class::Poison => Ok(
+                EventOutcome::Unpublishable(Unpublishable::RejectedByProducer(failure)),
+            ),
             Err(failure) => Err(failure),
         }
     }
 
-    /// Everything is handed over up to `end`, if a restart may begin there.
-    fn reached(&mut self, end: Option<ResumePoint>) -> Result<(), Failure> {
+    /// Records that a transaction or a non-transactional message has ended at `end`. Does nothing
+    /// for `None`.
+    fn mark_complete(&mut self, end: Option<ResumePoint>) -> Result<(), Failure> {
+        if let Some(end) = end {
+            self.producer.source_committed();
+            self.last_complete = Some(end.lsn());
+            self.positions.on_source_commit(end.lsn(), &self.producer);
+        }
+        self.set_resume_point(end)
+    }
+
+    /// Makes `end`, if any, the resume point of the open batch.
+    fn set_resume_point(&mut self, end: Option<ResumePoint>) -> Result<(), Failure> {
         let Some(end) = end else { return Ok(()) };
         self.batch.last = Some(end);
         match &mut self.dead_letters {
-            Some(letters) => letters.ended(end.lsn()),
+            Some(letters) => letters.advance_to(end.lsn()),
             None => Ok(()),
         }
     }
 
     /// Adds the table's name to a failure that is about a row.
-    pub(super) fn name(&self, failure: Failure) -> Failure {
+    pub(super) fn with_table_name(&self, failure: Failure) -> Failure {
         let origin = failure.origin();
         match origin.and_then(|origin| self.tables.get(usize::from(origin.table.0))) {
             Some(table) => failure.within(&format!("table {table}")),
@@ -274,23 +324,24 @@ impl Transfer {
         }
     }
 
-    /// A transaction of the source has ended.
-    fn ended(&mut self, point: ResumePoint) -> Result<(), Failure> {
-        let events = std::mem::take(&mut self.of_open);
+    /// Adds a Postgres commit to the open batch, and records the end of its transaction.
+    fn on_commit(&mut self, point: ResumePoint) -> Result<(), Failure> {
+        self.witnesses.on_commit(point);
+        let events = std::mem::take(&mut self.open_transaction_events);
         if let Some(commit) = point.commit() {
             let before = self.batch.commits;
-            self.batch.commits = Some(Commits {
+            self.batch.commits = Some(BatchCommits {
                 oldest_us: before.map_or(commit.time_us, |before| before.oldest_us),
                 newest_us: commit.time_us,
                 events: before.map_or(0, |before| before.events) + events,
             });
         }
-        self.reached(Some(point))
+        self.mark_complete(Some(point))
     }
 }
 
-/// Where a restart may begin after the event, if it is in no transaction.
-fn end_of(item: &Item<'_>) -> Option<ResumePoint> {
+/// The resume point after a non-transactional message; `None` for any other event.
+fn resume_point_after(item: &Item<'_>) -> Option<ResumePoint> {
     match item {
         Item::Message(message) if !message.transactional => {
             Some(ResumePoint::after_message(message.lsn))
@@ -299,7 +350,7 @@ fn end_of(item: &Item<'_>) -> Option<ResumePoint> {
     }
 }
 
-fn tell_truncate(change: &Change<'_>) {
+fn log_truncate(change: &Change<'_>) {
     info!(
         table = %format_args!("{}.{}", change.relation.schema, change.relation.table),
         lsn = %change.lsn,
@@ -307,6 +358,7 @@ fn tell_truncate(change: &Change<'_>) {
     );
 }
 
+/// The LSN, table and commit time that identify an event in errors.
 fn origin(tables: &mut Vec<String>, item: &Item<'_>) -> Origin {
     let table = match item {
         Item::Change(change) => table_index(tables, change.relation),
@@ -319,7 +371,8 @@ fn origin(tables: &mut Vec<String>, item: &Item<'_>) -> Origin {
     }
 }
 
-/// The number of a table; the last one stands for all beyond the 255th.
+/// The table's index in `tables`, to which it is added if new. All tables beyond the 255th share
+/// the last index.
 fn table_index(tables: &mut Vec<String>, relation: &Relation) -> TableIndex {
     let is = |name: &String| {
         name.len() == relation.schema.len() + 1 + relation.table.len()

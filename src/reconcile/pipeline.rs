@@ -135,7 +135,7 @@ impl Pipeline {
         let published = self.published().await?;
         let published = published.map_or_else(|| "nothing".to_owned(), |lsn| lsn.to_string());
         let group = self.group()?;
-        let read = blocking(move || group.describe()).await?;
+        let read = blocking(move || group.describe_progress()).await?;
         Ok(format!(
             "slot {:?} has confirmed {published}; {read}",
             self.read.slot
@@ -165,7 +165,7 @@ impl Pipeline {
 
     async fn consumed(&self, deadline: Instant) -> Result<bool, Failure> {
         let (group, deadline) = (self.group()?, deadline.into_std());
-        blocking(move || group.catches_up(deadline)).await
+        blocking(move || group.wait_until_caught_up(deadline)).await
     }
 }
 

@@ -61,8 +61,8 @@ pub(super) async fn fetch(
     location: &Location,
 ) -> Result<Option<Document>, Failure> {
     let (kind, id) = match location {
-        Location::Id(SchemaId::Number(kind, id)) if i64::try_from(*id).is_ok() => (*kind, *id),
-        Location::Id(_) => return Ok(None),
+        Location::Id(SchemaId::Number(kind, id), _) if i64::try_from(*id).is_ok() => (*kind, *id),
+        Location::Id(..) => return Ok(None),
         Location::Version(subject, version) => {
             let path = metadata_path(options.api, subject, version.as_deref());
             let Some(metadata) = transport.get(&path).await? else {

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use super::ids::{self, Sighting};
 use super::transport::{Forbidden, Transport, unexpected};
-use super::{Document, Location, apicurio, confluent};
+use super::{Document, Location, apicurio, confluent, spelling};
 use crate::avro::frame::SchemaId;
 use crate::avro::{Registered, Schema, Subject};
 use crate::config::{AvroConverter, RegistryApi, SchemaSelection};
@@ -11,6 +12,11 @@ use crate::error::Failure;
 
 const MAX_REFERENCES: usize = 1000;
 const POLL: Duration = Duration::from_millis(200);
+
+/// Records with the id would be read with the wrong schema.
+#[derive(Debug, thiserror::Error)]
+#[error("the registry has lost its data; restore it, because existing records would be misread")]
+pub(super) struct ReusedId;
 
 pub(super) struct Client {
     pub(super) options: AvroConverter,
@@ -50,18 +56,27 @@ impl Client {
         }
     }
 
-    /// The schema to write with, for an event whose own schema is `derived`.
+    /// The schema to write with, for an event whose own schema is `derived`. The subject decides
+    /// how its `scrubbed` names are spelled.
     pub(super) async fn for_writing(
         &mut self,
         subject: &Subject,
         derived: &str,
+        scrubbed: &[String],
     ) -> Result<Registered, Failure> {
         let framing = self.options.framing;
-        let failure = match self.select(subject, derived).await {
+        let failure = match self.select(subject, derived, scrubbed).await {
             Ok(Some(found))
                 if framing.headers || framing.id_bytes == 8 || i32::try_from(found.id).is_ok() =>
             {
-                return Ok(found);
+                let id = SchemaId::Number(framing.id, found.id);
+                match self
+                    .verify_id(id, Some(subject.name.clone()), &found.schema)
+                    .await
+                {
+                    Ok(()) => return Ok(found),
+                    Err(failure) => failure.within(&format!("schema id {}", found.id)),
+                }
             }
             Ok(Some(found)) => {
                 Failure::config(format!("schema id {} does not fit in 4 bytes", found.id))
@@ -76,9 +91,16 @@ impl Client {
     }
 
     /// The schema that a record was written with.
-    pub(super) async fn for_reading(&mut self, id: SchemaId) -> Result<Schema, Failure> {
-        let failure = match self.load(Location::Id(id)).await {
-            Ok(Some(found)) => return Ok(found.schema),
+    pub(super) async fn for_reading(
+        &mut self,
+        id: SchemaId,
+        subject: Option<String>,
+    ) -> Result<Schema, Failure> {
+        let failure = match self.load(Location::Id(id, subject.clone())).await {
+            Ok(Some(found)) => match self.verify_id(id, subject, &found.schema).await {
+                Ok(()) => return Ok(found.schema),
+                Err(failure) => failure,
+            },
             Ok(None) => Failure::poison("schema not found; check the registry URL and the framing"),
             Err(failure) => failure,
         };
@@ -93,6 +115,39 @@ impl Client {
         Err(self.named(failure.within(&place)))
     }
 
+    /// Fails if `id` has named another schema, unless the registry still returns that one for its
+    /// subject: Confluent's contexts each have their own ids.
+    async fn verify_id(
+        &mut self,
+        id: SchemaId,
+        subject: Option<String>,
+        schema: &Schema,
+    ) -> Result<(), Failure> {
+        let fingerprint = schema.fingerprint();
+        for earlier in ids::others(&self.options.registry, id, fingerprint) {
+            let current = self.load(Location::Id(id, earlier.subject)).await?;
+            if current.is_none_or(|it| it.schema.fingerprint() != earlier.fingerprint) {
+                return Err(
+                    Failure::config("the id named another schema before").caused_by(ReusedId)
+                );
+            }
+        }
+        ids::remember(
+            &self.options.registry,
+            id,
+            Sighting {
+                fingerprint,
+                subject,
+            },
+        );
+        Ok(())
+    }
+
+    fn by_id(&self, id: u64, subject: &Subject) -> Location {
+        let id = SchemaId::Number(self.options.framing.id, id);
+        Location::Id(id, Some(subject.name.clone()))
+    }
+
     fn named(&self, failure: Failure) -> Failure {
         failure.within(&format!(
             "schema registry ({})",
@@ -104,7 +159,17 @@ impl Client {
         &mut self,
         subject: &Subject,
         derived: &str,
+        scrubbed: &[String],
     ) -> Result<Option<Registered>, Failure> {
+        let respelled;
+        let (subject, derived) = match scrubbed {
+            [] => (subject, derived),
+            _ => {
+                respelled =
+                    Box::pin(spelling::as_registered(self, subject, derived, scrubbed)).await?;
+                (&respelled.0, respelled.1.as_str())
+            }
+        };
         let location = match &self.options.selection {
             SchemaSelection::Register | SchemaSelection::Lookup => {
                 return self.by_content(subject, derived).await;
@@ -113,9 +178,14 @@ impl Client {
             SchemaSelection::Version(version) => {
                 Location::Version(subject.clone(), Some(version.clone()))
             }
-            SchemaSelection::Id(id) => Location::Id(SchemaId::Number(self.options.framing.id, *id)),
+            SchemaSelection::Id(id) => self.by_id(*id, subject),
         };
-        self.load(location).await
+        let found = self.load(location).await?;
+        if let Some(found) = &found {
+            let checked = found.schema.check_unambiguous();
+            checked.map_err(|error| Failure::poison(error.to_string()))?;
+        }
+        Ok(found)
     }
 
     async fn by_content(
@@ -125,21 +195,19 @@ impl Client {
     ) -> Result<Option<Registered>, Failure> {
         let schema = parse(text, &[])?;
         if let Some(id) = self.id_of(subject, text).await? {
-            return self.matched(id, schema).await;
+            return self.matched(id, subject, schema).await;
         }
         if let Some(patience) = self.dry_run {
             let since = Instant::now();
             while since.elapsed() < patience {
                 tokio::time::sleep(POLL).await;
                 if let Some(id) = self.id_of(subject, text).await? {
-                    return self.matched(id, schema).await;
+                    return self.matched(id, subject, schema).await;
                 }
             }
             // The other connector writes different schemas, so waiting again would only stall.
             self.dry_run = Some(Duration::ZERO);
-            return Err(Failure::poison(
-                "the schema is not registered yet; `walpost run` would register it",
-            ));
+            return Err(Failure::poison(super::NOT_REGISTERED_YET));
         }
         if self.options.selection == SchemaSelection::Register {
             return Err(unexpected());
@@ -154,7 +222,7 @@ impl Client {
         }
         // The subject may have appeared between the two requests.
         match self.id_of(subject, text).await? {
-            Some(id) => self.matched(id, schema).await,
+            Some(id) => self.matched(id, subject, schema).await,
             None => Err(Failure::poison(
                 "the event's schema is not registered; register it, or enable auto-registration",
             )),
@@ -162,14 +230,17 @@ impl Client {
     }
 
     /// Apicurio's canonical form sorts fields, so a match may have another field order than `ours`.
-    async fn matched(&mut self, id: u64, ours: Schema) -> Result<Option<Registered>, Failure> {
+    async fn matched(
+        &mut self,
+        id: u64,
+        subject: &Subject,
+        ours: Schema,
+    ) -> Result<Option<Registered>, Failure> {
         let options = &self.options;
         let canonical =
             options.api != RegistryApi::Confluent && options.selection == SchemaSelection::Lookup;
         if canonical || options.normalize {
-            return self
-                .load(Location::Id(SchemaId::Number(options.framing.id, id)))
-                .await;
+            return self.load(self.by_id(id, subject)).await;
         }
         Ok(Some(Registered { id, schema: ours }))
     }
@@ -216,7 +287,12 @@ impl Client {
         }
     }
 
-    async fn fetch(&mut self, location: &Location) -> Result<Option<Document>, Failure> {
+    /// The version numbers of a subject, in ascending order. Only Confluent's converter scrubs names.
+    pub(super) async fn versions(&mut self, subject: &Subject) -> Result<Vec<u64>, Failure> {
+        confluent::versions(&mut self.transport, subject).await
+    }
+
+    pub(super) async fn fetch(&mut self, location: &Location) -> Result<Option<Document>, Failure> {
         match self.options.api {
             RegistryApi::Confluent => confluent::fetch(&mut self.transport, location).await,
             _ => apicurio::fetch(&mut self.transport, &self.options, location).await,

@@ -7,8 +7,10 @@ mod apicurio;
 mod auth;
 mod client;
 mod confluent;
+mod ids;
 mod reader;
 mod resolver;
+mod spelling;
 mod transport;
 
 pub(crate) use reader::Reader;
@@ -27,7 +29,8 @@ const STARTUP_PROBE: Duration = Duration::from_secs(3);
 /// Identifies a registered schema.
 #[derive(Debug, Clone, PartialEq)]
 enum Location {
-    Id(SchemaId),
+    /// The subject selects Confluent's context.
+    Id(SchemaId, Option<String>),
     /// `None` is the latest version.
     Version(Subject, Option<String>),
 }
@@ -64,3 +67,7 @@ pub(crate) async fn verify_access(converters: &Converters) -> Result<(), Failure
         .find(|failure| failure.class() == Class::Config)
         .map_or(Ok(()), Err)
 }
+
+/// Why a [`Resolver::read_only`] rejects a record that `run` would publish.
+pub(crate) const NOT_REGISTERED_YET: &str =
+    "the schema is not registered yet; `walpost run` would register it";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::client::Client;
 use crate::config::Converters;
@@ -13,7 +13,6 @@ use crate::record::Record;
 pub(crate) struct Resolver {
     key: Option<Box<Client>>,
     value: Option<Box<Client>>,
-    warned: bool,
 }
 
 impl Resolver {
@@ -21,7 +20,6 @@ impl Resolver {
         Self {
             key: converters.key.avro().map(Client::new).map(Box::new),
             value: converters.value.avro().map(Client::new).map(Box::new),
-            warned: false,
         }
     }
 
@@ -31,7 +29,6 @@ impl Resolver {
         Self {
             key: converters.key.avro().map(client),
             value: converters.value.avro().map(client),
-            warned: false,
         }
     }
 
@@ -74,7 +71,12 @@ impl Resolver {
             let client = request.side.pick(&mut self.key, &mut self.value).as_mut();
             let client = client
                 .ok_or_else(|| Failure::internal("a schema request without an Avro converter"))?;
-            let response = match Box::pin(client.for_writing(&request.subject, &request.text)).await
+            let response = match Box::pin(client.for_writing(
+                &request.subject,
+                &request.text,
+                &request.scrubbed,
+            ))
+            .await
             {
                 Ok(registered) => {
                     debug!(
@@ -90,12 +92,6 @@ impl Resolver {
             outbox
                 .avro()
                 .resolved(&record.topic, &request, response, now_ms);
-        }
-        if pending.omits_fields() && !std::mem::replace(&mut self.warned, true) {
-            warn!(
-                topic = &*record.topic,
-                "events have fields that the registered schema lacks; those fields are not published"
-            );
         }
         Ok(Ok(()))
     }

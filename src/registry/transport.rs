@@ -124,9 +124,15 @@ impl Transport {
 }
 
 fn client(access: &RegistryAccess) -> Result<HttpClient, Failure> {
+    let trust = access.stores.iter().find_map(|it| it.trust().transpose());
+    let identity = access
+        .stores
+        .iter()
+        .find_map(|it| it.identity().transpose());
     HttpClient::new(HttpOptions {
-        trust: access.stores.trust()?,
-        identity: access.stores.identity()?,
+        trust: trust.transpose()?,
+        identity: identity.transpose()?,
+        verify_certificate: access.verify_certificate,
         verify_hostname: access.verify_hostname,
         proxy: access.proxy.clone().map_or(Proxy::Direct, Proxy::Url),
         connect_timeout: access.connect_timeout,
@@ -141,14 +147,14 @@ pub(super) fn unexpected() -> Failure {
 
 fn interpret(response: &Response<Bytes>) -> Result<Option<Value>, Failure> {
     let status = response.status();
-    let body = serde_json::from_slice::<Value>(response.body());
+    let body = crate::avro::parse_json(response.body());
     if status.is_success() {
         // Apicurio returns artifacts as they are, and a Protobuf schema is not JSON.
         let kind = response.headers().get("x-registry-artifacttype");
         if kind.is_some_and(|kind| kind != "AVRO") {
             return Err(not_avro());
         }
-        return body.map(Some).map_err(|_| unexpected());
+        return body.map(Some).ok_or_else(unexpected);
     }
     let body = body.unwrap_or_default();
     // Confluent identifies errors by code, Apicurio by exception name.

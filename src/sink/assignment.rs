@@ -8,28 +8,33 @@ use std::time::{Duration, Instant};
 
 use rdkafka::message::{BorrowedMessage, Message as _};
 
-use super::event::{Decoder, Event, Unreadable};
+use super::event::{Decoder, Event, UndecodableRecord};
 use super::group::Group;
-use super::position::{Checkpoint, Place, Position, TopicId};
+use super::position::{Checkpoint, Position, TopicId, TopicPartition};
 use super::progress::PartitionReport;
 use crate::config::SinkConnector;
 use crate::error::Failure;
 
-/// Buffered bytes at which a batch is full.
-const BATCH_BYTES: usize = 2 << 20;
+/// Decoded bytes at which a batch is full.
+pub(super) const BATCH_BYTES: usize = 2 << 20;
 
 /// Records that a blocked partition buffers before it is paused.
-const BLOCKED_RECORDS: usize = 500;
+const MAX_BLOCKED_RECORDS: usize = 500;
 
-/// A record and its event.
+/// A Kafka record and the event decoded from it.
 pub(super) struct Record<'g> {
     pub(super) message: BorrowedMessage<'g>,
-    pub(super) event: Result<Event<'static>, Unreadable>,
+    pub(super) event: Result<Event<'static>, UndecodableRecord>,
 }
 
 impl Record<'_> {
     pub(super) fn size(&self) -> usize {
         self.message.payload_len() + self.message.key_len()
+    }
+
+    /// What counts towards [`BATCH_BYTES`]. Decoded Avro can be many times the size of its record.
+    fn decoded_size(&self) -> usize {
+        self.size().max(self.event.as_ref().map_or(0, Event::size))
     }
 
     pub(super) fn time_ms(&self) -> Option<i64> {
@@ -38,25 +43,27 @@ impl Record<'_> {
 }
 
 /// Consecutive records of one partition.
-pub(super) struct Run<'g> {
-    pub(super) place: Place,
+pub(super) struct PartitionBatch<'g> {
+    pub(super) topic_partition: TopicPartition,
     /// The stored position before the first of them.
     pub(super) from: Position,
     pub(super) records: Vec<Record<'g>>,
-    /// The first record was rejected before.
+    /// Set if the first record has violated a foreign key.
     pub(super) blocked: Option<Blocked>,
 }
 
-/// A record waits for a row that another partition may bring.
+/// The state of a record that violates a foreign key and waits for its parent row, which may arrive
+/// in another partition.
 pub(super) struct Blocked {
     pub(super) since: Instant,
     pub(super) retry_at: Instant,
     /// Records before this offset were fetched when the wait began, and have waited as long.
-    pub(super) horizon: i64,
+    pub(super) end_offset: i64,
     pub(super) cause: String,
 }
 
-struct Active<'g> {
+/// A partition that is being fetched.
+struct ActivePartition<'g> {
     checkpoint: Checkpoint,
     /// The offset after the last fetched record.
     fetched: i64,
@@ -65,20 +72,20 @@ struct Active<'g> {
     is_paused: bool,
 }
 
-/// See the module.
+/// The partitions assigned to a task, with their buffered records.
 pub(super) struct Assignment<'g> {
     pub(super) group: &'g Group,
     decoder: Decoder,
     /// A fetched record that waits for its Avro schema. Nothing is polled meanwhile.
-    parked: Option<BorrowedMessage<'g>>,
-    partitions: BTreeMap<Place, Option<Active<'g>>>,
+    awaiting_schema: Option<BorrowedMessage<'g>>,
+    partitions: BTreeMap<TopicPartition, Option<ActivePartition<'g>>>,
     /// The topics that this consumer has read, and when their ids were last verified.
     pub(super) topic_ids: BTreeMap<String, TopicId>,
     pub(super) verified_at: Option<Instant>,
     /// Records and bytes fetched for the next batch.
     buffered: (usize, usize),
     /// Reused, so that a lookup allocates nothing.
-    key: Place,
+    key: TopicPartition,
 }
 
 impl<'g> Assignment<'g> {
@@ -86,62 +93,66 @@ impl<'g> Assignment<'g> {
         Self {
             group,
             decoder,
-            parked: None,
+            awaiting_schema: None,
             partitions: BTreeMap::new(),
             topic_ids: BTreeMap::new(),
             verified_at: None,
             buffered: (0, 0),
-            key: Place::default(),
+            key: TopicPartition::default(),
         }
     }
 
-    fn active(&self) -> impl Iterator<Item = (&Place, &Active<'g>)> {
+    fn active(&self) -> impl Iterator<Item = (&TopicPartition, &ActivePartition<'g>)> {
         self.partitions
             .iter()
-            .filter_map(|(place, active)| Some((place, active.as_ref()?)))
+            .filter_map(|(topic_partition, active)| Some((topic_partition, active.as_ref()?)))
     }
 
-    pub(super) fn checkpoints(&self) -> impl Iterator<Item = (&Place, &Checkpoint)> {
+    pub(super) fn checkpoints(&self) -> impl Iterator<Item = (&TopicPartition, &Checkpoint)> {
         self.active()
-            .map(|(place, active)| (place, &active.checkpoint))
+            .map(|(topic_partition, active)| (topic_partition, &active.checkpoint))
     }
 
-    pub(super) fn unresolved(&self) -> Vec<Place> {
+    /// The assigned partitions whose offsets have yet to be read from the database.
+    pub(super) fn unresolved(&self) -> Vec<TopicPartition> {
         let unresolved = self
             .partitions
             .iter()
             .filter(|(_, active)| active.is_none());
-        unresolved.map(|(place, _)| place.clone()).collect()
+        unresolved
+            .map(|(topic_partition, _)| topic_partition.clone())
+            .collect()
     }
 
-    /// Starts to read partitions.
+    /// Seeks partitions to their checkpoints and resumes fetching them.
     pub(super) fn activate(
         &mut self,
-        checkpoints: BTreeMap<Place, Checkpoint>,
+        checkpoints: BTreeMap<TopicPartition, Checkpoint>,
     ) -> Result<(), Failure> {
         self.group.seek(&checkpoints)?;
         self.group.resume(checkpoints.keys())?;
-        for (place, checkpoint) in checkpoints {
-            self.group.stored(&place, &checkpoint);
+        for (topic_partition, checkpoint) in checkpoints {
+            self.group.record_stored(&topic_partition, &checkpoint);
             self.topic_ids
-                .entry(place.0.clone())
+                .entry(topic_partition.0.clone())
                 .or_insert(checkpoint.position.topic_id);
-            let active = Active {
+            let active = ActivePartition {
                 fetched: checkpoint.position.next,
                 checkpoint,
                 records: Vec::new(),
                 blocked: None,
                 is_paused: false,
             };
-            self.partitions.insert(place, Some(active));
+            self.partitions.insert(topic_partition, Some(active));
         }
         Ok(())
     }
 
-    /// Makes all partitions unresolved.
+    /// Pauses all partitions, discards their buffered records and makes them unresolved.
     pub(super) fn suspend(&mut self) -> Result<(), Failure> {
-        self.parked = None;
-        self.group.pause(self.active().map(|(place, _)| place))?;
+        self.awaiting_schema = None;
+        self.group
+            .pause(self.active().map(|(topic_partition, _)| topic_partition))?;
         self.partitions
             .values_mut()
             .for_each(|active| *active = None);
@@ -166,7 +177,8 @@ impl<'g> Assignment<'g> {
         Ok(())
     }
 
-    /// Fetches what has arrived while a transaction is in flight, and lets that use its socket.
+    /// Buffers records that have already arrived while a database transaction is in flight. Yields
+    /// regularly so that the transaction can make progress.
     pub(super) async fn prefetch(&mut self, limit: usize) -> Result<(), Failure> {
         loop {
             tokio::task::yield_now().await;
@@ -178,16 +190,17 @@ impl<'g> Assignment<'g> {
         }
     }
 
-    /// Serves the consumer once. Returns whether it had a record.
+    /// Polls the consumer once, handles rebalances and buffers the record. Returns whether there
+    /// was a record.
     pub(super) fn poll(&mut self, timeout: Duration) -> Result<bool, Failure> {
-        if self.parked.is_some() {
+        if self.awaiting_schema.is_some() {
             return Ok(false);
         }
         let polled = self.group.poll(timeout);
-        for (place, assigned) in self.group.rebalanced() {
+        for (topic_partition, assigned) in self.group.assignment_changes() {
             match assigned {
-                true => self.partitions.insert(place, None),
-                false => self.partitions.remove(&place),
+                true => self.partitions.insert(topic_partition, None),
+                false => self.partitions.remove(&topic_partition),
             };
         }
         let Some(message) = polled? else {
@@ -198,28 +211,33 @@ impl<'g> Assignment<'g> {
     }
 
     pub(super) fn waits_for_schema(&self) -> bool {
-        self.parked.is_some()
+        self.awaiting_schema.is_some()
     }
 
-    /// Fetches the schemas of the parked record, and buffers it.
-    pub(super) async fn unpark(&mut self, sink: &SinkConnector) -> Result<(), Failure> {
-        if let Some(message) = &self.parked {
+    /// Fetches the Avro schemas of the record that waits for them, and buffers the record.
+    pub(super) async fn fetch_schemas_and_buffer(
+        &mut self,
+        sink: &SinkConnector,
+    ) -> Result<(), Failure> {
+        if let Some(message) = &self.awaiting_schema {
             self.decoder.fetch_schemas(sink, message).await?;
         }
-        self.parked
+        self.awaiting_schema
             .take()
             .map_or(Ok(()), |message| self.buffer(message, false))
     }
 
-    fn buffer(&mut self, message: BorrowedMessage<'g>, park: bool) -> Result<(), Failure> {
+    /// Decodes and buffers a record, or keeps it undecoded if it lacks a schema. Ignores duplicates
+    /// and inactive partitions, and pauses a blocked partition whose buffer is full.
+    fn buffer(&mut self, message: BorrowedMessage<'g>, lacks_schema: bool) -> Result<(), Failure> {
         message.topic().clone_into(&mut self.key.0);
         self.key.1 = message.partition();
         let active = self.partitions.get_mut(&self.key).and_then(Option::as_mut);
         let Some(active) = active.filter(|active| message.offset() >= active.fetched) else {
             return Ok(());
         };
-        if park {
-            self.parked = Some(message);
+        if lacks_schema {
+            self.awaiting_schema = Some(message);
             return Ok(());
         }
         active.fetched = message.offset() + 1;
@@ -230,11 +248,11 @@ impl<'g> Assignment<'g> {
             event: event.map(Event::into_owned),
             message,
         };
-        self.buffered = (self.buffered.0 + 1, self.buffered.1 + record.size());
+        self.buffered = (self.buffered.0 + 1, self.buffered.1 + record.decoded_size());
         active.records.push(record);
         if active.blocked.is_some() && !active.is_paused {
-            let bytes: usize = active.records.iter().map(Record::size).sum();
-            if active.records.len() >= BLOCKED_RECORDS || bytes >= BATCH_BYTES / 8 {
+            let bytes: usize = active.records.iter().map(Record::decoded_size).sum();
+            if active.records.len() >= MAX_BLOCKED_RECORDS || bytes >= BATCH_BYTES / 8 {
                 self.group.pause([&self.key])?;
                 active.is_paused = true;
             }
@@ -242,47 +260,50 @@ impl<'g> Assignment<'g> {
         Ok(())
     }
 
-    /// Takes all records that can be tried now.
-    pub(super) fn take(&mut self) -> Result<Vec<Run<'g>>, Failure> {
+    /// Removes and returns the buffered records by partition, except those of blocked partitions
+    /// whose retry is not due.
+    pub(super) fn take_ready(&mut self) -> Result<Vec<PartitionBatch<'g>>, Failure> {
         self.buffered = (0, 0);
-        let (mut runs, now) = (Vec::new(), Instant::now());
-        for (place, active) in &mut self.partitions {
+        let (mut batches, now) = (Vec::new(), Instant::now());
+        for (topic_partition, active) in &mut self.partitions {
             let Some(active) = active else { continue };
             if active.records.is_empty() {
                 if std::mem::take(&mut active.is_paused) {
-                    self.group.resume([place])?;
+                    self.group.resume([topic_partition])?;
                 }
             } else if active.blocked.as_ref().is_none_or(|it| it.retry_at <= now) {
-                runs.push(Run {
-                    place: place.clone(),
+                batches.push(PartitionBatch {
+                    topic_partition: topic_partition.clone(),
                     from: active.checkpoint.position,
                     records: std::mem::take(&mut active.records),
                     blocked: active.blocked.take(),
                 });
             }
         }
-        Ok(runs)
+        Ok(batches)
     }
 
-    /// Returns what is left of a run to the front of its partition.
-    pub(super) fn put_back(&mut self, run: Run<'g>) {
-        if let Some(Some(active)) = self.partitions.get_mut(&run.place) {
-            active.blocked = run.blocked.filter(|_| !run.records.is_empty());
-            active.records.splice(..0, run.records);
+    /// Puts the unapplied records of a batch back at the front of their partition's buffer.
+    pub(super) fn put_back(&mut self, batch: PartitionBatch<'g>) {
+        if let Some(Some(active)) = self.partitions.get_mut(&batch.topic_partition) {
+            active.blocked = batch.blocked.filter(|_| !batch.records.is_empty());
+            active.records.splice(..0, batch.records);
         }
     }
 
-    /// The database has committed `next` for a partition, which may have been revoked meanwhile.
-    pub(super) fn advanced(&mut self, place: &Place, next: i64) {
-        if let Some(Some(active)) = self.partitions.get_mut(place) {
+    /// Records that the database has committed the offset `next`. Does nothing if the partition was
+    /// revoked meanwhile.
+    pub(super) fn record_advance(&mut self, topic_partition: &TopicPartition, next: i64) {
+        if let Some(Some(active)) = self.partitions.get_mut(topic_partition) {
             active.checkpoint.position.next = next;
-            self.group.stored(place, &active.checkpoint);
+            self.group
+                .record_stored(topic_partition, &active.checkpoint);
         }
     }
 
-    /// A record of `time_ms` was applied. Younger blocked records get their full time again, because their
-    /// parents may still be in that backlog.
-    pub(super) fn extend_waits(&mut self, time_ms: i64) {
+    /// Restarts the foreign key timeout of blocked records newer than `time_ms`, the timestamp of a
+    /// record just applied. Their parent rows may still be in that backlog.
+    pub(super) fn restart_foreign_key_waits(&mut self, time_ms: i64) {
         for active in self.partitions.values_mut().flatten() {
             if let Some(blocked) = &mut active.blocked
                 && active.records.first().and_then(Record::time_ms) > Some(time_ms)
@@ -294,31 +315,31 @@ impl<'g> Assignment<'g> {
 
     /// Partitions whose consumer position has passed transaction markers or aborted records, with that
     /// position. Unless it is stored, their deletion would look like a gap.
-    pub(super) fn skipped(&self) -> Vec<(Place, Position, i64)> {
-        // The consumer position has also passed a parked record.
-        if self.parked.is_some() {
+    pub(super) fn skipped_offsets(&self) -> Vec<(TopicPartition, Position, i64)> {
+        // The consumer position has also passed the record that waits for its schema.
+        if self.awaiting_schema.is_some() {
             return Vec::new();
         }
         let positions = self.group.positions();
         let idle = self
             .active()
             .filter(|(_, active)| active.fetched <= active.checkpoint.position.next);
-        let skipped = idle.filter_map(|(place, active)| {
-            let (from, next) = (active.checkpoint.position, *positions.get(place)?);
-            (next > from.next).then(|| (place.clone(), from, next))
+        let skipped = idle.filter_map(|(topic_partition, active)| {
+            let (from, next) = (active.checkpoint.position, *positions.get(topic_partition)?);
+            (next > from.next).then(|| (topic_partition.clone(), from, next))
         });
         skipped.collect()
     }
 
-    pub(super) fn report(&self) -> BTreeMap<Place, PartitionReport> {
-        let notes = self.group.notes();
-        let reports = self.partitions.iter().map(|(place, active)| {
+    pub(super) fn report(&self) -> BTreeMap<TopicPartition, PartitionReport> {
+        let state = self.group.state();
+        let reports = self.partitions.iter().map(|(topic_partition, active)| {
             let blocked = active.as_ref().and_then(|active| active.blocked.as_ref());
             let report = PartitionReport {
-                position: notes.checkpoints.get(place).map(|it| it.position),
+                position: state.checkpoints.get(topic_partition).map(|it| it.position),
                 blocked: blocked.map(|blocked| blocked.cause.clone()),
             };
-            (place.clone(), report)
+            (topic_partition.clone(), report)
         });
         reports.collect()
     }

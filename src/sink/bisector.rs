@@ -1,49 +1,49 @@
-//! How many events to try together, so that one which the server refuses ends up alone.
+//! Chooses batch sizes so that an event that the database rejects is isolated in its own batch.
 
-/// What is known of a partition's next events.
+/// Tracks which of a partition's next events may be the rejected one.
 pub(super) struct BatchBisector {
-    /// `batch.size`.
-    most: usize,
-    /// Among so many of them is one that the server refuses, and it is not known which.
+    /// The maximum batch size.
+    max_size: usize,
+    /// The number of next events that include a rejected one whose offset is unknown.
     suspects: usize,
-    /// The offset of the event that was refused last.
-    refused: Option<i64>,
+    /// The offset of the event that was last rejected.
+    rejected_offset: Option<i64>,
 }
 
 impl BatchBisector {
-    pub(super) fn new(most: usize) -> Self {
+    pub(super) fn new(max_size: usize) -> Self {
         Self {
-            most,
+            max_size,
             suspects: 0,
-            refused: None,
+            rejected_offset: None,
         }
     }
 
-    /// How many of the events at these offsets to try now: those before the one that was refused, then
-    /// that one alone.
-    pub(super) fn next(&self, mut offsets: impl ExactSizeIterator<Item = i64>) -> usize {
-        let all = offsets.len().min(self.most);
-        match offsets.position(|offset| Some(offset) == self.refused) {
+    /// How many of the events at `offsets` to apply next: those before the rejected event, then
+    /// that event alone. If its offset is unknown, half of the suspects.
+    pub(super) fn next_batch_size(&self, mut offsets: impl ExactSizeIterator<Item = i64>) -> usize {
+        let all = offsets.len().min(self.max_size);
+        match offsets.position(|offset| Some(offset) == self.rejected_offset) {
             Some(before) => before.clamp(1, all),
             None if self.suspects > 0 => (self.suspects / 2).clamp(1, all),
             None => all,
         }
     }
 
-    /// The next `count` were applied.
-    pub(super) fn applied(&mut self, count: usize) {
+    /// Records that the next `count` events were applied.
+    pub(super) fn record_applied(&mut self, count: usize) {
         self.suspects = self.suspects.saturating_sub(count);
     }
 
-    /// One of the next `count` was refused, the one at `offset` where that is known. Whether that is
-    /// final: it was refused before, and now alone.
-    pub(super) fn refused(&mut self, count: usize, offset: Option<i64>) -> bool {
+    /// Records that one of the next `count` events was rejected, at `offset` if known. Returns
+    /// whether the rejection is final: the same event was rejected before, and now again alone.
+    pub(super) fn record_rejected(&mut self, count: usize, offset: Option<i64>) -> bool {
         self.suspects = match offset {
             Some(_) => 0,
             None => count,
         };
-        let again = offset.is_some() && offset == self.refused;
-        self.refused = offset.filter(|_| !again);
+        let again = offset.is_some() && offset == self.rejected_offset;
+        self.rejected_offset = offset.filter(|_| !again);
         again
     }
 }
@@ -58,18 +58,18 @@ mod tests {
         let (mut tries, mut given_up, mut asked) = (BatchBisector::new(50), Vec::new(), 0);
         let mut next = 0;
         while next < 100 {
-            let count = tries.next((next..100).collect::<Vec<_>>().into_iter());
+            let count = tries.next_batch_size((next..100).collect::<Vec<_>>().into_iter());
             asked += 1;
-            let tried = next..next + i64::try_from(count).unwrap();
-            let culprit = tried.clone().find(|event| bad.contains(event));
+            let record_attempt = next..next + i64::try_from(count).unwrap();
+            let culprit = record_attempt.clone().find(|event| bad.contains(event));
             match culprit {
                 None => {
-                    tries.applied(count);
-                    next = tried.end;
+                    tries.record_applied(count);
+                    next = record_attempt.end;
                 }
                 Some(event) => {
                     let told = (known || count == 1).then_some(event);
-                    if tries.refused(count, told) {
+                    if tries.record_rejected(count, told) {
                         assert_eq!(count, 1, "it was alone");
                         given_up.push(event);
                         next += 1;

@@ -5,21 +5,26 @@ use crate::config::{SinkConnector, Statement, Versions};
 use crate::error::Failure;
 use crate::postgres::Transactional;
 
-/// Each subject with its outcome.
+/// Checks the server, `apply.statement`, the inbox and the time zone. Returns each check's name and
+/// result.
 pub(crate) async fn check(
     db: &Transactional,
     sink: &SinkConnector,
 ) -> [(&'static str, Result<String, Failure>); 4] {
     [
-        ("postgres", server(db).await),
-        ("apply.statement", statement(db, &sink.statement).await),
-        ("inbox", inbox(db, sink).await),
-        ("time zone", time_zone(db).await),
+        ("postgres", check_server(db).await),
+        (
+            "apply.statement",
+            check_statement(db, &sink.statement).await,
+        ),
+        ("inbox", check_inbox(db, sink).await),
+        ("time zone", check_time_zone(db).await),
     ]
 }
 
-/// Calls no WAL function, which some managed services reject.
-async fn server(db: &Transactional) -> Result<String, Failure> {
+/// Reports the server's host, version and database, and fails on a standby. Calls no WAL function,
+/// which some managed services reject.
+async fn check_server(db: &Transactional) -> Result<String, Failure> {
     const SERVER: &str =
         "SELECT current_setting('server_version'), current_database(), pg_is_in_recovery()";
     let row = db.session().row("identify the server", SERVER).await?;
@@ -36,7 +41,7 @@ async fn server(db: &Transactional) -> Result<String, Failure> {
     }
 }
 
-async fn statement(db: &Transactional, statement: &Statement) -> Result<String, Failure> {
+async fn check_statement(db: &Transactional, statement: &Statement) -> Result<String, Failure> {
     const ATTEMPT: &str = "prepare apply.statement";
     db.validate(ATTEMPT, statement).await?;
     // Privileges are checked with the plan. Other errors mean nothing without values.
@@ -57,8 +62,9 @@ async fn statement(db: &Transactional, statement: &Statement) -> Result<String, 
     }
 }
 
-/// The inbox's functions run with the privileges of their caller.
-async fn inbox(db: &Transactional, sink: &SinkConnector) -> Result<String, Failure> {
+/// Checks that `sql/inbox.sql` is installed and that the user has privileges on its tables. The
+/// inbox's functions run with the privileges of their caller.
+async fn check_inbox(db: &Transactional, sink: &SinkConnector) -> Result<String, Failure> {
     db.validate(inbox::ATTEMPT, &inbox::accept(sink)).await?;
     let tables = match sink.versions {
         Versions::None => "{inbox}",
@@ -87,7 +93,7 @@ async fn inbox(db: &Transactional, sink: &SinkConnector) -> Result<String, Failu
     }
 }
 
-async fn time_zone(db: &Transactional) -> Result<String, Failure> {
+async fn check_time_zone(db: &Transactional) -> Result<String, Failure> {
     const ZONES: &str = "SELECT setting, reset_val FROM pg_settings WHERE name = 'TimeZone'";
     let row = db
         .transact(db.session().row("read the time zone", ZONES))

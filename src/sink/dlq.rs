@@ -1,21 +1,21 @@
-//! Dead letters of a sink for `walpost dlq`: found again in their topic, and applied after all.
+//! Lists, replays and discards a sink's dead-letter records for `walpost dlq`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use rdkafka::message::{BorrowedMessage, Headers as _, Message, OwnedMessage};
 
+use super::dlq_writer::{DlqWriter, LetterContent, Origin, RejectedEvent};
 use super::event::{Decoder, Event};
-use super::letters::{Content, Letters, Origin, Refused};
 use super::read_model::ReadModel;
-use super::store::Changes;
+use super::store::OffsetChanges;
 use crate::config::{DeadLetters, SinkConnector};
 use crate::deadletter::{Action, Audit, FoundLetter, LetterId, Log, Unlike};
 use crate::error::{Class, Failure};
 use crate::postgres::is_refusal;
 
 /// Records per transaction and per wait for Kafka. After a crash the inbox discards those applied already.
-const CHUNK: usize = 200;
+const BATCH_RECORDS: usize = 200;
 
 /// A dead letter: the record that could not be applied, and why.
 #[derive(Debug)]
@@ -25,14 +25,14 @@ pub(crate) struct SinkLetter {
     pub(crate) errors: BTreeMap<String, String>,
 }
 
-/// Who does something with letters, and when.
-pub(crate) type By<'b> = (&'b str, i64);
+/// Who replays or discards records, and when, in milliseconds since the Unix epoch.
+pub(crate) type ActorAndTime<'b> = (&'b str, i64);
 
-/// What stands before the names of the headers that describe a letter.
-const PREFIX: &str = "__walpost.errors.";
+/// The prefix of the headers that describe a dead-letter record.
+const HEADER_PREFIX: &str = "__walpost.errors.";
 
 impl SinkLetter {
-    /// What a header says of the letter.
+    /// The value of the header `__walpost.errors.<name>`.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.errors.get(name).map(String::as_str)
     }
@@ -44,10 +44,10 @@ impl SinkLetter {
             .or(self.record.key())
     }
 
-    /// When it was set aside; its record has the time of its event.
+    /// When the record was dead-lettered. The record's own timestamp is that of the original event.
     pub(crate) fn time_ms(&self) -> i64 {
         match self.get("time") {
-            Some(_) => self.number("time"),
+            Some(_) => self.numeric_header("time"),
             None => self.record.timestamp().to_millis().unwrap_or_default(),
         }
     }
@@ -64,13 +64,13 @@ impl SinkLetter {
         })
     }
 
-    fn number<N: std::str::FromStr + Default>(&self, name: &str) -> N {
+    fn numeric_header<N: std::str::FromStr + Default>(&self, name: &str) -> N {
         let number = self.get(name).and_then(|text| text.parse().ok());
         number.unwrap_or_default()
     }
 }
 
-/// The dead letters of the sink that are `wanted`, in the order of its topic.
+/// Reads the sink's dead-letter records that `wanted` accepts, in topic order.
 pub(crate) async fn letters(
     sink: &SinkConnector,
     log: &Log,
@@ -81,7 +81,7 @@ pub(crate) async fn letters(
     let decode = move |record: &BorrowedMessage<'_>| decode(record, &connector);
     let take = move |letter| {
         if wanted(&letter) {
-            // The receiver waits until all is read.
+            // The receiver outlives the read, so sending cannot fail.
             drop(sender.send(letter));
         }
     };
@@ -89,6 +89,8 @@ pub(crate) async fn letters(
     Ok(found.into_iter().collect())
 }
 
+/// Parses a record of the dead-letter topic. Fails if it is not a dead-letter record of
+/// `connector`.
 fn decode(record: &BorrowedMessage<'_>, connector: &str) -> Result<(LetterId, SinkLetter), Unlike> {
     let headers = record
         .headers()
@@ -97,7 +99,7 @@ fn decode(record: &BorrowedMessage<'_>, connector: &str) -> Result<(LetterId, Si
     let errors: BTreeMap<String, String> = headers
         .filter_map(|header| {
             let value = String::from_utf8_lossy(header.value?).into_owned();
-            Some((header.key.strip_prefix(PREFIX)?.to_owned(), value))
+            Some((header.key.strip_prefix(HEADER_PREFIX)?.to_owned(), value))
         })
         .collect();
     let of = errors.get("connector").ok_or(Unlike::Letter)?;
@@ -111,30 +113,37 @@ fn decode(record: &BorrowedMessage<'_>, connector: &str) -> Result<(LetterId, Si
     Ok((id, SinkLetter { record, errors }))
 }
 
-/// Applies letters through the inbox, those of an aggregate in the order of their versions. Returns how
-/// many, and why one of the others is refused still.
+/// Applies dead-letter records through the inbox, each aggregate's in version order. Returns how
+/// many were applied, and the last rejection if some are still rejected.
 pub(crate) async fn replay(
     sink: &SinkConnector,
     topics: &DeadLetters,
     mut letters: Vec<FoundLetter<SinkLetter>>,
-    by: By<'_>,
+    by: ActorAndTime<'_>,
 ) -> Result<(usize, Option<Failure>), Failure> {
     let mut decoder = Decoder::new(sink);
     let version = |found: &FoundLetter<SinkLetter>| decoder.version(&found.letter.record);
-    // Those without keep their place among themselves.
+    // The sort is stable, so records without a version keep their order.
     letters.sort_by_cached_key(version);
     let mut replay = Replay {
         read_model: ReadModel::open(sink).await?,
-        writer: Letters::open(sink, topics).await?,
+        writer: DlqWriter::open(sink, topics).await?,
         rejection: None,
     };
     let mut replayed = 0;
-    for chunk in letters.chunks(CHUNK) {
-        let mut batch = Vec::new();
-        for found in chunk {
+    let mut letters = letters.iter().peekable();
+    while letters.peek().is_some() {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < BATCH_RECORDS
+            && bytes < super::assignment::BATCH_BYTES
+            && let Some(found) = letters.next()
+        {
             decoder.fetch_schemas(sink, &found.letter.record).await?;
             match found.letter.event(&decoder) {
-                Ok(event) => batch.push((found, event)),
+                Ok(event) => {
+                    bytes += event.size();
+                    batch.push((found, event));
+                }
                 Err(failure) => replay.rejection = Some(failure),
             }
         }
@@ -146,7 +155,7 @@ pub(crate) async fn replay(
                 audits.push(audit(sink, found, Action::Replayed, by));
             }
         }
-        replay.writer.note(&audits).await?;
+        replay.writer.write_audits(&audits).await?;
         replayed += audits.len();
     }
     Ok((replayed, replay.rejection))
@@ -154,7 +163,7 @@ pub(crate) async fn replay(
 
 struct Replay {
     read_model: ReadModel,
-    writer: Letters,
+    writer: DlqWriter,
     /// Why the latest record that stays in the DLQ was rejected.
     rejection: Option<Failure>,
 }
@@ -165,7 +174,7 @@ impl Replay {
     async fn apply_together(&self, events: &[&Event<'_>]) -> Result<bool, Failure> {
         let outcome = self
             .read_model
-            .apply(&Changes::default(), events, &[])
+            .apply(&OffsetChanges::default(), events, &[])
             .await;
         match outcome.map_err(|rejection| rejection.failure) {
             Ok(_) => Ok(true),
@@ -184,7 +193,7 @@ impl Replay {
         loop {
             let Err(rejection) = self
                 .read_model
-                .apply(&Changes::default(), &[event], &removed)
+                .apply(&OffsetChanges::default(), &[event], &removed)
                 .await
             else {
                 return Ok(true);
@@ -196,12 +205,12 @@ impl Replay {
                 self.rejection = Some(rejection.failure.within(&format!("event {:?}", event.id)));
                 return Ok(false);
             };
-            let released = Refused {
-                content: Content::Waited(&waited),
+            let released = RejectedEvent {
+                content: LetterContent::WaitingEvent(&waited),
                 origin: Origin {
                     topic: &event.topic,
-                    partition: found.letter.number("partition"),
-                    offset: found.letter.number("offset"),
+                    partition: found.letter.numeric_header("partition"),
+                    offset: found.letter.numeric_header("offset"),
                     time_ms: found.time_ms,
                 },
                 id: &waited.id,
@@ -214,19 +223,19 @@ impl Replay {
     }
 }
 
-/// Gives letters up.
+/// Marks dead-letter records as discarded by writing audit records.
 pub(crate) async fn discard(
     sink: &SinkConnector,
     topics: &DeadLetters,
     letters: &[FoundLetter<SinkLetter>],
-    by: By<'_>,
+    by: ActorAndTime<'_>,
 ) -> Result<(), Failure> {
-    let writer = Letters::open(sink, topics).await?;
-    for chunk in letters.chunks(CHUNK) {
+    let writer = DlqWriter::open(sink, topics).await?;
+    for chunk in letters.chunks(BATCH_RECORDS) {
         let audits = chunk
             .iter()
             .map(|found| audit(sink, found, Action::Discarded, by));
-        writer.note(&audits.collect::<Vec<_>>()).await?;
+        writer.write_audits(&audits.collect::<Vec<_>>()).await?;
     }
     Ok(())
 }
@@ -235,7 +244,7 @@ fn audit(
     sink: &SinkConnector,
     found: &FoundLetter<SinkLetter>,
     action: Action,
-    by: By<'_>,
+    by: ActorAndTime<'_>,
 ) -> Audit {
     Audit {
         connector: sink.name.clone(),

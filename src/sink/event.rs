@@ -1,31 +1,34 @@
-//! A record as the event that it carries: what the converters of its writer did is undone.
+//! Decodes a Kafka record into an event, reversing the converters that wrote it.
 
 use std::borrow::Cow;
 
 use rdkafka::Message;
 use rdkafka::message::Headers as _;
-use serde::Deserialize;
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
 use super::position::TopicId;
+use super::resent::AvroValue;
 use crate::avro::Side;
 use crate::config::{Converter, Converters, JsonConverter, SinkConnector, Versions};
 use crate::error::Failure;
+use crate::event_id::{
+    EventId, InvalidJson, Wrapping, parse_json_string, strip_envelope, unwrap_scalar,
+};
 use crate::registry::Reader;
 
 /// Marks a dead-letter record that holds the inbox's text, not the original bytes.
 pub(super) const DECODED: &str = "__walpost.errors.decoded";
 
-/// What decoded Avro looks like.
+/// The converter that describes Avro after it is decoded to JSON.
 const PLAIN_JSON: Converter = Converter::Json(JsonConverter {
     schemas: false,
     decimal_numeric: true,
     null_to_default: false,
 });
 
-/// An event, borrowed from its record where nothing had to be undone.
-#[derive(Debug, Clone, PartialEq)]
+/// A decoded event. It borrows from its record where possible.
+#[derive(Debug, Clone)]
 pub(super) struct Event<'r> {
     /// Header `id`, the CloudEvents source and id, or the record's coordinates.
     pub(super) id: Cow<'r, str>,
@@ -37,27 +40,36 @@ pub(super) struct Event<'r> {
     pub(super) key_hash: Option<i32>,
     /// Header `eventType`.
     pub(super) event_type: Option<Cow<'r, str>>,
+    /// Without that header, the name of the record in a top-level Avro union.
+    pub(super) record_name: Option<String>,
     /// Header `version`, a whole number.
     pub(super) version: Option<Cow<'r, str>>,
     /// JSON text; `None` for a tombstone.
     pub(super) payload: Option<Cow<'r, str>>,
+    pub(super) avro: Option<AvroValue>,
     pub(super) topic: Cow<'r, str>,
 }
 
-/// Why a part of a record cannot be decoded; never with its value.
+/// Why a part of a record cannot be decoded. Never contains the value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-struct Invalid(Cow<'static, str>);
+struct DecodeError(Cow<'static, str>);
 
-/// A record that carries no event.
-#[derive(Debug, thiserror::Error)]
-#[error("{reason}")]
-pub(super) struct Unreadable {
-    pub(super) id: String,
-    reason: Invalid,
+impl From<InvalidJson> for DecodeError {
+    fn from(_: InvalidJson) -> Self {
+        Self("the record is not valid JSON".into())
+    }
 }
 
-type Text<'r> = Result<Option<Cow<'r, str>>, Invalid>;
+/// A record that cannot be decoded: its event id and the reason.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(super) struct UndecodableRecord {
+    pub(super) id: String,
+    reason: DecodeError,
+}
+
+type DecodedText<'r> = Result<Option<Cow<'r, str>>, DecodeError>;
 
 /// Decodes the records of one sink. A key or version that the sink does not use may be anything.
 pub(super) struct Decoder {
@@ -66,6 +78,8 @@ pub(super) struct Decoder {
     avro_value: Option<Reader>,
     uses_key: bool,
     uses_version: bool,
+    /// An event that waits for an earlier version keeps only what is part of its digest.
+    digests_record_name: bool,
 }
 
 impl Decoder {
@@ -85,6 +99,7 @@ impl Decoder {
                 .map(|options| Reader::new(Side::Value, options)),
             uses_key: versioned || sink.uses("key"),
             uses_version: versioned || sink.uses("version"),
+            digests_record_name: sink.versions == Versions::Delta && sink.uses("type"),
         }
     }
 
@@ -96,7 +111,7 @@ impl Decoder {
             .any(|reader| reader.missing(record).is_some())
     }
 
-    /// Fetches the record's Avro schemas, with the credentials that `sink` has by now.
+    /// Fetches the record's Avro schemas, with the current registry credentials of `sink`.
     pub(super) async fn fetch_schemas(
         &mut self,
         sink: &SinkConnector,
@@ -105,12 +120,8 @@ impl Decoder {
         if self.converters != sink.converters {
             *self = Self::new(sink);
         }
-        for reader in [&mut self.avro_key, &mut self.avro_value] {
-            if let Some(reader) = reader
-                && let Some(id) = reader.missing(record)
-            {
-                reader.fetch(id).await?;
-            }
+        for reader in self.avro_key.iter_mut().chain(&mut self.avro_value) {
+            reader.fetch(record).await?;
         }
         Ok(())
     }
@@ -121,46 +132,54 @@ impl Decoder {
         version.parse().ok().filter(|_| self.uses_version)
     }
 
-    /// The key or value, as `interpret` reads it.
-    fn part<'r>(
+    /// Decodes the record's key or value with `interpret`, converting Avro to JSON first.
+    fn decode_part<'r>(
         &self,
         side: Side,
         record: &'r impl Message,
-        interpret: impl for<'b> Fn(&'b [u8], &Converter) -> Text<'b>,
-    ) -> Text<'r> {
+        interpret: impl for<'b> Fn(&'b [u8], &Converter) -> DecodedText<'b>,
+    ) -> Result<(Option<Cow<'r, str>>, Option<AvroValue>), DecodeError> {
         let avro = side.pick(&self.avro_key, &self.avro_value).as_ref();
         let Some(reader) = avro.filter(|_| raw_header(record, DECODED).is_none()) else {
             let converter = side.pick(&self.converters.key, &self.converters.value);
             return side
                 .pick(record.key(), record.payload())
-                .map_or(Ok(None), |bytes| interpret(bytes, converter));
+                .map_or(Ok(None), |bytes| interpret(bytes, converter))
+                .map(|text| (text, None));
         };
         let Some(decoded) = reader
             .decode(record)
-            .map_err(|reason| Invalid(reason.into()))?
+            .map_err(|reason| DecodeError(reason.into()))?
         else {
-            return Ok(None);
+            return Ok((None, None));
         };
-        Ok(interpret(decoded.as_bytes(), &PLAIN_JSON)?.map(|text| text.into_owned().into()))
+        let text = interpret(decoded.json.as_bytes(), &PLAIN_JSON)?;
+        let avro = (side == Side::Value).then(|| AvroValue {
+            schema: decoded.schema,
+            datum: decoded.datum.to_vec(),
+        });
+        Ok((text.map(|text| text.into_owned().into()), avro))
     }
 
-    /// `recreated` is the id of the record's topic, if an earlier topic has used its name and offsets.
+    /// Decodes a record into an event. `recreated` is the id of the record's topic, if an earlier
+    /// topic has used its name and offsets.
     pub(super) fn read<'r>(
         &self,
         record: &'r impl Message,
         recreated: Option<TopicId>,
-    ) -> Result<Event<'r>, Unreadable> {
-        self.decode(record, recreated).map_err(|reason| Unreadable {
-            id: self.identify(record, recreated).0.into_owned(),
-            reason,
-        })
+    ) -> Result<Event<'r>, UndecodableRecord> {
+        self.decode(record, recreated)
+            .map_err(|reason| UndecodableRecord {
+                id: self.event_ids(record, recreated).0.into_owned(),
+                reason,
+            })
     }
 
     fn decode<'r>(
         &self,
         record: &'r impl Message,
         recreated: Option<TopicId>,
-    ) -> Result<Event<'r>, Invalid> {
+    ) -> Result<Event<'r>, DecodeError> {
         let converters = &self.converters;
         let version = match self.uses_version {
             true => header(record, "version", &converters.header)?,
@@ -170,47 +189,53 @@ impl Decoder {
             .as_ref()
             .is_some_and(|version| version.parse::<i64>().is_err())
         {
-            return Err(Invalid("header version is not an integer".into()));
+            return Err(DecodeError("header version is not an integer".into()));
         }
-        let key = self.part(Side::Key, record, scalar);
+        let key = self
+            .decode_part(Side::Key, record, decode_scalar)
+            .map(|(text, _)| text);
         let hashed = key
             .as_ref()
             .map_or(record.key(), |key| key.as_deref().map(str::as_bytes));
         let key_hash = hashed
             .map(Sha256::digest)
             .map(|it| i32::from_be_bytes([it[0], it[1], it[2], it[3]]));
-        let (id, legacy_id) = self.identify(record, recreated);
+        let (id, legacy_id) = self.event_ids(record, recreated);
+        let key = if self.uses_key { key? } else { None };
+        let event_type = header(record, "eventType", &converters.header)?;
+        let (payload, avro) = self.decode_part(Side::Value, record, decode_json)?;
+        let record_name = avro
+            .as_ref()
+            .filter(|_| event_type.is_none())
+            .and_then(|avro| avro.schema.union_record_name(&avro.datum));
+        let digested_name = record_name.filter(|_| self.digests_record_name);
         Ok(Event {
             id,
             legacy_id,
-            key: if self.uses_key { key? } else { None },
+            key,
             key_hash,
-            event_type: header(record, "eventType", &converters.header)?,
+            event_type: event_type.or(digested_name.map(|name| name.to_owned().into())),
+            record_name: record_name.map(str::to_owned),
             version,
-            payload: self.part(Side::Value, record, json)?,
+            payload,
+            avro,
             topic: Cow::Borrowed(record.topic()),
         })
     }
 
     /// The event's id and its legacy id.
-    fn identify<'r>(
+    pub(super) fn event_ids<'r>(
         &self,
         record: &'r impl Message,
         recreated: Option<TopicId>,
     ) -> (Cow<'r, str>, Option<String>) {
-        // `Err` is the text form of a binary value. Postgres cannot store NUL.
-        let read = |name| {
-            let bytes = raw_header(record, name)?;
-            match scalar(bytes, &self.converters.header).transpose()? {
-                Ok(text) if !text.contains('\0') => Some(Ok(text)),
-                _ => Some(Err(binary_id(bytes))),
-            }
-        };
+        let wrapping = wrapping_of(&self.converters.header);
+        let read = |name| EventId::decode(raw_header(record, name)?, wrapping);
         let id = match read("id") {
-            Some(Ok(id)) => return (id, None),
-            Some(Err(binary)) => Some(binary),
+            Some(EventId::Text(id)) => return (id, None),
+            Some(EventId::Binary(id)) => Some(id),
             None => {
-                let text = |name| read(name).map(|value| value.unwrap_or_else(Cow::Owned));
+                let text = |name| read(name).map(EventId::into_text);
                 // A source is a URI reference, and so has no space.
                 text("ce_source")
                     .zip(text("ce_id"))
@@ -231,16 +256,6 @@ impl Decoder {
     }
 }
 
-/// 16 bytes as a UUID, and others as Postgres prints a bytea.
-fn binary_id(bytes: &[u8]) -> String {
-    match uuid::Uuid::from_slice(bytes) {
-        Ok(uuid) => uuid.to_string(),
-        Err(_) => bytes
-            .iter()
-            .fold(r"\x".to_owned(), |text, byte| text + &format!("{byte:02x}")),
-    }
-}
-
 impl Event<'_> {
     /// The same event, independent of its record.
     pub(super) fn into_owned(self) -> Event<'static> {
@@ -251,18 +266,26 @@ impl Event<'_> {
             key: self.key.map(owned),
             key_hash: self.key_hash,
             event_type: self.event_type.map(owned),
+            record_name: self.record_name,
+            avro: self.avro,
             version: self.version.map(owned),
             payload: self.payload.map(owned),
             topic: owned(self.topic),
         }
     }
 
-    /// What `apply.statement` means by this name.
+    /// The total size in bytes of the id, key, type and payload.
+    pub(super) fn size(&self) -> usize {
+        let parts = [&self.key, &self.event_type, &self.payload].into_iter();
+        self.id.len() + parts.flatten().map(|text| text.len()).sum::<usize>()
+    }
+
+    /// The value of the `apply.statement` parameter with this name.
     pub(super) fn get(&self, parameter: &str) -> Option<&str> {
         match parameter {
             "id" => Some(&self.id),
             "key" => self.key.as_deref(),
-            "type" => self.event_type.as_deref(),
+            "type" => self.event_type.as_deref().or(self.record_name.as_deref()),
             "version" => self.version.as_deref(),
             "payload" => self.payload.as_deref(),
             "topic" => Some(&self.topic),
@@ -271,45 +294,40 @@ impl Event<'_> {
     }
 }
 
-/// The last header of this name, as Connect takes it.
+/// The value of the last header with this name, which is the one Connect uses.
 fn raw_header<'r>(record: &'r impl Message, name: &str) -> Option<&'r [u8]> {
     let headers = record.headers()?;
     let mut all = (0..headers.count()).rev().map(|index| headers.get(index));
     all.find(|header| header.key == name)?.value
 }
 
-fn header<'r>(record: &'r impl Message, name: &str, converter: &Converter) -> Text<'r> {
-    raw_header(record, name).map_or(Ok(None), |value| scalar(value, converter))
+fn header<'r>(record: &'r impl Message, name: &str, converter: &Converter) -> DecodedText<'r> {
+    raw_header(record, name).map_or(Ok(None), |value| decode_scalar(value, converter))
 }
 
-/// The text of a key or a header.
-fn scalar<'r>(bytes: &'r [u8], converter: &Converter) -> Text<'r> {
-    let text = utf8(bytes)?;
-    let value = match converter {
-        Converter::Json(json) => unwrapped(text, json.schemas).ok(),
-        _ => None,
-    };
-    // Whoever writes a dead letter again may have put plain text there.
-    let Some(value) = value else {
-        return Ok(Some(Cow::Borrowed(text)));
-    };
-    match value.as_bytes().first() {
-        Some(b'"') => string(value).map(Some),
-        _ if value == "null" => Ok(None),
-        _ => Ok(Some(Cow::Borrowed(value))),
+/// Decodes a key or header as text, removing JsonConverter's quotes and envelope.
+fn decode_scalar<'r>(bytes: &'r [u8], converter: &Converter) -> DecodedText<'r> {
+    Ok(unwrap_scalar(utf8(bytes)?, wrapping_of(converter))?)
+}
+
+fn wrapping_of(converter: &Converter) -> Wrapping {
+    match converter {
+        Converter::Json(json) if json.schemas => Wrapping::JsonWithSchema,
+        Converter::Json(_) => Wrapping::Json,
+        _ => Wrapping::None,
     }
 }
 
-/// The JSON of a value. A text that holds an object or an array is taken for what it holds: so arrives
-/// a payload that was text already when JsonConverter wrote it.
-fn json<'r>(bytes: &'r [u8], converter: &Converter) -> Text<'r> {
-    let enveloped = matches!(converter, Converter::Json(json) if json.schemas);
-    let value = unwrapped(utf8(bytes)?, enveloped)?;
+/// Decodes a record value as JSON text. A JSON string that contains an object or array is unquoted,
+/// because that is how JsonConverter writes a payload that was already text.
+fn decode_json<'r>(bytes: &'r [u8], converter: &Converter) -> DecodedText<'r> {
+    let enveloped = wrapping_of(converter) == Wrapping::JsonWithSchema;
+    let value = strip_envelope(utf8(bytes)?, enveloped)?;
     if value == "null" {
         return Ok(None);
     }
     if value.starts_with('"') {
-        let inside = string(value)?;
+        let inside = parse_json_string(value)?;
         let document = inside.trim_start().starts_with(['{', '[']);
         if document && serde_json::from_str::<&RawValue>(&inside).is_ok() {
             return Ok(Some(inside));
@@ -318,37 +336,8 @@ fn json<'r>(bytes: &'r [u8], converter: &Converter) -> Text<'r> {
     Ok(Some(Cow::Borrowed(value)))
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, Invalid> {
-    std::str::from_utf8(bytes).map_err(|_| Invalid("the record is not valid UTF-8".into()))
-}
-
-/// What JsonConverter writes around a value with `schemas.enable`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Envelope<'t> {
-    #[serde(borrow, rename = "schema")]
-    _schema: &'t RawValue,
-    #[serde(borrow)]
-    payload: &'t RawValue,
-}
-
-/// The JSON value in `text`, out of its envelope if it may have one.
-fn unwrapped(text: &str, enveloped: bool) -> Result<&str, Invalid> {
-    if enveloped && let Ok(envelope) = serde_json::from_str::<Envelope<'_>>(text) {
-        return Ok(envelope.payload.get());
-    }
-    serde_json::from_str::<&RawValue>(text)
-        .map(RawValue::get)
-        .map_err(|_| Invalid("the record is not valid JSON".into()))
-}
-
-fn string(json: &str) -> Result<Cow<'_, str>, Invalid> {
-    /// Borrows where nothing is escaped, which `Cow` alone does not.
-    #[derive(Deserialize)]
-    struct Borrowing<'t>(#[serde(borrow)] Cow<'t, str>);
-    serde_json::from_str::<Borrowing<'_>>(json)
-        .map(|text| text.0)
-        .map_err(|_| Invalid("the record is not valid JSON".into()))
+fn utf8(bytes: &[u8]) -> Result<&str, DecodeError> {
+    std::str::from_utf8(bytes).map_err(|_| DecodeError("the record is not valid UTF-8".into()))
 }
 
 #[cfg(test)]
@@ -363,8 +352,8 @@ mod tests {
         })
     }
 
-    fn read(text: &str, converter: &Converter) -> Result<Option<String>, Invalid> {
-        json(text.as_bytes(), converter).map(|json| json.map(Cow::into_owned))
+    fn read(text: &str, converter: &Converter) -> Result<Option<String>, DecodeError> {
+        decode_json(text.as_bytes(), converter).map(|json| json.map(Cow::into_owned))
     }
 
     #[test]
@@ -411,7 +400,7 @@ mod tests {
     #[test]
     fn keys_and_headers_are_texts() {
         let text = |bytes: &str, converter| {
-            scalar(bytes.as_bytes(), &converter).map(|text| text.map(Cow::into_owned))
+            decode_scalar(bytes.as_bytes(), &converter).map(|text| text.map(Cow::into_owned))
         };
         for (written, converter) in [
             ("4711", Converter::String),

@@ -10,36 +10,42 @@ use rdkafka::message::BorrowedMessage;
 use rdkafka::topic_partition_list::Offset;
 use tracing::{Span, info, warn};
 
-use super::access::Door;
-use super::membership::{Membership, Notes, commit, offsets_of};
-use super::position::{Checkpoint, Place};
-use super::survey::{complete, list};
+use super::credentials::AuthenticatedOnce;
+use super::membership::{ConsumerState, Membership, commit, offsets_of};
+use super::offset_client::check_partition_errors;
+use super::position::{Checkpoint, TopicPartition};
 use super::topics;
 use crate::config::SinkConnector;
 use crate::error::{Class, Failure};
 use crate::foreign::with_utf8_header_names;
-use crate::kafka::{Role, Settings, code_of, failed, rebootstrap_if_lost, verdict};
+use crate::kafka::{
+    Role, Settings, classify, code_of, failed, partition_list, rebootstrap_if_lost,
+};
 
 /// The default of `session.timeout.ms`.
-const SESSION: Duration = Duration::from_secs(45);
+const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// A rebalance is awaited at least this long.
-const LEAST: Duration = Duration::from_secs(10);
+/// The minimum rebalance timeout.
+const MIN_REBALANCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the client may take to start fetching an assigned partition.
-const SEEK: Duration = Duration::from_secs(2);
+const SEEK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// A task's consumer, as a member of the sink's consumer group.
 pub(super) struct Group {
     consumer: Arc<BaseConsumer<Membership>>,
-    topics: topics::Watch,
-    /// How long a rebalance may take.
-    patience: Duration,
+    topics: topics::Subscription,
+    rebalance_timeout: Duration,
 }
 
 impl Group {
-    /// Joins the group, in the background. `number` tells the tasks of a connector apart.
-    pub(super) fn join(sink: &SinkConnector, number: usize, door: Door) -> Result<Self, Failure> {
+    /// Creates the consumer and subscribes; it joins the group in the background. `number` is the
+    /// task's index.
+    pub(super) fn join(
+        sink: &SinkConnector,
+        number: usize,
+        authenticated: AuthenticatedOnce,
+    ) -> Result<Self, Failure> {
         let mut settings = settings(sink, &number.to_string())?;
         settings.log_notices();
         if sink.tasks > 1
@@ -50,24 +56,24 @@ impl Group {
         let session = settings
             .get("session.timeout.ms")
             .and_then(|ms| ms.parse().ok());
-        let session = session.map_or(SESSION, Duration::from_millis);
+        let session = session.map_or(DEFAULT_SESSION_TIMEOUT, Duration::from_millis);
         let membership = Membership {
-            door: door.clone(),
+            authenticated: authenticated.clone(),
             ..Membership::default()
         };
         let created = settings.create(membership);
         let consumer: Arc<BaseConsumer<Membership>> =
-            created.map_err(|failure| door.judge(failure))?;
+            created.map_err(|failure| authenticated.reclassify(failure))?;
         let group = Self {
-            topics: topics::Watch::new(&sink.topics),
+            topics: topics::Subscription::new(&sink.topics),
             consumer,
-            patience: (session * 2).max(LEAST),
+            rebalance_timeout: (session * 2).max(MIN_REBALANCE_TIMEOUT),
         };
         group.subscribe()?;
         Ok(group)
     }
 
-    /// Updates the subscription if other topics match by now.
+    /// Updates the subscription if the set of matching topics has changed.
     pub(super) fn subscribe(&self) -> Result<(), Failure> {
         let Some(names) = self.topics.changed(self.consumer.client()) else {
             return Ok(());
@@ -78,13 +84,14 @@ impl Group {
             .map_err(|error| failed("subscribe to the topics", &error))
     }
 
-    /// The next record, if one arrives within `timeout`. After an error the consumer is spent.
+    /// The next record, if one arrives within `timeout`. After an error the consumer must be
+    /// replaced.
     pub(super) fn poll(&self, timeout: Duration) -> Result<Option<BorrowedMessage<'_>>, Failure> {
         match self.consumer.poll(timeout) {
             Some(Ok(record)) => return Ok(Some(with_utf8_header_names(record))),
             Some(Err(error)) => self
-                .tolerate(&error)
-                .inspect_err(|_| self.notes().is_spent = true)?,
+                .handle_poll_error(&error)
+                .inspect_err(|_| self.state().needs_replacement = true)?,
             None => {
                 rebootstrap_if_lost(self.consumer.client());
                 self.time_out_rebalance();
@@ -93,32 +100,33 @@ impl Group {
         Ok(None)
     }
 
-    /// A member whose partitions were revoked while the coordinator was unavailable can wait forever: seen
-    /// with librdkafka 2.16.0, once in hundreds of broker crashes. Dead members have expired by now, and a
-    /// slow one delays a new member just as much.
+    /// Marks the consumer for replacement if a rebalance takes too long. A member whose partitions
+    /// were revoked while the coordinator was unavailable can wait forever: seen with librdkafka
+    /// 2.16.0, once in hundreds of broker crashes. By the timeout, dead members have expired, and a
+    /// slow member would delay a new consumer just as much.
     fn time_out_rebalance(&self) {
-        let mut notes = self.notes();
-        if notes
+        let mut state = self.state();
+        if state
             .revoked_at
-            .take_if(|at| at.elapsed() > self.patience)
+            .take_if(|at| at.elapsed() > self.rebalance_timeout)
             .is_some()
         {
             warn!(
-                seconds = self.patience.as_secs(),
+                seconds = self.rebalance_timeout.as_secs(),
                 "the rebalance timed out; rejoining the consumer group"
             );
-            notes.is_spent = true;
+            state.needs_replacement = true;
         }
     }
 
     /// Fails unless the task can continue after `error`.
-    fn tolerate(&self, error: &KafkaError) -> Result<(), Failure> {
+    fn handle_poll_error(&self, error: &KafkaError) -> Result<(), Failure> {
         const ATTEMPT: &str = "read the topics";
         match code_of(error) {
             // The partition cannot be restarted by a seek. The next consumer compares log and offset.
             Code::AutoOffsetReset => {
                 info!("an offset is out of range; rejoining the consumer group");
-                self.notes().is_spent = true;
+                self.state().needs_replacement = true;
                 Ok(())
             }
             Code::PollExceeded => {
@@ -128,7 +136,7 @@ impl Group {
                 );
                 Ok(())
             }
-            // The client would skip them.
+            // The client would skip the corrupt records.
             Code::BadMessage | Code::BadCompression | Code::NotImplemented => {
                 Err(Failure::retriable(format!(
                     "{ATTEMPT}: records do not match their checksum, or cannot be decompressed"
@@ -137,8 +145,11 @@ impl Group {
             Code::Fatal | Code::FencedInstanceId => Err(Failure::retriable(format!(
                 "{ATTEMPT}: another process has this group.instance.id"
             ))),
-            code if verdict(code).0 == Class::Retriable => Ok(()),
-            _ => Err(self.membership().door.judge(failed(ATTEMPT, error))),
+            code if classify(code).0 == Class::Retriable => Ok(()),
+            _ => Err(self
+                .membership()
+                .authenticated
+                .reclassify(failed(ATTEMPT, error))),
         }
     }
 
@@ -150,29 +161,36 @@ impl Group {
         number("log truncation detected at offset ").zip(number("broker end offset is "))
     }
 
+    /// The consumer's latest error, unless it is older than the default session timeout and the
+    /// consumer is in the group.
     pub(super) fn recent_error(&self) -> Option<String> {
-        let (at, text) = self.notes().error.clone()?;
+        let (at, text) = self.state().error.clone()?;
         // Outside the group, some errors are reported only once.
-        (at.elapsed() < SESSION || !self.notes().is_joined).then_some(text)
+        (at.elapsed() < DEFAULT_SESSION_TIMEOUT || !self.state().is_joined).then_some(text)
     }
 
     /// Sets the fetch positions of paused partitions.
-    pub(super) fn seek(&self, checkpoints: &BTreeMap<Place, Checkpoint>) -> Result<(), Failure> {
+    pub(super) fn seek(
+        &self,
+        checkpoints: &BTreeMap<TopicPartition, Checkpoint>,
+    ) -> Result<(), Failure> {
         let began = Instant::now();
         loop {
-            let offsets = checkpoints
-                .iter()
-                .map(|(place, it)| (place.clone(), Offset::Offset(it.position.next)));
+            let offsets = checkpoints.iter().map(|(topic_partition, it)| {
+                (topic_partition.clone(), Offset::Offset(it.position.next))
+            });
             match self
                 .consumer
-                .seek_partitions(offsets.collect(), SEEK)
-                .and_then(complete)
+                .seek_partitions(offsets.collect(), SEEK_TIMEOUT)
+                .and_then(check_partition_errors)
             {
                 Ok(_) => return Ok(()),
                 // The client starts new partitions asynchronously.
-                Err(_) if began.elapsed() < SEEK => std::thread::sleep(Duration::from_millis(20)),
+                Err(_) if began.elapsed() < SEEK_TIMEOUT => {
+                    std::thread::sleep(Duration::from_millis(20))
+                }
                 Err(error) => {
-                    self.notes().is_spent = true;
+                    self.state().needs_replacement = true;
                     return Err(Failure::retriable("seek to the stored offsets").caused_by(error));
                 }
             }
@@ -181,33 +199,40 @@ impl Group {
 
     pub(super) fn pause<'p>(
         &self,
-        places: impl IntoIterator<Item = &'p Place>,
+        topic_partitions: impl IntoIterator<Item = &'p TopicPartition>,
     ) -> Result<(), Failure> {
-        let paused = self.consumer.pause(&list(places, Offset::Invalid));
+        let paused = self
+            .consumer
+            .pause(&partition_list(topic_partitions, Offset::Invalid));
         paused.map_err(|error| failed("pause the partitions", &error))
     }
 
     pub(super) fn resume<'p>(
         &self,
-        places: impl IntoIterator<Item = &'p Place>,
+        topic_partitions: impl IntoIterator<Item = &'p TopicPartition>,
     ) -> Result<(), Failure> {
-        let resumed = self.consumer.resume(&list(places, Offset::Invalid));
+        let resumed = self
+            .consumer
+            .resume(&partition_list(topic_partitions, Offset::Invalid));
         resumed.map_err(|error| failed("resume the partitions", &error))
     }
 
     /// The consumer's positions, which also advance over transaction markers.
-    pub(super) fn positions(&self) -> BTreeMap<Place, i64> {
+    pub(super) fn positions(&self) -> BTreeMap<TopicPartition, i64> {
         offsets_of(&self.consumer.position().unwrap_or_default())
     }
 
-    /// Notes what the database has committed, for the next [`Group::commit`].
-    pub(super) fn stored(&self, place: &Place, checkpoint: &Checkpoint) {
-        let mut notes = self.notes();
-        notes.checkpoints.insert(place.clone(), checkpoint.clone());
-        notes.uncommitted.insert(place.clone());
+    /// Records a checkpoint that the database has committed, for the next [`Group::commit`].
+    pub(super) fn record_stored(&self, topic_partition: &TopicPartition, checkpoint: &Checkpoint) {
+        let mut state = self.state();
+        state
+            .checkpoints
+            .insert(topic_partition.clone(), checkpoint.clone());
+        state.uncommitted.insert(topic_partition.clone());
     }
 
-    /// Copies new offsets to the consumer group, and those whose commit has failed.
+    /// Asynchronously commits to the consumer group the checkpoints that are new or whose commit
+    /// has failed.
     pub(super) fn commit(&self) {
         self.membership().flush(&self.consumer);
     }
@@ -215,7 +240,7 @@ impl Group {
     /// Commits checkpoints and waits for the response.
     pub(super) fn commit_now<'c>(
         &self,
-        checkpoints: impl Iterator<Item = (&'c Place, &'c Checkpoint)>,
+        checkpoints: impl Iterator<Item = (&'c TopicPartition, &'c Checkpoint)>,
     ) -> Result<(), Failure> {
         let committed = commit(&self.consumer, checkpoints, CommitMode::Sync);
         committed.map_err(|error| {
@@ -223,25 +248,26 @@ impl Group {
         })
     }
 
-    /// Commits the offsets of records that are only fetched.
+    /// Injects a fault: commits the offsets of records that are fetched but not yet applied.
     #[cfg(feature = "sabotage")]
-    pub(super) fn hurry(&self) {
+    pub(super) fn sabotage_commit_early(&self) {
         if crate::sabotage::is("hurry") {
             crate::sabotage::store_taken(&self.consumer);
         }
     }
 
-    /// Partitions that were assigned (`true`) or revoked since the last call.
-    pub(super) fn rebalanced(&self) -> Vec<(Place, bool)> {
-        std::mem::take(&mut self.notes().rebalanced)
+    /// Returns the partitions that were assigned (`true`) or revoked since the last call.
+    pub(super) fn assignment_changes(&self) -> Vec<(TopicPartition, bool)> {
+        std::mem::take(&mut self.state().assignment_changes)
     }
 
-    /// Whether a new consumer must take its place.
-    pub(super) fn is_spent(&self) -> bool {
-        self.notes().is_spent
+    /// Whether the consumer must be replaced by a new one.
+    pub(super) fn needs_replacement(&self) -> bool {
+        self.state().needs_replacement
     }
 
-    /// Commits and leaves. A client whose cluster is gone may never finish, so it closes on another thread.
+    /// Commits and leaves the consumer group. Closing can hang if the cluster is unreachable, so it
+    /// runs on another thread and is awaited for at most `timeout`.
     pub(super) fn leave(self, timeout: Duration) {
         self.commit();
         let ((closing, closed), span) = (mpsc::channel::<()>(), Span::current());
@@ -251,8 +277,8 @@ impl Group {
         }
     }
 
-    pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.membership().notes()
+    pub(super) fn state(&self) -> MutexGuard<'_, ConsumerState> {
+        self.membership().state()
     }
 
     fn membership(&self) -> &Membership {
@@ -260,7 +286,7 @@ impl Group {
     }
 }
 
-/// Settings of a client of the group; `task` tells it from others in the broker's log.
+/// The consumer settings of the sink. `task` is the suffix of the client ID.
 pub(super) fn settings(sink: &SinkConnector, task: &str) -> Result<Settings, Failure> {
     let client_id = format!("connector-consumer-{}-{task}", sink.name);
     let mut settings = Settings::translate(&sink.consumer, Role::Consumer, &client_id)?;
@@ -276,7 +302,7 @@ pub(super) fn settings(sink: &SinkConnector, task: &str) -> Result<Settings, Fai
     for (name, value) in [
         ("isolation.level", "read_committed"),
         ("check.crcs", "true"),
-        // A topic or a partition that comes later is soon found.
+        // Discover new topics and partitions quickly.
         ("topic.metadata.refresh.interval.ms", "5000"),
         // About one batch is prefetched. The byte limit also becomes the default of fetch.max.bytes.
         ("queued.min.messages", "5000"),

@@ -12,15 +12,16 @@ use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::error::Failure;
 use crate::postgres::literal;
 
-/// What is attempted by all of them.
+/// The operation named in the errors of these statements.
 pub(super) const ATTEMPT: &str = "query the inbox (sql/inbox.sql)";
 
 /// A generous estimate of an event's JSON without its payload.
-const MEMBER_BYTES: usize = 256;
+const EVENT_OVERHEAD_BYTES: usize = 256;
 
-/// A batch as `inbox_accept_all` takes it. The member `event` is what digests are made of, and must never
-/// change. Values that only `apply.statement` needs are named like its parameters.
-pub(super) fn batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Result<String, Failure> {
+/// Encodes events as the JSON parameter of `inbox_accept_all`. Digests are computed from the member
+/// `event`, so its format must never change. Values that only `apply.statement` needs are named
+/// like its parameters.
+pub(super) fn encode_batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Result<String, Failure> {
     fn member(
         json: &mut Vec<u8>,
         name: &str,
@@ -31,10 +32,11 @@ pub(super) fn batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Result<Strin
         write!(json, "{comma}\"{name}\":")?;
         Ok(serde_json::to_writer(json, &value)?)
     }
-    let (key, version) = members(sink);
+    let (key, version) = key_and_version_members(sink);
     let uses_topic = sink.uses("topic");
     // Growing by doubling would take several times the memory.
-    let size = |event: &&Event<'_>| event.payload.as_deref().map_or(0, str::len) + MEMBER_BYTES;
+    let size =
+        |event: &&Event<'_>| event.payload.as_deref().map_or(0, str::len) + EVENT_OVERHEAD_BYTES;
     let mut json = Vec::with_capacity(events.iter().map(size).sum());
     json.push(b'[');
     let written = events.iter().try_for_each(|event| {
@@ -45,6 +47,7 @@ pub(super) fn batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Result<Strin
         member(json, key, event.key.as_ref())?;
         member(json, version, event.version.as_ref())?;
         member(json, ":topic", uses_topic.then_some(&event.topic))?;
+        member(json, ":type", event.record_name.as_ref())?;
         json.extend_from_slice(br#","event":{"#);
         // The decoder has validated it.
         if let Some(payload) = &event.payload {
@@ -58,16 +61,18 @@ pub(super) fn batch(sink: &SinkConnector, events: &[&Event<'_>]) -> Result<Strin
     json.ok_or_else(|| Failure::internal("encode a batch for the inbox"))
 }
 
-/// The members with an event's key and version. The inbox sees them only if it is to order events.
-fn members(sink: &SinkConnector) -> (&'static str, &'static str) {
+/// The names of the JSON members for an event's key and version. The inbox recognises them only if
+/// it is to order events.
+fn key_and_version_members(sink: &SinkConnector) -> (&'static str, &'static str) {
     match sink.versions {
         Versions::None => (":key", ":version"),
         Versions::Delta | Versions::Snapshot => ("key", "version"),
     }
 }
 
-/// One row for each event to apply now, in order: which event of the batch it is or was released by and,
-/// if it had waited, its id, version and content.
+/// The statement that passes a batch through the inbox. It returns one row per event to apply now,
+/// in order: the batch position of the event or of the one that released it and, for an event that
+/// had waited, its id, version and content.
 pub(super) fn accept(sink: &SinkConnector) -> Statement {
     let snapshot = match sink.versions {
         #[cfg(feature = "sabotage")]
@@ -75,7 +80,7 @@ pub(super) fn accept(sink: &SinkConnector) -> Statement {
         Versions::None | Versions::Delta => "",
         Versions::Snapshot => ", true",
     };
-    of_json(format!(
+    with_json_parameter(format!(
         "SELECT place, event_id, version, event FROM inbox_accept_all({}, $1{snapshot})",
         literal(&sink.name)
     ))
@@ -83,17 +88,21 @@ pub(super) fn accept(sink: &SinkConnector) -> Statement {
 
 /// As [`accept`], and applies each event through `pg_temp.apply`.
 pub(super) fn accept_and_apply(sink: &SinkConnector) -> Statement {
-    let (key, version) = members(sink);
+    let (key, version) = key_and_version_members(sink);
     let values = sink.statement.parameters.iter().map(|it| match it.name {
         "id" => "event_id".to_owned(),
         "key" => format!("item ->> '{key}'"),
         "version" => format!("coalesce(version, (item ->> '{version}')::bigint)"),
-        "type" => "coalesce(event::jsonb, item -> 'event') ->> 'type'".to_owned(),
+        "type" => {
+            "CASE WHEN event IS NULL THEN coalesce(item -> 'event' ->> 'type', item ->> ':type') \
+                   ELSE event::jsonb ->> 'type' END"
+                .to_owned()
+        }
         "payload" => "coalesce(event::jsonb, item -> 'event') -> 'payload'".to_owned(),
         _ => "item ->> ':topic'".to_owned(),
     });
     // OFFSET keeps the server from extracting the item once for each value.
-    of_json(format!(
+    with_json_parameter(format!(
         "SELECT place, event_id, version, event, pg_temp.apply({}) \
          FROM (SELECT *, $1 -> (place - 1)::int AS item FROM ({}) AS due OFFSET 0) AS due",
         values.collect::<Vec<_>>().join(", "),
@@ -101,9 +110,10 @@ pub(super) fn accept_and_apply(sink: &SinkConnector) -> Statement {
     ))
 }
 
-/// How many of the `[key, version, id]` in its parameter wait for an earlier version.
+/// The statement that counts how many of the `[key, version, id]` entries in its parameter wait for
+/// an earlier version.
 pub(super) fn count_waiting(sink: &SinkConnector) -> Statement {
-    of_json(format!(
+    with_json_parameter(format!(
         "SELECT count(*) FROM jsonb_array_elements($1) AS batch (item), \
          LATERAL (SELECT FROM inbox_waiting w WHERE w.consumer = {} AND w.aggregate = item ->> 0 \
          AND w.version = (item ->> 1)::bigint AND w.event_id = item ->> 2 OFFSET 0) AS waits",
@@ -111,7 +121,8 @@ pub(super) fn count_waiting(sink: &SinkConnector) -> Statement {
     ))
 }
 
-/// For each `[key, version, id, legacy id]`, makes what an older version recorded known under the id.
+/// The statement that, for each `[key, version, id, legacy id]`, records under the id what an older
+/// version stored under the legacy id.
 pub(super) fn adopt_legacy_ids(sink: &SinkConnector) -> Statement {
     let consumer = literal(&sink.name);
     let waiting = match sink.versions {
@@ -122,10 +133,42 @@ pub(super) fn adopt_legacy_ids(sink: &SinkConnector) -> Statement {
         ),
         Versions::None | Versions::Snapshot => String::new(),
     };
-    of_json(format!(
+    with_json_parameter(format!(
         "{waiting}INSERT INTO inbox (consumer, event_id, digest) SELECT {consumer}, item ->> 2, digest \
          FROM jsonb_array_elements($1) AS batch (item), LATERAL (SELECT digest FROM inbox \
          WHERE consumer = {consumer} AND event_id = item ->> 3 OFFSET 0) AS known ON CONFLICT DO NOTHING"
+    ))
+}
+
+/// The digest of a batch's `item`, as `inbox_accept_all` computes it.
+const DIGEST: &str = "sha256(convert_to((item -> 'event')::text, 'UTF8'))";
+
+/// The statement that finds the events of a batch whose id was received with other content. It
+/// returns their position, and that content's digest in hexadecimal.
+pub(super) fn differing_digests(sink: &SinkConnector) -> Statement {
+    let consumer = literal(&sink.name);
+    let waiting = match sink.versions {
+        Versions::Delta => format!(
+            "UNION ALL SELECT sha256(convert_to(event, 'UTF8')) FROM inbox_waiting \
+             WHERE consumer = {consumer} AND aggregate = item ->> 'key' \
+             AND version = (item ->> 'version')::bigint AND event_id = item ->> 'id'"
+        ),
+        Versions::None | Versions::Snapshot => String::new(),
+    };
+    with_json_parameter(format!(
+        "SELECT place, encode(digest, 'hex') \
+         FROM jsonb_array_elements($1) WITH ORDINALITY AS batch (item, place), \
+         LATERAL (SELECT digest FROM inbox WHERE consumer = {consumer} AND event_id = item ->> 'id' \
+         {waiting} OFFSET 0) AS known WHERE digest <> {DIGEST}"
+    ))
+}
+
+/// The statement that returns the position of a batch's first event with this hexadecimal digest.
+pub(super) fn with_digest(digest: &str) -> Statement {
+    with_json_parameter(format!(
+        "SELECT place FROM jsonb_array_elements($1) WITH ORDINALITY AS batch (item, place) \
+         WHERE {DIGEST} = decode({}, 'hex') LIMIT 1",
+        literal(digest)
     ))
 }
 
@@ -137,17 +180,22 @@ pub(super) fn identities<'e>(events: impl Iterator<Item = &'e Event<'e>>) -> Opt
     (!all.is_empty()).then(|| serde_json::json!(all).to_string())
 }
 
-/// Id, aggregate, version and content of waiting events that `inbox_repair` has made due or overtaken.
+/// The query for one batch of waiting events that `inbox_repair` has made due or outdated. It
+/// returns their id, aggregate, version and content.
 pub(super) fn repaired(sink: &SinkConnector) -> String {
     format!(
-        "SELECT event_id, aggregate, version, event FROM inbox_waiting w WHERE consumer = {} AND version - 1 <= \
+        "SELECT event_id, aggregate, version, event FROM (SELECT *, sum(octet_length(event::text)) OVER \
+         (ORDER BY aggregate, version ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS earlier FROM \
+         (SELECT event_id, aggregate, version, event FROM inbox_waiting w WHERE consumer = {} AND version - 1 <= \
          (SELECT version FROM inbox_aggregate a WHERE (a.consumer, a.aggregate) = (w.consumer, w.aggregate)) \
-         ORDER BY aggregate, version LIMIT 200",
-        literal(&sink.name)
+         ORDER BY aggregate, version LIMIT 200) due) sized \
+         WHERE coalesce(earlier, 0) < {} ORDER BY aggregate, version",
+        literal(&sink.name),
+        super::assignment::BATCH_BYTES
     )
 }
 
-/// Removes an event from those that wait.
+/// The statement that deletes an event from `inbox_waiting`.
 pub(super) fn remove_waiting(sink: &SinkConnector, event: &Event<'_>) -> String {
     format!(
         "DELETE FROM inbox_waiting WHERE consumer = {} AND event_id = {} AND aggregate = {};",
@@ -157,15 +205,15 @@ pub(super) fn remove_waiting(sink: &SinkConnector, event: &Event<'_>) -> String 
     )
 }
 
-fn of_json(sql: String) -> Statement {
+fn with_json_parameter(sql: String) -> Statement {
     Statement {
         sql,
         parameters: vec![Parameter::new("events", SqlType::Jsonb)],
     }
 }
 
-/// An event as `inbox_waiting` has kept it.
-pub(super) fn waited<'e>(
+/// Builds an event from a row of `inbox_waiting`.
+pub(super) fn waiting_event<'e>(
     topic: &'e str,
     id: &'e str,
     key: Option<&'e str>,
@@ -187,6 +235,8 @@ pub(super) fn waited<'e>(
         key: key.map(Cow::Borrowed),
         key_hash: None,
         event_type: content.r#type.map(Cow::Owned),
+        record_name: None,
+        avro: None,
         version: version.map(Cow::Owned),
         payload: content.payload.map(|payload| payload.get().into()),
         topic: topic.into(),

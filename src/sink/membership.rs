@@ -1,4 +1,5 @@
-//! The callbacks of a task's consumer. They run inside a poll and only take notes.
+//! The callbacks of a task's consumer. They run inside a poll and record what happened for the task
+//! to act on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,24 +15,24 @@ use rdkafka::topic_partition_list::{Offset, TopicPartitionList, TopicPartitionLi
 use rdkafka::types::RDKafkaRespErr;
 use tracing::info;
 
-use super::access::Door;
-use super::position::{Checkpoint, Place};
-use crate::kafka::{ClientLog, Rebootstrap, Rebootstraps, THROTTLED, code_of};
+use super::credentials::AuthenticatedOnce;
+use super::position::{Checkpoint, TopicPartition};
+use crate::kafka::{LoggingContext, Rebootstrap, RebootstrapContext, THROTTLED, code_of};
 
-/// The consumer's context.
+/// The consumer's rdkafka context, which handles rebalances, commit results and errors.
 #[derive(Default)]
 pub(super) struct Membership {
-    /// Opens with the first assignment.
-    pub(super) door: Door,
-    pub(super) log: ClientLog,
-    pub(super) notes: Mutex<Notes>,
+    /// Set by the first assignment.
+    pub(super) authenticated: AuthenticatedOnce,
+    pub(super) log: LoggingContext,
+    pub(super) state: Mutex<ConsumerState>,
 }
 
-/// What the callbacks and the task share.
+/// The consumer's state, shared by the callbacks and the task.
 #[derive(Default)]
-pub(super) struct Notes {
-    /// Partitions that were assigned (`true`) or revoked since the task last looked.
-    pub(super) rebalanced: Vec<(Place, bool)>,
+pub(super) struct ConsumerState {
+    /// Partitions that were assigned (`true`) or revoked, and that the task has not handled yet.
+    pub(super) assignment_changes: Vec<(TopicPartition, bool)>,
     pub(super) is_joined: bool,
     /// An assignment, possibly empty, has not been reported yet.
     pub(super) was_assigned: bool,
@@ -40,42 +41,42 @@ pub(super) struct Notes {
     /// The latest error of the consumer.
     pub(super) error: Option<(Instant, String)>,
     /// The consumer must be replaced.
-    pub(super) is_spent: bool,
+    pub(super) needs_replacement: bool,
     /// What the database has committed for our partitions.
-    pub(super) checkpoints: BTreeMap<Place, Checkpoint>,
-    /// Those that the consumer group does not have yet.
-    pub(super) uncommitted: BTreeSet<Place>,
+    pub(super) checkpoints: BTreeMap<TopicPartition, Checkpoint>,
+    /// Partitions whose checkpoint is not yet committed to the consumer group.
+    pub(super) uncommitted: BTreeSet<TopicPartition>,
     has_logged_missing_topic: bool,
 }
 
-/// The absolute offsets in a list. A client's own lists refer to the client, which waits for them when it
-/// closes, so none is kept.
-pub(super) fn offsets_of(list: &TopicPartitionList) -> BTreeMap<Place, i64> {
+/// Copies the absolute offsets out of a list. A list from the client must not be kept: it
+/// references the client, which waits for it when closing.
+pub(super) fn offsets_of(list: &TopicPartitionList) -> BTreeMap<TopicPartition, i64> {
     let offsets = list
         .elements()
         .into_iter()
         .filter_map(|at| match at.offset() {
-            Offset::Offset(offset) => Some((place_of(&at), offset)),
+            Offset::Offset(offset) => Some((topic_partition_of(&at), offset)),
             _ => None,
         });
     offsets.collect()
 }
 
-pub(super) fn place_of(at: &TopicPartitionListElem<'_>) -> Place {
+pub(super) fn topic_partition_of(at: &TopicPartitionListElem<'_>) -> TopicPartition {
     (at.topic().to_owned(), at.partition())
 }
 
-/// Commits checkpoints with their marks.
+/// Commits each checkpoint's offset, with the whole checkpoint as commit metadata.
 pub(super) fn commit<'c>(
     consumer: &BaseConsumer<Membership>,
-    checkpoints: impl Iterator<Item = (&'c Place, &'c Checkpoint)>,
+    checkpoints: impl Iterator<Item = (&'c TopicPartition, &'c Checkpoint)>,
     mode: CommitMode,
 ) -> KafkaResult<()> {
     let mut list = TopicPartitionList::new();
     for ((topic, partition), checkpoint) in checkpoints {
         let mut at = list.add_partition(topic, *partition);
         at.set_offset(Offset::Offset(checkpoint.position.next))?;
-        at.set_metadata(checkpoint.mark());
+        at.set_metadata(checkpoint.to_metadata());
     }
     match list.count() {
         0 => Ok(()),
@@ -84,33 +85,35 @@ pub(super) fn commit<'c>(
 }
 
 impl Membership {
-    pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn state(&self) -> MutexGuard<'_, ConsumerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commits what is new, asynchronously. The client awaits the response before it rejoins or leaves.
+    /// Asynchronously commits the uncommitted checkpoints. The client awaits the response before it
+    /// rejoins or leaves.
     pub(super) fn flush(&self, consumer: &BaseConsumer<Self>) {
-        let mut notes = self.notes();
-        let new = notes
+        let mut state = self.state();
+        let new = state
             .uncommitted
             .iter()
-            .filter_map(|place| notes.checkpoints.get_key_value(place));
+            .filter_map(|topic_partition| state.checkpoints.get_key_value(topic_partition));
         if commit(consumer, new, CommitMode::Async).is_ok() {
-            notes.uncommitted.clear();
+            state.uncommitted.clear();
         }
     }
 
-    /// Partitions begin paused, and the task seeks to the stored offset. The placeholder must be absolute:
-    /// librdkafka repeats the lookup of a logical offset that a seek has outdated, and that undoes the seek.
+    /// Assigns partitions paused, at a placeholder offset; the task then seeks to the stored
+    /// offset. The placeholder must be absolute: librdkafka repeats the lookup of a logical offset
+    /// that a seek has outdated, and that undoes the seek.
     fn assign(
         &self,
         consumer: &BaseConsumer<Self>,
         partitions: &mut TopicPartitionList,
     ) -> KafkaResult<()> {
         info!(partitions = partitions.count(), "partitions assigned");
-        self.door.opened();
+        self.authenticated.record_success();
         partitions.set_all_offsets(Offset::Offset(0))?;
-        // This reaches only partitions that the client knows already.
+        // This pauses only partitions that the client already knows.
         consumer.pause(&partitions.clone())?;
         match consumer.rebalance_protocol() {
             RebalanceProtocol::Cooperative => consumer.incremental_assign(partitions),
@@ -145,7 +148,7 @@ impl ClientContext for Membership {
             code,
             Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition
         ) {
-            if !std::mem::replace(&mut self.notes().has_logged_missing_topic, true) {
+            if !std::mem::replace(&mut self.state().has_logged_missing_topic, true) {
                 info!("waiting for a topic: {reason}");
             }
             return;
@@ -156,7 +159,7 @@ impl ClientContext for Membership {
             Code::Authentication => error.to_string(),
             _ => reason.to_owned(),
         };
-        self.notes().error = Some((Instant::now(), text));
+        self.state().error = Some((Instant::now(), text));
         // The task finds out why an offset is out of range, and reports that.
         if code != Code::AutoOffsetReset {
             self.log.error(error, reason);
@@ -164,7 +167,7 @@ impl ClientContext for Membership {
     }
 }
 
-impl Rebootstraps for Membership {
+impl RebootstrapContext for Membership {
     fn rebootstrap(&self) -> &Rebootstrap {
         self.log.rebootstrap()
     }
@@ -182,29 +185,29 @@ impl ConsumerContext for Membership {
             true => self.assign(consumer, partitions),
             false => self.revoke(consumer, partitions),
         };
-        let mut notes = self.notes();
-        for place in partitions.elements().iter().map(place_of) {
-            notes.checkpoints.remove(&place);
-            notes.rebalanced.push((place, assigned));
+        let mut state = self.state();
+        for topic_partition in partitions.elements().iter().map(topic_partition_of) {
+            state.checkpoints.remove(&topic_partition);
+            state.assignment_changes.push((topic_partition, assigned));
         }
-        notes.is_joined = assigned;
-        notes.was_assigned |= assigned;
-        notes.revoked_at = (!assigned).then(Instant::now);
-        notes.error.take_if(|_| assigned);
+        state.is_joined = assigned;
+        state.was_assigned |= assigned;
+        state.revoked_at = (!assigned).then(Instant::now);
+        state.error.take_if(|_| assigned);
         if let Err(error) = done {
             info!("rebalance failed; rejoining the consumer group: {error}");
-            notes.is_spent = true;
+            state.needs_replacement = true;
         }
     }
 
     fn commit_callback(&self, result: KafkaResult<()>, offsets: &TopicPartitionList) {
         let offsets = offsets.elements();
         match result.and_then(|()| offsets.iter().try_for_each(|at| at.error())) {
-            Ok(()) => self.log.trouble().clear(),
+            Ok(()) => self.log.errors().clear(),
             Err(error) => {
                 info!("offset commit failed and will be retried: {error}");
-                let notes = &mut *self.notes();
-                notes.uncommitted.extend(notes.checkpoints.keys().cloned());
+                let state = &mut *self.state();
+                state.uncommitted.extend(state.checkpoints.keys().cloned());
             }
         }
     }

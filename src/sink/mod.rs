@@ -1,33 +1,36 @@
-//! From Kafka to a read model in Postgres: each event's effect once.
+//! The sink: applies each event from Kafka to a read model in Postgres exactly once.
 //!
-//! Offsets, inbox rows and effects are written in one transaction. The consumer group has only a copy of
-//! the offsets, and the inbox recognises events that were published twice.
+//! Offsets, inbox rows and effects are written in one transaction. The consumer group has only a
+//! copy of the offsets, and the inbox recognises events that were published twice.
 //!
-//! `task` is the loop. `position` decides where a partition resumes, `assignment` buffers its records,
-//! `event` decodes them, `read_model` applies them, and `letters` keeps the rejected ones.
+//! `task` is the main loop. `position` decides where a partition resumes, `assignment` buffers its
+//! records, `event` decodes them, `read_model` applies them, and `dlq_writer` writes the rejected
+//! ones to the dead-letter topic.
 
-mod access;
 mod assignment;
 mod bisector;
 mod check;
+mod credentials;
 mod dlq;
+mod dlq_writer;
 mod event;
 mod group;
 mod inbox;
-mod letters;
+mod lag_monitor;
+mod legacy_metadata;
+mod locate;
 mod membership;
+mod offset_client;
 mod offsets;
 mod position;
 mod progress;
 mod read_model;
+mod resent;
 mod resume;
 mod retention;
 mod store;
-mod survey;
 mod task;
 mod topics;
-mod trail;
-mod upkeep;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -40,25 +43,26 @@ use crate::config::{Definition, SinkConnector, Worker};
 use crate::control::Control;
 use crate::error::Failure;
 use crate::observability::{About, Direction, State, Telemetry};
-use access::Access;
 pub(crate) use check::check;
+use credentials::SinkCredentials;
 pub(crate) use dlq::{SinkLetter, discard, letters, replay};
+use lag_monitor::LagMonitor;
+pub(crate) use locate::{SinkState, locate};
+use offset_client::SharedOffsetClient;
 pub(crate) use offsets::{
-    Standing, reset as reset_offsets, set as set_offsets, show as show_offsets, standing,
+    PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets, show as show_offsets,
 };
 use progress::Progress;
-pub(crate) use retention::memory;
-use survey::SharedSurvey;
+pub(crate) use retention::describe_inbox_retention;
 use task::Task;
-use upkeep::Upkeep;
 
 /// What the tasks of a sink and its background jobs share.
 #[derive(Clone)]
 struct Context {
     worker: Arc<Worker>,
     sink: Arc<SinkConnector>,
-    access: Access,
-    survey: SharedSurvey,
+    credentials: SinkCredentials,
+    offset_client: SharedOffsetClient,
     telemetry: Telemetry,
     control: Control,
 }
@@ -66,11 +70,11 @@ struct Context {
 impl Context {
     /// Reloads credentials and addresses. Returns whether they have changed.
     fn refresh(&mut self) -> bool {
-        self.access.refresh(&mut self.sink)
+        self.credentials.refresh(&mut self.sink)
     }
 }
 
-/// What is known of `connector` before it runs.
+/// The static description of `connector` for status and metrics.
 pub(crate) fn about(connector: &SinkConnector) -> About {
     let letters = connector.errors.letters_in_use();
     About {
@@ -84,7 +88,7 @@ pub(crate) fn about(connector: &SinkConnector) -> About {
     }
 }
 
-/// Runs `connector` until a stop is asked for, or an error says that only an operator can help.
+/// Runs the tasks of `connector` until it is stopped or fails with an error that needs an operator.
 pub(crate) async fn run(
     worker: Arc<Worker>,
     connector: Arc<SinkConnector>,
@@ -96,44 +100,45 @@ pub(crate) async fn run(
     let control = control.child();
     let context = Context {
         worker: Arc::clone(&worker),
-        access: Access::new(definition, &connector),
+        credentials: SinkCredentials::new(definition, &connector),
         sink: Arc::clone(&connector),
-        survey: SharedSurvey::default(),
+        offset_client: SharedOffsetClient::default(),
         telemetry: telemetry.clone(),
         control: control.clone(),
     };
     let progress: Vec<_> = (0..connector.tasks).map(|_| Progress::default()).collect();
-    let mut members = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for (number, progress) in progress.iter().enumerate() {
         let task = Task::new(context.clone(), number, progress.clone())?;
         let span = Span::current();
-        members.spawn_blocking(move || span.in_scope(|| task.run()));
+        tasks.spawn_blocking(move || span.in_scope(|| task.run()));
     }
     let mut cleanup = pin!(retention::run(context.clone()));
-    let mut upkeep = pin!(Upkeep::new(context, progress).run());
-    // A group whose brokers are away cannot be left, and holds up no stop.
+    let mut lag_monitor = pin!(LagMonitor::new(context, progress).run());
+    // A consumer cannot leave its group while the brokers are unavailable. That must not block
+    // shutdown.
     let mut overdue = pin!(async {
         control.stop.cancelled().await;
-        tokio::time::sleep(worker.shutdown_timeout + FAREWELL).await;
+        tokio::time::sleep(worker.shutdown_timeout + LEAVE_GROUP_GRACE).await;
     });
     let mut outcome = Ok(());
-    while !members.is_empty() {
+    while !tasks.is_empty() {
         let ended = tokio::select! {
-            ended = members.join_next() => match ended {
+            ended = tasks.join_next() => match ended {
                 Some(Ok(ended)) => ended,
                 Some(Err(error)) => {
                     Err(Failure::internal("a task ended unexpectedly").caused_by(error))
                 }
                 None => break,
             },
-            never = &mut upkeep => match never {},
+            never = &mut lag_monitor => match never {},
             failure = &mut cleanup, if outcome.is_ok() => Err(failure),
             () = &mut overdue => {
                 info!("shutdown timed out; stopping without leaving the consumer group");
                 break;
             }
         };
-        // The first failure ends the others; one connector is one thing to an operator.
+        // The first failure stops the other tasks, so that the connector fails as a whole.
         if ended.is_err() && outcome.is_ok() {
             outcome = ended;
             control.stop.cancel();
@@ -155,5 +160,5 @@ pub(crate) async fn run(
     outcome
 }
 
-/// For leaving the group, over the time that a stop has.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// Time for leaving the consumer group, in addition to the shutdown timeout.
+const LEAVE_GROUP_GRACE: Duration = Duration::from_secs(1);

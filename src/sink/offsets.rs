@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use rdkafka::topic_partition_list::Offset;
 
-use super::position::{self, Commit, Place};
-use super::store::{self, Stored};
-use super::survey::Survey;
-use super::trail::Evidence;
+use super::legacy_metadata::InboxEvidence;
+use super::offset_client::OffsetClient;
+use super::position::{self, Commit, TopicPartition};
+use super::store::{self, StoredOffsets};
 use crate::config::{SinkConnector, Versions};
 use crate::error::Failure;
 use crate::kafka::Admin;
@@ -19,11 +19,11 @@ use crate::postgres::{Transactional, literal};
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The next offset of each partition; `None` is its beginning.
-pub(crate) type Offsets = BTreeMap<Place, Option<i64>>;
+pub(crate) type Offsets = BTreeMap<TopicPartition, Option<i64>>;
 
-/// How far a partition is applied.
+/// A partition's next offset to apply and its log offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct PartitionLag {
     pub(crate) topic: String,
     pub(crate) partition: i32,
     /// The next record to apply; `None` when nothing is stored.
@@ -34,7 +34,7 @@ pub(crate) struct Standing {
     pub(crate) end: i64,
 }
 
-impl Standing {
+impl PartitionLag {
     /// How many records are left to apply, not counting deleted ones.
     pub(crate) fn lag(&self) -> u64 {
         (self.end - self.next.unwrap_or(0).max(self.first))
@@ -43,13 +43,13 @@ impl Standing {
     }
 }
 
-/// Each partition with its stored offset, its end, and how many records are between them.
+/// Formats each partition's stored offset, end offset and lag.
 ///
 /// # Errors
-/// Kafka cannot be asked.
+/// Kafka cannot be reached.
 pub(crate) async fn show(sink: &SinkConnector) -> Result<String, Failure> {
     let mut text = format!("connector {}, group {}\n", sink.name, sink.group());
-    for at in standing(sink).await? {
+    for at in partition_lags(sink).await? {
         let stored = at
             .next
             .map_or_else(|| "none".to_owned(), |next| next.to_string());
@@ -63,10 +63,11 @@ pub(crate) async fn show(sink: &SinkConnector) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Where the sink resumes in each existing partition.
-pub(crate) async fn standing(sink: &SinkConnector) -> Result<Vec<Standing>, Failure> {
+/// The offset at which the sink resumes in each existing partition, with the partition's log
+/// offsets.
+pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<PartitionLag>, Failure> {
     let read = async {
-        Stored::read(
+        StoredOffsets::read(
             &Transactional::connect(&sink.database, "offsets").await?,
             sink,
         )
@@ -76,25 +77,27 @@ pub(crate) async fn standing(sink: &SinkConnector) -> Result<Vec<Standing>, Fail
         .await
         .ok()
         .and_then(Result::ok);
-    let logs = Survey::new(sink)?.once(sink, Survey::all_logs).await?;
-    let all = logs.into_iter().map(|(place, log)| {
+    let logs = OffsetClient::new(sink)?
+        .run_once(sink, OffsetClient::all_logs)
+        .await?;
+    let all = logs.into_iter().map(|(topic_partition, log)| {
         let row = stored
             .as_ref()
-            .map(|stored| stored.get(&place))
+            .map(|stored| stored.get(&topic_partition))
             .transpose()?;
         let next = match (&log.commit, row) {
-            (Some(Commit::Marked(mark)), Some(None)) => Some(mark.start.offset),
-            (Some(Commit::Marked(_)) | None, Some(Some(row))) => Some(
-                position::resume(Some(&row), &log, &Evidence::default())
+            (Some(Commit::Checkpointed(committed)), Some(None)) => Some(committed.start.offset),
+            (Some(Commit::Checkpointed(_)) | None, Some(Some(row))) => Some(
+                position::resume(Some(&row), &log, &InboxEvidence::default())
                     .0
                     .position
                     .next,
             ),
             (commit, _) => commit.as_ref().map(Commit::offset),
         };
-        Ok(Standing {
-            topic: place.0,
-            partition: place.1,
+        Ok(PartitionLag {
+            topic: topic_partition.0,
+            partition: topic_partition.1,
             next,
             first: log.first,
             end: log.end,
@@ -103,15 +106,15 @@ pub(crate) async fn standing(sink: &SinkConnector) -> Result<Vec<Standing>, Fail
     all.collect()
 }
 
-/// Commits offsets without a mark, so that the next start adopts them. The inbox keeps its rows, so a
-/// rewind alone applies nothing twice.
+/// Commits offsets to the consumer group without checkpoint metadata, so that the next start adopts
+/// them. The inbox keeps its rows, so a rewind alone applies nothing twice.
 ///
 /// # Errors
 /// The group has members, a partition has no such offset, or Kafka cannot be reached.
 pub(crate) async fn set(sink: &SinkConnector, offsets: Offsets) -> Result<(), Failure> {
-    deserted(sink, "set").await?;
-    let setting = move |survey: &Survey, sink: &SinkConnector| {
-        let logs = survey.all_logs(sink)?;
+    require_empty_group(sink, "set").await?;
+    let setting = move |offset_client: &OffsetClient, sink: &SinkConnector| {
+        let logs = offset_client.all_logs(sink)?;
         let known = offsets.into_iter().map(|((topic, partition), offset)| {
             let offset = offset.unwrap_or(0);
             let log = logs.get(&(topic.clone(), partition));
@@ -127,16 +130,17 @@ pub(crate) async fn set(sink: &SinkConnector, offsets: Offsets) -> Result<(), Fa
             })?;
             Ok(((topic, partition), Offset::Offset(offset)))
         });
-        survey.commit(&known.collect::<Result<_, Failure>>()?)
+        offset_client.commit(&known.collect::<Result<_, Failure>>()?)
     };
-    Survey::new(sink)?.once(sink, setting).await
+    OffsetClient::new(sink)?.run_once(sink, setting).await
 }
 
-/// A group without members, whose offsets nobody else changes.
-async fn deserted(sink: &SinkConnector, verb: &str) -> Result<Admin, Failure> {
+/// Fails if the consumer group has members, which could change its offsets. Returns the admin
+/// client. `verb` names the operation in the error.
+async fn require_empty_group(sink: &SinkConnector, verb: &str) -> Result<Admin, Failure> {
     let group = sink.group();
     let admin = Admin::start(&sink.consumer, &format!("walpost-offsets-{}", sink.name))?;
-    let members = admin.members(group, "consumer").await?;
+    let members = admin.group_members(group, "consumer").await?;
     if members.is_empty() {
         return Ok(admin);
     }
@@ -151,7 +155,7 @@ async fn deserted(sink: &SinkConnector, verb: &str) -> Result<Admin, Failure> {
 /// # Errors
 /// The group has members, or Postgres or Kafka cannot be reached.
 pub(crate) async fn reset(sink: &SinkConnector) -> Result<String, Failure> {
-    let (group, admin) = (sink.group(), deserted(sink, "reset").await?);
+    let (group, admin) = (sink.group(), require_empty_group(sink, "reset").await?);
     const ATTEMPT: &str = "delete the sink's inbox rows";
     let (consumer, offsets) = (literal(&sink.name), store::consumer(sink));
     let db = Transactional::connect(&sink.database, "offsets").await?;
@@ -167,8 +171,8 @@ pub(crate) async fn reset(sink: &SinkConnector) -> Result<String, Failure> {
         }
     }
     let deleted = db.transact(db.session().row(ATTEMPT, &delete)).await?;
-    let forgotten = admin.forget_group(group).await;
-    forgotten.map_err(|failure| {
+    let group_deleted = admin.delete_group(group).await;
+    group_deleted.map_err(|failure| {
         failure.within("the inbox rows are deleted, but the consumer group is not")
     })?;
     Ok(format!(

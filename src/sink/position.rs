@@ -2,12 +2,11 @@
 
 use std::fmt;
 
-use super::trail::{Evidence, Trail};
+use super::legacy_metadata::{InboxEvidence, LegacyCommitMetadata};
+pub(super) use crate::kafka::TopicPartition;
 
-/// A topic and one of its partitions.
-pub(super) type Place = (String, i32);
-
-/// Begins the metadata of our commits. It has no colon, so older versions do not take it for a trail.
+/// The prefix of walpost's commit metadata. It has no colon, so older versions do not parse it as
+/// [`LegacyCommitMetadata`].
 const MARK: &str = "walpost/1";
 
 /// The UUID of a topic; 0 on brokers that have none (before Kafka 2.8).
@@ -44,23 +43,28 @@ impl fmt::Display for Position {
     }
 }
 
-/// Where the database began to track a partition, which is what an older backup needs to know.
+/// Where the database began to track a partition. A backup from before that time resumes here.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Start {
     pub(super) offset: i64,
     /// An earlier topic of this name has used the same offsets.
     pub(super) recreated: bool,
-    /// What an older version applied before `offset`.
-    pub(super) trail: Trail,
+    /// The commit metadata of an older version, describing what it applied before `offset`.
+    pub(super) legacy_metadata: LegacyCommitMetadata,
 }
 
 impl fmt::Display for Start {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}{}", self.offset, self.recreated, self.trail)
+        write!(
+            f,
+            "{} {}{}",
+            self.offset, self.recreated, self.legacy_metadata
+        )
     }
 }
 
-/// All that is stored for a partition: in the database, and as a copy in the mark of each commit.
+/// All that is stored for a partition: in the database, and as a copy in the metadata of each
+/// offset commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Checkpoint {
     pub(super) position: Position,
@@ -93,7 +97,7 @@ impl Checkpoint {
             start: Start {
                 offset: words.next()?.parse().ok()?,
                 recreated: words.next()?.parse().ok()?,
-                trail: Trail::parse(words.next().unwrap_or_default())?,
+                legacy_metadata: LegacyCommitMetadata::parse(words.next().unwrap_or_default())?,
             },
         })
     }
@@ -103,53 +107,60 @@ impl Checkpoint {
         self.start.recreated.then_some(self.position.topic_id)
     }
 
-    /// The metadata of its commit.
-    pub(super) fn mark(&self) -> String {
+    /// Encodes the checkpoint as offset commit metadata.
+    pub(super) fn to_metadata(&self) -> String {
         format!("{MARK} {} {}", self.position, self.start)
     }
 }
 
-/// An offset of the consumer group, by who committed it.
+/// A committed offset of the consumer group, classified by its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Commit {
-    /// A sink whose offsets are in its database.
-    Marked(Checkpoint),
-    /// An older version.
-    Legacy(i64, Trail),
-    /// An operator, deliberately.
+    /// Committed by a sink that stores its offsets in the database.
+    Checkpointed(Checkpoint),
+    /// Committed by an older version that stored its offsets only in Kafka.
+    Legacy(i64, LegacyCommitMetadata),
+    /// Set by an operator, for example with `kafka-consumer-groups`.
     Moved(i64),
 }
 
 impl Commit {
     pub(super) fn parse(offset: i64, metadata: &str) -> Self {
-        let mark = metadata.strip_prefix(MARK).map(str::trim_start);
-        match (mark.and_then(Checkpoint::parse), Trail::parse(metadata)) {
+        let committed = metadata.strip_prefix(MARK).map(str::trim_start);
+        match (
+            committed.and_then(Checkpoint::parse),
+            LegacyCommitMetadata::parse(metadata),
+        ) {
             // Some tools keep the metadata when they move an offset.
-            (Some(mark), _) if mark.position.next == offset => Self::Marked(mark),
-            (_, Some(trail)) if trail != Trail::default() => Self::Legacy(offset, trail),
+            (Some(committed), _) if committed.position.next == offset => {
+                Self::Checkpointed(committed)
+            }
+            (_, Some(legacy_metadata)) if legacy_metadata != LegacyCommitMetadata::default() => {
+                Self::Legacy(offset, legacy_metadata)
+            }
             _ => Self::Moved(offset),
         }
     }
 
     pub(super) fn offset(&self) -> i64 {
         match self {
-            Self::Marked(mark) => mark.position.next,
+            Self::Checkpointed(committed) => committed.position.next,
             Self::Legacy(offset, _) | Self::Moved(offset) => *offset,
         }
     }
 
-    pub(super) fn trail(&self) -> Option<&Trail> {
+    pub(super) fn legacy_metadata(&self) -> Option<&LegacyCommitMetadata> {
         match self {
-            Self::Marked(mark) => Some(&mark.start.trail),
-            Self::Legacy(_, trail) => Some(trail),
+            Self::Checkpointed(committed) => Some(&committed.start.legacy_metadata),
+            Self::Legacy(_, legacy_metadata) => Some(legacy_metadata),
             Self::Moved(_) => None,
         }
     }
 }
 
-/// A partition as Kafka has it now.
+/// A partition's current log offsets and committed offset in Kafka.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Log {
+pub(super) struct PartitionLog {
     pub(super) topic_id: TopicId,
     /// How many partitions its topic has.
     pub(super) partitions: usize,
@@ -166,42 +177,50 @@ pub(super) enum Reason {
     Stored,
     /// Neither the database nor the consumer group knows the partition.
     New,
+    /// An operator has set the consumer group's offset.
     Moved,
+    /// An older version committed the offset.
     Upgraded,
     /// The database has lost commits.
     Restored,
+    /// The topic was deleted and created again.
     Recreated,
     /// The log ends before the stored offset.
     Truncated,
 }
 
-/// Where to resume. An offset before `log.first` is a gap.
+/// Decides where a partition resumes, from its database row and its state in Kafka. A resulting
+/// offset before `log.first` is a gap.
 pub(super) fn resume(
     row: Option<&Checkpoint>,
-    log: &Log,
-    evidence: &Evidence,
+    log: &PartitionLog,
+    evidence: &InboxEvidence,
 ) -> (Checkpoint, Reason) {
     let is_current = |it: &&Checkpoint| it.position.topic_id.matches(log.topic_id);
-    let mark = match &log.commit {
-        Some(Commit::Marked(mark)) => Some(mark),
+    let committed = match &log.commit {
+        Some(Commit::Checkpointed(committed)) => Some(committed),
         _ => None,
     };
-    let recreated = row.iter().chain(&mark).any(|it| !is_current(it));
-    let (row, mark) = (row.filter(is_current), mark.filter(is_current));
+    let recreated = row.iter().chain(&committed).any(|it| !is_current(it));
+    let (row, committed) = (row.filter(is_current), committed.filter(is_current));
     let stored = row.map(|row| row.position.next);
-    let (next, reason) = match (&log.commit, stored, mark) {
-        // Going back to deleted records that were applied loses nothing.
+    let (next, reason) = match (&log.commit, stored, committed) {
+        // Rewinding to records that were applied and then deleted is not a gap.
         (Some(Commit::Moved(to)), ..) => {
             (*to.max(&log.first.min(stored.unwrap_or(0))), Reason::Moved)
         }
-        (Some(Commit::Legacy(offset, trail)), ..) => {
-            let next = trail.verify(*offset, log.first, evidence);
+        (Some(Commit::Legacy(offset, legacy_metadata)), ..) => {
+            let next = legacy_metadata.resume_offset(*offset, log.first, evidence);
             (next.max(stored.unwrap_or(0).min(*offset)), Reason::Upgraded)
         }
-        (_, Some(next), Some(mark)) if next < mark.position.next => (next, Reason::Restored),
+        (_, Some(next), Some(committed)) if next < committed.position.next => {
+            (next, Reason::Restored)
+        }
         (_, Some(next), _) => (next, Reason::Stored),
         (_, None, Some(Checkpoint { start, .. })) => (
-            start.trail.verify(start.offset, log.first, evidence),
+            start
+                .legacy_metadata
+                .resume_offset(start.offset, log.first, evidence),
             Reason::Restored,
         ),
         (_, None, None) if recreated => (0, Reason::Recreated),
@@ -212,14 +231,14 @@ pub(super) fn resume(
         Reason::Moved => (log.end, reason),
         _ => (log.first, Reason::Truncated),
     };
-    let mut start = row.or(mark).map_or_else(
+    let mut start = row.or(committed).map_or_else(
         || Start {
             offset: next,
             recreated,
-            trail: log
+            legacy_metadata: log
                 .commit
                 .as_ref()
-                .and_then(Commit::trail)
+                .and_then(Commit::legacy_metadata)
                 .cloned()
                 .unwrap_or_default(),
         },
@@ -229,8 +248,8 @@ pub(super) fn resume(
     // Without topic ids, this is the only sign of a recreated topic.
     start.recreated |= reason == Reason::Truncated && log.topic_id.0 == 0;
     if start.offset < log.first {
-        // Any backup that the trail could place is behind a gap by now.
-        start.trail = Trail::default();
+        // The legacy metadata is no longer useful: any backup that needs it would resume in a gap.
+        start.legacy_metadata = LegacyCommitMetadata::default();
     }
     let position = Position {
         topic_id: log.topic_id,
@@ -246,7 +265,7 @@ mod tests {
     #[test]
     fn each_combination_of_row_and_commit_resumes_at_its_offset() {
         use Reason::*;
-        let evidence = Evidence {
+        let evidence = InboxEvidence {
             known: [100, 200].into(),
             cleaned_before: 50,
             has_waiting: false,
@@ -288,7 +307,7 @@ mod tests {
             ("", Some((20, "walpost/1 b 20 3 false")), (0, Recreated)),
             ("a 31 3 false", None, (2, Truncated)),
         ] {
-            let log = Log {
+            let log = PartitionLog {
                 topic_id: TopicId(0xa),
                 partitions: 1,
                 first: 2,
@@ -302,9 +321,16 @@ mod tests {
                 "{row:?} {commit:?}"
             );
             assert_eq!(checkpoint.start.recreated, reason == Recreated);
-            let mark = checkpoint.mark();
-            assert_eq!(Trail::parse(&mark), None, "older versions ignore it");
-            assert_eq!(Commit::parse(expected.0, &mark), Commit::Marked(checkpoint));
+            let committed = checkpoint.to_metadata();
+            assert_eq!(
+                LegacyCommitMetadata::parse(&committed),
+                None,
+                "older versions ignore it"
+            );
+            assert_eq!(
+                Commit::parse(expected.0, &committed),
+                Commit::Checkpointed(checkpoint)
+            );
         }
     }
 }

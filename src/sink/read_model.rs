@@ -11,14 +11,18 @@ use tracing::info;
 
 use super::event::Event;
 use super::inbox::{self, ATTEMPT};
-use super::store::{Changes, OffsetWriter};
+use super::resent;
+use super::store::{OffsetChanges, OffsetWriter};
 use crate::config::{SinkConnector, Versions};
 use crate::error::{Class, Failure};
 use crate::postgres::{Query, Transactional, is_refusal, sqlstate};
 
-/// The statement timeout is meant for one event. So after a transaction that used more than this part of
-/// it, each event gets a statement of its own.
-const TIMEOUT_PART: u32 = 8;
+/// The statement timeout is meant for one event. After a transaction that takes longer than the
+/// timeout divided by this, each event gets its own statement.
+const TIMEOUT_DIVISOR: u32 = 8;
+
+/// The inbox's SQLSTATE for an id or version that it has with other content.
+const COLLISION: &str = "WP001";
 
 /// A connection to the read model's database.
 pub(super) struct ReadModel {
@@ -29,13 +33,13 @@ pub(super) struct ReadModel {
     apply: Query,
     /// `accept` and `apply` in one statement, where a temporary function is possible.
     combined: Option<Query>,
-    /// Whether to use it next: the last transaction was quick and had no error.
-    is_quick: AtomicBool,
+    /// Whether to use `combined` next: the last transaction was fast and had no error.
+    use_combined: AtomicBool,
 }
 
 /// An event to apply now.
-struct Due<'e> {
-    /// Which event of the batch it is, or was released by.
+struct DueEvent<'e> {
+    /// The batch index of the event, or of the event that released it.
     index: usize,
     /// It had waited for an earlier version.
     waited: bool,
@@ -45,18 +49,20 @@ struct Due<'e> {
 /// What a transaction did.
 #[derive(Debug, Default)]
 pub(super) struct Applied {
-    /// For each effect, the event of the batch that had or released it, and whether it had waited.
+    /// For each applied event, its batch index (or that of the event that released it) and whether
+    /// it had waited for an earlier version.
     pub(super) effects: Vec<(usize, bool)>,
     /// Events that were applied before, or are outdated.
     pub(super) duplicates: u64,
 }
 
-/// Why nothing was applied.
+/// Why a transaction failed.
 pub(super) struct Rejection {
     pub(super) failure: Failure,
-    /// Which event of the batch is to blame, if that is known.
+    /// The batch index of the event that caused the failure, if known.
     pub(super) index: Option<usize>,
-    /// To blame is this event, which had waited and was released by that one.
+    /// The rejected event, if it came from `inbox_waiting`. `index` is then the event that released
+    /// it.
     pub(super) waited: Option<Box<Event<'static>>>,
 }
 
@@ -70,7 +76,8 @@ impl From<Failure> for Box<Rejection> {
     }
 }
 
-/// The cause of a failure after which the partitions are resolved again, without an error being reported.
+/// The stored offsets were changed by another task or a restore. The task rereads them without
+/// reporting an error.
 #[derive(Debug, thiserror::Error)]
 #[error("they were changed by another task or a restore")]
 pub(super) struct Fenced;
@@ -112,7 +119,7 @@ impl ReadModel {
         Ok(Self {
             offsets: OffsetWriter::prepare(&db, sink).await?,
             sink: sink.clone(),
-            is_quick: AtomicBool::new(false),
+            use_combined: AtomicBool::new(false),
             db,
             accept,
             apply,
@@ -126,31 +133,49 @@ impl ReadModel {
 
     /// Whether the connection is gone. The task's runtime does not run between transactions, so this gives
     /// the driver time to notice.
-    pub(super) async fn has_ended(&self) -> bool {
+    pub(super) async fn is_closed(&self) -> bool {
         tokio::time::sleep(Duration::from_millis(1)).await;
         self.db.session().is_closed()
     }
 
     /// Writes offsets alone. Returns `false`, and changes nothing, if one is not as expected.
-    pub(super) async fn store(&self, changes: &Changes) -> Result<bool, Failure> {
+    pub(super) async fn store(&self, changes: &OffsetChanges) -> Result<bool, Failure> {
         match self.db.begin(self.offsets.write(changes)).await?? {
             true => self.db.commit().await.map(|()| true),
             false => self.db.rollback().await.map(|()| false),
         }
     }
 
-    /// Writes offsets and applies the new ones of `events`, atomically. The events in `removed` no longer
-    /// wait. The connection stays usable after poison and after [`Fenced`].
+    /// Atomically writes offsets, deletes `removed` from `inbox_waiting`, and applies those of
+    /// `events` that the inbox accepts. The connection stays usable after a poison event and after
+    /// [`Fenced`].
     pub(super) async fn apply(
         &self,
-        changes: &Changes,
+        changes: &OffsetChanges,
+        events: &[&Event<'_>],
+        removed: &[Event<'static>],
+    ) -> Result<Applied, Box<Rejection>> {
+        let outcome = self.apply_unchanged(changes, events, removed).await;
+        let is_collision = |it: &Rejection| sqlstate(&it.failure) == Some(COLLISION);
+        if outcome.as_ref().is_err_and(|it| is_collision(it))
+            && let Some(events) = resent::as_first_received(&self.db, &self.sink, events).await?
+        {
+            let events: Vec<_> = events.iter().collect();
+            return self.apply_unchanged(changes, &events, removed).await;
+        }
+        outcome
+    }
+
+    async fn apply_unchanged(
+        &self,
+        changes: &OffsetChanges,
         events: &[&Event<'_>],
         removed: &[Event<'static>],
     ) -> Result<Applied, Box<Rejection>> {
         let mut combined = self
             .combined
             .as_ref()
-            .filter(|_| self.is_quick.swap(false, Ordering::Relaxed));
+            .filter(|_| self.use_combined.swap(false, Ordering::Relaxed));
         #[cfg(feature = "sabotage")]
         combined.take_if(|_| crate::sabotage::is("split"));
         loop {
@@ -158,8 +183,9 @@ impl ReadModel {
             let rejection = match self.transaction(combined, changes, events, removed).await {
                 Ok(applied) => {
                     let timeout = self.sink.database.query_timeout;
-                    let is_quick = timeout.is_zero() || began.elapsed() < timeout / TIMEOUT_PART;
-                    self.is_quick.store(is_quick, Ordering::Relaxed);
+                    let use_combined =
+                        timeout.is_zero() || began.elapsed() < timeout / TIMEOUT_DIVISOR;
+                    self.use_combined.store(use_combined, Ordering::Relaxed);
                     return Ok(applied);
                 }
                 Err(rejection) => rejection,
@@ -170,21 +196,23 @@ impl ReadModel {
             } else if !is_refusal(failure) || self.db.rollback().await.is_err() {
                 return Err(rejection);
             }
-            // One by one, the server shows which event it rejects.
+            // Retry with one statement per event, to find out which event the server rejects.
             if combined.take().is_none() || !is_refusal(failure) {
                 return Err(rejection);
             }
         }
     }
 
+    /// Runs one attempt of [`Self::apply`], with the `combined` statement if given. The caller
+    /// rolls back on failure.
     async fn transaction(
         &self,
         combined: Option<&Query>,
-        changes: &Changes,
+        changes: &OffsetChanges,
         events: &[&Event<'_>],
         removed: &[Event<'static>],
     ) -> Result<Applied, Box<Rejection>> {
-        let batch = inbox::batch(&self.sink, events)?;
+        let batch = inbox::encode_batch(&self.sink, events)?;
         let batch = [Some(batch.as_str())];
         let pipeline = async {
             tokio::join!(biased;
@@ -207,14 +235,17 @@ impl ReadModel {
                 return Err(Failure::retriable("the connection was lost").into());
             }
         }
-        let due = due(&rows, events)?;
+        let due = due_events(&rows, events)?;
         if combined.is_none() {
             self.apply_each(&due).await?;
         }
         // After an error in the count, COMMIT rolls back.
         let (duplicates, committed) = match self.db.is_pooled() {
-            true => (self.duplicates(events, &due).await, self.db.commit().await),
-            false => tokio::join!(biased; self.duplicates(events, &due), self.db.commit()),
+            true => (
+                self.count_duplicates(events, &due).await,
+                self.db.commit().await,
+            ),
+            false => tokio::join!(biased; self.count_duplicates(events, &due), self.db.commit()),
         };
         let duplicates = duplicates?;
         committed?;
@@ -225,7 +256,7 @@ impl ReadModel {
         })
     }
 
-    async fn apply_each(&self, due: &[Due<'_>]) -> Result<(), Box<Rejection>> {
+    async fn apply_each(&self, due: &[DueEvent<'_>]) -> Result<(), Box<Rejection>> {
         let values = due.iter().map(|due| {
             let values = self
                 .sink
@@ -274,7 +305,11 @@ impl ReadModel {
     }
 
     /// How many events are neither applied now nor waiting.
-    async fn duplicates(&self, events: &[&Event<'_>], due: &[Due<'_>]) -> Result<u64, Failure> {
+    async fn count_duplicates(
+        &self,
+        events: &[&Event<'_>],
+        due: &[DueEvent<'_>],
+    ) -> Result<u64, Failure> {
         let mut rest: Vec<_> = events.iter().copied().map(Some).collect();
         let mut released = HashSet::new();
         for due in due {
@@ -301,12 +336,12 @@ impl ReadModel {
         Ok(count)
     }
 
-    /// Waiting events that `inbox_repair` has made due or overtaken.
+    /// Fetches waiting events that `inbox_repair` has made due or outdated.
     pub(super) async fn repaired(&self, topic: &str) -> Result<Vec<Event<'static>>, Failure> {
         let rows = self.db.rows(ATTEMPT, &inbox::repaired(&self.sink)).await?;
         let events = rows.iter().map(|row| {
             let text = |index| row.get(index).unwrap_or_default();
-            inbox::waited(
+            inbox::waiting_event(
                 topic,
                 text(0),
                 row.get(1),
@@ -319,25 +354,26 @@ impl ReadModel {
     }
 }
 
-/// The inbox's own message is withheld like that of any function.
+/// Adds an explanation to the inbox's id collision error. The server's message is withheld, like
+/// that of any SQL function.
 fn explain_collision(failure: Failure) -> Failure {
     match sqlstate(&failure) {
-        Some("WP001") => failure.within(
+        Some(COLLISION) => failure.within(
             "id collision: the inbox has this id with another key or content, or this version with another id",
         ),
         _ => failure,
     }
 }
 
-/// The events that the inbox's rows refer to.
-fn due<'e>(rows: &'e [Row], events: &[&'e Event<'_>]) -> Result<Vec<Due<'e>>, Failure> {
+/// Maps the rows that the inbox returned to the events to apply.
+fn due_events<'e>(rows: &'e [Row], events: &[&'e Event<'_>]) -> Result<Vec<DueEvent<'e>>, Failure> {
     let due = rows.iter().map(|row| {
         let index = usize::try_from(row.get::<_, i64>(0) - 1).unwrap_or(usize::MAX);
         let event = *events
             .get(index)
             .ok_or_else(|| Failure::internal("the inbox returned an event outside the batch"))?;
         let Some(content) = row.get::<_, Option<&str>>(3) else {
-            return Ok(Due {
+            return Ok(DueEvent {
                 index,
                 waited: false,
                 event: Cow::Borrowed(event),
@@ -346,14 +382,14 @@ fn due<'e>(rows: &'e [Row], events: &[&'e Event<'_>]) -> Result<Vec<Due<'e>>, Fa
         let version = row
             .get::<_, Option<i64>>(2)
             .map(|version| version.to_string());
-        let event = inbox::waited(
+        let event = inbox::waiting_event(
             &event.topic,
             row.get(1),
             event.key.as_deref(),
             version,
             content,
         )?;
-        Ok(Due {
+        Ok(DueEvent {
             index,
             waited: true,
             event: Cow::Owned(event),

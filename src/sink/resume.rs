@@ -5,18 +5,19 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 
-use super::position::{self, Checkpoint, Commit, Log, Place, Reason};
+use super::legacy_metadata::LegacyCommitMetadata;
+use super::offset_client::OffsetClient;
+use super::position::{self, Checkpoint, Commit, PartitionLog, Reason, TopicPartition};
 use super::read_model::ReadModel;
 use super::retention::compacted_topics;
-use super::store::{self, Changes, Stored};
-use super::survey::Survey;
-use super::trail::Trail;
+use super::store::{self, OffsetChanges, StoredOffsets};
 use crate::config::SinkConnector;
 use crate::error::Failure;
 
 /// Gaps that one error message lists.
 const GAPS_SHOWN: usize = 20;
 
+/// Whether `auto.offset.reset` is set to `policy`.
 fn resets_to(sink: &SinkConnector, policy: &str) -> bool {
     let configured = sink.consumer.get("auto.offset.reset");
     configured.is_some_and(|it| it.trim().eq_ignore_ascii_case(policy))
@@ -31,65 +32,80 @@ pub(super) async fn first_start(
     if !resets_to(sink, "latest") {
         return Ok(());
     }
-    let stored = Stored::read(read_model.db(), sink).await?;
+    let stored = StoredOffsets::read(read_model.db(), sink).await?;
     if !stored.is_empty() {
         return Ok(());
     }
-    let logs = Survey::with_isolation(sink)?
-        .once(sink, Survey::all_logs)
+    let logs = OffsetClient::with_isolation(sink)?
+        .run_once(sink, OffsetClient::all_logs)
         .await?;
-    let has_run = logs
-        .values()
-        .any(|log| matches!(log.commit, Some(Commit::Marked(_) | Commit::Legacy(..))));
-    let mut changes = Changes::first_start();
-    for (place, log) in logs
+    let has_run = logs.values().any(|log| {
+        matches!(
+            log.commit,
+            Some(Commit::Checkpointed(_) | Commit::Legacy(..))
+        )
+    });
+    let mut changes = OffsetChanges::first_start();
+    for (topic_partition, log) in logs
         .iter()
         .filter(|(_, log)| !has_run && log.commit.is_none())
     {
-        changes.replace(&stored, place, &Checkpoint::new(log.topic_id, log.end));
+        changes.replace(
+            &stored,
+            topic_partition,
+            &Checkpoint::new(log.topic_id, log.end),
+        );
     }
     // A conflict means that another task was first.
     read_model.store(&changes).await.map(drop)
 }
 
-/// Decides where these partitions resume, and stores that. `stored` must be older than `logs`, so that a
-/// move is adopted only once. Returns `None` if another task has written in between.
-pub(super) async fn adopt(
+/// Decides where these partitions resume, and stores the checkpoints. `stored` must have been read
+/// before `logs`, so that an operator's offset is adopted only once. Returns `None` if another task
+/// has written in between.
+pub(super) async fn resolve_checkpoints(
     sink: &SinkConnector,
     read_model: &ReadModel,
-    stored: &Stored,
-    logs: &BTreeMap<Place, Log>,
-) -> Result<Option<BTreeMap<Place, Checkpoint>>, Failure> {
-    let trails = logs.values().filter_map(|log| log.commit.as_ref()?.trail());
-    let evidence = store::evidence(read_model.db(), sink, trails.flat_map(Trail::times)).await?;
+    stored: &StoredOffsets,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> Result<Option<BTreeMap<TopicPartition, Checkpoint>>, Failure> {
+    let legacy = logs
+        .values()
+        .filter_map(|log| log.commit.as_ref()?.legacy_metadata());
+    let evidence = store::evidence(
+        read_model.db(),
+        sink,
+        legacy.flat_map(LegacyCommitMetadata::start_times),
+    )
+    .await?;
     let (mut checkpoints, mut reasons) = (BTreeMap::new(), Vec::new());
-    let mut changes = Changes::default();
-    for (place, log) in logs {
+    let mut changes = OffsetChanges::default();
+    for (topic_partition, log) in logs {
         let (mut checkpoint, reason) =
-            position::resume(stored.get(place)?.as_ref(), log, &evidence);
+            position::resume(stored.get(topic_partition)?.as_ref(), log, &evidence);
         if reason == Reason::New && resets_to(sink, "none") {
             return Err(Failure::config(format!(
                 "topic {:?}, partition {} has no stored offset, and auto.offset.reset=none; set the \
                  consumer group's offsets, or use earliest or latest",
-                place.0, place.1
+                topic_partition.0, topic_partition.1
             )));
         }
-        if reason == Reason::New && stored.was_added(place, log) {
-            // Whatever was deleted from it is a gap.
+        if reason == Reason::New && stored.was_added(topic_partition, log) {
+            // Start at 0, so that records already deleted from the new partition count as a gap.
             checkpoint.position.next = 0;
         }
-        changes.track_topic(stored, place, log);
-        checkpoints.insert(place.clone(), checkpoint);
+        changes.track_topic(stored, topic_partition, log);
+        checkpoints.insert(topic_partition.clone(), checkpoint);
         reasons.push(reason);
     }
     if reasons.contains(&Reason::Restored) {
-        store::no_restore_running(read_model.db()).await?;
+        store::ensure_no_restore_running(read_model.db()).await?;
         // A write fails in an inbox that is only half restored, whose missing rows would look like a gap.
-        read_model.store(&Changes::default()).await?;
+        read_model.store(&OffsetChanges::default()).await?;
     }
-    close_gaps(sink, &mut checkpoints, logs).await?;
-    for (place, checkpoint) in &checkpoints {
-        changes.replace(stored, place, checkpoint);
+    skip_or_fail_on_gaps(sink, &mut checkpoints, logs).await?;
+    for (topic_partition, checkpoint) in &checkpoints {
+        changes.replace(stored, topic_partition, checkpoint);
     }
     if !read_model.store(&changes).await? {
         return Ok(None);
@@ -100,8 +116,8 @@ pub(super) async fn adopt(
     {
         return Ok(None);
     }
-    for ((place, checkpoint), reason) in checkpoints.iter().zip(reasons) {
-        log(place, checkpoint.position.next, reason);
+    for ((topic_partition, checkpoint), reason) in checkpoints.iter().zip(reasons) {
+        log_resume_reason(topic_partition, checkpoint.position.next, reason);
     }
     Ok(Some(checkpoints))
 }
@@ -110,12 +126,12 @@ pub(super) async fn adopt(
 pub(super) async fn is_stored(
     sink: &SinkConnector,
     read_model: &ReadModel,
-    checkpoints: impl Iterator<Item = (&Place, &Checkpoint)>,
+    checkpoints: impl Iterator<Item = (&TopicPartition, &Checkpoint)>,
 ) -> Result<bool, Failure> {
-    let stored = Stored::read(read_model.db(), sink).await?;
-    for (place, checkpoint) in checkpoints {
+    let stored = StoredOffsets::read(read_model.db(), sink).await?;
+    for (topic_partition, checkpoint) in checkpoints {
         if stored
-            .get(place)?
+            .get(topic_partition)?
             .is_none_or(|row| row.position != checkpoint.position)
         {
             return Ok(false);
@@ -125,10 +141,10 @@ pub(super) async fn is_stored(
 }
 
 /// Moves checkpoints past deleted records where that is allowed, and fails otherwise.
-async fn close_gaps(
+async fn skip_or_fail_on_gaps(
     sink: &SinkConnector,
-    checkpoints: &mut BTreeMap<Place, Checkpoint>,
-    logs: &BTreeMap<Place, Log>,
+    checkpoints: &mut BTreeMap<TopicPartition, Checkpoint>,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
 ) -> Result<(), Failure> {
     let behind = checkpoints.values_mut().zip(logs);
     let behind: Vec<_> = behind
@@ -137,7 +153,9 @@ async fn close_gaps(
     if behind.is_empty() {
         return Ok(());
     }
-    let topics = behind.iter().map(|(_, (place, _))| place.0.as_str());
+    let topics = behind
+        .iter()
+        .map(|(_, (topic_partition, _))| topic_partition.0.as_str());
     let compacted = compacted_topics(sink, topics.collect()).await?;
     let (mut ranges, mut options) = (Vec::new(), Vec::new());
     for (checkpoint, ((topic, partition), log)) in behind {
@@ -173,7 +191,7 @@ async fn close_gaps(
     )))
 }
 
-fn log((topic, partition): &Place, offset: i64, reason: Reason) {
+fn log_resume_reason((topic, partition): &TopicPartition, offset: i64, reason: Reason) {
     match reason {
         Reason::Stored | Reason::New => {}
         Reason::Moved => info!(

@@ -9,18 +9,18 @@ use rdkafka::topic_partition_list::Offset;
 use tracing::{debug, warn};
 
 use super::Context;
-use super::position::Place;
-use super::survey::{Survey, blocking};
+use super::offset_client::{OffsetClient, blocking};
+use super::position::TopicPartition;
 use crate::config::SinkConnector;
 use crate::error::{Class, Failure};
-use crate::kafka::{Admin, failed_with, verdict};
+use crate::kafka::{Admin, classify, failed_with};
 use crate::postgres::{Transactional, literal};
 use crate::record::wall_clock_ms;
 
 /// By default the inbox keeps rows this much longer than the topics' `retention.ms`.
-pub(super) const MARGIN: Duration = Duration::from_secs(24 * 3600);
+pub(super) const RETENTION_MARGIN: Duration = Duration::from_secs(24 * 3600);
 
-/// Between two cleanups, and before the first retry of one.
+/// The interval between cleanups, and the delay before the first retry of a failed one.
 const INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY: Duration = Duration::from_secs(2);
 
@@ -35,7 +35,8 @@ enum Retention {
     Compacted,
 }
 
-async fn retentions<'t>(
+/// Fetches the retention of each of `topics` that exists.
+async fn topic_retentions<'t>(
     sink: &SinkConnector,
     topics: BTreeSet<&'t str>,
 ) -> Result<Vec<(Retention, &'t str)>, Failure> {
@@ -46,7 +47,7 @@ async fn retentions<'t>(
             Err(Code::UnknownTopicOrPartition) => continue,
             Err(code)
                 if code != Code::TopicAuthorizationFailed
-                    && verdict(code).0 == Class::Retriable =>
+                    && classify(code).0 == Class::Retriable =>
             {
                 return Err(failed_with(
                     &format!("read the retention of topic {topic:?}"),
@@ -76,7 +77,7 @@ pub(super) async fn compacted_topics<'t>(
     sink: &SinkConnector,
     topics: BTreeSet<&'t str>,
 ) -> Result<BTreeSet<&'t str>, Failure> {
-    let all = retentions(sink, topics).await?.into_iter();
+    let all = topic_retentions(sink, topics).await?.into_iter();
     Ok(all
         .filter(|it| it.0 == Retention::Compacted)
         .map(|it| it.1)
@@ -84,7 +85,7 @@ pub(super) async fn compacted_topics<'t>(
 }
 
 /// How long inbox rows are kept.
-enum Keep {
+enum InboxRetention {
     AtLeast(Duration),
     Forever,
     /// Forever, for this reason, which the operator should fix.
@@ -93,11 +94,20 @@ enum Keep {
     Invalid(Failure),
 }
 
-async fn keep(sink: &SinkConnector, places: &[Place]) -> Result<Keep, Failure> {
-    let topics = places.iter().map(|place| place.0.as_str());
-    let longest = retentions(sink, topics.collect()).await?.into_iter().max();
+/// Derives the inbox retention from `apply.inbox.keep.ms` and the longest topic retention.
+async fn inbox_retention(
+    sink: &SinkConnector,
+    topic_partitions: &[TopicPartition],
+) -> Result<InboxRetention, Failure> {
+    let topics = topic_partitions
+        .iter()
+        .map(|topic_partition| topic_partition.0.as_str());
+    let longest = topic_retentions(sink, topics.collect())
+        .await?
+        .into_iter()
+        .max();
     let invalid = |topic: &str, limit: &str| {
-        Keep::Invalid(Failure::config(format!(
+        InboxRetention::Invalid(Failure::config(format!(
             "apply.inbox.keep.ms is shorter than the retention of topic {topic:?} ({limit}), so a \
              duplicate could be applied again; raise or remove the property"
         )))
@@ -109,27 +119,31 @@ async fn keep(sink: &SinkConnector, places: &[Place]) -> Result<Keep, Failure> {
         (Some((Retention::Unlimited | Retention::Compacted, topic)), Some(_)) => {
             invalid(topic, "unlimited")
         }
-        (_, Some(keep)) => Keep::AtLeast(keep),
-        (Some((Retention::Limited(limit), _)), None) => Keep::AtLeast(limit.saturating_add(MARGIN)),
-        (Some((Retention::Unknown, topic)), None) => Keep::Unknown(format!(
+        (_, Some(keep)) => InboxRetention::AtLeast(keep),
+        (Some((Retention::Limited(limit), _)), None) => {
+            InboxRetention::AtLeast(limit.saturating_add(RETENTION_MARGIN))
+        }
+        (Some((Retention::Unknown, topic)), None) => InboxRetention::Unknown(format!(
             "the inbox is never cleaned up, because the retention of topic {topic:?} cannot be read; \
              grant the DescribeConfigs ACL on it, or set apply.inbox.keep.ms"
         )),
-        (_, None) => Keep::Forever,
+        (_, None) => InboxRetention::Forever,
     })
 }
 
-/// The inbox retention, for `walpost check`.
-pub(crate) async fn memory(sink: &SinkConnector) -> Result<String, Failure> {
-    let places = Survey::new(sink)?.once(sink, Survey::partitions).await?;
-    match keep(sink, &places).await? {
-        Keep::AtLeast(keep) => Ok(format!(
+/// Describes how long inbox rows are kept, for `walpost check`.
+pub(crate) async fn describe_inbox_retention(sink: &SinkConnector) -> Result<String, Failure> {
+    let topic_partitions = OffsetClient::new(sink)?
+        .run_once(sink, OffsetClient::partitions)
+        .await?;
+    match inbox_retention(sink, &topic_partitions).await? {
+        InboxRetention::AtLeast(keep) => Ok(format!(
             "inbox rows are kept for {} hours, and longer while the topics have older records",
             keep.as_secs() / 3600
         )),
-        Keep::Forever => Ok("inbox rows are kept forever".to_owned()),
-        Keep::Unknown(warning) => Ok(warning),
-        Keep::Invalid(failure) => Err(failure),
+        InboxRetention::Forever => Ok("inbox rows are kept forever".to_owned()),
+        InboxRetention::Unknown(warning) => Ok(warning),
+        InboxRetention::Invalid(failure) => Err(failure),
     }
 }
 
@@ -159,40 +173,51 @@ pub(super) async fn run(mut context: Context) -> Failure {
     }
 }
 
-/// One cleanup; returns what is wrong with the configuration, if anything.
+/// Deletes expired inbox rows once. Returns `Ok(Some(..))` if `apply.inbox.keep.ms` is invalid.
 async fn clean(context: &Context) -> Result<Option<Failure>, Failure> {
-    let shared = || (context.survey.clone(), Arc::clone(&context.sink));
-    let (survey, sink) = shared();
-    let places = blocking(move || survey.with(&sink, |it| it.partitions(&sink))).await?;
-    match keep(&context.sink, &places).await? {
-        Keep::AtLeast(keep) => {
-            let (survey, sink) = shared();
-            let age = blocking(move || survey.with(&sink, |it| outliving(it, &places, keep)));
+    let shared = || (context.offset_client.clone(), Arc::clone(&context.sink));
+    let (offset_client, sink) = shared();
+    let topic_partitions =
+        blocking(move || offset_client.with(&sink, |it| it.partitions(&sink))).await?;
+    match inbox_retention(&context.sink, &topic_partitions).await? {
+        InboxRetention::AtLeast(keep) => {
+            let (offset_client, sink) = shared();
+            let age = blocking(move || {
+                offset_client.with(&sink, |it| {
+                    age_beyond_oldest_record(it, &topic_partitions, keep)
+                })
+            });
             if let Some(age_ms) = age.await? {
                 delete_older_than(&context.sink, age_ms).await?;
             }
         }
-        Keep::Forever => {}
-        Keep::Unknown(warning) => warn!("{warning}"),
-        Keep::Invalid(failure) => return Ok(Some(failure)),
+        InboxRetention::Forever => {}
+        InboxRetention::Unknown(warning) => warn!("{warning}"),
+        InboxRetention::Invalid(failure) => return Ok(Some(failure)),
     }
     Ok(None)
 }
 
-/// An age in milliseconds, at least `keep`, that no partition's first record has reached. Brokers delete
-/// whole segments, so records can outlive `retention.ms` by far.
-fn outliving(survey: &Survey, places: &[Place], keep: Duration) -> Result<Option<i64>, Failure> {
-    let oldest = survey.offsets(places, Offset::Offset(0))?;
+/// An age in milliseconds, at least `keep`, that exceeds the age of every partition's first record;
+/// `None` if there is none. Brokers delete whole segments, so records can far outlive
+/// `retention.ms`.
+fn age_beyond_oldest_record(
+    offset_client: &OffsetClient,
+    topic_partitions: &[TopicPartition],
+    keep: Duration,
+) -> Result<Option<i64>, Failure> {
+    let oldest = offset_client.offsets(topic_partitions, Offset::Offset(0))?;
     let (now, mut age) = (
         wall_clock_ms(),
         i64::try_from(keep.as_millis()).unwrap_or(i64::MAX),
     );
     while age < now {
         // The allowance is for producers whose clocks are ahead.
-        let young = survey.offsets(places, Offset::Offset(now - age + age / 20))?;
+        let young =
+            offset_client.offsets(topic_partitions, Offset::Offset(now - age + age / 20))?;
         if oldest
             .iter()
-            .all(|(place, first)| young.get(place) == Some(first))
+            .all(|(topic_partition, first)| young.get(topic_partition) == Some(first))
         {
             return Ok(Some(age));
         }
@@ -201,7 +226,9 @@ fn outliving(survey: &Survey, places: &[Place], keep: Duration) -> Result<Option
     Ok(None)
 }
 
-/// Does what `inbox_delete_older_than` does. That commits by itself, and would lose our settings.
+/// Deletes the sink's inbox rows older than `age_ms`, in batches. The SQL routine
+/// `inbox_delete_older_than` is not used because it commits by itself, which would reset the
+/// transaction's settings.
 async fn delete_older_than(sink: &SinkConnector, age_ms: i64) -> Result<(), Failure> {
     let db = Transactional::connect(&sink.database, "cleanup").await?;
     let (consumer, mut from) = (literal(&sink.name), literal("-infinity"));

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use super::position::{Checkpoint, Log, Place, Position};
-use super::retention::MARGIN;
-use super::trail::Evidence;
+use super::legacy_metadata::InboxEvidence;
+use super::position::{Checkpoint, PartitionLog, Position, TopicPartition};
+use super::retention::RETENTION_MARGIN;
 use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::error::Failure;
 use crate::postgres::{Query, Transactional, literal, number};
@@ -23,23 +23,23 @@ pub(super) fn consumer(sink: &SinkConnector) -> String {
     literal(&format!("{}{}", SinkConnector::OFFSETS_PREFIX, sink.name))
 }
 
-fn key((topic, partition): &Place) -> String {
+fn key((topic, partition): &TopicPartition) -> String {
     format!("{topic}:{partition}")
 }
 
-fn start_key(place: &Place) -> String {
-    key(place) + ":start"
+fn start_key(topic_partition: &TopicPartition) -> String {
+    key(topic_partition) + ":start"
 }
 
 /// The key of the partition count with which a topic was first seen.
-fn count_key(place: &Place, log: &Log) -> String {
-    format!("{}:{}:partitions", place.0, log.topic_id)
+fn count_key(topic_partition: &TopicPartition, log: &PartitionLog) -> String {
+    format!("{}:{}:partitions", topic_partition.0, log.topic_id)
 }
 
-/// The rows of one sink.
-pub(super) struct Stored(BTreeMap<String, String>);
+/// The offset rows of one sink, by key.
+pub(super) struct StoredOffsets(BTreeMap<String, String>);
 
-impl Stored {
+impl StoredOffsets {
     pub(super) async fn read(db: &Transactional, sink: &SinkConnector) -> Result<Self, Failure> {
         let sql = format!(
             "SET LOCAL enable_seqscan = off; \
@@ -58,23 +58,30 @@ impl Stored {
     }
 
     /// Whether a partition was added after the sink had begun to read its topic.
-    pub(super) fn was_added(&self, place: &Place, log: &Log) -> bool {
-        let count = self.0.get(&count_key(place, log));
-        count.is_some_and(|count| count.parse().is_ok_and(|count: i32| place.1 >= count))
+    pub(super) fn was_added(&self, topic_partition: &TopicPartition, log: &PartitionLog) -> bool {
+        let count = self.0.get(&count_key(topic_partition, log));
+        count.is_some_and(|count| {
+            count
+                .parse()
+                .is_ok_and(|count: i32| topic_partition.1 >= count)
+        })
     }
 
-    pub(super) fn get(&self, place: &Place) -> Result<Option<Checkpoint>, Failure> {
-        let Some(position) = self.0.get(&key(place)) else {
+    pub(super) fn get(
+        &self,
+        topic_partition: &TopicPartition,
+    ) -> Result<Option<Checkpoint>, Failure> {
+        let Some(position) = self.0.get(&key(topic_partition)) else {
             return Ok(None);
         };
-        let start = self.0.get(&start_key(place));
+        let start = self.0.get(&start_key(topic_partition));
         let parsed = start.and_then(|start| Checkpoint::parse(&format!("{position} {start}")));
         parsed.map(Some).ok_or_else(|| {
             Failure::config(format!(
                 "{READ}: the rows with event_id {:?} and {:?} are invalid; delete them, and reset the \
                  consumer group to the offset at which to resume",
-                key(place),
-                start_key(place)
+                key(topic_partition),
+                start_key(topic_partition)
             ))
         })
     }
@@ -82,32 +89,46 @@ impl Stored {
 
 /// Conditional writes: for each key, the value that it must have, and the new one.
 #[derive(Default)]
-pub(super) struct Changes(BTreeMap<String, (Option<String>, String)>);
+pub(super) struct OffsetChanges(BTreeMap<String, (Option<String>, String)>);
 
-impl Changes {
-    /// Succeeds for only one of the tasks that try it.
+impl OffsetChanges {
+    /// A write that records the sink's first start. It succeeds for only one task.
     pub(super) fn first_start() -> Self {
         Self([(STARTED.to_owned(), (None, String::new()))].into())
     }
 
-    pub(super) fn advance(&mut self, place: &Place, from: Position, next: i64) {
+    /// Changes a partition's stored offset to `next`, provided that its position is still `from`.
+    pub(super) fn advance(&mut self, topic_partition: &TopicPartition, from: Position, next: i64) {
         let to = Position { next, ..from };
-        self.0
-            .insert(key(place), (Some(from.to_string()), to.to_string()));
+        self.0.insert(
+            key(topic_partition),
+            (Some(from.to_string()), to.to_string()),
+        );
     }
 
-    /// Records what [`Stored::was_added`] needs, once for each topic.
-    pub(super) fn track_topic(&mut self, stored: &Stored, place: &Place, log: &Log) {
-        let key = count_key(place, log);
+    /// Records what [`StoredOffsets::was_added`] needs, once for each topic.
+    pub(super) fn track_topic(
+        &mut self,
+        stored: &StoredOffsets,
+        topic_partition: &TopicPartition,
+        log: &PartitionLog,
+    ) {
+        let key = count_key(topic_partition, log);
         if !stored.0.contains_key(&key) {
             self.0.insert(key, (None, log.partitions.to_string()));
         }
     }
 
-    pub(super) fn replace(&mut self, stored: &Stored, place: &Place, with: &Checkpoint) {
+    /// Replaces a partition's checkpoint, provided that its rows still have the values in `stored`.
+    pub(super) fn replace(
+        &mut self,
+        stored: &StoredOffsets,
+        topic_partition: &TopicPartition,
+        with: &Checkpoint,
+    ) {
         for (key, value) in [
-            (key(place), with.position.to_string()),
-            (start_key(place), with.start.to_string()),
+            (key(topic_partition), with.position.to_string()),
+            (start_key(topic_partition), with.start.to_string()),
         ] {
             let old = stored.0.get(&key).cloned();
             if old.as_ref() != Some(&value) {
@@ -117,12 +138,15 @@ impl Changes {
     }
 }
 
-/// Writes [`Changes`].
+/// Writes [`OffsetChanges`].
 pub(super) struct OffsetWriter(Query);
 
 impl OffsetWriter {
-    /// ON CONFLICT uses the primary key whatever the statistics say, and fails while a restore has not
-    /// rebuilt that key. A row that should exist and does not is inserted without a value, and not counted.
+    /// Prepares the compare-and-set statement for offsets.
+    ///
+    /// ON CONFLICT uses the primary key whatever the statistics say, and fails while a restore has
+    /// not rebuilt that key. A row that should exist and does not is inserted without a value, and
+    /// not counted.
     pub(super) async fn prepare(db: &Transactional, sink: &SinkConnector) -> Result<Self, Failure> {
         let sql = format!(
             "WITH written AS (INSERT INTO inbox AS i (consumer, event_id, digest, applied_at) \
@@ -140,15 +164,17 @@ impl OffsetWriter {
             .map(Self)
     }
 
-    /// Whether every row had the expected value. If not, the transaction must be rolled back.
-    pub(super) async fn write(&self, changes: &Changes) -> Result<bool, Failure> {
+    /// Writes the changes. Returns whether every row had the expected value; if not, the
+    /// transaction must be rolled back.
+    pub(super) async fn write(&self, changes: &OffsetChanges) -> Result<bool, Failure> {
         let json = serde_json::json!(changes.0).to_string();
         let rows = self
             .0
             .rows(&[Some(&json)])
             .await
             .map_err(|failure| match failure.class() {
-                // No event is to blame for a constraint or trigger that rejects these rows.
+                // A constraint or trigger that rejects offset rows is a configuration error, not a
+                // poison event.
                 crate::error::Class::Poison => Failure::config(failure.to_string()),
                 _ => failure,
             })?;
@@ -157,15 +183,15 @@ impl OffsetWriter {
     }
 }
 
-/// What the inbox knows about the transactions that began at `times`.
+/// Looks up which of the transactions that began at `times` have rows in the inbox.
 pub(super) async fn evidence(
     db: &Transactional,
     sink: &SinkConnector,
     times: impl Iterator<Item = i64>,
-) -> Result<Evidence, Failure> {
+) -> Result<InboxEvidence, Failure> {
     let times: Vec<String> = times.map(|time| time.to_string()).collect();
     if times.is_empty() {
-        return Ok(Evidence::default());
+        return Ok(InboxEvidence::default());
     }
     // Cleanup deletes the oldest rows first, and none that are younger than the inbox retention.
     let sql = format!(
@@ -175,7 +201,7 @@ pub(super) async fn evidence(
          consumer = {name} AND applied_at = timestamptz 'epoch' + began * interval '1 microsecond' OFFSET 0)",
         keep = sink
             .inbox_keep
-            .map_or(MARGIN, |keep| keep.min(MARGIN))
+            .map_or(RETENTION_MARGIN, |keep| keep.min(RETENTION_MARGIN))
             .as_millis(),
         name = literal(&sink.name),
         times = times.join(","),
@@ -184,7 +210,7 @@ pub(super) async fn evidence(
     let mut times = rows
         .iter()
         .map(|row| number(READ, row.get(0).unwrap_or_default()));
-    Ok(Evidence {
+    Ok(InboxEvidence {
         cleaned_before: times.next().unwrap_or(Ok(0))?,
         known: times.collect::<Result<_, _>>()?,
         has_waiting: sink.versions == Versions::Delta,
@@ -192,7 +218,7 @@ pub(super) async fn evidence(
 }
 
 /// Fails while `pg_restore` is connected: the inbox may be back before the read model's rows and triggers.
-pub(super) async fn no_restore_running(db: &Transactional) -> Result<(), Failure> {
+pub(super) async fn ensure_no_restore_running(db: &Transactional) -> Result<(), Failure> {
     const RESTORING: &str = "SELECT pid FROM pg_catalog.pg_stat_activity \
         WHERE datname = current_database() AND application_name = 'pg_restore'";
     match db

@@ -1,7 +1,8 @@
 //! A task: one member of the consumer group with one database connection.
 //!
-//! This file has the loop and its retries, `offsets` keeps database, consumer and topics in step, and
-//! `batches` applies records. While the database is unavailable the task stays in the group, paused.
+//! This file has the main loop and its retries, `offsets` keeps the database, consumer and topics
+//! consistent, and `batches` applies records. While the database is unavailable, the task stays in
+//! the consumer group with its partitions paused.
 
 mod batches;
 mod offsets;
@@ -13,9 +14,9 @@ use tokio::runtime::Runtime;
 use tracing::{debug, info, warn};
 
 use super::assignment::Assignment;
+use super::dlq_writer::DlqWriter;
 use super::event::Decoder;
 use super::group::Group;
-use super::letters::Letters;
 use super::progress::Progress;
 use super::read_model::{Fenced, ReadModel};
 use super::{Context, resume, store};
@@ -26,10 +27,10 @@ use crate::observability::State;
 use crate::postgres::{Transactional, sqlstate};
 use crate::traces::{Operation, Tracer};
 
-/// The longest wait in a poll, and so for a stop.
-const POLL: Duration = Duration::from_millis(200);
+/// The poll timeout, which also bounds how long a stop request goes unnoticed.
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How long tables, functions or privileges that were there may be missing, as during a restore.
+/// How long to retry when tables, functions or privileges disappear, as they do during a restore.
 const SCHEMA_GRACE: Duration = Duration::from_secs(15);
 
 /// Fires at most once in its period.
@@ -56,27 +57,27 @@ impl Interval {
     }
 }
 
-/// See the module.
+/// One consumer and one database connection, run on a thread of their own.
 pub(super) struct Task {
     context: Context,
-    /// Which of `tasks.max` it is.
+    /// The task's index, from 0 to `tasks.max` - 1.
     number: usize,
     progress: Progress,
     runtime: Runtime,
     backoff: Backoff,
     read_model: Option<ReadModel>,
-    letters: Option<Letters>,
+    dlq_writer: Option<DlqWriter>,
     /// `None`: traces are off.
     tracer: Option<Tracer>,
     has_connected: bool,
     /// Since when the database has lacked something that the statements need.
     schema_error_since: Option<Instant>,
-    /// Records in the next batch, at most.
-    limit: usize,
-    resolving: Interval,
-    committing: Interval,
-    auditing: Interval,
-    reporting: Interval,
+    /// The maximum number of records in the next batch.
+    batch_limit: usize,
+    resolve_timer: Interval,
+    commit_timer: Interval,
+    check_timer: Interval,
+    report_timer: Interval,
 }
 
 impl Task {
@@ -92,60 +93,61 @@ impl Task {
         Ok(Self {
             backoff: Backoff::new(context.sink.errors.clone()),
             tracer: Tracer::new(Operation::Process, context.sink.group()),
-            limit: batches::small_batch(&context.sink),
+            batch_limit: batches::small_batch_size(&context.sink),
             context,
             number,
             progress,
             runtime,
             read_model: None,
-            letters: None,
+            dlq_writer: None,
             has_connected: false,
             schema_error_since: None,
-            resolving: Interval::new(POLL),
-            committing: Interval::new(Duration::from_secs(1)),
-            auditing: Interval::new(Duration::from_secs(2)),
-            reporting: Interval::new(POLL),
+            resolve_timer: Interval::new(POLL_TIMEOUT),
+            commit_timer: Interval::new(Duration::from_secs(1)),
+            check_timer: Interval::new(Duration::from_secs(2)),
+            report_timer: Interval::new(POLL_TIMEOUT),
         })
     }
 
-    /// Works until it is stopped, or an error needs an operator. Blocks.
+    /// Consumes and applies records, replacing the consumer when necessary, until the task is
+    /// stopped or an error needs an operator. Blocks.
     pub(super) fn run(mut self) -> Result<(), Failure> {
         while !self.is_stopping() {
             self.context.refresh();
             let joined = Group::join(
                 &self.context.sink,
                 self.number,
-                self.context.access.kafka.clone(),
+                self.context.credentials.kafka.clone(),
             );
             let consumed = joined.and_then(|group| {
                 let consumed = self.consume(&mut Assignment::new(
                     &group,
                     Decoder::new(&self.context.sink),
                 ));
-                let consumed = consumed.map_err(|failure| unless_throttled(failure, &group));
+                let consumed = consumed.map_err(|failure| retry_if_throttled(failure, &group));
                 group.leave(self.context.worker.shutdown_timeout);
                 consumed
             });
             if let Err(failure) = consumed {
                 let until = self.schedule_retry(failure)?;
                 while !self.is_stopping() && Instant::now() < until && !self.context.refresh() {
-                    std::thread::sleep(POLL.min(until - Instant::now()));
+                    std::thread::sleep(POLL_TIMEOUT.min(until - Instant::now()));
                 }
             }
         }
         Ok(())
     }
 
-    /// Works with one consumer, until the task is stopped or the consumer must be replaced.
+    /// Consumes and applies records until the task is stopped or the consumer must be replaced.
     fn consume(&mut self, assignment: &mut Assignment<'_>) -> Result<(), Failure> {
-        while !self.is_stopping() && !assignment.group.is_spent() {
+        while !self.is_stopping() && !assignment.group.needs_replacement() {
             if self.context.control.is_paused() {
-                self.pause(assignment)?;
+                self.wait_while_paused(assignment)?;
                 continue;
             }
             match self.step(assignment) {
                 Ok(()) => {}
-                Err(failure) if assignment.group.is_spent() => return Err(failure),
+                Err(failure) if assignment.group.needs_replacement() => return Err(failure),
                 Err(failure) if failure.is_caused_by::<Fenced>() => {
                     info!("{failure}; reading them again");
                     assignment.suspend()?;
@@ -154,50 +156,54 @@ impl Task {
             }
             self.report(assignment);
         }
-        if let Err(failure) = self.store_skipped(assignment) {
+        if let Err(failure) = self.store_skipped_offsets(assignment) {
             debug!("store the last offsets: {failure}");
         }
         self.rewind_truncated(assignment)
     }
 
+    /// One iteration of the main loop: connects if necessary, starts newly assigned partitions,
+    /// fetches and applies a batch, and runs the periodic commit and checks.
     fn step(&mut self, assignment: &mut Assignment<'_>) -> Result<(), Failure> {
         if self.read_model.is_none() {
             self.connect()?;
         }
         assignment.group.subscribe()?;
         if assignment.waits_for_schema() {
-            self.block_on(assignment.unpark(&self.context.sink))
+            self.block_on(assignment.fetch_schemas_and_buffer(&self.context.sink))
                 .map_err(Failure::once_worked)?;
         }
-        self.resolve(assignment)?;
-        assignment.fill(self.limit, POLL)?;
+        self.start_unresolved(assignment)?;
+        assignment.fill(self.batch_limit, POLL_TIMEOUT)?;
         if self.context.control.is_paused() {
             return Ok(());
         }
         self.apply_buffered(assignment)?;
-        if self.committing.is_due() {
-            self.store_skipped(assignment)?;
+        if self.commit_timer.is_due() {
+            self.store_skipped_offsets(assignment)?;
             assignment.group.commit();
         }
-        if self.auditing.is_due() {
-            self.audit(assignment)?;
+        if self.check_timer.is_due() {
+            self.run_periodic_checks(assignment)?;
         }
         Ok(())
     }
 
-    fn pause(&mut self, assignment: &mut Assignment<'_>) -> Result<(), Failure> {
+    /// Pauses all partitions and stays in the consumer group until the connector is resumed or
+    /// stopped.
+    fn wait_while_paused(&mut self, assignment: &mut Assignment<'_>) -> Result<(), Failure> {
         assignment.suspend()?;
         while self.context.control.is_paused() && !self.is_stopping() {
             self.context.telemetry.state(State::Paused);
-            self.idle(assignment, POLL)?;
+            self.idle(assignment, POLL_TIMEOUT)?;
         }
         self.context.telemetry.state(State::Streaming);
         Ok(())
     }
 
-    /// Stays in the consumer group without reading.
+    /// Polls once with all partitions paused, to stay in the consumer group.
     fn idle(&mut self, assignment: &mut Assignment<'_>, timeout: Duration) -> Result<(), Failure> {
-        if self.committing.is_due() {
+        if self.commit_timer.is_due() {
             assignment.group.commit();
         }
         assignment.poll(timeout)?;
@@ -206,19 +212,20 @@ impl Task {
     }
 
     fn report(&mut self, assignment: &Assignment<'_>) {
-        if self.reporting.is_due() {
+        if self.report_timer.is_due() {
             self.report_now(assignment);
         }
     }
 
+    /// Publishes the task's partitions, consumer error and group membership to its `Progress`.
     fn report_now(&self, assignment: &Assignment<'_>) {
-        if std::mem::take(&mut assignment.group.notes().was_assigned) {
+        if std::mem::take(&mut assignment.group.state().was_assigned) {
             self.context.telemetry.assigned();
         }
         let mut report = self.progress.get();
         report.partitions = assignment.report();
         report.consumer_error = assignment.group.recent_error();
-        report.unjoined_since = match assignment.group.notes().is_joined {
+        report.unjoined_since = match assignment.group.state().is_joined {
             true => None,
             false => report.unjoined_since.or_else(|| Some(Instant::now())),
         };
@@ -228,7 +235,7 @@ impl Task {
         self.context.refresh();
         let sink = Arc::clone(&self.context.sink);
         let opened = self.block_on(ReadModel::open(&sink));
-        let read_model = self.context.access.postgres.tried(opened)?;
+        let read_model = self.context.credentials.postgres.record_attempt(opened)?;
         if self.has_connected {
             self.context.telemetry.reconnected();
         } else {
@@ -236,7 +243,7 @@ impl Task {
             self.block_on(resume::first_start(&sink, &read_model))?;
         }
         (self.read_model, self.has_connected) = (Some(read_model), true);
-        self.limit = batches::small_batch(&sink);
+        self.batch_limit = batches::small_batch_size(&sink);
         info!(task = self.number, "streaming");
         self.context.telemetry.state(State::Streaming);
         Ok(())
@@ -248,8 +255,8 @@ impl Task {
             .ok_or_else(|| Failure::retriable("not connected to the database"))
     }
 
-    /// Whatever failed before works again.
-    fn recovered(&mut self) {
+    /// Clears the reported error and resets the backoff after a success.
+    fn clear_error(&mut self) {
         self.progress.get().error = None;
         self.schema_error_since = None;
         if self.backoff.attempts() > 0 {
@@ -257,7 +264,8 @@ impl Task {
         }
     }
 
-    /// Waits for the next attempt as a member of the consumer group.
+    /// Reports `failure` and waits for the next attempt while staying in the consumer group.
+    /// Returns the failure if it is not to be retried.
     fn back_off(
         &mut self,
         assignment: &mut Assignment<'_>,
@@ -266,12 +274,12 @@ impl Task {
         let was_reachable = self
             .read_model
             .take()
-            .is_some_and(|it| !self.runtime.block_on(it.has_ended()));
+            .is_some_and(|it| !self.runtime.block_on(it.is_closed()));
         let until = self.schedule_retry(failure)?;
         assignment.suspend()?;
         while !self.is_stopping() && Instant::now() < until {
-            self.idle(assignment, POLL.min(until - Instant::now()))?;
-            // The return of a database ends the wait.
+            self.idle(assignment, POLL_TIMEOUT.min(until - Instant::now()))?;
+            // Stop waiting as soon as an unreachable database accepts connections again.
             if self.backoff.attempts() > 1 && !was_reachable && self.connect().is_ok() {
                 break;
             }
@@ -279,9 +287,10 @@ impl Task {
         Ok(())
     }
 
-    /// Reports a failure and returns when to try again; or the failure, if it is final.
+    /// Reports a retriable failure and returns the time of the next attempt. Returns the failure if
+    /// it is permanent or the retries are exhausted.
     fn schedule_retry(&mut self, failure: Failure) -> Result<Instant, Failure> {
-        let failure = self.tolerate_restore(self.tolerate_pooler(failure));
+        let failure = self.retry_if_restoring(self.retry_if_pooler_unavailable(failure));
         if failure.class() != Class::Retriable {
             return Err(failure);
         }
@@ -309,8 +318,9 @@ impl Task {
         Ok(Instant::now() + wait)
     }
 
-    /// PgBouncer reports an unavailable server with the SQLSTATE that it uses for wrong credentials.
-    fn tolerate_pooler(&self, failure: Failure) -> Failure {
+    /// Makes PgBouncer's "server unavailable" errors retriable. PgBouncer reports them with the
+    /// SQLSTATE that it uses for wrong credentials.
+    fn retry_if_pooler_unavailable(&self, failure: Failure) -> Failure {
         const UNAVAILABLE: [&str; 6] = [
             "_timeout",
             "server conn",
@@ -328,8 +338,9 @@ impl Task {
         }
     }
 
-    /// A restore drops and recreates objects, so a missing one is not final at once.
-    fn tolerate_restore(&mut self, failure: Failure) -> Failure {
+    /// Makes an error about a missing object or privilege retriable while `pg_restore` runs, or for
+    /// `SCHEMA_GRACE` if the task has connected before. A restore drops and recreates objects.
+    fn retry_if_restoring(&mut self, failure: Failure) -> Failure {
         // Undefined table, function, type or schema; no unique index; no privilege; database dropped.
         const MISSING: [&str; 7] = [
             "42P01", "42883", "42704", "3F000", "42P10", "42501", "57P04",
@@ -341,7 +352,7 @@ impl Task {
         }
         let restoring = self.block_on(async {
             let db = Transactional::connect(&self.context.sink.database, "sink").await?;
-            store::no_restore_running(&db).await
+            store::ensure_no_restore_running(&db).await
         });
         if let Some(restoring) = restoring.err().filter(|it| it.class() == Class::Retriable) {
             self.schema_error_since = None;
@@ -379,8 +390,9 @@ impl Task {
     }
 }
 
-/// Only the text of the client's error tells a connection throttle from wrong credentials.
-fn unless_throttled(failure: Failure, group: &Group) -> Failure {
+/// Makes an access failure retriable if the broker is only throttling connections. Only the text of
+/// the client's error distinguishes that from wrong credentials.
+fn retry_if_throttled(failure: Failure, group: &Group) -> Failure {
     match group.recent_error() {
         Some(text) if failure.is_about_access() && text.contains(THROTTLED) => {
             Failure::retriable(format!("connect to Kafka: {text}"))

@@ -1,5 +1,5 @@
-//! The topics to subscribe to. Those of an expression are looked up by ourselves: it is Java's, which
-//! the client library does not read.
+//! Resolves the topics to subscribe to. walpost matches `topics.regex` itself, because librdkafka
+//! does not support Java's regular expressions.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,61 +11,59 @@ use rdkafka::error::KafkaResult;
 
 use crate::config::Topics;
 
-/// Between two looks at which topics there are.
-const LOOK: Duration = Duration::from_secs(5);
-/// One question.
-const ANSWER: Duration = Duration::from_secs(5);
+/// Interval between refreshes of the topic list.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Those of `wanted` that exist, each with its number of partitions. Asks a broker.
+/// Fetches the existing topics that match `wanted`, each with its number of partitions. Blocks.
 pub(super) fn existing<C: ClientContext>(
     wanted: &Topics,
     client: &Client<C>,
 ) -> KafkaResult<BTreeMap<String, usize>> {
-    let metadata = client.fetch_metadata(None, ANSWER)?;
-    let topics = metadata.topics().iter().filter(|topic| match wanted {
-        Topics::Named(names) => names.iter().any(|name| name == topic.name()),
-        Topics::Matching(expression) => expression.is_match(topic.name()).unwrap_or(false),
-    });
+    let metadata = client.fetch_metadata(None, REQUEST_TIMEOUT)?;
+    let topics = metadata.topics().iter();
+    let topics = topics.filter(|topic| wanted.includes(topic.name()));
     Ok(topics
         .map(|topic| (topic.name().to_owned(), topic.partitions().len()))
         .collect())
 }
 
-/// The topics of one subscription.
-pub(super) struct Watch {
+/// Tracks which topics match a subscription.
+pub(super) struct Subscription {
     wanted: Topics,
-    known: RefCell<Known>,
+    last: RefCell<LastLookup>,
 }
 
 #[derive(Default)]
-struct Known {
-    looked: Option<Instant>,
+struct LastLookup {
+    at: Option<Instant>,
     names: Vec<String>,
 }
 
-impl Watch {
+impl Subscription {
     pub(super) fn new(wanted: &Topics) -> Self {
         Self {
             wanted: wanted.clone(),
-            known: RefCell::default(),
+            last: RefCell::default(),
         }
     }
 
-    /// The names, when they are others than at the last call. Asks a broker now and then.
+    /// The topic names, if they have changed since the last call. Fetches metadata at most once per
+    /// `REFRESH_INTERVAL`.
     pub(super) fn changed<C: ClientContext>(&self, client: &Client<C>) -> Option<Vec<String>> {
-        let mut known = self.known.borrow_mut();
-        if known.looked.is_some_and(|looked| looked.elapsed() < LOOK) {
+        let mut last = self.last.borrow_mut();
+        if last.at.is_some_and(|at| at.elapsed() < REFRESH_INTERVAL) {
             return None;
         }
-        known.looked = Some(Instant::now());
+        last.at = Some(Instant::now());
         let names = match &self.wanted {
             Topics::Named(names) => names.clone(),
             Topics::Matching(_) => existing(&self.wanted, client).ok()?.into_keys().collect(),
         };
-        if names.is_empty() || names == known.names {
+        if names.is_empty() || names == last.names {
             return None;
         }
-        known.names.clone_from(&names);
+        last.names.clone_from(&names);
         Some(names)
     }
 }

@@ -90,11 +90,11 @@ impl Session {
         Ok(types)
     }
 
-    /// The tables that a relation of the stream is a partition of, and the relation itself under
+    /// The tables that a relation of the stream is a partition or child of, and the relation itself under
     /// its present name, which may be another than when its rows were written.
     ///
     /// A partition that was dropped or detached while its rows still wait cannot be asked; then
-    /// every partitioned table with exactly its columns counts, since losing rows is worse.
+    /// every parent table with exactly its columns counts, since losing rows is worse.
     pub(super) async fn ancestors(
         &self,
         relation: &Relation,
@@ -112,9 +112,8 @@ impl Session {
         let published = match &found[..] {
             // It is sent, so it was published; if it no longer is, it was so as a partition.
             [itself] => {
-                let tables = self.published(publication).await?;
-                let (schema, table) = &itself.name;
-                tables.iter().any(|entry| entry.is(schema, table))
+                let tables = self.published_names(publication).await?;
+                tables.contains(&itself.name)
             }
             _ => !found.is_empty(),
         };
@@ -124,8 +123,8 @@ impl Session {
         let mut wanted: Vec<&str> = relation.columns.iter().map(|c| c.name.as_str()).collect();
         wanted.sort_unstable();
         let mut roots = Vec::new();
-        for row in self.rows(&attempt, PARTITIONED).await? {
-            let mut columns: Vec<String> = serde_json::from_str(row.get(3).unwrap_or("[]"))
+        for row in self.rows(&attempt, PARENTS).await? {
+            let mut columns: Vec<String> = serde_json::from_str(row.get(4).unwrap_or("[]"))
                 .map_err(|error| Failure::internal(attempt.as_str()).caused_by(error))?;
             columns.sort_unstable();
             if columns == wanted {
@@ -136,7 +135,7 @@ impl Session {
             tracing::info!(
                 schema = relation.schema,
                 table = relation.table,
-                "rows of a dropped or detached table are attributed to the partitioned table with the same \
+                "rows of a dropped or detached table are attributed to the parent table with the same \
                  columns"
             );
         }
@@ -158,12 +157,13 @@ fn namesakes(relation: &Relation, mut roots: Vec<Ancestor>) -> Vec<Ancestor> {
     roots
 }
 
-/// Oid, schema and table.
+/// Oid, schema, table, and whether it is partitioned.
 fn ancestor(attempt: &str, row: &SimpleQueryRow) -> Result<Ancestor, Failure> {
     let text = |index| row.get(index).unwrap_or_default();
     Ok(Ancestor {
         oid: number(attempt, text(0))?,
         name: (text(1).to_owned(), text(2).to_owned()),
+        partitioned: text(3) == "t",
     })
 }
 
@@ -197,14 +197,19 @@ const TYPES: &str = "WITH RECURSIVE wanted (oid) AS (\
     FROM wanted JOIN pg_type t USING (oid) JOIN pg_namespace n ON n.oid = t.typnamespace \
     LEFT JOIN pg_type e ON e.oid = t.typelem";
 
-const ANCESTORS: &str = "SELECT c.oid, n.nspname, c.relname \
-    FROM (SELECT $1::oid AS oid UNION SELECT relid FROM pg_partition_ancestors($1)) a \
-    JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace";
+/// The table itself comes first; the others are ordered as in `CatalogTable::parents`.
+const ANCESTORS: &str = "WITH RECURSIVE a (oid) AS (SELECT $1::oid UNION \
+    SELECT inhparent FROM a JOIN pg_inherits ON inhrelid = a.oid) \
+    SELECT c.oid, n.nspname, c.relname, c.relkind = 'p' \
+    FROM a JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace \
+    ORDER BY c.oid <> $1::oid, c.oid DESC";
 
-const PARTITIONED: &str = "SELECT c.oid, n.nspname, c.relname, (SELECT json_agg(a.attname) \
+/// `relhassubclass` stays true after the last child is dropped, until the table is analyzed.
+const PARENTS: &str = "SELECT c.oid, n.nspname, c.relname, c.relkind = 'p', \
+    (SELECT json_agg(a.attname) \
     FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
     AND a.attgenerated = '') FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-    WHERE c.relkind = 'p'";
+    WHERE c.relkind = 'p' OR c.relkind = 'r' AND c.relhassubclass";
 
 #[derive(Debug)]
 struct TypeRow {
@@ -273,6 +278,7 @@ mod tests {
             let root = |name: &&str| Ancestor {
                 oid: 2,
                 name: split(name),
+                partitioned: true,
             };
             let found = namesakes(&relation, names.iter().map(root).collect());
             let label = |root: Ancestor| format!("{}.{}", root.name.0, root.name.1);

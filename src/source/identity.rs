@@ -36,6 +36,15 @@ impl Replication {
 }
 
 impl Session {
+    /// When the server was started, in milliseconds since the epoch.
+    pub(crate) async fn server_start_ms(&self) -> Result<i64, Failure> {
+        let sql = "SELECT floor(extract(epoch FROM pg_postmaster_start_time()) * 1000)";
+        number(
+            ATTEMPT,
+            self.row(ATTEMPT, sql).await?.get(0).unwrap_or_default(),
+        )
+    }
+
     /// Identifies the server over a replication connection. If none can be opened, SQL functions
     /// answer, so that commands which need no stream still work.
     pub(crate) async fn identify_source(&self, db: &Database) -> Result<ServerIdentity, Failure> {

@@ -4,11 +4,13 @@
 //! topic, a Kafka client, a position that was not stored first.
 
 mod catalog;
+mod coverage;
 mod holder;
+mod horizon;
 mod identity;
-#[cfg(test)]
-mod live;
+mod late_tables;
 mod lock;
+mod outbox_rows;
 mod outboxes;
 mod ownership;
 mod partitions;
@@ -18,6 +20,7 @@ mod publication;
 mod relation;
 mod replication;
 pub mod row;
+mod selection;
 mod service;
 mod slot;
 mod snapshot;
@@ -25,10 +28,19 @@ mod stream;
 mod synchronous;
 mod tables;
 mod temporary;
+#[cfg(test)]
+mod tests;
 mod transaction;
 
+pub(crate) use coverage::Coverage;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
+pub(crate) use horizon::{OpenTransactions, Reading};
+pub(crate) use late_tables::LateTable;
 pub use lock::SetupLock;
+pub(crate) use outbox_rows::{
+    ComparedTable, Condition, FoundRow, OutboxReader, RowColumns, RowDetails, RowEvent, RowId,
+    Selection, TableActivity,
+};
 pub use outboxes::{OutboxColumns, OutboxTable};
 pub use ownership::Inventory;
 pub use preflight::Preflight;

@@ -1,23 +1,15 @@
 //! Which tables are ours, decided with what was known before: names change, and the stream goes on
 //! sending the rows.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::relation::TableName;
+use super::selection::CatalogTable;
 use crate::config::{Renamed, SourceConnector, TableFilter};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{Own, OwnTables};
 use crate::postgres::{Session, number};
-
-/// A table that could be published.
-#[derive(Debug, Clone)]
-pub(super) struct CatalogTable {
-    pub(super) oid: u32,
-    pub(super) name: TableName,
-    /// Tables that it is a partition of.
-    pub(super) ancestors: Vec<u32>,
-}
 
 /// What the catalog says of the tables that are ours, and of those that were.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,52 +35,38 @@ impl Session {
         connector: &SourceConnector,
         known: &OwnTables,
     ) -> Result<(Inventory, Lsn), Failure> {
+        let (inventory, _, until) = self.inventory_with_kinds(connector, known).await?;
+        Ok((inventory, until))
+    }
+
+    /// [`Session::inventory`], and which of our tables are not partitioned.
+    pub(crate) async fn inventory_with_kinds(
+        &self,
+        connector: &SourceConnector,
+        known: &OwnTables,
+    ) -> Result<(Inventory, BTreeSet<u32>, Lsn), Failure> {
         const ATTEMPT: &str = "read the server's position";
-        let catalog = self.all_tables().await?;
-        let published = self.published(&connector.publication.name).await?;
-        let published: HashSet<TableName> = published
-            .into_iter()
-            .map(|entry| (entry.schemaname, entry.tablename))
-            .collect();
+        let mut catalog = self.all_tables().await?;
+        catalog.retain(|table| !table.unlogged);
+        let published = self.published_names(&connector.publication.name).await?;
         // After the catalog: what it no longer shows was committed before.
         let until = number(
             ATTEMPT,
             self.row(ATTEMPT, END).await?.get(0).unwrap_or_default(),
         )?;
         let inventory = take_inventory(&connector.tables, known, &catalog, &published);
-        Ok((inventory, until))
-    }
-
-    /// Every table that could be published.
-    pub(super) async fn all_tables(&self) -> Result<Vec<CatalogTable>, Failure> {
-        const ATTEMPT: &str = "list the tables that match table.include.list";
-        let rows = self.rows(ATTEMPT, TABLES).await?;
-        rows.iter()
-            .map(|row| {
-                let text = |index| row.get(index).unwrap_or_default();
-                let ancestors = serde_json::from_str(row.get(3).unwrap_or("[]"))
-                    .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))?;
-                Ok(CatalogTable {
-                    oid: number(ATTEMPT, text(0))?,
-                    name: (text(1).to_owned(), text(2).to_owned()),
-                    ancestors,
-                })
-            })
-            .collect()
+        let ordinary = catalog.iter().filter(|table| !table.partitioned);
+        let ordinary = ordinary.map(|table| table.oid);
+        let ordinary = ordinary
+            .filter(|oid| inventory.own.contains_key(oid))
+            .collect();
+        Ok((inventory, ordinary, until))
     }
 }
 
 /// Where the log ends, written or not.
 const END: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() \
     ELSE pg_current_wal_insert_lsn() END";
-
-const TABLES: &str = "SELECT c.oid, n.nspname, c.relname, \
-    CASE WHEN c.relispartition THEN (SELECT json_agg(a.relid::oid::bigint) \
-    FROM pg_partition_ancestors(c.oid) a WHERE a.relid <> c.oid) END \
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-    WHERE c.relkind IN ('r', 'p') AND c.relpersistence = 'p' \
-    AND n.nspname NOT IN ('pg_catalog', 'information_schema') AND n.nspname NOT LIKE 'pg\\_toast%' \
-    ORDER BY 2, 3";
 
 /// Whose the tables are. The file's lists decide by name. A table that was ours stays so under any
 /// other name, as long as it is published; one that kept its name was taken out of the file, and one
@@ -130,6 +108,10 @@ fn take_inventory(
                 });
             }
             own.insert(table.oid, Own::Table(before.0.clone(), before.1.clone()));
+        } else if let Some(parent) = table.parents.iter().find(|oid| tables.contains_key(oid))
+            && filter.takes_child(&table.name.0, &table.name.1)
+        {
+            own.insert(table.oid, Own::PartitionOf(*parent));
         }
     }
     let waits = |(oid, was): &(&u32, &Own)| match was {
@@ -200,6 +182,7 @@ mod tests {
             oid,
             name: name(table),
             ancestors: ancestors.to_vec(),
+            ..CatalogTable::default()
         }
     }
 

@@ -4,21 +4,23 @@
 mod columns;
 mod publication;
 
-use columns::{close_to, wanted_columns};
+use std::collections::HashSet;
 
+use super::coverage::{Coverage, PublicationChange};
 use super::outboxes::OutboxTable;
 use super::relation::TableName;
 use super::replication::{Foreign, Replication};
+use super::selection::Selection;
 use super::service::UNMANAGED;
 use super::slot::SlotState;
-use super::tables::{PublishedTable, TableState};
+use super::snapshot::is_read_with_parent;
+use super::tables::TableState;
 use crate::config::{Autocreate, SnapshotMode, SourceConnector};
 use crate::error::Failure;
 use crate::postgres::{ServerIdentity, Session, identifier, number, qualified};
 
-const UNLOGGED: &str = "SELECT n.nspname, c.relname FROM pg_class c \
-    JOIN pg_namespace n ON n.oid = c.relnamespace \
-    WHERE c.relkind = 'r' AND c.relpersistence = 'u' ORDER BY 1, 2";
+/// First version whose publications can hold all tables of a schema.
+pub(super) const SCHEMAS_SINCE: u32 = 15;
 
 /// What a server that is fit looks like.
 #[derive(Debug)]
@@ -43,24 +45,22 @@ impl Session {
     /// All problems found.
     pub async fn preflight(&self, connector: &SourceConnector) -> Result<Preflight, Vec<Failure>> {
         let mut check = Check::new(self, connector);
-        match check.run().await {
-            Ok((identity, slot, tables)) if check.problems.is_empty() => Ok(Preflight {
-                identity,
-                slot,
-                tables,
-                notes: check.notes,
-                outdated: check.outdated,
-            }),
-            Ok(_) => {
-                check.problems.append(&mut check.outdated);
-                Err(check.problems)
-            }
-            // Whatever broke the check itself comes last: the problems before it may explain it.
-            Err(failure) => {
-                check.problems.push(failure);
-                Err(check.problems)
-            }
-        }
+        let found = check.run().await;
+        check
+            .problems
+            .extend(check.isolated.drain(..).map(Failure::config));
+        check.finish(found)
+    }
+
+    /// [`Session::preflight`] without the problems of individual tables, which must not stop the
+    /// others. `run` reports those from its [`Coverage`].
+    pub(crate) async fn preflight_for_run(
+        &self,
+        connector: &SourceConnector,
+    ) -> Result<Preflight, Vec<Failure>> {
+        let mut check = Check::new(self, connector);
+        let found = check.run().await;
+        check.finish(found)
     }
 
     /// What keeps the publication from delivering rows of our tables now; `None` when nothing does.
@@ -75,19 +75,39 @@ impl Session {
         if connector.publication.tolerate_mismatch {
             return Ok(None);
         }
+        let problems = self.coverage(connector).await?.problems();
+        Ok((!problems.is_empty()).then(|| problems.join("; ")))
+    }
+
+    /// Compares the publication with the outbox tables while the slot is in use.
+    pub(crate) async fn coverage(&self, connector: &SourceConnector) -> Result<Coverage, Failure> {
         let mut check = Check {
             streaming: true,
+            has_backlog: true,
             ..Check::new(self, connector)
         };
-        let version = self.version().await?;
-        let (names, tables) = check.tables().await?;
-        check.publication(&names, &tables, version / 10_000).await?;
-        let texts: Vec<String> = check.problems.iter().map(ToString::to_string).collect();
-        Ok((!texts.is_empty()).then(|| texts.join("; ")))
+        check.tables(self.version().await? / 10_000).await?;
+        let fatal = check.problems.iter().chain(&check.outdated);
+        check.isolated.extend(fatal.map(ToString::to_string));
+        Ok(check.into_coverage())
+    }
+
+    /// The same after the pre-flight check, which has dealt with all that stops the connector.
+    pub(super) async fn coverage_at_start(
+        &self,
+        connector: &SourceConnector,
+    ) -> Result<Coverage, Failure> {
+        let mut check = Check::new(self, connector);
+        check.has_backlog = self.slot(&connector.slot.name).await?.is_some();
+        check.tables(self.version().await? / 10_000).await?;
+        Ok(check.into_coverage())
     }
 }
 
 impl Preflight {
+    /// Starts a note about a probable mistake.
+    pub(crate) const WARNING: &str = "warning: ";
+
     /// What rows of tables mean that are not ours.
     pub fn foreign(&self) -> Foreign {
         match self.tables.is_empty() && !self.outdated.is_empty() {
@@ -109,11 +129,32 @@ struct Check<'a> {
     connector: &'a SourceConnector,
     problems: Vec<Failure>,
     outdated: Vec<Failure>,
+    /// Problems of individual tables, until [`Check::classify`] has sorted them.
+    table_problems: Vec<(u32, Severity, String)>,
+    /// Problems of individual tables with which the connector runs.
+    isolated: Vec<String>,
+    /// Tables whose rows a router takes.
+    routed: Vec<u32>,
+    /// See [`Coverage::unpublished`].
+    unpublished: Vec<u32>,
+    changes: Vec<PublicationChange>,
+    warnings: Vec<String>,
     notes: Vec<String>,
     /// Rows that were written under older names may wait in the slot.
     has_backlog: bool,
-    /// The publication was brought into step before: what it lacks now, it lacks for good.
+    /// The connector has started: it creates no publication and removes no table any more.
     streaming: bool,
+}
+
+/// What the problem of a table means when there is no slot yet, or no other table works.
+#[derive(Debug, Clone, Copy)]
+enum Severity {
+    /// The connector does not start.
+    Fatal,
+    /// See [`Preflight::outdated`].
+    Outdated,
+    /// The connector starts.
+    Tolerated,
 }
 
 type Found = (ServerIdentity, Option<SlotState>, Vec<String>);
@@ -125,29 +166,88 @@ impl<'a> Check<'a> {
             connector,
             problems: Vec::new(),
             outdated: Vec::new(),
+            table_problems: Vec::new(),
+            isolated: Vec::new(),
+            routed: Vec::new(),
+            unpublished: Vec::new(),
+            changes: Vec::new(),
+            warnings: Vec::new(),
             notes: Vec::new(),
             has_backlog: false,
             streaming: false,
         }
     }
 
-    /// The connector's tables, by name and as the catalog has them; having none is a problem.
-    async fn tables(&mut self) -> Result<(Vec<TableName>, Vec<TableState>), Failure> {
-        let names = self.session.own_tables(self.connector).await?;
-        let mut tables = Vec::new();
-        for name in &names {
-            tables.extend(self.session.table(name).await?);
+    fn finish(mut self, found: Result<Found, Failure>) -> Result<Preflight, Vec<Failure>> {
+        match found {
+            Ok((identity, slot, tables)) if self.problems.is_empty() => {
+                let missing = self.changes.iter().flat_map(|change| &change.missing);
+                let missing = missing
+                    .filter(|_| self.has_backlog)
+                    .map(|table| &table.problem);
+                let warnings = self.warnings.iter().chain(missing);
+                self.notes
+                    .extend(warnings.map(|text| format!("{}{text}", Preflight::WARNING)));
+                Ok(Preflight {
+                    identity,
+                    slot,
+                    tables,
+                    notes: self.notes,
+                    outdated: self.outdated,
+                })
+            }
+            Ok(_) => {
+                self.problems.append(&mut self.outdated);
+                Err(self.problems)
+            }
+            // Whatever broke the check itself comes last: the problems before it may explain it.
+            Err(failure) => {
+                self.problems.push(failure);
+                Err(self.problems)
+            }
         }
-        let unlogged = self.unlogged().await?;
+    }
+
+    fn into_coverage(mut self) -> Coverage {
+        if self.connector.publication.tolerate_mismatch {
+            self.warnings.append(&mut self.isolated);
+        }
+        Coverage {
+            added_late: Vec::new(),
+            problems: self.isolated,
+            warnings: self.warnings,
+            changes: self.changes,
+            unpublished: self.unpublished,
+            slot_exists: self.has_backlog,
+        }
+    }
+
+    /// Checks the connector's tables and their publication; having no table is a problem.
+    async fn tables(&mut self, server_major: u32) -> Result<Vec<TableState>, Failure> {
+        let (selection, tables) = self.session.own_tables(&self.connector.tables).await?;
+        let unlogged = unlogged(&selection);
         if tables.is_empty() {
             self.no_tables(unlogged).await?;
-        } else if let Some(text) = unlogged
-            && !self.streaming
-        {
-            tracing::warn!("{text}");
-            self.notes.push(text);
+        } else {
+            self.warnings.extend(unlogged);
         }
-        Ok((names, tables))
+        self.publication(&selection, &tables, server_major).await?;
+        self.classify();
+        Ok(tables)
+    }
+
+    /// One table never stops the others, whose events wait in the slot.
+    fn classify(&mut self) {
+        let problems = std::mem::take(&mut self.table_problems);
+        let affected: HashSet<u32> = problems.iter().map(|(oid, ..)| *oid).collect();
+        let others_work = self.has_backlog && self.routed.iter().any(|oid| !affected.contains(oid));
+        for (_, severity, text) in problems {
+            match severity {
+                Severity::Fatal if !others_work => self.problem(text),
+                Severity::Outdated if !others_work => self.gone(text),
+                _ => self.isolated.push(text),
+            }
+        }
     }
 
     async fn run(&mut self) -> Result<Found, Failure> {
@@ -157,7 +257,7 @@ impl<'a> Check<'a> {
         let slot = self.session.slot(&self.connector.slot.name).await?;
         self.slot(slot.as_ref()).await?;
         self.has_backlog = slot.is_some();
-        let (names, tables) = self.tables().await?;
+        let tables = self.tables(identity.version / 10_000).await?;
         for table in &self.connector.tables.renamed {
             self.notes.push(format!(
                 "{}.{} is now {}.{}; its rows are still published; put the new name into table.include.list",
@@ -167,29 +267,8 @@ impl<'a> Check<'a> {
         if slot.is_none() {
             self.may_snapshot(&tables);
         }
-        self.publication(&names, &tables, identity.version / 10_000)
-            .await?;
         let labels = tables.iter().map(TableState::label).collect();
         Ok((identity, slot, labels))
-    }
-
-    /// A problem with a table, which is none where events come as logical messages.
-    fn unless_messages(&mut self, text: String) {
-        if self.connector.wants_messages() {
-            self.notes.push(text);
-        } else {
-            self.problem(text);
-        }
-    }
-
-    /// What keeps the publication from delivering, unless the operator wants it so.
-    fn undeliverable(&mut self, text: String) {
-        if self.connector.publication.tolerate_mismatch {
-            tracing::warn!("{text}; continuing because publication.mismatch.strategy=warn");
-            self.notes.push(text);
-        } else {
-            self.unless_messages(text);
-        }
     }
 
     fn problem(&mut self, text: String) {
@@ -293,26 +372,13 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// What is wrong with tables that the filter takes and no publication can hold.
-    async fn unlogged(&self) -> Result<Option<String>, Failure> {
-        let rows = self.session.rows("list unlogged tables", UNLOGGED).await?;
-        let names = rows.iter().filter_map(|row| row.get(0).zip(row.get(1)));
-        let ours: Vec<String> = names
-            .filter(|(schema, table)| self.connector.tables.takes(schema, table))
-            .map(|(schema, table)| qualified(schema, table))
-            .collect();
-        let text = ours.first().map(|first| {
-            format!(
-                "table.include.list matches unlogged tables ({}): such rows are not in the WAL and never \
-                 arrive; run: ALTER TABLE {first} SET LOGGED",
-                ours.join(", ")
-            )
-        });
-        Ok(text)
-    }
-
     /// No table matches: show those that look as if they were meant.
     async fn no_tables(&mut self, unlogged: Option<String>) -> Result<(), Failure> {
+        let needless = self.connector.publication.autocreate == Autocreate::NoTables
+            || self.connector.wants_messages();
+        if needless && self.streaming {
+            return Ok(());
+        }
         let found = self.session.outbox_tables().await?;
         let found: Vec<String> = found.iter().take(20).map(OutboxTable::label).collect();
         let hint = if found.is_empty() {
@@ -326,8 +392,6 @@ impl<'a> Check<'a> {
                 self.connector.database.dbname
             )
         });
-        let needless = self.connector.publication.autocreate == Autocreate::NoTables
-            || self.connector.wants_messages();
         if needless {
             self.notes.push(text);
         } else {
@@ -341,7 +405,10 @@ impl<'a> Check<'a> {
             return;
         }
         let user = identifier(&self.connector.database.user);
-        for table in tables.iter().filter(|table| !table.may_select) {
+        let connector = self.connector;
+        let denied =
+            |table: &&TableState| !table.may_select && !is_read_with_parent(connector, table);
+        for table in tables.iter().filter(denied) {
             self.problem(format!(
                 "permission denied: the snapshot cannot read {}; run: GRANT USAGE ON SCHEMA {} TO {user}; \
                  GRANT SELECT ON {} TO {user} (or set snapshot.mode=no_data)",
@@ -351,53 +418,16 @@ impl<'a> Check<'a> {
             ));
         }
     }
+}
 
-    /// Whether the columns that the routers want are in the stream.
-    fn columns(&mut self, table: &TableState, entry: Option<&PublishedTable>, server_major: u32) {
-        if let Some(filter) = entry.and_then(|entry| entry.rowfilter.as_ref()) {
-            // The expression is the operator's own text, from the catalog.
-            self.notes.push(format!(
-                "the publication has a row filter on {}: rows outside of {filter} never arrive",
-                table.label()
-            ));
-        }
-        for (property, wanted) in wanted_columns(self.connector) {
-            let column = table.columns.iter().find(|column| column.name == wanted);
-            let problem = match column {
-                None => Some(format!(
-                    "it does not exist{}",
-                    close_to(&wanted, &table.columns)
-                )),
-                Some(column) if entry.is_some_and(|e| e.has(column, server_major)) => None,
-                Some(column) if column.generated => Some(
-                    "it is a generated column, which Postgres does not publish; use a plain \
-                     column filled by the application or a trigger, or on Postgres 18 and later \
-                     the publication's option publish_generated_columns = stored"
-                        .to_owned(),
-                ),
-                Some(_) if entry.is_some() => Some(format!(
-                    "the publication's column list leaves it out; run: ALTER PUBLICATION {} SET \
-                     TABLE with the column added, for every table it holds",
-                    identifier(&self.connector.publication.name)
-                )),
-                Some(_) => None,
-            };
-            let problem = problem.or_else(|| {
-                let (schema, name) = self.connector.tables.known_as(&table.schema, &table.table);
-                let qualified = format!("{schema}.{name}.{wanted}");
-                (!self.connector.routing.columns.filter.takes(&qualified))
-                    .then(|| "column.include.list or column.exclude.list leaves it out".to_owned())
-            });
-            if let Some(problem) = problem {
-                let text = format!(
-                    "{property} requires column \"{wanted}\" of {}, but {problem}",
-                    table.label()
-                );
-                match column {
-                    None => self.gone(text),
-                    Some(_) => self.problem(text),
-                }
-            }
-        }
-    }
+/// What is wrong with tables that the filter takes and no publication can hold.
+fn unlogged(selection: &Selection) -> Option<String> {
+    let quoted = |(schema, table): &TableName| qualified(schema, table);
+    let names: Vec<String> = selection.unlogged.iter().map(quoted).collect();
+    let first = names.first()?;
+    Some(format!(
+        "table.include.list matches unlogged tables ({}): such rows are not in the WAL and never \
+         arrive; run: ALTER TABLE {first} SET LOGGED",
+        names.join(", ")
+    ))
 }

@@ -1,12 +1,15 @@
-//! The publication: what it contains, and creating it or keeping it in step with the tables.
+//! The publication: what it contains, and creating it.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 
-use super::ownership::CatalogTable;
+use tracing::warn;
+
+use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT, log_identity};
 use super::relation::TableName;
+use super::tables::TableState;
 use crate::config::{Autocreate, SourceConnector};
 use crate::error::Failure;
-use crate::postgres::{Session, identifier, literal, qualified};
+use crate::postgres::{Session, identifier, is_refusal, literal, qualified};
 
 /// What was done to the publication.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,15 +27,17 @@ pub(super) struct PublicationState {
     /// Our role may alter it.
     pub(super) owned: bool,
     pub(super) inserts: bool,
+    /// It publishes updates or deletes, for which its tables need a replica identity.
+    pub(super) needs_identity: bool,
     pub(super) via_root: bool,
-    /// Tables that it names itself.
-    pub(super) tables: Vec<TableName>,
+    /// Tables that it names itself, each with [`TableState::has_children`].
+    pub(super) tables: BTreeMap<TableName, bool>,
 }
 
 impl Session {
-    /// Creates the publication if the connector's mode says so, for the outbox tables only; in
-    /// mode `filtered`, adds and removes tables so that it holds exactly those. Call it before the
-    /// slot is created: a slot cannot decode rows older than its publication.
+    /// Creates the publication if the connector's mode says so, for the outbox tables only. Adds
+    /// tables that it lacks where mode and role allow; in mode `filtered`, also removes others. Call
+    /// it before the slot is created: a slot cannot decode rows older than its publication.
     ///
     /// # Errors
     /// It is missing and may not be created, no table matches, or a right is missing; the text
@@ -41,52 +46,66 @@ impl Session {
         &self,
         connector: &SourceConnector,
     ) -> Result<PublicationReport, Failure> {
+        let (report, _) = self.prepare_publication(connector).await?;
+        Ok(report)
+    }
+
+    /// [`Session::ensure_publication`], and what is still wrong with individual tables.
+    pub(crate) async fn prepare_publication(
+        &self,
+        connector: &SourceConnector,
+    ) -> Result<(PublicationReport, Coverage), Failure> {
+        let creation = match self.publication(&connector.publication.name).await? {
+            Some(state) => verify_mode(connector, &state).map(|()| None)?,
+            None => self.create_publication(connector).await?,
+        };
+        let mut coverage = self.coverage_at_start(connector).await?;
+        let changes = self.alter_publication(&mut coverage).await?;
+        let report = PublicationReport {
+            created: creation.is_some(),
+            statements: creation.into_iter().chain(changes).collect(),
+        };
+        Ok((report, coverage))
+    }
+
+    /// Returns the statement, or `None` if another process was faster.
+    async fn create_publication(
+        &self,
+        connector: &SourceConnector,
+    ) -> Result<Option<String>, Failure> {
         let name = &connector.publication.name;
-        if let Some(state) = self.publication(name).await? {
-            return self.keep_in_step(connector, &state).await;
-        }
-        let statement = create_statement(connector, &self.own_tables(connector).await?)?;
+        let (_, tables) = self.own_tables(&connector.tables).await?;
+        let statement = create_statement(connector, &tables)?;
         if connector.publication.autocreate == Autocreate::Disabled {
             return Err(Failure::config(format!(
                 "publication \"{name}\" does not exist and publication.autocreate.mode is \
                  disabled; run: {statement}"
             )));
         }
-        if let Err(failure) = self.alter(&statement).await {
-            // Another process may have been faster.
-            return match self.publication(name).await? {
-                Some(state) => self.keep_in_step(connector, &state).await,
-                None => Err(failure),
-            };
+        if connector.publication.autocreate != Autocreate::NoTables {
+            self.set_identities(&tables).await?;
         }
-        Ok(PublicationReport {
-            created: true,
-            statements: vec![statement],
-        })
+        match self.run(&format!("run: {statement}"), &statement).await {
+            Ok(()) => Ok(Some(statement)),
+            Err(failure) => self.publication(name).await?.map(|_| None).ok_or(failure),
+        }
     }
 
-    /// Adds and removes tables in mode `filtered`. What stays keeps its row filter and column list.
-    async fn keep_in_step(
-        &self,
-        connector: &SourceConnector,
-        state: &PublicationState,
-    ) -> Result<PublicationReport, Failure> {
-        let wanted = match connector.publication.autocreate {
-            Autocreate::Filtered => self.own_tables(connector).await?,
-            _ => Vec::new(),
-        };
-        let statements = steps(connector, state, &wanted)?;
-        for statement in &statements {
-            self.alter(statement).await?;
+    /// Keeps updates and deletes working on tables that are about to be published. A table that is
+    /// busy does not delay the first start.
+    async fn set_identities(&self, tables: &[TableState]) -> Result<(), Failure> {
+        for statement in tables.iter().filter_map(TableState::identity_statement) {
+            let sql = format!("{EXCLUSIVE_LOCK_TIMEOUT}; {statement}");
+            match self.run(&format!("run: {statement}"), &sql).await {
+                Ok(()) => log_identity(&statement),
+                Err(failure) if is_refusal(&failure) => warn!(
+                    "Postgres will reject updates and deletes on a table without a replica identity \
+                     until you run this statement: {failure}"
+                ),
+                Err(failure) => return Err(failure),
+            }
         }
-        Ok(PublicationReport {
-            created: false,
-            statements,
-        })
-    }
-
-    async fn alter(&self, statement: &str) -> Result<(), Failure> {
-        self.run(&format!("run: {statement}"), statement).await
+        Ok(())
     }
 
     /// The publication, or `None` when there is none of that name.
@@ -96,8 +115,8 @@ impl Session {
     ) -> Result<Option<PublicationState>, Failure> {
         let attempt = format!("look up publication \"{name}\"");
         let sql = format!(
-            "SELECT puballtables, pubinsert, pubviaroot, pg_has_role(pubowner, 'USAGE') \
-             FROM pg_publication WHERE pubname = {}",
+            "SELECT puballtables, pubinsert, pubviaroot, pg_has_role(pubowner, 'USAGE'), \
+             pubupdate OR pubdelete FROM pg_publication WHERE pubname = {}",
             literal(name)
         );
         let rows = self.rows(&attempt, &sql).await?;
@@ -105,9 +124,10 @@ impl Session {
             return Ok(None);
         };
         let sql = format!(
-            "SELECT n.nspname, c.relname FROM pg_publication p \
+            "SELECT n.nspname, c.relname, c.relkind = 'r' AND c.relhassubclass \
+             FROM pg_publication p \
              JOIN pg_publication_rel r ON r.prpubid = p.oid JOIN pg_class c ON c.oid = r.prrelid \
-             JOIN pg_namespace n ON n.oid = c.relnamespace WHERE p.pubname = {} ORDER BY 1, 2",
+             JOIN pg_namespace n ON n.oid = c.relnamespace WHERE p.pubname = {}",
             literal(name)
         );
         let tables = self.rows(&attempt, &sql).await?;
@@ -116,75 +136,42 @@ impl Session {
             inserts: row.get(1) == Some("t"),
             via_root: row.get(2) == Some("t"),
             owned: row.get(3) == Some("t"),
+            needs_identity: row.get(4) == Some("t"),
             tables: tables
                 .iter()
                 .map(|row| {
                     let text = |index| row.get(index).unwrap_or_default().to_owned();
-                    (text(0), text(1))
+                    ((text(0), text(1)), row.get(2) == Some("t"))
                 })
                 .collect(),
         }))
     }
-
-    /// The tables that the connector's filter takes, without partitions of a table that it takes
-    /// as well: the root stands for them.
-    pub(super) async fn own_tables(
-        &self,
-        connector: &SourceConnector,
-    ) -> Result<Vec<TableName>, Failure> {
-        let mut tables = self.all_tables().await?;
-        tables.retain(|table| connector.tables.takes(&table.name.0, &table.name.1));
-        let taken: HashSet<u32> = tables.iter().map(|table| table.oid).collect();
-        let covered = |table: &CatalogTable| table.ancestors.iter().any(|oid| taken.contains(oid));
-        let own = tables.into_iter().filter(|table| !covered(table));
-        Ok(own.map(|table| table.name).collect())
-    }
 }
 
-fn list<'a>(tables: impl IntoIterator<Item = &'a TableName>) -> String {
-    let names: Vec<String> = tables
-        .into_iter()
-        .map(|(schema, table)| qualified(schema, table))
-        .collect();
-    names.join(", ")
+/// A table in a publication's statement. Without `ONLY`, it would stand for its children too.
+fn member((schema, table): &TableName, has_children: bool) -> String {
+    let only = if has_children { "ONLY " } else { "" };
+    format!("{only}{}", qualified(schema, table))
 }
 
-/// The statements after which the publication holds exactly the `wanted` tables; none outside mode
-/// `filtered`.
-pub(super) fn steps(
+/// Rejects a publication that the connector's mode cannot maintain.
+pub(super) fn verify_mode(
     connector: &SourceConnector,
     state: &PublicationState,
-    wanted: &[TableName],
-) -> Result<Vec<String>, Failure> {
-    let name = &connector.publication.name;
-    if connector.publication.autocreate != Autocreate::Filtered {
-        return Ok(Vec::new());
-    }
-    if state.all_tables {
+) -> Result<(), Failure> {
+    if state.all_tables && connector.publication.autocreate == Autocreate::Filtered {
         return Err(Failure::config(format!(
-            "publication \"{name}\" is FOR ALL TABLES, so publication.autocreate.mode = filtered \
-             cannot narrow it; drop it or use the mode disabled"
+            "publication \"{}\" is FOR ALL TABLES, so publication.autocreate.mode = filtered \
+             cannot narrow it; drop it or use the mode disabled",
+            connector.publication.name
         )));
     }
-    // Nothing matches: a typing error must not empty a publication that others may use.
-    if wanted.is_empty() {
-        return Ok(Vec::new());
-    }
-    let beside = |tables: &[TableName], others: &[TableName]| -> Vec<TableName> {
-        let missing = tables.iter().filter(|table| !others.contains(table));
-        missing.cloned().collect()
-    };
-    let (missing, surplus) = (beside(wanted, &state.tables), beside(&state.tables, wanted));
-    Ok([("ADD", missing), ("DROP", surplus)]
-        .into_iter()
-        .filter(|(_, tables)| !tables.is_empty())
-        .map(|(verb, tables)| alter_statement(name, verb, &tables))
-        .collect())
+    Ok(())
 }
 
 pub(super) fn create_statement(
     connector: &SourceConnector,
-    tables: &[TableName],
+    tables: &[TableState],
 ) -> Result<String, Failure> {
     let name = identifier(&connector.publication.name);
     let with = if connector.publication.via_partition_root {
@@ -202,21 +189,26 @@ pub(super) fn create_statement(
             connector.database.dbname
         )));
     }
+    let members: Vec<String> = tables
+        .iter()
+        .map(|table| member(&table.name(), table.has_children))
+        .collect();
     Ok(format!(
         "CREATE PUBLICATION {name} FOR TABLE {}{with}",
-        list(tables)
+        members.join(", ")
     ))
 }
 
 /// `verb` is ADD or DROP.
-pub(super) fn alter_statement<'a>(
+pub(super) fn alter_statement(
     publication: &str,
     verb: &str,
-    tables: impl IntoIterator<Item = &'a TableName>,
+    table: &TableName,
+    has_children: bool,
 ) -> String {
     format!(
         "ALTER PUBLICATION {} {verb} TABLE {}",
         identifier(publication),
-        list(tables)
+        member(table, has_children)
     )
 }

@@ -11,11 +11,12 @@ use crate::record::FastMap;
 /// A table's name: schema and table.
 pub(super) type TableName = (String, String);
 
-/// A relation's own entry in the catalog, or that of a table it is a partition of.
+/// A relation's own entry in the catalog, or that of a table it is a partition or child of.
 #[derive(Debug, Clone)]
 pub(super) struct Ancestor {
     pub(super) oid: u32,
     pub(super) name: TableName,
+    pub(super) partitioned: bool,
 }
 
 /// The tables that the stream has described in this session.
@@ -66,7 +67,7 @@ impl Relations {
             None if named => Some(Own::Table(relation.schema.clone(), relation.table.clone())),
             None if !self.filter.partitions => None,
             None => match ancestors {
-                Some(ancestors) => self.inherited(oid, ancestors),
+                Some(ancestors) => self.inherited(&relation, ancestors),
                 None => return Described::AskCatalog(relation),
             },
         };
@@ -74,14 +75,25 @@ impl Relations {
             self.known.insert(oid, Known::Foreign);
             return Described::Foreign;
         };
-        if let (Own::Table(schema, table), false) = (&own, named) {
-            // The rest of the file knows it by this name.
-            (relation.schema, relation.table) = (schema.clone(), table.clone());
+        // The rest of the file knows it by this name. A partition keeps its own, because
+        // `publish_via_partition_root` chooses that; Postgres has no such option for `INHERITS`.
+        let configured = match &own {
+            _ if named => None,
+            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
+            Own::PartitionOf(parent) => self.ownership.unpartitioned_name(*parent),
+        };
+        if let Some(name) = configured {
+            (relation.schema, relation.table) = name;
         }
         self.ownership.learn(oid, own);
         let relation = Arc::new(relation);
         self.known.insert(oid, Known::Ours(Arc::clone(&relation)));
         Described::Ours(relation)
+    }
+
+    /// See [`Ownership::label`].
+    pub(super) fn outbox_label(&self, oid: u32) -> Option<String> {
+        self.ownership.label(oid)
     }
 
     /// The table that every row so far was of, if there is only one.
@@ -92,18 +104,26 @@ impl Relations {
         }
     }
 
-    /// Why a table is ours that the file does not name: by its present name, or by its root.
-    fn inherited(&self, oid: u32, ancestors: &[Ancestor]) -> Option<Own> {
+    /// Why a table is ours that the file does not name: by its present name, or by an ancestor.
+    fn inherited(&self, relation: &Relation, ancestors: &[Ancestor]) -> Option<Own> {
         let is_ours = |ancestor: &&Ancestor| {
             let (schema, table) = &ancestor.name;
             self.filter.names(schema, table)
                 || matches!(self.ownership.find(ancestor.oid), Some(Own::Table(..)))
         };
-        let Ancestor { oid: root, name } = ancestors.iter().find(is_ours)?;
-        Some(match *root == oid {
-            true => Own::Table(name.0.clone(), name.1.clone()),
-            false => Own::PartitionOf(*root),
-        })
+        let root = ancestors.iter().find(is_ours)?;
+        let table = Own::Table(root.name.0.clone(), root.name.1.clone());
+        if root.oid == relation.oid {
+            return Some(table);
+        }
+        if !root.partitioned {
+            if !self.filter.takes_child(&relation.schema, &relation.table) {
+                return None;
+            }
+            self.ownership.learn(root.oid, table);
+            self.ownership.add_unpartitioned([root.oid]);
+        }
+        Some(Own::PartitionOf(root.oid))
     }
 
     /// The layout of a table of ours; `None` for somebody else's.
@@ -131,6 +151,7 @@ mod tests {
         Ancestor {
             oid,
             name: ("public".to_owned(), table.to_owned()),
+            partitioned: true,
         }
     }
 

@@ -173,6 +173,9 @@ impl Replication {
         const ATTEMPT: &str = "set client_connection_check_interval";
         let set = "SET client_connection_check_interval = 1000";
         if let Err(failure) = self.connection.query(ATTEMPT, Doing::Anything, set).await {
+            if !is_refusal(&failure) {
+                return Err(failure);
+            }
             tracing::debug!(error = %failure, "the server's platform cannot detect disconnected clients");
         }
         // Its clock starts with a statement, and CREATE_REPLICATION_SLOT is none.
@@ -212,17 +215,21 @@ impl Replication {
     /// Where each timeline before `timeline` ended. Empty, with a warning, when the server has lost
     /// its history.
     pub async fn past_timelines(&mut self, timeline: u32) -> Vec<(u32, Lsn)> {
+        let history = self.timeline_history(timeline).await;
+        history.unwrap_or_else(warn_history_unknown)
+    }
+
+    /// As [`Replication::past_timelines`], but a broken connection is an error: it would hide a fork.
+    pub(crate) async fn timeline_history(
+        &mut self,
+        timeline: u32,
+    ) -> Result<Vec<(u32, Lsn)>, Failure> {
         let attempt = format!("read the history of timeline {timeline}");
         let sql = format!("TIMELINE_HISTORY {timeline}");
         match self.connection.query(&attempt, Doing::Anything, &sql).await {
-            Ok(rows) => past_timelines(first(&rows, 1).unwrap_or_default()),
-            Err(failure) => {
-                tracing::warn!(
-                    error = %failure,
-                    "cannot check whether the promoted server had every commit of its predecessor"
-                );
-                Vec::new()
-            }
+            Ok(rows) => Ok(past_timelines(first(&rows, 1).unwrap_or_default())),
+            Err(failure) if is_refusal(&failure) => Ok(warn_history_unknown(failure)),
+            Err(failure) => Err(failure),
         }
     }
 
@@ -290,6 +297,14 @@ impl Replication {
 
 pub(super) fn first(rows: &[TextRow], column: usize) -> Option<&str> {
     rows.first()?.get(column)?.as_deref()
+}
+
+fn warn_history_unknown(failure: Failure) -> Vec<(u32, Lsn)> {
+    tracing::warn!(
+        error = %failure,
+        "cannot check whether the promoted server had every commit of its predecessor"
+    );
+    Vec::new()
 }
 
 /// A line of a history file is a timeline, the position at which it ended, and a reason.

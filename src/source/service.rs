@@ -16,6 +16,7 @@ pub(crate) struct Service {
     slot_risk: Option<&'static str>,
 }
 
+const PATRONI: &str = "Patroni";
 const ALTER_ROLE: &str = "run ALTER ROLE {role} LOGIN REPLICATION";
 const GRANT_RDS: &str = "run GRANT rds_replication TO {role}";
 
@@ -92,7 +93,7 @@ static SERVICES: [Service; 7] = [
         ),
     },
     Service {
-        name: "Patroni",
+        name: PATRONI,
         signs: &["Patroni"],
         enable: "run patronictl edit-config --pg wal_level=logical, then patronictl restart",
         grant: ALTER_ROLE,
@@ -115,6 +116,29 @@ impl Service {
 }
 
 impl Session {
+    /// The risk of `slot.failover=true` on a server without a sign of native slot synchronization.
+    /// Patroni is not always recognised, so only other known services are exempt.
+    pub(crate) async fn failover_slot_risk(
+        &self,
+        service: Option<&Service>,
+    ) -> Option<&'static str> {
+        // NULL before Postgres 17, where the property has no effect.
+        const SQL: &str = "SELECT current_setting('sync_replication_slots', true) = 'off' \
+                           AND current_setting('synchronized_standby_slots', true) = ''";
+        if service.is_some_and(|service| service.name != PATRONI) {
+            return None;
+        }
+        let row = self
+            .row("read the slot synchronization settings", SQL)
+            .await;
+        (row.ok()?.get(0) == Some("t")).then_some(
+            "slot.failover=true keeps Patroni from copying a permanent slot to the replicas, and this \
+             server has neither sync_replication_slots nor synchronized_standby_slots, so a failover may \
+             lose the slot; set up native slot synchronization or, with Patroni, use a slot created \
+             with slot.failover=false",
+        )
+    }
+
     /// The service that runs the server, if it can be recognised. It only ever selects advice.
     pub(crate) async fn service(&self) -> Option<&'static Service> {
         let signs: Vec<&str> = SERVICES

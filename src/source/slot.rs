@@ -123,6 +123,21 @@ impl Session {
         slot.transpose()
     }
 
+    /// The slot's `catalog_xmin` in 64 bits: it has provided every earlier transaction. 0 without a slot.
+    pub(crate) async fn slot_catalog_xmin(&self, name: &str) -> Result<u64, Failure> {
+        let attempt = format!("look up slot \"{name}\"");
+        let sql = format!(
+            "SELECT coalesce((SELECT greatest(0, x - ((x - catalog_xmin::text::bigint) & 4294967295)) \
+             FROM pg_replication_slots, txid_snapshot_xmax(txid_current_snapshot()) x \
+             WHERE slot_name = {}), 0)",
+            literal(name)
+        );
+        number(
+            &attempt,
+            self.row(&attempt, &sql).await?.get(0).unwrap_or_default(),
+        )
+    }
+
     /// Whose transactions hold up the creation of a slot.
     ///
     /// # Errors

@@ -4,20 +4,21 @@
 //! only cursor, so memory does not depend on the table's size, and rows have the stream's layout
 //! without being copied.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::relation::TableName;
 use super::row::{Change, Event, Operation, Relation};
-use super::tables::{PublishedTable, TableState};
+use super::tables::{Published, PublishedTable, TableState};
 use crate::config::{Database, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::ResumePoint;
 use crate::postgres::protocol::{parse_data_row, parse_row_description};
 use crate::postgres::row::{Span, Tuple};
-use crate::postgres::{Connection, Doing, Purpose, Session, identifier, qualified, unexpected_tag};
+use crate::postgres::{
+    Connection, Doing, Purpose, Session, TextRow, identifier, qualified, unexpected_tag,
+};
 
 /// The rows of all outbox tables at one moment.
 pub struct SnapshotReader {
@@ -60,7 +61,7 @@ enum State {
     Reading(Arc<Relation>),
 }
 
-enum Step {
+pub(super) enum Step {
     Relation(Arc<Relation>),
     Row(Range<usize>),
 }
@@ -74,6 +75,24 @@ impl SnapshotReader {
     pub async fn open(
         db: &Database,
         connector: &SourceConnector,
+        snapshot_name: Option<&str>,
+        at: ResumePoint,
+    ) -> Result<SnapshotReader, Failure> {
+        let mut reader = Self::begin(db, snapshot_name, at).await?;
+        let session = Session::connect(db, "snapshot catalog").await?;
+        let tables = tables_to_read(&session, connector, reader.connection.server_major()).await?;
+        reader.progress = SnapshotProgress {
+            tables_total: tables.len(),
+            estimated_rows: estimate(&tables),
+            ..SnapshotProgress::default()
+        };
+        reader.waiting = tables.into();
+        Ok(reader)
+    }
+
+    /// Opens the transaction, with nothing to read yet.
+    pub(super) async fn begin(
+        db: &Database,
         snapshot_name: Option<&str>,
         at: ResumePoint,
     ) -> Result<SnapshotReader, Failure> {
@@ -106,21 +125,40 @@ impl SnapshotReader {
                 .query(attempt, Doing::ImportingSnapshot, &import)
                 .await?;
         }
-        let session = Session::connect(db, "snapshot catalog").await?;
-        let waiting = tables_to_read(&session, connector, connection.server_major()).await?;
-        let progress = SnapshotProgress {
-            tables_total: waiting.len(),
-            estimated_rows: estimate(&waiting),
-            ..SnapshotProgress::default()
-        };
         Ok(Self {
             connection,
             at,
-            waiting: waiting.into(),
+            waiting: VecDeque::new(),
             state: State::Between,
             spans: Vec::new(),
-            progress,
+            progress: SnapshotProgress::default(),
         })
+    }
+
+    /// Sets the statements to read next, each with its table.
+    pub(super) fn queue(&mut self, statements: Vec<(TableState, String)>) {
+        self.progress = SnapshotProgress {
+            tables_total: statements.len(),
+            ..SnapshotProgress::default()
+        };
+        let statements = statements.into_iter();
+        self.waiting = statements
+            .map(|(state, sql)| TableToRead { state, sql })
+            .collect();
+    }
+
+    /// Runs a query with a small result under the snapshot, while no table is being read.
+    pub(super) async fn query(
+        &mut self,
+        attempt: &str,
+        sql: &str,
+    ) -> Result<Vec<TextRow>, Failure> {
+        self.connection.query(attempt, Doing::Anything, sql).await
+    }
+
+    /// The row that [`SnapshotReader::step`] has just returned.
+    pub(super) fn tuple(&self, row: Range<usize>) -> Tuple<'_> {
+        Tuple::new(self.connection.buffer.bytes(row), &self.spans)
     }
 
     /// How far it has come.
@@ -136,7 +174,7 @@ impl SnapshotReader {
     pub async fn fill(&mut self) -> Result<(), Failure> {
         match self.state {
             State::Between => Ok(()),
-            State::Asked(_) | State::Reading(_) => self.connection.fill().await,
+            State::Asked(_) | State::Reading(_) => self.connection.fill_response().await,
         }
     }
 
@@ -176,7 +214,7 @@ impl SnapshotReader {
             Step::Row(row) => Event::Change(Change {
                 relation: self.reading()?,
                 operation: Operation::Read {
-                    new: Tuple::new(self.connection.buffer.bytes(row), &self.spans),
+                    new: self.tuple(row),
                 },
                 lsn: self.at.lsn(),
                 commit: None,
@@ -198,7 +236,7 @@ impl SnapshotReader {
         }
     }
 
-    fn step(&mut self) -> Result<Option<Step>, Failure> {
+    pub(super) fn step(&mut self) -> Result<Option<Step>, Failure> {
         while let Some(frame) = self.connection.peek()? {
             self.connection.buffer.consume(&frame);
             match frame.tag {
@@ -291,7 +329,7 @@ impl Session {
     }
 }
 
-fn reject_row_security(tables: &[TableState], user: &str) -> Result<(), Failure> {
+pub(super) fn reject_row_security(tables: &[TableState], user: &str) -> Result<(), Failure> {
     let filtered = |table: &&TableState| table.row_security && !table.policies_allow_all;
     let Some(first) = tables.iter().find(filtered) else {
         return Ok(());
@@ -321,57 +359,74 @@ async fn tables_to_read(
     let publication = session.publication(&connector.publication.name).await?;
     let via_root = publication.map_or(connector.publication.via_partition_root, |p| p.via_root);
     let published = session.published(&connector.publication.name).await?;
-    let overrides = &connector.snapshot.select_overrides;
-    let known_as = |table: &TableState| {
-        let (schema, name) = connector.tables.known_as(&table.schema, &table.table);
-        format!("{schema}.{name}")
+    let (_, tables) = session.own_tables(&connector.tables).await?;
+    let by_leaves = |table: &TableState| {
+        table.partitioned && !via_root && select_override(connector, table).is_none()
     };
+    let leaves = |table: &TableState| -> Vec<u32> {
+        let leaves = table.leaves.iter().flatten();
+        let taken = leaves.filter(|(_, (schema, leaf))| connector.tables.takes_leaf(schema, leaf));
+        taken.map(|(oid, _)| *oid).collect()
+    };
+    let oids: Vec<u32> = (tables.iter().filter(|table| by_leaves(table)))
+        .flat_map(leaves)
+        .collect();
+    let states = session.tables(&oids).await?.into_iter();
+    let mut states: HashMap<u32, TableState> = states.map(|leaf| (leaf.oid, leaf)).collect();
     let mut found = Vec::new();
-    for name in session.own_tables(connector).await? {
-        let Some(table) = session.table(&name).await? else {
-            continue;
-        };
-        let whole = !table.partitioned || via_root || overrides.contains_key(&known_as(&table));
-        let leaves: Vec<TableName> = table.leaves.clone().unwrap_or_default();
-        if whole {
+    for table in tables {
+        if by_leaves(&table) {
+            found.extend(leaves(&table).iter().filter_map(|oid| states.remove(oid)));
+        } else if !is_read_with_parent(connector, &table) {
             found.push(table);
-            continue;
-        }
-        let takes = |(schema, leaf): &&TableName| connector.tables.takes_leaf(schema, leaf);
-        for leaf in leaves.iter().filter(takes) {
-            found.extend(session.table(leaf).await?);
         }
     }
     reject_row_security(&found, &connector.database.user)?;
     Ok(found
         .into_iter()
         .map(|mut state| {
-            let sql = match overrides.get(&known_as(&state)) {
+            let sql = match select_override(connector, &state) {
                 Some(sql) => sql.trim().trim_end_matches(';').to_owned(),
                 None => select(&state, &published, server_major),
             };
-            let (schema, table) = connector.tables.known_as(&state.schema, &state.table);
-            (state.schema, state.table) = (schema.to_owned(), table.to_owned());
+            (state.schema, state.table) = state.configured_name(&connector.tables);
             TableToRead { state, sql }
         })
         .collect())
 }
 
-/// Reads the columns that the stream has, in its order.
-fn select(table: &TableState, published: &[PublishedTable], server_major: u32) -> String {
-    let entry = published
-        .iter()
-        .find(|entry| entry.is(&table.schema, &table.table));
-    let columns: Vec<String> = table
-        .columns
-        .iter()
-        .filter(|column| match entry {
-            Some(entry) => entry.has(column, server_major),
-            None => !column.generated,
-        })
-        .map(|column| identifier(&column.name))
-        .collect();
-    // Tables that inherit from it are streamed under their own names.
+/// The statement of `snapshot.select.statement.overrides` for a table.
+fn select_override<'c>(connector: &'c SourceConnector, table: &TableState) -> Option<&'c String> {
+    let (schema, name) = connector.tables.known_as(&table.schema, &table.table);
+    let overrides = &connector.snapshot.select_overrides;
+    overrides.get(&format!("{schema}.{name}"))
+}
+
+/// Whether the statement that overrides its parent's snapshot returns this table's rows too.
+pub(super) fn is_read_with_parent(connector: &SourceConnector, table: &TableState) -> bool {
+    let (schema, name) = table.configured_name(&connector.tables);
+    let overrides = &connector.snapshot.select_overrides;
+    select_override(connector, table).is_none()
+        && overrides.contains_key(&format!("{schema}.{name}"))
+}
+
+/// The columns that the stream has, in its order.
+pub(super) fn published_columns(
+    table: &TableState,
+    entry: Option<&PublishedTable>,
+    server_major: u32,
+) -> Vec<String> {
+    let columns = table.columns.iter().filter(|column| match entry {
+        Some(entry) => entry.has(column, server_major),
+        None => !column.generated,
+    });
+    columns.map(|column| column.name.clone()).collect()
+}
+
+fn select(table: &TableState, published: &Published, server_major: u32) -> String {
+    let columns = published_columns(table, published.get(&table.name()), server_major);
+    let columns: Vec<String> = columns.iter().map(|name| identifier(name)).collect();
+    // Tables that inherit from it are read separately, with their own columns.
     let only = if table.partitioned { "" } else { "ONLY " };
     format!(
         "SELECT {} FROM {only}{}",

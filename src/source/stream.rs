@@ -1,8 +1,8 @@
-//! The running stream: events out, status updates in.
+//! A running replication stream: yields events and sends standby status updates.
 //!
-//! Four positions meet here and stay apart: `received` is the newest the server has mentioned,
-//! `confirmed` is what was stored and what the slot was told; what is delivered and what is stored
-//! others know. Only [`Source::confirm`] moves `confirmed`, and only a [`Stored`] moves it.
+//! This module tracks two LSNs: `received`, the newest that the server has reported, and
+//! `confirmed`, the stored offset that was confirmed to the slot. Other modules track the delivered
+//! and stored LSNs. Only [`Source::confirm`] advances `confirmed`, and it requires a [`Stored`].
 
 mod events;
 
@@ -26,10 +26,10 @@ use crate::postgres::Connection;
 use crate::postgres::protocol::status_update;
 use crate::postgres::row::Span;
 
-/// A server with `wal_sender_timeout` off gets as long as one with its default to answer.
+/// The reply timeout if `wal_sender_timeout` is disabled: that setting's default.
 const DEFAULT_SENDER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a polite end of the stream may take.
+/// Timeout for closing the stream cleanly.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A slot being streamed.
@@ -41,40 +41,46 @@ pub struct Source {
     publication: String,
     relations: Relations,
     foreign: Foreign,
+    /// Changes of other tables since [`Source::take_foreign_changes`].
+    foreign_changes: u64,
     transactions: TransactionState,
     /// See [`Source::provide_transaction_metadata`].
     metadata: bool,
     partitions: Partitions,
     /// Spans of the message being handled; reused.
     spans: Vec<Span>,
-    /// Tables of a TRUNCATE still to be handed out, last first.
+    /// Tables of a TRUNCATE that have not been yielded yet, in reverse order.
     truncated: Vec<u32>,
-    position: Position,
-    status: Status,
+    /// The current logical message, if it had to be converted to UTF-8.
+    converted_message: Option<String>,
+    /// See [`Source::skip_recovered`].
+    recovered: Vec<(String, u64)>,
+    position: StreamLsns,
+    status: StatusTimer,
 }
 
-/// Positions, all in the server's WAL.
+/// The stream's positions in the server's WAL.
 #[derive(Debug)]
-struct Position {
+struct StreamLsns {
     received: Lsn,
     confirmed: Option<Lsn>,
-    /// The last resume point handed out.
+    /// The last resume point yielded.
     resumable: Lsn,
     /// LSN of the change being handled.
     change: Lsn,
 }
 
-/// The clock of status updates, and of silence.
+/// Schedules status updates and detects an unresponsive server.
 #[derive(Debug)]
-struct Status {
+struct StatusTimer {
     interval: Duration,
     due: Instant,
-    /// Something arrived since the last report.
-    heard: bool,
-    /// How long the server may take to answer when asked.
-    patience: Duration,
-    /// When an answer is due, once one was asked for.
-    answer_by: Option<Instant>,
+    /// A message has arrived since the last status update.
+    received_message: bool,
+    /// How long the server may take to send a requested reply.
+    reply_timeout: Duration,
+    /// The deadline for the requested reply, if one is outstanding.
+    reply_deadline: Option<Instant>,
 }
 
 impl Source {
@@ -84,37 +90,41 @@ impl Source {
         options: StartOptions,
         walsender: Walsender,
     ) -> Self {
-        // A server that is busy with a large transaction may be as silent as it was set up to be.
-        let patience = walsender.configured.unwrap_or(DEFAULT_SENDER_TIMEOUT);
+        // A server that is decoding a large transaction may be silent for its whole
+        // `wal_sender_timeout`.
+        let reply_timeout = walsender.configured.unwrap_or(DEFAULT_SENDER_TIMEOUT);
         Self {
             connection,
             backend_pid: walsender.pid,
             attempt: format!("stream from slot \"{}\"", options.slot),
             relations: Relations::new(options.tables, options.ownership),
             foreign: options.foreign,
+            foreign_changes: 0,
             transactions: TransactionState::new(options.skip),
             partitions: Partitions::new(database, options.publication.clone()),
             publication: options.publication,
             metadata: false,
             spans: Vec::new(),
             truncated: Vec::new(),
-            position: Position {
+            converted_message: None,
+            recovered: Vec::new(),
+            position: StreamLsns {
                 received: options.at,
                 confirmed: None,
                 resumable: options.at,
                 change: options.at,
             },
-            status: Status {
+            status: StatusTimer {
                 interval: status_interval(options.status_interval, walsender.timeout()),
                 due: Instant::now(),
-                heard: false,
-                patience: patience.max(options.status_interval.saturating_mul(2)),
-                answer_by: None,
+                received_message: false,
+                reply_timeout: reply_timeout.max(options.status_interval.saturating_mul(2)),
+                reply_deadline: None,
             },
         }
     }
 
-    /// The server's process that streams to us, as `pg_replication_slots.active_pid` shows it.
+    /// The pid of the walsender, as in `pg_replication_slots.active_pid`.
     pub fn backend_pid(&self) -> i32 {
         self.backend_pid
     }
@@ -124,18 +134,23 @@ impl Source {
         self.metadata = provide;
     }
 
+    /// Skips the changes of these outbox tables that were committed before the given LSNs.
+    pub(crate) fn skip_recovered(&mut self, tables: Vec<(String, u64)>) {
+        self.recovered = tables;
+    }
+
     /// Waits until [`Source::next_event`] has something to read. Cancel-safe.
     ///
     /// # Errors
-    /// The connection broke, or the server did not answer in time (retriable).
+    /// The connection broke, or the server's reply timed out (retriable).
     pub async fn fill(&mut self) -> Result<(), Failure> {
         if self.partitions.is_asking() {
             return self.partitions.answer().await;
         }
         loop {
-            let answer_by = self.status.answer_by;
-            let silence = async {
-                match answer_by {
+            let reply_deadline = self.status.reply_deadline;
+            let reply_overdue = async {
+                match reply_deadline {
                     Some(deadline) => tokio::time::sleep_until(deadline).await,
                     None => std::future::pending().await,
                 }
@@ -146,45 +161,51 @@ impl Source {
                     filled?;
                     break;
                 }
-                () = silence => self.judge_silence()?,
+                () = reply_overdue => self.check_reply_timeout()?,
             }
         }
-        self.status.heard = true;
-        self.status.answer_by = None;
+        self.status.received_message = true;
+        self.status.reply_deadline = None;
         Ok(())
     }
 
-    /// The answer is overdue; but part of a long message counts as one.
-    fn judge_silence(&mut self) -> Result<(), Failure> {
-        let alive_until = self.connection.buffer.last_read() + self.status.patience;
+    /// Handles an expired reply deadline: extends it if part of a long message has arrived, and
+    /// fails otherwise.
+    fn check_reply_timeout(&mut self) -> Result<(), Failure> {
+        let alive_until = self.connection.buffer.last_read() + self.status.reply_timeout;
         if alive_until > Instant::now() {
-            self.status.answer_by = Some(alive_until);
+            self.status.reply_deadline = Some(alive_until);
             return Ok(());
         }
         Err(Failure::retriable(format!(
             "{}: timed out after {} s without a message from the server",
             self.attempt,
-            self.status.patience.as_secs()
+            self.status.reply_timeout.as_secs()
         )))
     }
 
-    /// The next event among the bytes received; `None` asks for [`Source::fill`].
+    /// The next event in the read buffer; on `None`, call [`Source::fill`].
     ///
     /// # Errors
-    /// The server reported an error, or what it sent cannot be understood.
+    /// The server reported an error or sent an invalid message.
     pub fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
-        match self.step()? {
-            Some(step) => self.event(step).map(Some),
+        match self.decode_next()? {
+            Some(parts) => self.build_event(parts).map(Some),
             None => Ok(None),
         }
     }
 
-    /// The newest position that the server has mentioned.
+    /// How many changes of other tables were discarded since the last call.
+    pub(crate) fn take_foreign_changes(&mut self) -> u64 {
+        std::mem::take(&mut self.foreign_changes)
+    }
+
+    /// The newest LSN that the server has reported.
     pub fn received(&self) -> Lsn {
         self.position.received
     }
 
-    /// The position that the slot was told, in this session.
+    /// The LSN last confirmed to the slot on this connection.
     pub fn confirmed(&self) -> Option<Lsn> {
         self.position.confirmed
     }
@@ -205,29 +226,29 @@ impl Source {
         self.transactions.current().map(|commit| commit.time_us)
     }
 
-    /// What is read of a transaction that has not ended.
+    /// How much of the open transaction has been read.
     pub fn unfinished(&self) -> Unfinished {
         self.transactions.unfinished()
     }
 
-    /// Tells the server what was received and what is confirmed, and that we are alive. When
-    /// nothing was heard since the last report, an answer is asked for.
+    /// Sends a status update with the received and confirmed LSNs, which also keeps the connection
+    /// alive. Requests a reply if no message has arrived since the last update.
     ///
     /// # Errors
     /// The connection broke (retriable).
     pub async fn report(&mut self) -> Result<(), Failure> {
         let now = Instant::now();
-        let ask_reply = !self.status.heard;
+        let ask_reply = !self.status.received_message;
         self.send_status(ask_reply).await?;
-        if ask_reply && self.status.answer_by.is_none() {
-            self.status.answer_by = Some(now + self.status.patience);
+        if ask_reply && self.status.reply_deadline.is_none() {
+            self.status.reply_deadline = Some(now + self.status.reply_timeout);
         }
-        self.status.heard = false;
+        self.status.received_message = false;
         Ok(())
     }
 
-    /// Tells the slot that everything before a stored position may be forgotten. A position that
-    /// is not newer than the last one changes nothing.
+    /// Confirms a stored offset to the slot, so that the server may release the WAL before it. An
+    /// offset that is not newer than the last one has no effect.
     ///
     /// # Errors
     /// The connection broke (retriable).
@@ -235,7 +256,7 @@ impl Source {
         self.confirm_at(stored.resume_point()).await
     }
 
-    /// For temporary slots and for tests, which have no store.
+    /// Confirms an LSN without a stored offset, for temporary slots and tests.
     pub(super) async fn confirm_at(&mut self, point: ResumePoint) -> Result<(), Failure> {
         if self.position.confirmed >= Some(point.lsn()) {
             return Ok(());
@@ -244,6 +265,7 @@ impl Source {
         self.send_status(false).await
     }
 
+    /// Sends a standby status update and schedules the next one.
     async fn send_status(&mut self, ask_reply: bool) -> Result<(), Failure> {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
@@ -258,10 +280,11 @@ impl Source {
         Ok(())
     }
 
-    /// Ends the stream: last status, then the server's agreement, within a few seconds.
+    /// Sends a final status update and closes the stream, waiting a few seconds for the server to
+    /// finish.
     ///
     /// # Errors
-    /// The connection broke before the last status was sent; nothing else matters any more.
+    /// The connection broke before the final status update was sent. Later errors are ignored.
     pub async fn stop(mut self) -> Result<(), Failure> {
         self.send_status(false).await?;
         let mut done = BytesMut::new();
@@ -269,7 +292,8 @@ impl Source {
         self.connection.send(&done).await?;
         let drained = tokio::time::timeout(STOP_TIMEOUT, self.drain()).await;
         if !matches!(drained, Ok(Ok(()))) {
-            // Everything that matters was said; the server frees the slot when the line ends.
+            // The final status was sent, and the server releases the slot when the connection
+            // closes.
             tracing::debug!(
                 "{}: the server did not close the stream cleanly",
                 self.attempt
@@ -279,7 +303,7 @@ impl Source {
         Ok(())
     }
 
-    /// Reads away what was on its way, up to the end of the command.
+    /// Discards incoming messages until ReadyForQuery.
     async fn drain(&mut self) -> Result<(), Failure> {
         while self.connection.frame().await?.tag != b'Z' {}
         Ok(())
@@ -295,7 +319,8 @@ impl fmt::Debug for Source {
     }
 }
 
-/// Well before the server would take us for dead, whatever the configuration says.
+/// Caps the configured status interval at a third of `wal_sender_timeout`, so that the server does
+/// not disconnect.
 fn status_interval(wanted: Duration, sender_timeout: Duration) -> Duration {
     wanted.min(sender_timeout / 3)
 }

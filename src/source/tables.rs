@@ -1,11 +1,15 @@
 //! The outbox tables as the catalog has them now: columns, rights, partitions, and what of them is
 //! published. The pre-flight check and the snapshot look at them the same way.
 
+use std::collections::{HashMap, HashSet};
+
 use serde::Deserialize;
 
 use super::relation::TableName;
+use super::selection::Selection;
+use crate::config::TableFilter;
 use crate::error::Failure;
-use crate::postgres::{Session, literal};
+use crate::postgres::{Session, literal, qualified};
 
 /// A table as the catalog describes it.
 #[derive(Debug, Clone, Deserialize)]
@@ -14,21 +18,29 @@ pub(super) struct TableState {
     pub(super) schema: String,
     pub(super) table: String,
     pub(super) partitioned: bool,
+    /// Other tables may inherit from it by `INHERITS`.
+    pub(super) has_children: bool,
+    /// See [`Selection::parents`].
+    #[serde(skip)]
+    pub(super) parent: Option<TableName>,
     /// `relreplident`.
     pub(super) identity: String,
+    /// It, or one of its partitions, has no replica identity: Postgres rejects updates and deletes once
+    /// a publication publishes them.
+    pub(super) lacks_identity: bool,
     pub(super) may_select: bool,
     pub(super) owned: bool,
     /// Row-level security applies to our role.
     pub(super) row_security: bool,
-    /// Its policies let our role read every row.
+    /// Row-level security applies, but its policies let our role read every row.
     pub(super) policies_allow_all: bool,
     /// The planner's estimate; negative when it has none.
     pub(super) rows: f64,
     pub(super) columns: Vec<ColumnState>,
     /// Tables that it is a partition of.
     pub(super) ancestors: Option<Vec<TableName>>,
-    /// Its partitions that hold rows.
-    pub(super) leaves: Option<Vec<TableName>>,
+    /// Its partitions that hold rows, with their OIDs.
+    pub(super) leaves: Option<Vec<(u32, TableName)>>,
 }
 
 /// A column as the catalog describes it.
@@ -38,16 +50,24 @@ pub(super) struct ColumnState {
     pub(super) generated: bool,
     /// Part of the replica identity.
     pub(super) key: bool,
+    /// Its type is `oid` or a domain over it, such as `lo`.
+    pub(super) is_oid: bool,
+    pub(super) type_oid: u32,
+    /// For a timestamp: its value in rows that are older than the column.
+    pub(super) missing_value: Option<String>,
 }
 
 /// A row of pg_publication_tables; the last two came with Postgres 15.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct PublishedTable {
-    pub(super) schemaname: String,
-    pub(super) tablename: String,
+    schemaname: String,
+    tablename: String,
     attnames: Option<Vec<String>>,
     pub(super) rowfilter: Option<String>,
 }
+
+/// What a publication sends, by the name under which it is sent.
+pub(super) type Published = HashMap<TableName, PublishedTable>;
 
 /// First version whose publications can hold generated columns; its list of columns is exact.
 const GENERATED_SINCE: u32 = 18;
@@ -72,10 +92,6 @@ impl PublishedTable {
         listed
             && (!column.generated || (server_major >= GENERATED_SINCE && self.attnames.is_some()))
     }
-
-    pub(super) fn is(&self, schema: &str, table: &str) -> bool {
-        self.schemaname == schema && self.tablename == table
-    }
 }
 
 impl TableState {
@@ -83,64 +99,137 @@ impl TableState {
         format!("{}.{}", self.schema, self.table)
     }
 
+    pub(super) fn name(&self) -> TableName {
+        (self.schema.clone(), self.table.clone())
+    }
+
+    /// The name that predicates and column rules see.
+    pub(super) fn configured_name(&self, filter: &TableFilter) -> TableName {
+        let (schema, table) = self.parent.clone().unwrap_or_else(|| self.name());
+        let (schema, table) = filter.known_as(&schema, &table);
+        (schema.to_owned(), table.to_owned())
+    }
+
+    /// The names under which a publication sends its rows.
+    pub(super) fn published_as(&self, via_root: bool) -> Vec<TableName> {
+        match &self.leaves {
+            Some(leaves) if !via_root => leaves.iter().map(|(_, name)| name.clone()).collect(),
+            _ => vec![self.name()],
+        }
+    }
+
     /// Whether one of the published tables has it as a partition.
-    pub(super) fn is_leaf_of(&self, published: &[PublishedTable]) -> bool {
-        self.ancestors
-            .iter()
-            .flatten()
-            .any(|(schema, table)| published.iter().any(|entry| entry.is(schema, table)))
+    pub(super) fn is_leaf_of(&self, published: &Published) -> bool {
+        let mut ancestors = self.ancestors.iter().flatten();
+        ancestors.any(|name| published.contains_key(name))
+    }
+
+    /// The statement that keeps updates and deletes working on a published table without a primary key.
+    pub(super) fn identity_statement(&self) -> Option<String> {
+        // New partitions would not inherit the setting, and Postgres 18 does not accept it for a table
+        // with an unpublished generated column. An explicit setting is the owner's decision.
+        let generated = self.columns.iter().any(|column| column.generated);
+        (self.lacks_identity && self.identity == "d" && !self.partitioned && !generated).then(
+            || {
+                let name = qualified(&self.schema, &self.table);
+                format!("ALTER TABLE ONLY {name} REPLICA IDENTITY FULL")
+            },
+        )
     }
 }
 
-const TABLE: &str = "SELECT jsonb_build_object('oid', c.oid::bigint, 'schema', n.nspname, \
+/// There may be thousands of outbox tables, so `CASE` skips what most tables do not have.
+const TABLES: &str = "SELECT json_build_object('oid', c.oid::bigint, 'schema', n.nspname, \
     'table', c.relname, 'partitioned', c.relkind = 'p', 'identity', c.relreplident, \
+    'has_children', c.relkind = 'r' AND c.relhassubclass, \
+    'lacks_identity', coalesce(CASE c.relkind WHEN 'p' THEN (\
+    SELECT bool_or(l.relreplident <> 'f' AND NOT EXISTS (SELECT FROM pg_index i \
+    WHERE i.indrelid = l.oid AND i.indimmediate \
+    AND CASE l.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END)) \
+    FROM pg_partition_tree(c.oid) t JOIN pg_class l ON l.oid = t.relid WHERE t.isleaf) END, \
+    c.relreplident <> 'f' AND k.indimmediate IS NOT TRUE), \
     'may_select', has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT'), \
     'owned', pg_has_role(c.relowner, 'USAGE'), \
     'row_security', row_security_active(c.oid), \
-    'policies_allow_all', (SELECT (bool_or(polpermissive AND qual = 'true') \
+    'policies_allow_all', CASE WHEN c.relrowsecurity THEN (\
+    SELECT (bool_or(polpermissive AND qual = 'true') \
     AND bool_and(polpermissive OR qual = 'true')) IS TRUE \
     FROM (SELECT polpermissive, pg_get_expr(polqual, polrelid) AS qual FROM pg_policy \
     WHERE polrelid = c.oid AND polcmd IN ('r', '*') AND EXISTS (SELECT FROM unnest(polroles) r \
-    WHERE CASE r WHEN 0 THEN true ELSE pg_has_role(r, 'USAGE') END)) p), \
-    'rows', coalesce((SELECT sum(l.reltuples) FROM pg_partition_tree(c.oid) t \
-    JOIN pg_class l ON l.oid = t.relid WHERE t.isleaf), c.reltuples), \
-    'columns', coalesce((SELECT jsonb_agg(jsonb_build_object('name', a.attname, \
-    'generated', a.attgenerated <> '', 'key', c.relreplident = 'f' OR EXISTS (\
-    SELECT FROM pg_index i WHERE i.indrelid = c.oid AND a.attnum = ANY (i.indkey) AND \
-    CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END)) \
-    ORDER BY a.attnum) FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 \
-    AND NOT a.attisdropped), '[]'), \
-    'ancestors', (SELECT jsonb_agg(jsonb_build_array(an.nspname, p.relname)) \
+    WHERE CASE r WHEN 0 THEN true ELSE pg_has_role(r, 'USAGE') END)) p) ELSE false END, \
+    'rows', coalesce(CASE c.relkind WHEN 'p' THEN (SELECT sum(l.reltuples) \
+    FROM pg_partition_tree(c.oid) t JOIN pg_class l ON l.oid = t.relid WHERE t.isleaf) END, \
+    c.reltuples), \
+    'columns', ARRAY(SELECT json_build_array(a.attname, a.attgenerated <> '', \
+    c.relreplident = 'f' OR (a.attnum = ANY (k.indkey)) IS TRUE, \
+    a.atttypid = ANY (ARRAY(SELECT oid FROM pg_type WHERE typoutput = 'oidout'::regproc)), \
+    a.atttypid::bigint, CASE WHEN a.atttypid IN (1114, 1184) THEN (a.attmissingval::text::text[])[1] END) \
+    FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
+    ORDER BY a.attnum), \
+    'ancestors', CASE WHEN c.relispartition THEN (SELECT json_agg(ARRAY[an.nspname, p.relname]) \
     FROM pg_partition_ancestors(c.oid) t JOIN pg_class p ON p.oid = t.relid \
-    JOIN pg_namespace an ON an.oid = p.relnamespace WHERE t.relid <> c.oid), \
-    'leaves', (SELECT jsonb_agg(jsonb_build_array(ln.nspname, l.relname) ORDER BY 1) \
-    FROM pg_partition_tree(c.oid) t JOIN pg_class l ON l.oid = t.relid \
-    JOIN pg_namespace ln ON ln.oid = l.relnamespace WHERE t.isleaf AND t.relid <> c.oid))::text \
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE ";
+    JOIN pg_namespace an ON an.oid = p.relnamespace WHERE t.relid <> c.oid) END, \
+    'leaves', CASE c.relkind WHEN 'p' THEN (\
+    SELECT json_agg(json_build_array(l.oid::bigint, ARRAY[ln.nspname, l.relname]) ORDER BY t.place) \
+    FROM pg_partition_tree(c.oid) WITH ORDINALITY t (relid, parent, isleaf, level, place) \
+    JOIN pg_class l ON l.oid = t.relid \
+    JOIN pg_namespace ln ON ln.oid = l.relnamespace WHERE t.isleaf AND t.relid <> c.oid) END) \
+    FROM unnest('{$1}'::oid[]) WITH ORDINALITY w (oid, place) JOIN pg_class c USING (oid) \
+    JOIN pg_namespace n ON n.oid = c.relnamespace \
+    LEFT JOIN pg_index k ON k.indrelid = c.oid \
+    AND CASE c.relreplident WHEN 'd' THEN k.indisprimary WHEN 'i' THEN k.indisreplident END \
+    ORDER BY w.place";
 
 impl Session {
-    /// The table, or `None` when it is gone.
-    pub(super) async fn table(
+    /// The tables that `filter` selects, in the order of the selection.
+    pub(super) async fn own_tables(
         &self,
-        (schema, table): &TableName,
-    ) -> Result<Option<TableState>, Failure> {
-        let attempt = format!("read the catalog for {schema}.{table}");
-        let sql = format!(
-            "{TABLE} n.nspname = {} AND c.relname = {}",
-            literal(schema),
-            literal(table)
-        );
-        let found = self.json(&attempt, &sql).await?;
-        Ok(found.into_iter().next())
+        filter: &TableFilter,
+    ) -> Result<(Selection, Vec<TableState>), Failure> {
+        let selection = Selection::new(filter, &self.all_tables().await?);
+        let mut tables = self.tables(&selection.tables).await?;
+        for table in &mut tables {
+            table.parent = selection.parents.get(&table.oid).cloned();
+        }
+        Ok((selection, tables))
+    }
+
+    /// These tables in this order, without those that are gone.
+    pub(super) async fn tables(&self, oids: &[u32]) -> Result<Vec<TableState>, Failure> {
+        if oids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let oids: Vec<String> = oids.iter().map(u32::to_string).collect();
+        let sql = TABLES.replace("$1", &oids.join(","));
+        self.json("read the catalog for the outbox tables", &sql)
+            .await
     }
 
     /// What the publication holds: leaves of partitioned tables, or roots if it publishes by root.
-    pub(super) async fn published(
+    pub(super) async fn published(&self, publication: &str) -> Result<Published, Failure> {
+        let tables: Vec<PublishedTable> =
+            self.publication_tables("to_json(t)", publication).await?;
+        let name = |table: &PublishedTable| (table.schemaname.clone(), table.tablename.clone());
+        let by_name = tables.into_iter().map(|table| (name(&table), table));
+        Ok(by_name.collect())
+    }
+
+    /// The names in [`Session::published`], which cost the server less.
+    pub(super) async fn published_names(
         &self,
         publication: &str,
-    ) -> Result<Vec<PublishedTable>, Failure> {
+    ) -> Result<HashSet<TableName>, Failure> {
+        let names = self.publication_tables("json_build_array(schemaname, tablename)", publication);
+        Ok(names.await?.into_iter().collect())
+    }
+
+    async fn publication_tables<T: for<'de> Deserialize<'de>>(
+        &self,
+        expression: &str,
+        publication: &str,
+    ) -> Result<Vec<T>, Failure> {
         let sql = format!(
-            "SELECT to_jsonb(t)::text FROM pg_publication_tables t WHERE pubname = {}",
+            "SELECT {expression} FROM pg_publication_tables t WHERE pubname = {}",
             literal(publication)
         );
         self.json("list the publication's tables", &sql).await
@@ -163,12 +252,14 @@ impl Session {
     }
 
     /// Rows whose first column is JSON.
-    async fn json<T: for<'de> Deserialize<'de>>(
+    pub(crate) async fn json<T: for<'de> Deserialize<'de>>(
         &self,
         attempt: &str,
         sql: &str,
     ) -> Result<Vec<T>, Failure> {
-        let rows = self.rows(attempt, sql).await?;
+        // The planner overestimates catalog functions, and compiling takes longer than the query.
+        let sql = format!("SET LOCAL jit = off; {sql}");
+        let rows = self.rows(attempt, &sql).await?;
         rows.iter()
             .map(|row| {
                 serde_json::from_str(row.get(0).unwrap_or_default())

@@ -11,7 +11,7 @@ use super::{Foreign, Replication, SYNCHRONOUS_STANDBY, Source, StartOptions};
 use crate::config::{Slot, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
-use crate::offset::Ownership;
+use crate::offset::{OwnTables, Ownership};
 use crate::postgres::{Session, number};
 
 /// No standby waits for this slot, so its reader may pause for longer than a connector.
@@ -25,11 +25,13 @@ pub(crate) struct TemporaryStream {
 }
 
 impl TemporaryStream {
-    /// Creates the slot on the server of `session`. The publication must exist.
+    /// Creates the slot on the server of `session`. The publication must exist. With `also`, the stream includes
+    /// what the connector does not read: the rows of these tables, and all logical messages.
     pub(crate) async fn open(
         session: &Session,
         connector: &SourceConnector,
         purpose: &str,
+        also: Option<OwnTables>,
     ) -> Result<Self, Failure> {
         require_stream(session, connector).await?;
         let slot = Slot {
@@ -39,19 +41,23 @@ impl TemporaryStream {
         let mut replication = Replication::connect(&connector.at(session.host()).database).await?;
         replication.sender_timeout = Some(SENDER_TIMEOUT);
         let read = create(session, &mut replication, &slot).await?;
+        let messages = connector.wants_messages() || also.is_some();
+        let ownership = Ownership::default();
+        ownership.recall(also.unwrap_or_default());
         let options = StartOptions {
             slot: slot.name.clone(),
             publication: connector.publication.name.clone(),
             at: read.lsn(),
-            messages: connector.wants_messages(),
+            messages,
             tables: connector.tables.clone(),
-            ownership: Ownership::default(),
+            ownership,
             foreign: Foreign::PassOver,
             stream_params: slot.stream_params,
             status_interval: STATUS_INTERVAL,
             skip: None,
         };
-        let source = replication.start(options).await?;
+        let mut source = replication.start(options).await?;
+        source.provide_transaction_metadata(connector.routing.transaction_topic.is_some());
         tracing::info!(slot = slot.name, lsn = %read.lsn(), "reading new events from a temporary slot");
         Ok(Self { source, read })
     }

@@ -1,6 +1,6 @@
 //! `make demo`: orders in a real Postgres, records in a real Kafka, a SIGKILL in between, and the
-//! proof, read back from Kafka, that nothing is missing and each key is in order. Then a read model,
-//! and what finds and repairs the differences.
+//! proof, read back from Kafka, that nothing is missing and each key is in order. Then a dropped slot
+//! and its recovery, a read model, and what finds and repairs the differences.
 
 #![allow(
     clippy::unwrap_used,
@@ -29,6 +29,7 @@ const BACKLOG: &str = "outbox.event.stock";
 const WRITERS: u32 = 4;
 const ORDERS: u32 = 40_000;
 const STOCK: u32 = 200_000;
+const GAP: u32 = 1_000;
 
 fn main() {
     if std::env::args().nth(1).as_deref() == Some("takeover") {
@@ -51,7 +52,8 @@ fn main() {
 
     let walpost = one_order(&mut shop, walpost);
     let walpost = killed_under_load(&mut shop, walpost);
-    let mut walpost = backlog(&mut shop, walpost);
+    let walpost = backlog(&mut shop, walpost);
+    let mut walpost = dropped_slot(&mut shop, walpost);
     let mut reports = Reports::follow(&mut shop);
     reports.compare(&mut shop);
 
@@ -175,6 +177,37 @@ fn backlog(shop: &mut Shop, mut walpost: Walpost) -> Walpost {
         walpost.peak_memory() / 1_000_000
     );
     println!("{}", shop.latency());
+    walpost
+}
+
+fn dropped_slot(shop: &mut Shop, mut walpost: Walpost) -> Walpost {
+    headline("a dropped slot, and its recovery");
+    walpost.stop();
+    drop(walpost);
+    let before = consumer::read(&shop.bootstrap(), &[TOPIC]);
+    let first_new = ORDERS / WRITERS;
+    shop.place_more_orders(first_new..first_new + GAP);
+    shop.drop_slot();
+    println!(
+        "  walpost stopped; {} orders committed; then the slot was dropped, and their WAL with it",
+        thousands(GAP as usize)
+    );
+    shop.run_connector().expect_exit(3, &["is gone"]);
+    println!("  `walpost run` detects the gap and exits with code 3");
+    println!("  `walpost recover` compares the outbox with Kafka:");
+    for line in shop.command(&["recover"]).lines() {
+        println!("    {line}");
+    }
+    let walpost = shop.start_walpost();
+    let after = consumer::read(&shop.bootstrap(), &[TOPIC]);
+    let proof = Proof::of(&after, proof::distinct(&before) + GAP as usize, 0);
+    assert!(proof.holds(), "{proof}");
+    assert_eq!(after.len(), before.len() + GAP as usize, "duplicates");
+    println!(
+        "  {} more records in Kafka: none missing, no duplicates, each key in order",
+        thousands(GAP as usize)
+    );
+    println!("  with offset.gap.strategy=recover, walpost does this without an operator");
     walpost
 }
 

@@ -1,5 +1,6 @@
 //! The shop: a business table, the outbox, and those who place orders.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 use postgres::Client;
 
 use super::reports::{self, Reports};
-use super::support::{Kafka, Postgres, Tail, Walpost, cleanup, command, consumer, kafka};
+use super::support::{Kafka, Postgres, Tail, Walpost, cleanup, command, consumer, kafka, wait};
 use super::{BACKLOG, TOPIC};
 
 pub(super) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -99,9 +100,34 @@ impl Shop {
 
     /// Starts walpost and waits until it streams.
     pub(super) fn start_walpost(&self) -> Walpost {
-        let mut walpost = self.run(self.connector.clone()).allowing("");
+        let mut walpost = self.run_connector();
         walpost.wait_ready();
         walpost
+    }
+
+    pub(super) fn run_connector(&self) -> Walpost {
+        self.run(self.connector.clone()).allowing("")
+    }
+
+    /// The output of a command for the connector, which must succeed.
+    pub(super) fn command(&self, words: &[&str]) -> String {
+        let arguments = [words, &[&self.connector]].concat();
+        command::run_with(&arguments, &ENVIRONMENT).expect(0).stdout
+    }
+
+    pub(super) fn drop_slot(&mut self) {
+        wait::until("the slot can be dropped", wait::SOON, || {
+            let drop = "select pg_drop_replication_slot('debezium')";
+            self.client.batch_execute(drop).is_ok()
+        });
+    }
+
+    /// Commits one order for each number, for the first writer's customers.
+    pub(super) fn place_more_orders(&mut self, numbers: Range<u32>) {
+        for number in numbers {
+            let customer = format!("customer-0-{}", number % 25);
+            place_order(&mut self.client, &customer, number, "placed");
+        }
     }
 
     /// `walpost run FILE`.
@@ -274,8 +300,8 @@ fn place_order(client: &mut Client, customer: &str, number: u32, state: &str) {
         .batch_execute(&format!(
             "begin;
              insert into orders (customer, item) values ('{customer}', 'item {number}');
-             insert into outbox (aggregatetype, aggregateid, type, payload)
-             values ('order', '{customer}', 'OrderPlaced',
+             insert into outbox (aggregatetype, aggregateid, type, version, payload)
+             values ('order', '{customer}', 'OrderPlaced', {number} + 1,
                      jsonb_build_object('order', lastval(), 'item', 'item {number}',
                                         'state', '{state}', 'number', {number}));
              {end}"

@@ -432,6 +432,21 @@ fn idle_positions_and_heartbeats_are_committed_too() {
 }
 
 #[test]
+fn heartbeats_that_are_faster_than_commits_do_not_starve_events() {
+    let mut scene = Scene::new("once");
+    let gateway = crate::support::gateway::Gateway::to(&scene.kafka);
+    gateway.front.set_round_trip(Duration::from_millis(30));
+    let worker = (scene.worker_for(true)).set("bootstrap.servers", &gateway.bootstrap());
+    let connector = connector(&scene).set("heartbeat.interval.ms", "5");
+    let mut walpost = Walpost::start(&worker, &[&connector]);
+    walpost.wait_streaming();
+    let heartbeats = format!("__debezium-heartbeat.{}", scene.name);
+    crate::support::Tail::new(&scene.kafka.bootstrap(), &[&heartbeats]).at_least(3);
+    scene.event("k", 1);
+    scene.tail("order").at_least(1);
+}
+
+#[test]
 fn each_boundary_works() {
     let mut scene = Scene::new("once");
     for (round, (boundary, interval)) in [("poll", "1"), ("interval", "300"), ("connector", "1")]

@@ -72,8 +72,6 @@ fn connector(scene: &Scene) -> PathBuf {
     config["database.hostname"] = json!("127.0.0.1");
     config["database.port"] = json!(scene.postgres.port().to_string());
     config["database.dbname"] = json!(scene.name);
-    config["transforms"] = json!("outbox");
-    config["transforms.outbox.type"] = json!("io.debezium.transforms.outbox.EventRouter");
     config["transforms.outbox.route.topic.replacement"] =
         json!(format!("{}.${{routedByValue}}", scene.name));
     let path = cleanup::folder("connector").join("connector.json");

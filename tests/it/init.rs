@@ -12,7 +12,9 @@ use crate::support::command::{Finished, no_secret, run, run_with};
 use crate::support::kafka::Options;
 use crate::support::plain::plain;
 use crate::support::terminal::Terminal;
+use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Scene, Tail, Walpost, postgres as server, wait};
+use crate::tls::secured_postgres;
 
 const PASSWORD: (&str, &str) = ("PGPASSWORD", server::PASSWORD);
 /// Other tests have the usual port.
@@ -95,6 +97,20 @@ fn a_database_without_an_outbox_gets_one_when_told_to() {
         0o600
     );
     delivers(&mut scene, INSERT);
+    // The file and its role suffice to recover from a lost slot.
+    scene.sql(&crate::sql::file("cleanup.sql"));
+    crate::support::wait::until("the slot is dropped", crate::support::wait::SOON, || {
+        let sql = "select pg_drop_replication_slot(slot_name) from pg_replication_slots \
+                   where database = current_database()";
+        scene.client().batch_execute(sql).is_ok()
+    });
+    scene.sql(&INSERT.replace("{type}", &scene.name));
+    let (path, topic) = (file(&scene), scene.offset_topic());
+    let variables = [PASSWORD, ("CONNECT_OFFSET_STORAGE_TOPIC", &topic)];
+    run_with(&["check", path.to_str().unwrap()], &variables)
+        .expect(0)
+        .says(&["would recover 1 rows"]);
+    scene.sql("select pg_create_logical_replication_slot('debezium', 'pgoutput')");
     init(&scene, &[]).expect(2).says(&["--force"]);
     init(&scene, &["--force"]).expect(0).says(&["found slot"]);
 }
@@ -406,4 +422,30 @@ fn an_owner_without_superuser_gets_a_dedicated_role_or_a_warning() {
                        and has_table_privilege('stock', 'outbox', 'SELECT')";
         assert_eq!(scene.number(granted), Some(1));
     }
+}
+
+#[test]
+fn restrictions_of_the_url_and_of_psql_variables_apply_and_are_written() {
+    let authority = Authority::new();
+    let identity = authority.sign("localhost", "localhost");
+    let postgres = secured_postgres(&authority, &identity, "host all all all scram-sha-256");
+    let scene = Scene::bare("init", postgres, Kafka::shared());
+    let (kafka, file) = (scene.kafka.bootstrap(), file(&scene));
+    let init = |query: &str, variable: (&str, &str)| {
+        let url = url(&scene, server::USER) + query;
+        let mut arguments = vec!["init", "--url", &url, "--bootstrap-servers", &kafka];
+        arguments.extend(["--install", "--output", file.to_str().unwrap()]);
+        run_with(&arguments, &[PASSWORD, variable])
+    };
+    let md5 = ("PGREQUIREAUTH", "md5");
+    init("", md5).expect(2).says(&["method is scram-sha-256"]);
+    init("?channel_binding=require&require_auth=scram-sha-256", md5).expect(0);
+    let written = fs::read_to_string(&file).unwrap();
+    for line in [
+        r#""database.channelBinding": "require""#,
+        r#""database.requireAuth": "!"#,
+    ] {
+        assert!(written.contains(line), "{written}");
+    }
+    run_with(&["check", file.to_str().unwrap()], &[]).expect(0);
 }

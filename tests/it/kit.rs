@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
-use crate::support::plain::plain;
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
 use crate::support::tls::Authority;
@@ -141,7 +140,7 @@ fn a_secured_cluster_lets_in_whom_it_knows() {
 #[test]
 fn a_normal_build_cannot_be_told_to_break_its_promises() {
     let contains = |text| {
-        let mut grep = plain("grep");
+        let mut grep = crate::support::plain::plain("grep");
         grep.args(["-qF", text])
             .arg(crate::support::command::binary());
         grep.status().unwrap().success()

@@ -207,7 +207,7 @@ fn every_form_of_the_chart_is_valid_for_kubernetes_and_for_walpost() {
     let cluster = rendered(&tools, &cluster);
     let properties = &texts(&the(&cluster, "ConfigMap")["data"])["worker.properties"];
     assert!(
-        properties.contains("config.providers=dir,file"),
+        properties.contains("config.providers.dir.param.allowed.paths=/run/secrets"),
         "{properties}"
     );
 }

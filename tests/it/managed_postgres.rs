@@ -203,3 +203,22 @@ fn check_gives_the_remedies_of_the_service() {
         assert!(!report.stdout.contains("ALTER SYSTEM"), "{report:?}");
     }
 }
+
+#[test]
+fn check_warns_about_a_failover_slot_without_native_synchronization() {
+    let scene = Scene::on("failover", Postgres::at_least(17, &[]), Kafka::shared());
+    let warns = |failover: &str| {
+        let report = check(&scene, &scene.connector().set("slot.failover", failover));
+        report
+            .expect(0)
+            .text()
+            .contains("keeps Patroni from copying")
+    };
+    assert!(warns("true"));
+    assert!(!warns("false"));
+    scene.postgres.set("sync_replication_slots", "on");
+    scene
+        .postgres
+        .restart(crate::support::postgres::Shutdown::Fast);
+    assert!(!warns("true"));
+}

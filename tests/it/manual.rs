@@ -2,6 +2,7 @@
 
 mod links;
 mod messages;
+mod procedures;
 mod samples;
 
 use std::fs;

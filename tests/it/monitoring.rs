@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::reconcile::reconciliation;
 use crate::sink::{EFFECT, VIEW, sink};
@@ -39,6 +39,50 @@ fn alerts_fire_when_they_should_and_only_then() {
     promtool(&["test", "rules", tests.to_str().unwrap()], Stdio::null());
 }
 
+#[test]
+fn the_dashboard_counts_a_connector_whose_process_has_ended_as_inactive() {
+    let dashboard = fs::read_to_string(published("grafana.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
+    let case = |title: &str, time: &str, samples: &[(&str, u8)]| {
+        let mut panels = dashboard["panels"].as_array().unwrap().iter();
+        let panel = panels.find(|panel| panel["title"] == title).unwrap();
+        let samples: Vec<_> = (samples
+            .iter()
+            .map(|(labels, value)| json!({"labels": labels, "value": value})))
+        .collect();
+        json!({"expr": panel["targets"][0]["expr"], "eval_time": time, "exp_samples": samples})
+    };
+    let series = |connector: &str, state: &str, values: &str| {
+        let series = format!(r#"walpost_state{{connector="{connector}",state="{state}"}}"#);
+        json!({"series": series, "values": values})
+    };
+    let rows = [
+        (r#"{connector="ended"}"#, 1),
+        (r#"{connector="running"}"#, 0),
+    ];
+    let tests = json!({"tests": [{
+        "interval": "1m",
+        "input_series": [
+            series("running", "streaming", "1x60"),
+            series("running", "stopped", "0x60"),
+            series("ended", "streaming", "1x10 stale"),
+            series("ended", "stopped", "0x10 stale"),
+        ],
+        "promql_expr_test": [
+            case("Inactive", "10m", &[("{}", 0)]),
+            case("Inactive", "12m", &[("{}", 1)]),
+            case("Connectors", "60m", &[("{}", 2)]),
+            case("Active", "60m", &[("{}", 1)]),
+            case("Connectors, worst first", "60m", &rows),
+            case("Inactive", "70m", &[("{}", 2)]),
+            case("Active", "70m", &[("{}", 0)]),
+        ],
+    }]});
+    let file = crate::support::cleanup::folder("dashboard").join("test.yaml");
+    fs::write(&file, tests.to_string()).unwrap();
+    promtool(&["test", "rules", file.to_str().unwrap()], Stdio::null());
+}
+
 /// A source, a sink of its events, a comparison, and a source that fails.
 struct Everything {
     scene: Scene,
@@ -59,6 +103,7 @@ impl Everything {
             "errors.deadletterqueue.topic.name",
             &format!("{}.dead", scene.name),
         );
+        let source = source.set("verify.interval.ms", "500");
         let compare = reconciliation(
             &scene,
             "SELECT id AS key, NULL AS version, status AS state FROM loans",

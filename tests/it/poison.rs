@@ -158,6 +158,8 @@ fn nothing_overtakes_the_first_record_of_a_partition() {
             "producer.override.max.in.flight.requests.per.connection",
             "5",
         )
+        // Records that wait for a topic lookup together would otherwise share a request.
+        .set("producer.override.batch.num.messages", "1")
         .router("table.fields.additional.placement", "place:partition");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();

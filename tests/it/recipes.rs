@@ -19,6 +19,7 @@ include!("recipes/billing.rs");
 const TOPIC: &str = "outbox.event.order";
 
 /// An order's events in Kafka: the second version late, all three once more, then two that follow.
+/// The last two have a NULL version, and no header for it.
 static ORDER: LazyLock<()> = LazyLock::new(|| {
     let mut shop = scene(&["outbox.sql"]);
     shop.kafka.create_topic(TOPIC, 1, &[]);
@@ -38,7 +39,15 @@ static ORDER: LazyLock<()> = LazyLock::new(|| {
     shop.sql(&versions("1, 3, 2"));
     shop.sql("select outbox_resend(id) from outbox order by version");
     shop.sql(&versions("4, 5"));
-    Tail::new(&shop.kafka.bootstrap(), &[TOPIC]).at_least(8);
+    let unversioned = |amount| versions(amount).replace("n), n", "n), null");
+    shop.sql(&unversioned("6"));
+    let mut tail = Tail::new(&shop.kafka.bootstrap(), &[TOPIC]);
+    tail.at_least(9);
+    walpost.stop();
+    let minimal = connector.without("transforms.outbox.table.fields.additional.placement");
+    shop.sql(&unversioned("7"));
+    let mut walpost = Walpost::start(&shop.worker(), &[&minimal]);
+    assert_eq!(tail.at_least(10)[9].headers.len(), 1);
     walpost.stop();
 });
 
@@ -115,8 +124,8 @@ fn supervise(command: &mut Command, mut done: impl FnMut() -> bool) {
 fn booked(consumer: &mut Scene) -> bool {
     let amounts = "select coalesce(array_agg(amount order by n), '{}') from booked";
     let amounts: Vec<i64> = consumer.client().query_one(amounts, &[]).unwrap().get(0);
-    assert!([1, 2, 3, 4, 5].starts_with(&amounts), "{amounts:?}");
-    amounts.len() == 5
+    assert!([1, 2, 3, 4, 5, 6, 7].starts_with(&amounts), "{amounts:?}");
+    amounts.len() == 7
 }
 
 fn failed_once(consumer: &mut Scene) {

@@ -70,6 +70,43 @@ fn a_host_that_vanishes_while_it_sets_up_the_slot_is_replaced() {
     second.wait_ready();
 }
 
+#[test]
+fn a_connection_that_goes_silent_during_startup_is_replaced() {
+    let mut scene = Scene::on("silent", Postgres::private(&[]), Kafka::shared());
+    scene.event("k", 1);
+    let relay = Relay::to(scene.postgres.port());
+    relay.go_silent_at(&[
+        "pg_try_advisory_lock_shared",
+        "client_connection_check_interval",
+        "CREATE_REPLICATION_SLOT",
+        "SET LOCAL row_security",
+        "START_REPLICATION",
+    ]);
+    let connector = (scene.connector())
+        .set("database.port", &relay.port().to_string())
+        .set("database.query.timeout.ms", "1000")
+        .set("errors.retry.delay.max.ms", "20");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("");
+    walpost.wait_streaming();
+    assert_eq!(relay.unseen_texts(), [""; 0]);
+    scene.event("k", 2);
+    scene.tail("order").within(2, NEXT);
+}
+
+#[test]
+fn slot_creation_may_take_longer_than_the_query_timeout() {
+    let scene = Scene::on("patient", Postgres::private(&[]), Kafka::shared());
+    let (mut stranger, _) = stranger(&scene);
+    let connector = scene.connector().set("database.query.timeout.ms", "1000");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_log("is not created yet");
+    stranger
+        .batch_execute("select pg_sleep(1.5); commit")
+        .unwrap();
+    walpost.wait_streaming();
+    assert!(!walpost.log().contains("no response"));
+}
+
 /// Somebody's forgotten transaction.
 fn stranger(scene: &Scene) -> (postgres::Client, i32) {
     let mut client = scene.connect();

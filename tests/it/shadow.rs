@@ -116,7 +116,7 @@ fn it_names_the_property_behind_each_difference() {
 fn it_counts_duplicates_and_missing_events_but_not_resends() {
     let mut scene = Scene::new("shadow");
     let mut live = scene.start();
-    let connector = scene.connector().set("snapshot.mode", "always");
+    let connector = scene.connector();
     assert_eq!(
         counts(&shadow(&scene, &connector, "--for 1s").report(5)),
         [0; 4]
@@ -127,7 +127,10 @@ fn it_counts_duplicates_and_missing_events_but_not_resends() {
     let mut tail = scene.tail("order");
     tail.at_least(6);
     live.stop();
-    let mut live = Walpost::start(&scene.worker(), &[&connector]);
+    let mut live = Walpost::start(
+        &scene.worker(),
+        &[&connector.set("snapshot.mode", "always")],
+    );
     live.wait_streaming();
     live.stop();
     scene.events("order", "k", 4, 5);

@@ -40,6 +40,9 @@ fn start_shard(scene: &Scene, shard: u32) -> Walpost {
             connector = connector.set(property, value.as_str().unwrap());
         }
     }
+    let connector = connector
+        .set("topic.prefix", &scene.name)
+        .set("provide.transaction.metadata", "true");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     walpost
@@ -131,5 +134,75 @@ fn new_shards_snapshot_only_their_own_rows() {
     let shards = [0, 1].map(|shard| start_shard(&scene, shard));
     scene.sql(&events(2));
     scene.sql("delete from outbox");
+    let mut boundaries = scene.tail("transaction");
+    let ends: Vec<u64> = (boundaries.at_least(4).iter())
+        .filter_map(|record| {
+            let (_, rest) = record.value_text().split_once("event_count=")?;
+            rest.split(',').next()?.parse().ok()
+        })
+        .collect();
+    assert_eq!(ends.len(), 2, "each shard has its own END record");
+    assert_eq!(ends.iter().sum::<u64>(), KEYS as u64);
     expect_each_once_in_order(&scene, 2, shards);
+}
+
+#[test]
+fn a_slot_that_carries_another_table_is_not_split() {
+    let mut scene = scene("outbox_partitioned.sql");
+    scene.sql(
+        "create table billing (id int primary key); create table unrelated (id int);
+         create publication old for table outbox, billing;
+         create publication elsewhere for table unrelated",
+    );
+    scene.sql(&file("split_publications.sql"));
+    scene.sql("select pg_create_logical_replication_slot('debezium', 'pgoutput')");
+    let refusal = split_error(&mut scene);
+    assert!(refusal.contains("events of billing, which"), "{refusal}");
+    let slots = "select count(*) from pg_replication_slots";
+    assert_eq!(scene.number(slots), Some(1));
+
+    // Its earlier events would still be in no shard.
+    scene.sql("alter publication outbox_0 add table billing");
+    assert!(split_error(&mut scene).contains("older than the publications"));
+
+    scene.sql("alter publication outbox_0 drop table billing");
+    let narrowed = file("split_slot.sql").replace("'.*'", "'public.outbox'");
+    wait::until("the slot is split", wait::SOON, || {
+        scene.sql(
+            "checkpoint; select pg_replication_slot_advance('debezium', pg_current_wal_lsn())",
+        );
+        scene.client().batch_execute(&narrowed).is_ok()
+    });
+    assert_eq!(scene.number(slots), Some(2));
+}
+
+#[test]
+fn a_row_filter_and_a_column_list_must_be_repeated() {
+    let mut scene = scene("outbox.sql");
+    scene.sql(
+        "create publication old for table outbox (id, aggregatetype, aggregateid, payload)
+         where (type <> 'internal') with (publish = 'insert')",
+    );
+    let mut recipe = file("split_publications.sql");
+    for (refusal, constant, value) in [
+        (
+            "row filter",
+            "row_filter  constant text := ",
+            "'type <> ''internal'' '",
+        ),
+        (
+            "column list",
+            "column_list constant text := ",
+            "'id, aggregatetype, aggregateid, payload'",
+        ),
+    ] {
+        let error = scene.client().batch_execute(&recipe).unwrap_err();
+        let message = error.as_db_error().unwrap().message();
+        assert!(message.contains(refusal), "{message}");
+        recipe = recipe.replace(&format!("{constant}NULL"), &format!("{constant}{value}"));
+    }
+    scene.sql(&recipe);
+    let shards = "select count(*) from pg_publication_tables where pubname like 'outbox%'
+                  and rowfilter like '%hashtext%AND%internal%' and cardinality(attnames) = 4";
+    assert_eq!(scene.number(shards), Some(2));
 }

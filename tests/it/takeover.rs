@@ -423,9 +423,6 @@ fn processes_share_a_cluster_s_connectors_and_take_over_from_one_that_is_killed(
     first.wait_ready();
     let mut second = first.again();
     second.wait_ready();
-    for scene in &scenes {
-        topics.put(&scene.connector());
-    }
     let streaming = |walpost: &mut Walpost| {
         let status = walpost.get("/status").json();
         let connectors = status["connectors"].as_array().unwrap().iter();
@@ -433,10 +430,15 @@ fn processes_share_a_cluster_s_connectors_and_take_over_from_one_that_is_killed(
             .filter(|connector| connector["state"] == "streaming")
             .count()
     };
-    let shares = wait::value("each runs somewhere", wait::SOON, || {
-        let shares = (streaming(&mut first), streaming(&mut second));
-        (shares.0 + shares.1 == 6).then_some(shares)
-    });
+    // One at a time: connectors that start together all go to the process that is ahead at that moment.
+    let mut shares = (0, 0);
+    for (running, scene) in scenes.iter().enumerate() {
+        topics.put(&scene.connector());
+        shares = wait::value("it runs somewhere", wait::SOON, || {
+            let shares = (streaming(&mut first), streaming(&mut second));
+            (shares.0 + shares.1 == running + 1).then_some(shares)
+        });
+    }
     assert!(shares.0 > 0 && shares.1 > 0, "they share: {shares:?}");
     let mut tails: Vec<_> = scenes.iter().map(|scene| scene.tail("order")).collect();
     first.kill();

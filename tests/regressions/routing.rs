@@ -84,7 +84,8 @@ fn an_expanded_payload_is_the_same_document_or_stays_text() {
     let kept = expanded(variant(&scene, "kept"))
         .router("table.json.payload.null.behavior", "optional_bytes")
         .router("table.json.payload.empty.array.behavior", "optional_string");
-    let _walpost = start(&scene, &[expanded(variant(&scene, "plain")), kept]);
+    let mut walpost =
+        start(&scene, &[expanded(variant(&scene, "plain")), kept]).allowing("JSON expansion");
     let documents = [
         r#"{"rows":[{"tags":[]},{"tags":[{"k":"v"}]}]}"#,
         r#"{"p":[1,2.5,3],"s":"sibling"}"#,
@@ -110,6 +111,10 @@ fn an_expanded_payload_is_the_same_document_or_stays_text() {
     // Debezium's default: nulls and empty arrays are left out, their siblings stay.
     let siblings = r#"{"c":{"s":1},"e":[1,null],"s":"sibling"}"#;
     assert_eq!(plain[4].as_deref(), Some(siblings));
+    walpost.wait_complaint(&[
+        "JSON expansion dropped or altered a value",
+        &scene.topic("plain"),
+    ]);
 }
 
 /// NULL was lumped in with whatever is no text: values became tombstones, and each one a warning.

@@ -23,6 +23,7 @@ fn columns_are_matched_by_name_when_the_publication_lists_some() {
         "insert into outbox (aggregatetype, secret, aggregateid, payload)
          values ('order', 'planted-secret', 'k', '{\"n\": 1}')",
     );
+    walpost.allow("only its column list or row filter was changed");
     // The list changes under the stream: wider, then in another order.
     scene.sql(&format!(
         "alter publication {name} set table outbox (id, aggregatetype, note, aggregateid, payload)"

@@ -36,7 +36,10 @@ class Key:
 
 http_port, ldap_port, lifetime = map(int, sys.argv[1:])
 moto = DomainDispatcherApplication(create_backend_app)
-keys = {"AKIDEXAMPLE": Key(Credentials("AKIDEXAMPLE", "planted-aws-key"), "static", math.inf)}
+keys = {
+    "AKIDEXAMPLE": Key(Credentials("AKIDEXAMPLE", "planted-aws-key"), "static", math.inf),
+    "ASIANODE": Key(Credentials("ASIANODE", "planted-aws-key", "planted-node-token"), "node", math.inf),
+}
 # Service -> access key -> principal, for each accepted signature.
 accepted: dict[str, dict[str, str]] = defaultdict(dict)
 outage = threading.Event()

@@ -9,6 +9,8 @@
 #       pgbouncer            a pooler between walpost and Postgres
 #       aws                  moto, which imitates STS, Secrets Manager and SSM
 #       kubernetes           kube-apiserver and etcd, from conda-forge; needs micromamba
+#       patroni              Patroni, and etcd from conda-forge; needs micromamba
+#       pg_upgrade           Postgres 17 with pg_upgrade from conda-forge; needs micromamba
 #       faketime             a wall clock that jumps
 #       debian               a Debian that boots beside this one, to install packages in
 #       prometheus           Prometheus and promtool
@@ -18,6 +20,7 @@
 #       image                buildah, and the packages that the container image's base consists of
 #       zig                  a C compiler for other machines and older C libraries, for `make release`
 #       helm                 Helm and the schemas of Kubernetes; needs Go and Python
+#       semver               cargo-semver-checks, compiled with Cargo
 #       14 | 15 | ... | 18   that version of Postgres
 #
 # Packages come from the distribution through apt, jars from Maven, drivers from where their language
@@ -33,9 +36,11 @@ apicurio_registry_version=2.3.1.Final
 apicurio_converter_version=2.6.13.Final
 axe_version=4.11.1
 compose_go_version=2.16.0
+etcd_version=3.4.16
 helm_version=3.17.3.post1
 kubernetes_validate_version=1.37.0
 prometheus_operator_version=0.93.0
+semver_checks_version=0.51.0
 zig_version=0.17.1
 zigbuild_version=0.24.1
 declare -A postgres_versions=([14]=14.19.0 [15]=15.18.0 [16]=16.14.0 [17]=17.10.0 [18]=18.4.0)
@@ -207,12 +212,51 @@ aws() {
 
 drivers_for_aws() { drivers_for_python "$@"; }
 
+# conda FOLDER PACKAGE...
+conda() {
+    local folder=$1
+    shift
+    have micromamba || die "install micromamba, or put the programs of $* into $folder/bin"
+    say "conda-forge: $* into $folder"
+    micromamba create --quiet --yes --prefix "$folder" --channel conda-forge "$@"
+}
+
 kubernetes() {
     local folder=$cache/kubernetes
     [ -x "$folder/bin/kube-apiserver" ] && [ -x "$folder/bin/etcd" ] && return
-    have micromamba || die "install micromamba, or put kube-apiserver and etcd into $folder/bin"
-    say "conda-forge: kube-apiserver and etcd into $folder"
-    micromamba create --quiet --yes --prefix "$folder" --channel conda-forge kubernetes-server=1.34.3 etcd=3.4.16
+    conda "$folder" kubernetes-server=1.34.3 "etcd=$etcd_version"
+}
+
+# Maven's builds of Postgres have no tools besides initdb and pg_ctl.
+debian_postgres() {
+    [ -x /usr/lib/postgresql/15/bin/pg_controldata ] || install_postgres
+}
+
+patroni() {
+    debian_postgres
+    [ -x /usr/bin/python3 ] || apt_install python3
+    [ -x "$cache/etcd/bin/etcdctl" ] || conda "$cache/etcd" "etcd=$etcd_version"
+    driver patroni pip3 'patroni[etcd3]==4.1.5' 'psycopg[binary]==3.3.10'
+}
+
+# Patroni runs as the user of Postgres, who may not be able to read the Python that is first on PATH.
+drivers_for_patroni() { pip3 --python /usr/bin/python3 install --target . "$@"; }
+
+# Maven's server with conda-forge's tools. conda-forge's server cannot be copied to a directory that the
+# user of Postgres may read, because it finds its data files by an absolute path.
+pg_upgrade() {
+    local folder=$cache/pg_upgrade version=${postgres_versions[17]} tool
+    debian_postgres
+    [ "$(cat "$folder/complete" 2>/dev/null)" = "$version" ] && return
+    postgres 17
+    rm -rf "$folder"
+    mkdir -p "$folder"
+    cp -a "$cache"/postgres-17/{bin,lib,share} "$folder"
+    conda "$folder/tools" "postgresql=${version%.*}"
+    for tool in pg_upgrade pg_controldata pg_resetwal pg_dump pg_dumpall pg_restore psql vacuumdb; do
+        ln -s "../tools/bin/$tool" "$folder/bin/$tool"
+    done
+    echo "$version" >"$folder/complete"
 }
 
 faketime() {
@@ -360,6 +404,15 @@ zig() {
 
 drivers_for_zig() { drivers_for_python "$@"; }
 
+# Unoptimised, since the build takes far longer than the checks.
+semver() {
+    local folder=$cache/cargo-semver-checks
+    [ "$("$folder/bin/cargo-semver-checks" --version 2>/dev/null)" = "cargo-semver-checks $semver_checks_version" ] && return
+    say "Cargo: cargo-semver-checks $semver_checks_version into $folder"
+    CARGO_PROFILE_DEV_DEBUG=false env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --root "$folder" \
+        cargo-semver-checks --version "$semver_checks_version"
+}
+
 postgres() {
     local major=$1 version machine work
     version=${postgres_versions[$major]:-}
@@ -392,9 +445,9 @@ kafka
 for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
-        old_debezium | aws | kubernetes) "$part" ;;
-        registry) registry ;;
+        old_debezium | aws | kubernetes | patroni | pg_upgrade) "$part" ;;
+        registry | semver) "$part" ;;
         [0-9]*) postgres "$part" ;;
-        *) die "unknown component $part; choose from debezium, old_debezium, registry, aws, kubernetes, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from debezium, old_debezium, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, semver, and versions of Postgres" ;;
     esac
 done

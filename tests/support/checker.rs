@@ -35,6 +35,8 @@ pub(crate) enum Breach {
     Ahead,
     /// No progress, or an end that nobody asked for.
     Stuck,
+    /// `walpost verify` disagrees with the checker.
+    Misreported,
 }
 
 /// One breach, in words.
@@ -71,16 +73,37 @@ impl Findings {
 }
 
 /// One key.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Key {
     topic: String,
-    partition: i32,
+    /// `None` until its first record in the topic's current incarnation.
+    partition: Option<i32>,
     /// The newest number that has come.
     newest: i64,
     /// Numbers below it that have not.
     missing: BTreeSet<i64>,
+    /// Numbers that were in an open transaction when the topic was deleted. If that transaction
+    /// committed, they were delivered and nobody can read them.
+    excused: BTreeSet<i64>,
     /// Up to here nothing may come again.
     settled: i64,
+}
+
+impl Key {
+    /// The numbers up to `number` that have neither come nor are excused, in order.
+    fn absent(&self, number: i64) -> impl Iterator<Item = i64> {
+        let skipped = self.missing.range(..=number).copied();
+        let absent = skipped.chain(self.newest + 1..=number);
+        absent.filter(|number| !self.excused.contains(number))
+    }
+}
+
+/// A topic that was deleted in this round.
+#[derive(Debug)]
+struct Recreation {
+    topic: String,
+    /// At least once, these are breaches only if walpost has not warned of them.
+    reorderings: Vec<String>,
 }
 
 /// The judge of one set of keys.
@@ -88,10 +111,13 @@ struct Key {
 pub(crate) struct Checker {
     promise: Promise,
     keys: HashMap<String, Key>,
+    recreation: Option<Recreation>,
     pub(crate) findings: Findings,
     /// Events that came for the first time, and those that came again.
     pub(crate) events: u64,
     pub(crate) repeats: u64,
+    /// Events that came out of order in a recreated topic, with a warning.
+    pub(crate) reordered: u64,
 }
 
 impl Checker {
@@ -102,6 +128,8 @@ impl Checker {
             findings: Findings::default(),
             events: 0,
             repeats: 0,
+            recreation: None,
+            reordered: 0,
         }
     }
 
@@ -123,37 +151,35 @@ impl Checker {
             let text = format!("event {number} of {name} at {}: {what}", place(record));
             self.breach(Breach::Altered, text);
         }
-        let key = self.keys.entry(name.to_owned()).or_insert_with(|| Key {
-            topic: record.topic.clone(),
-            partition: record.partition,
-            newest: 0,
-            missing: BTreeSet::new(),
-            settled: 0,
-        });
-        if (record.partition, &record.topic) != (key.partition, &key.topic) {
+        let key = self.key(record);
+        let partition = key.partition.replace(record.partition);
+        if partition.is_some_and(|partition| partition != record.partition)
+            || record.topic != key.topic
+        {
             let text = format!(
                 "event {number} of {name} at {}, the key belongs to {} {}",
                 place(record),
                 key.topic,
-                key.partition
+                partition.unwrap_or(-1)
             );
-            return self.breach(Breach::Reordered, text);
+            self.out_of_order(record, text);
         }
+        let key = self.key(record);
         if number > key.newest {
             key.missing.extend(key.newest + 1..number);
             key.newest = number;
             self.events += 1;
         } else if key.missing.remove(&number) {
-            self.events += 1;
             let text = format!(
                 "event {number} of {name} at {} came first after event {}",
                 place(record),
                 key.newest
             );
-            self.breach(Breach::Reordered, text);
+            self.events += 1;
+            self.out_of_order(record, text);
         } else {
-            self.repeats += 1;
             let settled = number <= key.settled;
+            self.repeats += 1;
             if calm || settled || self.promise == Promise::ExactlyOnce {
                 let why = match (self.promise, settled) {
                     (Promise::ExactlyOnce, _) => "in exactly-once",
@@ -169,6 +195,57 @@ impl Checker {
         }
     }
 
+    fn key(&mut self, record: &Record) -> &mut Key {
+        let key = self.keys.entry(record.key_text().to_owned());
+        key.or_insert_with(|| Key {
+            topic: record.topic.clone(),
+            ..Key::default()
+        })
+    }
+
+    fn out_of_order(&mut self, record: &Record, text: String) {
+        match (&mut self.recreation, self.promise) {
+            (Some(recreation), Promise::AtLeastOnce) if recreation.topic == record.topic => {
+                recreation.reorderings.push(text);
+            }
+            _ => self.breach(Breach::Reordered, text),
+        }
+    }
+
+    /// `topic` is deleted. All its records were taken, except for the `undecided` ones of open
+    /// transactions.
+    pub(crate) fn topic_deleted(&mut self, topic: &str, undecided: &[Record]) {
+        for record in undecided {
+            self.key(record).excused.extend(record.json()["n"].as_i64());
+        }
+        self.forget_partitions(topic);
+        self.recreation = Some(Recreation {
+            topic: topic.to_owned(),
+            reorderings: Vec::new(),
+        });
+    }
+
+    fn forget_partitions(&mut self, topic: &str) {
+        for key in self.keys.values_mut().filter(|key| key.topic == topic) {
+            key.partition = None;
+        }
+    }
+
+    /// Ends the round that recreated a topic. `has_warned`: walpost has logged that the records of
+    /// that topic may be out of order.
+    pub(crate) fn end_recreation(&mut self, has_warned: bool) {
+        let Recreation { topic, reorderings } = self.recreation.take().expect("a deleted topic");
+        if !has_warned {
+            for text in reorderings {
+                self.breach(Breach::Reordered, text + ", and no warning names the topic");
+            }
+        } else if !reorderings.is_empty() {
+            self.reordered += reorderings.len() as u64;
+            // Of a key's two partitions, the one that was read last need not be the current one.
+            self.forget_partitions(&topic);
+        }
+    }
+
     fn breach(&mut self, breach: Breach, text: String) {
         self.findings.breach(breach, text);
     }
@@ -176,9 +253,10 @@ impl Checker {
     /// Whether every event of `key` up to `number` has come.
     pub(crate) fn has(&self, key: &str, number: i64) -> bool {
         number == 0
-            || self.keys.get(key).is_some_and(|key| {
-                key.newest >= number && key.missing.first().is_none_or(|first| *first > number)
-            })
+            || self
+                .keys
+                .get(key)
+                .is_some_and(|key| key.absent(number).next().is_none())
     }
 
     /// Which of the events up to the given number of each key have not come.
@@ -187,17 +265,21 @@ impl Checker {
             let Some(key) = self.keys.get(name) else {
                 return Some(format!("events 1 to {number} of {name}"));
             };
-            let mut parts = Vec::new();
-            if let (Some(first), Some(last)) = (key.missing.first(), key.missing.last()) {
-                let count = key.missing.len();
-                parts.push(format!("{count} between {first} and {last}"));
-            }
-            if key.newest < *number {
-                parts.push(format!("{} to {number}", key.newest + 1));
-            }
-            (!parts.is_empty()).then(|| format!("events {} of {name}", parts.join(", ")))
+            let absent: Vec<i64> = key.absent(*number).collect();
+            let (first, last, count) = (absent.first()?, absent.last()?, absent.len());
+            Some(format!("{count} events of {name}, from {first} to {last}"))
         };
         committed.iter().filter_map(absent).collect()
+    }
+
+    /// The ids of the events that [`Checker::missing`] describes.
+    pub(crate) fn missing_ids(&self, committed: &[(String, i64)]) -> BTreeSet<String> {
+        let unseen = Key::default();
+        let ids = committed.iter().flat_map(|(name, number)| {
+            let absent = self.keys.get(name).unwrap_or(&unseen).absent(*number);
+            absent.map(move |number| format!("{name}:{number}"))
+        });
+        ids.collect()
     }
 
     /// Everything up to the given number of each key is confirmed: whatever of it is not there is

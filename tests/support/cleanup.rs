@@ -21,12 +21,13 @@ use super::{random, wait};
 
 const SCRIPT: &str = r#"
 trap '' INT TERM HUP QUIT
-declare -A stop folders
+declare -A stop folders clusters
 while read -r verb what how; do
     case $verb in
         started) stop[$what]=$how ;;
         ended) unset "stop[$what]" ;;
         folder) folders[$what]=1 ;;
+        cluster) clusters[$what]=1 ;;
         keep) exit 0 ;;
     esac
 done
@@ -41,6 +42,9 @@ for ((i = 0; i < 100; i++)); do
     sleep 0.05
 done
 for pid in "${!stop[@]}"; do kill -s KILL "$pid" 2>/dev/null; done
+for folder in "${!clusters[@]}"; do
+    read -r pid <"$folder/postmaster.pid" && kill -s QUIT "$pid"
+done 2>/dev/null
 for folder in "${!folders[@]}"; do rm -rf -- "$folder"; done
 "#;
 
@@ -76,6 +80,11 @@ pub(crate) fn finish() {
 /// Leaves everything running when this process ends.
 pub(crate) fn keep() {
     tell("keep");
+}
+
+/// Stops the Postgres of this data directory at the end of the run, whichever program has started it.
+pub(crate) fn watch_cluster(data: &Path) {
+    tell(&format!("cluster {}", data.display()));
 }
 
 /// The run's folder; readable for the user that runs Postgres.

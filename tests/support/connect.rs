@@ -15,8 +15,12 @@ const LONG: Duration = Duration::from_secs(240);
 
 /// A worker file that Connect and walpost read alike.
 pub(crate) fn worker(scene: &Scene) -> Worker {
+    worker_topics(scene).set("plugin.path", services::debezium().to_str().unwrap())
+}
+
+/// A worker in cluster mode, without Connect's plugins.
+pub(crate) fn worker_topics(scene: &Scene) -> Worker {
     let name = &scene.name;
-    let plugins = services::debezium();
     scene
         .worker()
         .set("config.storage.topic", &format!("{name}-configs"))
@@ -25,7 +29,6 @@ pub(crate) fn worker(scene: &Scene) -> Worker {
         .set("status.storage.replication.factor", "1")
         .set("status.storage.partitions", "1")
         .set("offset.flush.interval.ms", "500")
-        .set("plugin.path", plugins.to_str().unwrap())
 }
 
 /// The worker.

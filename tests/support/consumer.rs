@@ -1,5 +1,7 @@
 //! Topics as a consumer sees them.
 
+mod ends;
+
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 

@@ -104,7 +104,7 @@ fn forward(mut from: &TcpStream, mut to: &TcpStream, state: &State) -> io::Resul
         }
         match in_flight.front().map(|(due, _)| *due - now) {
             Some(wait) if !open || bytes >= WINDOW => thread::sleep(wait),
-            Some(wait) if !is_readable(from, wait) => {}
+            Some(wait) if first_readable([from], wait).is_none() => {}
             _ => match from.read(&mut buffer) {
                 Ok(0) | Err(_) => open = false,
                 Ok(count) => {
@@ -122,19 +122,30 @@ fn forward(mut from: &TcpStream, mut to: &TcpStream, state: &State) -> io::Resul
     Ok(())
 }
 
-/// Waits for data. A socket's own read timeout is rounded up to the kernel's tick.
-fn is_readable(socket: &TcpStream, timeout: Duration) -> bool {
-    let mut watched = libc::pollfd {
+/// Waits for data or the end of a stream, and returns the socket's index. A socket's own read timeout
+/// is rounded up to the kernel's tick.
+pub(super) fn first_readable<const N: usize>(
+    sockets: [&TcpStream; N],
+    timeout: Duration,
+) -> Option<usize> {
+    let mut watched = sockets.map(|socket| libc::pollfd {
         fd: socket.as_raw_fd(),
         events: libc::POLLIN,
         revents: 0,
-    };
+    });
     let timeout = libc::timespec {
         tv_sec: timeout.as_secs().cast_signed(),
         tv_nsec: timeout.subsec_nanos().into(),
     };
     #[expect(unsafe_code, reason = "the standard library has no ppoll")]
     // SAFETY: both pointers refer to locals that outlive the call.
-    let ready = unsafe { libc::ppoll(&raw mut watched, 1, &raw const timeout, std::ptr::null()) };
-    ready > 0
+    let _ready = unsafe {
+        libc::ppoll(
+            watched.as_mut_ptr(),
+            N as libc::nfds_t,
+            &raw const timeout,
+            std::ptr::null(),
+        )
+    };
+    watched.iter().position(|socket| socket.revents != 0)
 }

@@ -1,15 +1,21 @@
-//! A relay that imitates a managed Kafka service: it rejects requests that a stock broker accepts.
+//! A relay that understands Kafka's framing. It imitates a managed service, which rejects requests that
+//! a stock broker accepts, and fails single Produce requests (see [`produce`]).
 //!
 //! It writes its own port into metadata responses, so it works in front of the shared broker. Responses
 //! are built for the versions that librdkafka uses.
 
-use std::io::{self, Read as _, Write as _};
+pub(crate) mod produce;
+
+use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard, Weak};
 use std::thread;
 use std::time::Duration;
 
+use super::delay::first_readable;
+use super::wire::{read_frame, write_frame};
 use super::{DelayRelay, Kafka, ports};
+use produce::Outcome;
 
 pub(crate) const PRODUCE: i16 = 0;
 pub(crate) const METADATA: i16 = 3;
@@ -23,6 +29,8 @@ pub(crate) enum Action {
     Disconnect,
     /// Responds with an error code for this topic. Produce, Metadata and CreateTopics only.
     Reject(String, i16),
+    /// Fails a Produce request after a delay, during which later requests wait behind it.
+    FailProduce(Outcome, Duration),
 }
 
 /// The message of a rejected CreateTopics request.
@@ -51,23 +59,36 @@ pub(crate) struct Gateway {
     /// What clients connect to; it starts without delay.
     pub(crate) front: DelayRelay,
     rule: Arc<Rule>,
+    /// Locked for reading while the broker has a Produce or CreateTopics request.
+    writing: Arc<RwLock<()>>,
 }
 
 impl Gateway {
     /// A gateway to a single broker that forwards everything.
     pub(crate) fn to(kafka: &Kafka) -> Self {
+        Self::to_port(kafka.port())
+    }
+
+    /// As [`Gateway::to`], for a broker that need not run yet.
+    pub(crate) fn to_port(broker: u16) -> Self {
         let port = ports::free();
         let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
         let front = DelayRelay::to(port, Duration::ZERO);
         let rule: Arc<Rule> = Arc::new(Mutex::new(Box::new(|_| Action::Forward)));
-        let (ports, shared) = ((kafka.port(), front.port()), Arc::downgrade(&rule));
+        let (ports, shared) = ((broker, front.port()), Arc::downgrade(&rule));
+        let writing = Arc::new(RwLock::new(()));
+        let lock = Arc::clone(&writing);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let rule = Weak::clone(&shared);
-                thread::spawn(move || serve(&client, ports, &rule));
+                let (rule, lock) = (Weak::clone(&shared), Arc::clone(&lock));
+                thread::spawn(move || serve(&client, ports, &rule, &lock));
             }
         });
-        Self { front, rule }
+        Self {
+            front,
+            rule,
+            writing,
+        }
     }
 
     pub(crate) fn bootstrap(&self) -> String {
@@ -77,16 +98,38 @@ impl Gateway {
     pub(crate) fn set(&self, rule: impl FnMut(&Request) -> Action + Send + 'static) {
         *self.rule.lock().unwrap() = Box::new(rule);
     }
+
+    /// Waits for the broker's responses to all Produce and CreateTopics requests, and holds further
+    /// ones back for as long as the guard lives.
+    pub(crate) fn hold_writes(&self) -> RwLockWriteGuard<'_, ()> {
+        self.writing.write().unwrap()
+    }
 }
 
 /// Handles one request at a time, as a broker does.
-fn serve(client: &TcpStream, (real, advertised): (u16, u16), rule: &Weak<Rule>) -> io::Result<()> {
+fn serve(
+    client: &TcpStream,
+    (real, advertised): (u16, u16),
+    rule: &Weak<Rule>,
+    writing: &RwLock<()>,
+) -> io::Result<()> {
     let broker = TcpStream::connect(("127.0.0.1", real))?;
     client.set_nodelay(true)?;
+    broker.set_nodelay(true)?;
     let address = |port: u16| [b"127.0.0.1\0\0", &port.to_be_bytes()[..]].concat();
     loop {
+        match first_readable([&broker, client], Duration::from_secs(60)) {
+            // No response is due, so the broker has closed the connection.
+            Some(0) => return client.shutdown(Shutdown::Both),
+            Some(_) => {}
+            None => continue,
+        }
         let request = Request(read_frame(client)?);
-        let forward = || write_frame(&broker, &request.0).and_then(|()| read_frame(&broker));
+        let forward = || {
+            let writes = matches!(request.api(), PRODUCE | CREATE_TOPICS);
+            let _writing = writes.then(|| writing.read().unwrap());
+            write_frame(&broker, &request.0).and_then(|()| read_frame(&broker))
+        };
         let action = rule.upgrade().map(|rule| rule.lock().unwrap()(&request));
         let mut response = match action.unwrap_or(Action::Disconnect) {
             Action::Forward => forward()?,
@@ -95,6 +138,16 @@ fn serve(client: &TcpStream, (real, advertised): (u16, u16), rule: &Weak<Rule>) 
                 without_partitions(&request, &forward()?, &topic, code)
             }
             Action::Reject(topic, code) => rejection(&request, &topic, code),
+            Action::FailProduce(outcome, delay) => {
+                thread::sleep(delay);
+                if !matches!(outcome, Outcome::Reject(_)) {
+                    forward()?;
+                }
+                let (Outcome::Reject(code) | Outcome::FailAfterAppend(code)) = outcome else {
+                    continue;
+                };
+                rejection(&request, request.produces_to().unwrap().0, code)
+            }
         };
         if matches!(request.api(), METADATA | FIND_COORDINATOR)
             && let Some(at) = find(&response, &address(real))
@@ -156,15 +209,4 @@ fn without_partitions(request: &Request, response: &[u8], topic: &str, code: i16
 
 fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {
     bytes.windows(part.len()).position(|window| window == part)
-}
-
-fn read_frame(mut from: &TcpStream) -> io::Result<Vec<u8>> {
-    let mut length = [0; 4];
-    from.read_exact(&mut length)?;
-    let mut frame = vec![0; u32::from_be_bytes(length) as usize];
-    from.read_exact(&mut frame).map(|()| frame)
-}
-
-fn write_frame(mut to: &TcpStream, frame: &[u8]) -> io::Result<()> {
-    to.write_all(&[&(frame.len() as u32).to_be_bytes(), frame].concat())
 }

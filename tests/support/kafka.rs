@@ -4,6 +4,8 @@ mod access;
 mod class_archive;
 mod delayed;
 mod losses;
+mod placement;
+mod requests;
 mod settings;
 
 use std::collections::BTreeMap;
@@ -60,6 +62,9 @@ pub(crate) struct Options<'a> {
     /// run already. Single node only, and no secure listener: its port is for
     /// [`Kafka::direct_bootstrap`].
     pub(crate) behind: Option<(u16, u16)>,
+    /// With `behind`: the same two ports for each further broker. These are no controllers, and topics
+    /// keep a single replica.
+    pub(crate) more_brokers: &'a [(u16, u16)],
     /// The name that clients of the plain listener are sent to, in place of 127.0.0.1.
     pub(crate) host: Option<&'a str>,
     /// Adds a listener with this latency, see [`Kafka::delayed_bootstrap`]. The secure listener and
@@ -86,6 +91,7 @@ pub(crate) struct Kafka {
 
 #[derive(Debug)]
 struct Node {
+    is_controller: bool,
     folder: PathBuf,
     port: u16,
     advertised: u16,
@@ -108,13 +114,17 @@ impl Kafka {
 
     /// A cluster for one test, which may stop or freeze it.
     pub(crate) fn start(options: &Options<'_>) -> Arc<Kafka> {
-        let nodes: Vec<Node> = (0..options.nodes.max(1))
-            .map(|_| {
-                let own = ports::free();
-                let (port, advertised) = options.behind.unwrap_or((own, own));
+        let controllers = (0..options.nodes.max(1)).map(|_| {
+            let own = ports::free();
+            (true, options.behind.unwrap_or((own, own)))
+        });
+        let nodes: Vec<Node> = controllers
+            .chain(options.more_brokers.iter().map(|ports| (false, *ports)))
+            .map(|(is_controller, (port, advertised))| {
                 let secure_port = ports::free();
                 let delay = |round_trip| delayed::Listeners::new(secure_port, round_trip);
                 Node {
+                    is_controller,
                     folder: cleanup::folder("kafka"),
                     port,
                     advertised,
@@ -271,6 +281,17 @@ impl Kafka {
             .collect()
     }
 
+    /// The topic's id in base64, from the log directory of a single node; rdkafka does not expose it.
+    pub(crate) fn topic_id(&self, topic: &str) -> String {
+        let file = self.nodes[0]
+            .folder
+            .join(format!("data/{topic}-0/partition.metadata"));
+        wait::value("the broker writes the topic id", wait::SOON, || {
+            let text = std::fs::read_to_string(&file).ok()?;
+            Some(text.split_once("topic_id: ")?.1.trim().to_owned())
+        })
+    }
+
     /// The broker that leads partition 0 of `topic`, as an index for [`Kafka::kill_node`].
     pub(crate) fn leader(&self, topic: &str) -> usize {
         let metadata = wait::value("Kafka lists its topics", wait::SOON, || self.metadata());
@@ -285,7 +306,8 @@ impl Kafka {
 
     /// Creates several topics in one request and waits until a broker knows them.
     pub(crate) fn create_topics(&self, topics: &[(String, i32)], settings: &[(&str, &str)]) {
-        let replicas = i32::try_from(self.nodes.len()).unwrap();
+        let controllers = self.nodes.iter().filter(|node| node.is_controller);
+        let replicas = i32::try_from(controllers.count()).unwrap();
         let wanted: Vec<NewTopic<'_>> = topics
             .iter()
             .map(|(name, partitions)| {

@@ -30,6 +30,8 @@ pub(crate) mod group;
 pub(crate) mod http;
 pub(crate) mod image;
 pub(crate) mod kafka;
+pub(crate) mod outbox;
+pub(crate) mod patroni;
 pub(crate) mod pgbouncer;
 pub(crate) mod plain;
 pub(crate) mod ports;
@@ -46,6 +48,7 @@ pub(crate) mod terminal;
 pub(crate) mod tls;
 pub(crate) mod usage;
 pub(crate) mod wait;
+mod wire;
 
 pub(crate) use browser::Browser;
 pub(crate) use connector::{Connector, Worker};

@@ -2,6 +2,8 @@
 
 #[path = "postgres/dump.rs"]
 mod dump;
+#[path = "postgres/external.rs"]
+mod external;
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -17,6 +19,7 @@ use super::plain::plain;
 use super::services::cache;
 use super::tls::{Authority, Identity};
 use super::{ports, random, wait};
+pub(crate) use external::{DEBIAN_BIN, upgrade_bin};
 
 /// The superuser.
 pub(crate) const USER: &str = "postgres";
@@ -363,6 +366,7 @@ impl Drop for Postgres {
             self.thaw();
             self.stop(Shutdown::Immediate);
         }
+        self.stop_external();
     }
 }
 
@@ -441,10 +445,15 @@ fn reachable(bin: PathBuf) -> PathBuf {
     if runs {
         return bin;
     }
-    let copy = cleanup::run_folder().join(random::name("postgres-installation"));
-    run(plain("cp").arg("-a").arg(bin.parent().unwrap()).arg(&copy));
+    readable_copy(bin.parent().unwrap()).join("bin")
+}
+
+/// A copy of an installation that the user of the servers may read.
+pub(crate) fn readable_copy(installation: &Path) -> PathBuf {
+    let copy = cleanup::run_folder().join(random::name("installation"));
+    run(plain("cp").arg("-a").arg(installation).arg(&copy));
     run(plain("chmod").args(["-R", "a+rX"]).arg(&copy));
-    copy.join("bin")
+    copy
 }
 
 /// An initialised data folder, copied for each server: `initdb` takes a second, a copy does not.

@@ -46,6 +46,8 @@ struct Inner {
     weather: Weather,
     closed: bool,
     connections: Vec<(TcpStream, TcpStream)>,
+    /// See [`Relay::go_silent_at`].
+    silent_at: Vec<&'static str>,
 }
 
 impl Relay {
@@ -57,25 +59,35 @@ impl Relay {
     /// A relay from this address to `127.0.0.1:target`.
     pub(crate) fn at(address: (&str, u16), target: u16) -> Self {
         let port = address.1;
-        let listener = TcpListener::bind(address).unwrap();
-        listener.set_nonblocking(true).unwrap();
         let state = Arc::new(State {
             inner: Mutex::new(Inner {
                 weather: Weather::Fair,
                 closed: false,
                 connections: Vec::new(),
+                silent_at: Vec::new(),
             }),
             carried: AtomicU64::new(0),
         });
-        let shared = Arc::clone(&state);
-        thread::spawn(move || {
-            accept(
-                &listener,
-                SocketAddr::from(([127, 0, 0, 1], target)),
-                &shared,
-            )
-        });
-        Self { port, state }
+        let relay = Self { port, state };
+        relay.listen(address, target);
+        relay
+    }
+
+    /// Also relays another free port, which is returned, to `127.0.0.1:target`, with the same faults.
+    pub(crate) fn also_to(&self, target: u16) -> u16 {
+        let port = super::ports::free();
+        self.listen(("127.0.0.1", port), target);
+        port
+    }
+
+    fn listen(&self, address: (&str, u16), target: u16) {
+        let listener = TcpListener::bind(address).unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let (target, state) = (
+            SocketAddr::from(([127, 0, 0, 1], target)),
+            Arc::clone(&self.state),
+        );
+        thread::spawn(move || accept(&listener, target, &state));
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -88,6 +100,16 @@ impl Relay {
         if weather == Weather::Down {
             self.cut();
         }
+    }
+
+    /// For each text, the first connection that carries it drops it and everything after it.
+    pub(crate) fn go_silent_at(&self, texts: &[&'static str]) {
+        self.state.inner.lock().unwrap().silent_at = texts.to_vec();
+    }
+
+    /// The texts of [`Relay::go_silent_at`] that no connection has carried yet.
+    pub(crate) fn unseen_texts(&self) -> Vec<&'static str> {
+        self.state.inner.lock().unwrap().silent_at.clone()
     }
 
     /// Closes every open connection; new ones follow the weather.
@@ -112,6 +134,16 @@ impl Drop for Relay {
 }
 
 impl State {
+    fn silences(&self, bytes: &[u8]) -> bool {
+        let texts = &mut self.inner.lock().unwrap().silent_at;
+        let found = (texts.iter()).position(|text| {
+            bytes
+                .windows(text.len())
+                .any(|part| part == text.as_bytes())
+        });
+        found.map(|index| texts.remove(index)).is_some()
+    }
+
     fn weather(&self) -> Option<Weather> {
         let inner = self.inner.lock().unwrap();
         (!inner.closed).then_some(inner.weather)
@@ -201,6 +233,9 @@ fn pump(mut from: &TcpStream, mut to: &TcpStream, state: &State) -> Line {
             }
             Err(_) => return Line::Closed,
         };
+        if state.silences(&buffer[..count]) {
+            return Line::Dead;
+        }
         // The weather may have turned while the read waited.
         match wait_out_stall(state) {
             None => return Line::Closed,

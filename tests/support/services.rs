@@ -44,7 +44,7 @@ pub(crate) fn drivers(name: &str) -> PathBuf {
     installed(&format!("drivers/{name}"))
 }
 
-fn installed(path: &str) -> PathBuf {
+pub(super) fn installed(path: &str) -> PathBuf {
     let folder = cache().join(path);
     assert!(
         folder.join("complete").exists(),

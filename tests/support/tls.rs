@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use openssl::ssl::{SslAcceptor, SslAcceptorBuilder, SslFiletype, SslMethod};
+
 use super::cleanup;
 use super::plain::plain;
 
@@ -9,6 +11,8 @@ use super::plain::plain;
 #[derive(Debug)]
 pub(crate) struct Authority {
     folder: PathBuf,
+    /// What an intermediate CA appends to the certificates that it signs.
+    chain: String,
 }
 
 /// A signed certificate and its key, both PEM files.
@@ -18,11 +22,26 @@ pub(crate) struct Identity {
     pub(crate) key: PathBuf,
 }
 
+impl Identity {
+    /// A TLS server that presents it.
+    pub(crate) fn acceptor(&self) -> SslAcceptorBuilder {
+        let mut builder = SslAcceptor::mozilla_intermediate_v5(SslMethod::tls_server()).unwrap();
+        builder
+            .set_certificate_chain_file(&self.certificate)
+            .unwrap();
+        builder
+            .set_private_key_file(&self.key, SslFiletype::PEM)
+            .unwrap();
+        builder
+    }
+}
+
 impl Authority {
     /// A new authority, unrelated to any other.
     pub(crate) fn new() -> Self {
         let authority = Self {
             folder: cleanup::folder("authority"),
+            chain: String::new(),
         };
         // Three primes are much faster to find than two, and only OpenSSL reads this key.
         authority.openssl(&format!(
@@ -31,6 +50,43 @@ impl Authority {
             super::random::name("authority")
         ));
         authority
+    }
+
+    /// An intermediate CA below this one.
+    pub(crate) fn intermediate(&self) -> Self {
+        let mut intermediate = Self::new();
+        intermediate.openssl(&format!(
+            "req -x509 -key ca.key -subj /CN={1} -CA {0}/ca.crt -CAkey {0}/ca.key -days 2 -out ca.crt",
+            self.folder.display(),
+super::random::name("intermediate")
+        ));
+        let pem = |authority: &Self| std::fs::read_to_string(authority.certificate()).unwrap();
+        intermediate.chain = pem(&intermediate) + &pem(self);
+        intermediate
+    }
+
+    /// A certificate for `host` as `openssl req -x509` makes it, which has nothing to do with this CA.
+    pub(crate) fn self_signed(&self, host: &str) -> Identity {
+        let stem = self.folder.join(super::random::name("own"));
+        self.openssl(&format!(
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN={host} \
+             -addext subjectAltName=DNS:{host} -keyout {0}.key -out {0}.crt",
+            stem.display()
+        ));
+        Identity {
+            certificate: stem.with_extension("crt"),
+            key: stem.with_extension("key"),
+        }
+    }
+
+    /// Signs `identity` again, with other options of `openssl x509` and without its extensions.
+    pub(crate) fn sign_again(&self, identity: Identity, options: &str) -> Identity {
+        self.openssl(&format!(
+            "x509 -req -in {} -CA ca.crt -CAkey ca.key {options} -out {}",
+            identity.key.with_extension("csr").display(),
+            identity.certificate.display()
+        ));
+        identity
     }
 
     /// The certificate to trust.
@@ -70,8 +126,11 @@ impl Authority {
             "x509 -req -in {stem}.csr -CA ca.crt -CAkey ca.key -CAcreateserial -{digest} -days 2 \
              -extfile {stem}.ext -out {stem}.crt"
         ));
+        let certificate = self.folder.join(format!("{stem}.crt"));
+        let leaf = std::fs::read_to_string(&certificate).unwrap();
+        std::fs::write(&certificate, leaf + &self.chain).unwrap();
         Identity {
-            certificate: self.folder.join(format!("{stem}.crt")),
+            certificate,
             key: self.folder.join(format!("{stem}.key")),
         }
     }
@@ -93,13 +152,7 @@ impl Authority {
 
     /// An identity without a subject alternative name: X.509 version 1 with OpenSSL before 3.2.
     pub(crate) fn sign_without_extensions(&self, common_name: &str) -> Identity {
-        let identity = self.sign(common_name, common_name);
-        self.openssl(&format!(
-            "x509 -req -in {} -CA ca.crt -CAkey ca.key -days 2 -out {}",
-            identity.key.with_extension("csr").display(),
-            identity.certificate.display()
-        ));
-        identity
+        self.sign_again(self.sign(common_name, common_name), "-days 2")
     }
 
     /// Runs `openssl` in the authority's folder.

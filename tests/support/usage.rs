@@ -37,6 +37,13 @@ fn in_status(pid: u32, name: &str) -> u64 {
         * 1024
 }
 
+/// Bytes written so far, to files and sockets.
+pub(crate) fn written(pid: u32) -> u64 {
+    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
+    let bytes = io.lines().find_map(|line| line.strip_prefix("wchar: "));
+    bytes.unwrap().parse().unwrap()
+}
+
 /// How many threads there are.
 pub(crate) fn threads(pid: u32) -> usize {
     std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count)

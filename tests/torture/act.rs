@@ -3,12 +3,17 @@
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::broker_faults::BrokerFault;
 use crate::plan::{Plan, Side};
-use crate::settings::{Mode, Settings};
+use crate::recovery::Recovering;
+use crate::settings::{Mode, Recovery, Settings};
 use crate::sink::Sink;
-use crate::source::{self, Source};
+use crate::source::{self, Setup, Source};
 use crate::stage::{Servers, Stage};
-use crate::support::checker::Findings;
+use crate::support::checker::{Findings, Violation};
+
+/// How many rounds of a recovering act lose the slot, unless `RECOVERY` asks for all.
+const LOSS_PERCENT: u8 = 40;
 
 /// A stage with what moves on it, kept for a number of rounds.
 pub(crate) trait Act {
@@ -22,8 +27,16 @@ pub(crate) trait Act {
 
     fn findings(&mut self) -> &mut Findings;
 
+    /// Fits a round to the act.
+    fn adapt(&self, _plan: &mut Plan) {}
+
     /// Begins the load of a round.
     fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>>;
+
+    /// Begins or ends a fault that only the plans of a source have.
+    fn broker_fault(&mut self, fault: BrokerFault, _ends: bool) {
+        unreachable!("{fault:?} in {}", self.name());
+    }
 
     /// Takes in what has come, waiting for it at most so long.
     fn look(&mut self, patience: Duration);
@@ -40,6 +53,12 @@ pub(crate) trait Act {
     /// Compares, and forgets what the next round need not know.
     fn conclude(&mut self);
 
+    /// Compares `walpost verify` with the checker, if the act keeps its rows. Gives the number of events
+    /// that both miss.
+    fn verify(&mut self) -> Option<Result<usize, Violation>> {
+        None
+    }
+
     /// Events so far, and how often one came again.
     fn sums(&self) -> (u64, u64);
 
@@ -55,6 +74,16 @@ pub(crate) fn open(servers: &Servers, settings: &Settings, number: u64) -> Box<d
         Mode::Source(promise) => promise,
         Mode::Both => source::in_turn(number),
     };
-    let store = source::store(seed, number, promise);
-    Box::new(Source::open(servers, seed, number, promise, store, &[]))
+    let loss_percent = match settings.recovery {
+        // In pairs, so that each promise has both kinds.
+        Recovery::Alternating => (number % 4 < 2).then_some(LOSS_PERCENT),
+        Recovery::Always => Some(100),
+        Recovery::Never => None,
+    };
+    let setup = Setup {
+        promise,
+        store: source::store(seed, number, promise),
+        recovering: loss_percent.map(|loss_percent| Recovering { seed, loss_percent }),
+    };
+    Box::new(Source::open(servers, seed, number, setup, &[]))
 }

@@ -5,16 +5,17 @@ use std::process::ExitCode;
 use crate::act::Act;
 use crate::effects::Versions;
 use crate::plan::{Plan, Store};
+use crate::recovery::Recovering;
 use crate::settings::{Mode, Settings};
 use crate::sink::Sink;
-use crate::source::{self, Source};
+use crate::source::{self, Setup, Source};
 use crate::stage::Servers;
 use crate::support::checker::Breach::{self, Ahead, Lost, Reordered, Repeated};
 use crate::support::checker::Promise::{AtLeastOnce, ExactlyOnce};
 use crate::support::checker::{Promise, Violation};
 use crate::{report, round, support};
 
-use Needs::{Faults, FaultsAndFile, Nothing};
+use Needs::{Faults, FaultsAndFile, LostSlot, Nothing, RejectedRequest};
 use Tried::{ReadModel, Topics};
 
 /// Tells the binary, if it was built for that, which promise to break.
@@ -26,6 +27,8 @@ pub(crate) const HONEST: u64 = 10;
 /// Rounds within which a breach has to be found.
 const ROUNDS: u64 = 20;
 
+const IMPLICIT: &str = "trust-implicit-acks";
+
 /// What a kind of sabotage needs to show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Needs {
@@ -34,6 +37,10 @@ enum Needs {
     /// And positions in a file. What keeps records from Kafka keeps a position in a topic from it as
     /// well, and only luck shows that it came too early; a file is there at once.
     FaultsAndFile,
+    /// A broker without state for the producer rejects one request and accepts the next.
+    RejectedRequest,
+    /// A recovery in every round, and no other fault.
+    LostSlot,
 }
 
 /// What is tried.
@@ -63,6 +70,22 @@ const KINDS: &[(Tried, &str, Needs, &[Breach])] = &[
     (Topics(ExactlyOnce), "lose", Faults, &[Ahead, Lost]),
     (Topics(ExactlyOnce), "reorder", Faults, &[Reordered]),
     (Topics(ExactlyOnce), "double", Faults, &[Repeated]),
+    // A recovery leaves out a row, or publishes those that Kafka has.
+    (Topics(ExactlyOnce), "omit", LostSlot, &[Ahead, Lost]),
+    (Topics(AtLeastOnce), "ignore-kafka", LostSlot, &[Repeated]),
+    // A delivery report without an offset counts as delivered, and no first record is sent alone.
+    (
+        Topics(AtLeastOnce),
+        IMPLICIT,
+        RejectedRequest,
+        &[Ahead, Lost],
+    ),
+    (
+        Topics(ExactlyOnce),
+        IMPLICIT,
+        RejectedRequest,
+        &[Ahead, Lost],
+    ),
     // The offset is stored before the transaction.
     (
         ReadModel(Versions::None),
@@ -89,7 +112,7 @@ pub(crate) fn every_breach_is_found(settings: &Settings) -> ExitCode {
         eprintln!("torture-check: this walpost was built without --features sabotage");
         return ExitCode::FAILURE;
     }
-    let servers = Servers::start();
+    let servers = Servers::start(settings.mode);
     let mut code = ExitCode::SUCCESS;
     let mut failed = |text: String| {
         eprintln!("{text}");
@@ -117,7 +140,8 @@ pub(crate) fn every_breach_is_found(settings: &Settings) -> ExitCode {
                 settings.seed
             )),
             Some((round, found, report)) => {
-                if found.iter().any(|found| expected.contains(&found.breach)) {
+                let has = |breach: &Breach| found.iter().any(|found| found.breach == *breach);
+                if expected.iter().any(has) && !has(&Breach::Misreported) {
                     println!(
                         "torture-check: {tried:?}: {kind:?} was found in round {round}: {}",
                         found[0]
@@ -148,21 +172,47 @@ fn look(
                 FaultsAndFile => Store::File,
                 _ => source::store(seed, 0, promise),
             };
-            Box::new(Source::open(servers, seed, 0, promise, store, &environment))
+            // `verify` is compared where a round is played to its end: without other faults.
+            let loss_percent = match needs {
+                Nothing => Some(0),
+                LostSlot => Some(100),
+                _ => None,
+            };
+            let setup = Setup {
+                promise,
+                store,
+                recovering: loss_percent.map(|loss_percent| Recovering { seed, loss_percent }),
+            };
+            Box::new(Source::open(servers, seed, 0, setup, &environment))
         }
         ReadModel(versions) => Box::new(Sink::with(servers, (seed, 0), versions, 3, &environment)),
     };
     let act = opened.as_mut();
     for number in 0..rounds {
-        let plan = Plan::draw(seed, number, act.side());
-        let plan = match (needs, tried) {
-            (Nothing, _) => plan.calm(),
+        // A recreated topic could excuse what the sabotage does.
+        let broker_faults = if kind == "none" {
+            settings.broker_faults
+        } else {
+            0
+        };
+        let plan = Plan::draw(seed, number, act.side(), broker_faults);
+        let mut plan = match (needs, tried) {
+            (Nothing | LostSlot, _) => plan.calm(),
+            (RejectedRequest, _) => plan.first_request_rejected(),
             (_, Topics(_)) => plan.starved(),
             (_, ReadModel(_)) => plan.killed(),
         };
+        act.adapt(&mut plan);
         round::run(act, servers, &plan);
-        let found = act.findings().take();
+        let mut found = act.findings().take();
         if !found.is_empty() {
+            match act.verify() {
+                Some(Ok(missing)) => println!(
+                    "torture-check: {tried:?}: {kind:?}: verify and the checker miss the same {missing} events"
+                ),
+                Some(Err(violation)) => found.insert(0, violation),
+                None => {}
+            }
             let report = report(settings, act, &plan, &found);
             return Some((number, found, report));
         }

@@ -21,8 +21,8 @@ const SCHEMA: &str = "
         insert into counters as c values (of, rows)
             on conflict on constraint counters_pkey do update set n = c.n + rows
             returning c.n into last;
-        insert into outbox (id, aggregatetype, aggregateid, payload)
-            select of || ':' || i, split_part(of, '-', 1), of,
+        insert into outbox (id, aggregatetype, aggregateid, version, payload)
+            select of || ':' || i, split_part(of, '-', 1), of, i,
                    jsonb_build_object('n', i, 'ghost', ghost, 'size', size,
                                       'pad', repeat(chr(97 + (i % 26)::int), size))
             from generate_series(last - rows + 1, last) i order by i;
@@ -35,6 +35,7 @@ const COLUMNS: &str = "
     aggregatetype text not null,
     aggregateid text not null,
     type text not null default 'T',
+    version bigint,
     payload jsonb";
 
 /// Two partitions, and what is done to them while rows pour in: one gets another name, or is detached
@@ -99,6 +100,11 @@ pub(crate) struct Committed {
 pub(crate) fn key(index: u8) -> String {
     let topic = if index.is_multiple_of(2) { "a" } else { "b" };
     format!("{topic}-{index}")
+}
+
+/// The aggregate type whose topic the connector creates in `round`.
+pub(crate) fn new_aggregate(round: u64) -> String {
+    format!("new{round}")
 }
 
 /// Runs the work of one writer. What a lost connection leaves undecided is not in `committed`.
@@ -183,6 +189,17 @@ fn script(steps: &[Step], commit: bool) -> String {
                 sql,
                 "select key, n from emit('{}', {rows}, {size}, {});",
                 key(index),
+                !commit
+            ),
+            Step::EmitToNewTopic {
+                round,
+                key,
+                rows,
+                size,
+            } => write!(
+                sql,
+                "select key, n from emit('{}-{key}', {rows}, {size}, {});",
+                new_aggregate(round),
                 !commit
             ),
             Step::Ghost { key: index, rows } => write!(

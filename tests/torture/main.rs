@@ -16,12 +16,15 @@
 mod support;
 
 mod act;
+mod broker_faults;
+mod brokers;
 mod check;
 mod effects;
 mod load;
 mod plan;
 mod pool;
 mod records;
+mod recovery;
 mod round;
 mod settings;
 mod sink;
@@ -29,6 +32,7 @@ mod soak;
 mod source;
 mod stage;
 mod tally;
+mod topics;
 
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
@@ -36,14 +40,15 @@ use std::time::{Duration, Instant};
 
 use act::Act;
 use plan::Plan;
-use settings::Settings;
+use settings::{Mode, Settings};
 use stage::Servers;
 use support::checker::Violation;
 use support::cleanup;
 use tally::Tally;
 
 /// Rounds that share a database, topics and offsets.
-const ACT: u64 = 50;
+const SOURCE_ACT: u64 = 25;
+const SINK_ACT: u64 = 50;
 
 /// A longer recovery passes, but is shown with the logs: it may not be reproducible.
 const SLOW: Duration = Duration::from_secs(45);
@@ -90,28 +95,38 @@ fn tortured(settings: &Settings) -> ExitCode {
 
 /// Runs the rounds; the first that finds something ends it.
 fn torture(settings: &Settings) -> Result<Tally, String> {
-    let servers = Servers::start();
+    let servers = Servers::start(settings.mode);
     let mut tally = Tally::default();
     let mut act: Option<Box<dyn Act>> = None;
-    for number in settings.from..settings.from + settings.rounds {
+    let length = match settings.mode {
+        Mode::Sink => SINK_ACT,
+        _ => SOURCE_ACT,
+    };
+    let end = settings.from + settings.rounds;
+    for number in settings.from..end {
         if settings::STOP.load(Ordering::Relaxed) {
             println!("torture: stopped before round {number}");
             break;
         }
         settings::ROUND.store(number, Ordering::Relaxed);
-        if number.is_multiple_of(ACT)
+        if number.is_multiple_of(length)
             && let Some(over) = act.take()
         {
             over.close();
         }
         let act = act
-            .get_or_insert_with(|| act::open(&servers, settings, number / ACT))
+            .get_or_insert_with(|| act::open(&servers, settings, number / length))
             .as_mut();
-        let plan = Plan::draw(settings.seed, number, act.side());
+        let mut plan = Plan::draw(settings.seed, number, act.side(), settings.broker_faults);
+        act.adapt(&mut plan);
         let before = act.sums();
         let begun = Instant::now();
         let recovery = round::run(act, &servers, &plan);
-        let found = act.findings().take();
+        let mut found = act.findings().take();
+        if found.is_empty() && (number + 1 == end || (number + 1).is_multiple_of(length)) {
+            found.extend(act.verify().and_then(Result::err));
+            found.extend(act.findings().take());
+        }
         if !found.is_empty() {
             return Err(report(settings, act, &plan, &found));
         }

@@ -4,6 +4,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::broker_faults::{self, BrokerFault};
+use crate::recovery::SlotLoss;
+use crate::support::checker::Promise;
 use crate::support::relay::Weather;
 
 /// Keys of one act; writers share them.
@@ -27,7 +30,7 @@ pub(crate) enum Store {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
     /// To Kafka.
-    Source(Store),
+    Source(Store, Promise),
     /// From Kafka to a read model, by processes that share the work.
     Sink,
 }
@@ -78,6 +81,9 @@ pub(crate) enum Fault {
     RestartKafka {
         crash: bool,
     },
+    Broker(BrokerFault),
+    /// With a duration, also SIGKILL of the recovery that follows, at most so long after its start.
+    LoseSlot(SlotLoss, Option<Duration>),
 }
 
 impl Fault {
@@ -124,6 +130,8 @@ impl Fault {
             Fault::FreezeKafka(_) => "freeze kafka",
             Fault::RestartKafka { crash: false } => "restart kafka",
             Fault::RestartKafka { crash: true } => "crash kafka",
+            Fault::Broker(fault) => fault.kind(),
+            Fault::LoseSlot(loss, kill) => loss.kind(kill.is_some()),
         }
     }
 
@@ -138,6 +146,7 @@ impl Fault {
             | Fault::Silence(_, time)
             | Fault::FreezePostgres(time)
             | Fault::FreezeKafka(time) => Some(time),
+            Fault::Broker(fault) => fault.lasts(),
             _ => None,
         }
     }
@@ -148,6 +157,13 @@ impl Fault {
 pub(crate) enum Step {
     /// Rows of one key, with a padding of so many characters.
     Emit { key: u8, rows: u32, size: u32 },
+    /// As `Emit`, to the topic that the connector creates in this round.
+    EmitToNewTopic {
+        round: u64,
+        key: u8,
+        rows: u32,
+        size: u32,
+    },
     /// As `Emit`, in a savepoint that is rolled back.
     Ghost { key: u8, rows: u32 },
     /// The rows written so far are deleted again, which publishes them all the same.
@@ -175,8 +191,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Round `round` of `seed`.
-    pub(crate) fn draw(seed: u64, round: u64, side: Side) -> Self {
+    /// Round `round` of `seed`. `broker_faults` multiplies the frequency of those.
+    pub(crate) fn draw(seed: u64, round: u64, side: Side, broker_faults: u64) -> Self {
         let mut rng = generator(seed, round);
         let mut writers: Vec<Vec<Work>> =
             (0..rng.u8(2..6)).map(|_| transactions(&mut rng)).collect();
@@ -194,8 +210,11 @@ impl Plan {
         let mut faults: Vec<_> = (0..count)
             .map(|_| (milliseconds(&mut rng, 0..300), fault(&mut rng, side)))
             .collect();
-        if side == Side::Sink {
-            faults.extend(operations(&mut rng));
+        match side {
+            Side::Source(_, promise) => {
+                broker_faults::add(&mut faults, &mut rng, &writers, promise, broker_faults)
+            }
+            Side::Sink => faults.extend(operations(&mut rng)),
         }
         faults.sort_by_key(|(at, _)| *at);
         Self {
@@ -247,6 +266,16 @@ impl Plan {
         self
     }
 
+    /// The same load, and the first request to a new topic is rejected with a second one in flight.
+    pub(crate) fn first_request_rejected(mut self) -> Self {
+        let fault = BrokerFault::NewTopic {
+            starts_large: true,
+            reject_first: Some(Duration::from_millis(200)),
+        };
+        self.faults = vec![(Duration::ZERO, Fault::Broker(fault))];
+        self
+    }
+
     /// The same, and processes are killed while the load goes on.
     pub(crate) fn killed(mut self) -> Self {
         // The remainder says which one: each is hit.
@@ -262,6 +291,10 @@ pub(crate) fn generator(seed: u64, number: u64) -> fastrand::Rng {
     fastrand::Rng::with_seed(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ number)
 }
 
+const TRUNCATE: &str = "truncate outbox";
+const REPLACE_PARTITION: &str = "select replace_one()";
+pub(crate) const DDL_THAT_REMOVES_ROWS: [&str; 2] = [TRUNCATE, REPLACE_PARTITION];
+
 const DDL: &[&str] = &[
     "alter table outbox add column if not exists extra int default 7",
     "alter table outbox drop column if exists extra",
@@ -269,13 +302,13 @@ const DDL: &[&str] = &[
     "drop index if exists outbox_by_key",
     "alter table outbox replica identity full",
     "alter table outbox replica identity default",
-    "truncate outbox",
+    TRUNCATE,
     "alter table outbox alter type set default 'U'",
     "alter table outbox alter payload type jsonb using payload",
     "vacuum full outbox",
     "select move_it()",
     "select rename_one()",
-    "select replace_one()",
+    REPLACE_PARTITION,
 ];
 
 fn transactions(rng: &mut fastrand::Rng) -> Vec<Work> {
@@ -339,18 +372,18 @@ fn fault(rng: &mut fastrand::Rng, side: Side) -> Fault {
         190..220 => Fault::Vanish,
         220..300 => Fault::Terminate,
         300..350 => match side {
-            Side::Source(_) => Fault::Freeze(while_),
+            Side::Source(..) => Fault::Freeze(while_),
             // Some last until its partitions have moved.
             Side::Sink => Fault::Freeze(milliseconds(rng, 50..3000)),
         },
         350..370 => match side {
-            Side::Source(_) => Fault::Clock(-rng.i64(1..200_000)),
+            Side::Source(..) => Fault::Clock(-rng.i64(1..200_000)),
             // It looks at no wall clock, and starts too often for a faked one (see `support::clock`).
             Side::Sink => Fault::Kill,
         },
         370..430 => match side {
-            Side::Source(Store::File) => Fault::DiskFull(while_),
-            Side::Source(Store::Topic) => Fault::Storm(Link::Kafka, Weather::Stall, while_),
+            Side::Source(Store::File, _) => Fault::DiskFull(while_),
+            Side::Source(Store::Topic, _) => Fault::Storm(Link::Kafka, Weather::Stall, while_),
             Side::Sink => Fault::Absent(milliseconds(rng, 100..2000)),
         },
         430..600 => on_link(rng, Link::Postgres, while_),
@@ -400,7 +433,7 @@ fn on_link(rng: &mut fastrand::Rng, link: Link, time: Duration) -> Fault {
     Fault::Storm(link, weather, time)
 }
 
-fn milliseconds(rng: &mut fastrand::Rng, range: std::ops::Range<u64>) -> Duration {
+pub(crate) fn milliseconds(rng: &mut fastrand::Rng, range: std::ops::Range<u64>) -> Duration {
     Duration::from_millis(rng.u64(range))
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::act::Act;
 use crate::plan::{Fault, Link, Plan};
+use crate::recovery::PendingKill;
 use crate::stage::Servers;
 use crate::support::checker::Breach;
 use crate::support::cleanup::{self, Signal};
@@ -39,6 +40,7 @@ pub(crate) fn run(act: &mut dyn Act, servers: &Servers, plan: &Plan) -> Duration
         act,
         servers,
         dump: None,
+        kill: None,
     };
     let turns = turns(plan, playing.ending.len());
     playing.play(&turns, || {
@@ -77,6 +79,7 @@ struct Playing<'a> {
     ending: Vec<Option<Ending>>,
     /// The backup that is going to be restored.
     dump: Option<std::path::PathBuf>,
+    kill: Option<PendingKill>,
 }
 
 /// A process that was asked to stop.
@@ -92,13 +95,25 @@ impl Playing<'_> {
     fn play(&mut self, turns: &[Turn], done: impl Fn() -> bool) {
         let start = Instant::now();
         let mut turns = turns.iter().peekable();
-        while self.act.findings().is_empty() && (turns.peek().is_some() || !done()) {
+        while self.act.findings().is_empty()
+            && (turns.peek().is_some() || self.kill.is_some() || !done())
+        {
             match turns.next_if(|turn| start.elapsed() >= turn.at) {
                 Some(turn) if turn.ends => self.end(turn.fault, turn.whom),
                 Some(turn) => self.begin(turn.fault, turn.whom),
                 None => self.act.look(TICK),
             }
             self.watch();
+            self.kill_recovery();
+        }
+    }
+
+    fn kill_recovery(&mut self) {
+        let (events, _) = self.act.sums();
+        let stage = &*self.act.stage();
+        let due = self.kill.take_if(|kill| kill.is_due(stage, events));
+        if due.is_some_and(|kill| kill.freeze_in_recovery(stage)) {
+            self.replace(0, "after a SIGKILL during a recovery");
         }
     }
 
@@ -132,6 +147,11 @@ impl Playing<'_> {
             }
             Fault::ExpireGroup => self.expire_group(),
             Fault::RecreateTopic | Fault::AddPartition => {}
+            Fault::Broker(fault) => self.act.broker_fault(fault, false),
+            Fault::LoseSlot(loss, kill) => {
+                self.kill = kill.map(|delay| PendingKill::new(stage, delay));
+                loss.inflict(stage);
+            }
             Fault::NewPassword => stage.change_password(),
             Fault::KillSession => {
                 if let Some(pid) = stage.sessions("pid").first() {
@@ -234,10 +254,8 @@ impl Playing<'_> {
                 servers.postgres.thaw();
                 act.stage().postgres_away = false;
             }
-            Fault::FreezeKafka(_) => {
-                servers.kafka.thaw();
-                act.stage().kafka_away = false;
-            }
+            Fault::FreezeKafka(_) => act.stage().thaw_kafka(),
+            Fault::Broker(fault) => act.broker_fault(fault, true),
             _ => {}
         }
     }

@@ -43,6 +43,15 @@ impl Mode {
     }
 }
 
+/// Which acts of a source have `offset.gap.strategy=recover` and lose their slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recovery {
+    Alternating,
+    /// All acts, and in every round.
+    Always,
+    Never,
+}
+
 /// From the environment, as `make` hands it over.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
@@ -54,6 +63,10 @@ pub(crate) struct Settings {
     pub(crate) rounds: u64,
     /// `MODE`: the source with both promises in turn, unless it says otherwise.
     pub(crate) mode: Mode,
+    /// `BROKER_FAULTS`: multiplies the frequency of a source's broker faults, 1.
+    pub(crate) broker_faults: u64,
+    /// `RECOVERY`: `always` or `never`; otherwise half of the acts.
+    pub(crate) recovery: Recovery,
     /// `SOAK_SECONDS`: how long a soak lasts.
     pub(crate) soak: Duration,
     /// `EVERY`: rounds between two lines of progress.
@@ -69,6 +82,13 @@ impl Settings {
             from: number("FROM").unwrap_or(0),
             rounds: number("ROUNDS").unwrap_or(rounds),
             mode: text("MODE").map_or(Mode::Both, |name| Mode::named(&name)),
+            broker_faults: number("BROKER_FAULTS").unwrap_or(1),
+            recovery: match text("RECOVERY").as_deref() {
+                None => Recovery::Alternating,
+                Some("always") => Recovery::Always,
+                Some("never") => Recovery::Never,
+                Some(other) => panic!("RECOVERY is always or never, not {other}"),
+            },
             soak: Duration::from_secs(number("SOAK_SECONDS").unwrap_or(3600)),
             every: number("EVERY").unwrap_or(25),
         };
@@ -85,9 +105,17 @@ impl Settings {
 
     /// How to run `round` again.
     pub(crate) fn again(&self, round: u64) -> String {
-        let mode = match self.mode {
+        let mut mode = match self.mode {
             Mode::Both => String::new(),
             mode => format!(" MODE={}", mode.name()),
+        };
+        if self.broker_faults != 1 {
+            mode += &format!(" BROKER_FAULTS={}", self.broker_faults);
+        }
+        mode += match self.recovery {
+            Recovery::Alternating => "",
+            Recovery::Always => " RECOVERY=always",
+            Recovery::Never => " RECOVERY=never",
         };
         format!(
             "torture: seed {seed}, round {round}; the same load and faults again:\n    \

@@ -49,8 +49,12 @@ pub(crate) fn stays_flat(settings: &Settings) -> ExitCode {
         length.as_secs(),
         crate::support::command::binary().display()
     );
-    let servers = Servers::start();
-    let mut opened = act::open(&servers, settings, 0);
+    let servers = Servers::start(settings.mode);
+    let without_recovery = Settings {
+        recovery: settings::Recovery::Never,
+        ..settings.clone()
+    };
+    let mut opened = act::open(&servers, &without_recovery, 0);
     let act = opened.as_mut();
     let begun = Instant::now();
     let (mut samples, mut printed) = (Vec::new(), Instant::now());

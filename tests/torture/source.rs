@@ -6,23 +6,37 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::act::Act;
+use crate::broker_faults::{self, BrokerFault};
 use crate::load::{self, Committed};
-use crate::plan::{Link, Plan, Side, Store, generator};
+use crate::plan::{Fault, Link, Plan, Side, Store, generator};
 use crate::pool::{self, PoolLoad};
+use crate::recovery::{self, Recoveries, Recovering};
 use crate::stage::{LOOK, Servers, Stage};
-use crate::support::checker::{Breach, Checker, Findings, Promise};
+use crate::support::checker::{Breach, Checker, Findings, Promise, Violation};
 use crate::support::{Connector, Tail, Worker, cleanup};
+use crate::topics::Topics;
+
+/// How an act's connector is configured.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Setup {
+    pub(crate) promise: Promise,
+    pub(crate) store: Store,
+    pub(crate) recovering: Option<Recovering>,
+}
 
 /// An outbox with its walpost and its topics.
 pub(crate) struct Source {
     stage: Stage,
     store: Store,
     promise: Promise,
+    recovering: Option<Recovering>,
+    /// In this round. A new slot is ahead of the stored position until the recovery has finished.
+    loses_slot: bool,
     checker: Checker,
     committed: Arc<Mutex<Vec<Committed>>>,
     /// Unset while a fault may show: events may come again.
     calm: bool,
-    tail: Tail,
+    topics: Topics,
     offsets: Tail,
     offset_file: PathBuf,
     stored: i64,
@@ -66,26 +80,31 @@ impl Source {
         servers: &Servers,
         seed: u64,
         number: u64,
-        promise: Promise,
-        store: Store,
+        setup: Setup,
         environment: &[(&str, &str)],
     ) -> Self {
+        let Setup {
+            promise,
+            store,
+            recovering,
+        } = setup;
         let mut stage = Stage::new(servers, "backend_type = 'walsender'");
         let scene = &mut stage.scene;
         let partitioned = generator(seed ^ 0x7AB1E, number).bool();
         scene.sql(&load::schema(&scene.name.clone(), partitioned));
+        // With a time column, a recovery has other evidence.
+        if recovering.is_some() && generator(seed ^ 0x713E, number).bool() {
+            scene.sql("alter table outbox add created_at timestamptz not null default now()");
+        }
         let pool = PoolLoad::of_act(seed, number);
         let (partitions, round_trip) = match &pool {
             Some(pool) => (pool::PARTITIONS, pool.round_trip),
             None => (3, Duration::ZERO),
         };
-        servers.kafka_latency.set_round_trip(round_trip);
-        let topics = [scene.topic("a"), scene.topic("b")];
-        servers
-            .kafka
-            .create_topics(&topics.clone().map(|topic| (topic, partitions)), &[]);
+        servers.gateways.set_round_trip(round_trip);
+        let topics = Topics::create(servers, &stage, partitions, promise, seed);
         let offset_file = cleanup::folder("offsets").join("offsets");
-        let (worker, connector) = files(servers, &stage, store, promise, &offset_file);
+        let (worker, connector) = files(servers, &stage, setup, &offset_file);
         // Every look at a clock of this kind costs a file: not all acts have it.
         if generator(seed ^ 0xC10C, number).bool() {
             stage.fake_clock();
@@ -97,13 +116,14 @@ impl Source {
             &[environment, &[pool::LOG]].concat(),
         );
         let direct = servers.kafka.direct_bootstrap();
-        let [a, b] = &topics;
         let mut act = Self {
-            tail: Tail::new(&direct, &[a, b]),
+            topics,
             offsets: Tail::new(&direct, &[&stage.scene.offset_topic()]),
             offset_file,
             store,
             promise,
+            recovering,
+            loses_slot: false,
             stage,
             checker: Checker::new(promise),
             committed: Arc::default(),
@@ -159,11 +179,18 @@ impl Act for Source {
             .pool
             .as_ref()
             .map_or(String::new(), |pool| format!(", {pool}"));
-        format!("{:?}, positions in a {:?}{pool}", self.promise, self.store)
+        let recoveries = self.recovering.map_or(String::new(), |_| {
+            let Recoveries { began, finished } = self.stage.recoveries();
+            format!(", {began} recoveries begun and {finished} finished")
+        });
+        format!(
+            "{:?}, positions in a {:?}{pool}{recoveries}",
+            self.promise, self.store
+        )
     }
 
     fn side(&self) -> Side {
-        Side::Source(self.store)
+        Side::Source(self.store, self.promise)
     }
 
     fn stage(&mut self) -> &mut Stage {
@@ -174,13 +201,32 @@ impl Act for Source {
         &mut self.checker.findings
     }
 
+    fn adapt(&self, plan: &mut Plan) {
+        if let Some(recovering) = self.recovering {
+            recovering.adapt(plan);
+        }
+    }
+
     fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
-        self.calm = plan.faults.is_empty();
-        if self.calm && self.pool.is_some() && plan.round.is_multiple_of(2) {
+        let is_loss = |(_, fault): &(Duration, Fault)| matches!(fault, Fault::LoseSlot(..));
+        self.loses_slot = plan.faults.iter().any(is_loss);
+        // A recovery repeats nothing, even if it is killed.
+        self.calm = plan.faults.iter().all(is_loss);
+        if plan.faults.is_empty() && self.pool.is_some() && plan.round.is_multiple_of(2) {
             PoolLoad::trickle(&mut self.stage);
         }
-        let spread = self.pool.is_some().then(PoolLoad::writer);
-        let writers = plan.writers.iter().cloned().chain(spread).map(|work| {
+        let mut writers = plan.writers.clone();
+        writers.extend(self.pool.is_some().then(PoolLoad::writer));
+        for (_, fault) in &plan.faults {
+            let Fault::Broker(fault) = *fault else {
+                continue;
+            };
+            self.topics.prepare(fault, plan.round, &self.stage);
+            if let BrokerFault::NewTopic { starts_large, .. } = fault {
+                writers.push(broker_faults::new_topic_writer(plan.round, starts_large));
+            }
+        }
+        let writers = writers.into_iter().map(|work| {
             let scene = &self.stage.scene;
             let (server, database) = (Arc::clone(&scene.postgres), scene.name.clone());
             let committed = Arc::clone(&self.committed);
@@ -189,8 +235,23 @@ impl Act for Source {
         writers.collect()
     }
 
+    fn broker_fault(&mut self, fault: BrokerFault, ends: bool) {
+        match ends {
+            false => self.topics.begin(fault, &mut self.stage, &mut self.checker),
+            true => self.topics.end(fault, &mut self.stage),
+        }
+    }
+
     fn look(&mut self, patience: Duration) {
-        for record in self.tail.drain(patience) {
+        // The lookup of a new topic would block on a frozen broker, and delay the end of the fault.
+        let records = match self.stage.kafka_away {
+            true => Vec::new(),
+            false => self.topics.drain(),
+        };
+        if records.is_empty() {
+            thread::sleep(patience);
+        }
+        for record in records {
             self.checker.take(&record, self.calm);
         }
     }
@@ -200,7 +261,11 @@ impl Act for Source {
         if self.stage.kafka_away || self.stage.postgres_away {
             return;
         }
-        let Some(confirmed) = self.confirmed() else {
+        let confirmed = match self.loses_slot {
+            true => Some(0),
+            false => self.confirmed(),
+        };
+        let Some(confirmed) = confirmed else {
             return;
         };
         let deadline = Instant::now() + LOOK;
@@ -239,6 +304,13 @@ impl Act for Source {
         if let Some(pool) = &mut self.pool {
             pool.observe(&self.stage);
         }
+        if let Some(aggregate) = self.topics.recreated() {
+            // Each key reaches the new incarnation in the round that recreated it.
+            self.stage.ask_surely(&format!(
+                "select e.key, e.n from counters c, emit(c.key, 1, 0, false) e
+                 where c.key like '{aggregate}-%'"
+            ));
+        }
         let position = "select '', (pg_current_wal_insert_lsn() - '0/0')::bigint";
         self.goal.position = self.stage.ask_surely(position)[0].1;
         // Behind everything else, so that its confirmation is that of all before it.
@@ -249,26 +321,59 @@ impl Act for Source {
     }
 
     fn arrived(&mut self) -> Result<(), String> {
-        let (confirmed, goal) = (self.confirmed().unwrap_or(0), &self.goal);
+        let mut confirmed = self.confirmed().unwrap_or(0);
+        if self.loses_slot {
+            confirmed = confirmed.min(self.stored(Duration::ZERO));
+        }
+        let goal = &self.goal;
         if confirmed > goal.position {
             return Ok(());
         }
         Err(format!(
-            "the slot stands at {confirmed}, not past {}; not in Kafka: {}",
+            "the slot or the stored position stands at {confirmed}, not past {}; not in Kafka: {}",
             goal.position,
             self.checker.missing(&goal.committed).join("; ")
         ))
     }
 
     fn conclude(&mut self) {
+        self.loses_slot = false;
         self.probe("after the round");
         let committed = std::mem::take(&mut self.goal.committed);
         let deadline = Instant::now() + LOOK;
-        while !self.checker.missing(&committed).is_empty() && Instant::now() < deadline {
+        while self.checker.findings.is_empty()
+            && !self.checker.missing(&committed).is_empty()
+            && Instant::now() < deadline
+        {
             self.look(Duration::from_millis(5));
         }
+        // A duplicate that is read after the round would count as one of a confirmed event.
+        if !self.calm && self.promise == Promise::AtLeastOnce {
+            for record in self.topics.drain_to_end() {
+                self.checker.take(&record, self.calm);
+            }
+        }
+        self.topics.conclude(&self.stage, &mut self.checker);
         self.checker.settle(&committed);
         self.committed.lock().unwrap().clear();
+    }
+
+    fn verify(&mut self) -> Option<Result<usize, Violation>> {
+        self.recovering?;
+        let committed = self.stage.ask_surely("select key, n from counters");
+        let verified = self.stage.run(&["verify", "--all", "--format", "json"]);
+        for record in self.topics.drain_to_end() {
+            self.checker.take(&record, self.calm);
+        }
+        let rows = committed.iter().map(|(_, n)| *n as usize).sum();
+        let absent = self.checker.missing_ids(&committed);
+        Some(match recovery::agrees(&verified, rows, &absent) {
+            true => Ok(absent.len()),
+            false => Err(Violation {
+                breach: Breach::Misreported,
+                text: format!("of {rows} events Kafka lacks {absent:?}, but verify: {verified:?}"),
+            }),
+        })
     }
 
     fn sums(&self) -> (u64, u64) {
@@ -276,13 +381,14 @@ impl Act for Source {
     }
 
     fn close(mut self: Box<Self>) {
-        println!("torture: passed {}", self.name());
+        let reordered = match self.checker.reordered {
+            0 => String::new(),
+            count => format!("; {count} records out of order in recreated topics, with a warning"),
+        };
+        println!("torture: passed {}{reordered}", self.name());
         self.stage.stop();
-        let scene = &mut self.stage.scene;
-        scene.drop_slot();
-        for aggregate in ["a", "b"] {
-            scene.kafka.delete_topic(&scene.topic(aggregate));
-        }
+        self.stage.scene.drop_slot();
+        self.topics.delete();
     }
 }
 
@@ -290,12 +396,11 @@ impl Act for Source {
 fn files(
     servers: &Servers,
     stage: &Stage,
-    store: Store,
-    promise: Promise,
+    setup: Setup,
     offset_file: &Path,
 ) -> (Worker, Connector) {
     let mut worker = stage.worker(servers);
-    if store == Store::File {
+    if setup.store == Store::File {
         worker = worker.positions_in(offset_file);
     }
     let postgres = servers.relay(Link::Postgres).port().to_string();
@@ -309,8 +414,13 @@ fn files(
         .set("status.update.interval.ms", "500")
         .set("connection.validation.timeout.ms", "5000")
         .set("database.query.timeout.ms", "10000")
+        .set("topic.creation.default.partitions", "3")
+        .set("topic.creation.default.replication.factor", "1")
         .set("producer.override.request.timeout.ms", "3000");
-    if promise == Promise::ExactlyOnce {
+    if setup.recovering.is_some() {
+        connector = connector.set("offset.gap.strategy", "recover");
+    }
+    if setup.promise == Promise::ExactlyOnce {
         worker = worker.set("exactly.once.source.support", "enabled");
         // Small enough that large transactions are cut, with a position inside them.
         connector = connector

@@ -7,13 +7,16 @@ use std::time::{Duration, Instant};
 
 use postgres::Client;
 
+use crate::brokers::{self, Gateways};
 use crate::plan::Link;
+use crate::recovery::Recoveries;
+use crate::settings::Mode;
 use crate::support::cleanup::Signal;
 use crate::support::clock::Clock;
-use crate::support::kafka::Options;
+use crate::support::command::{self, Finished};
 use crate::support::relay::Weather;
-use crate::support::{Connector, DelayRelay, Kafka, Postgres, Relay, Scene, Walpost, Worker};
-use crate::support::{cleanup, connector, ports, random};
+use crate::support::{Connector, Kafka, Postgres, Relay, Scene, Walpost, Worker};
+use crate::support::{cleanup, connector, random};
 
 /// Settings that let faults pass quickly, and make small transactions spill.
 const SETTINGS: &[(&str, &str)] = &[
@@ -34,31 +37,19 @@ pub(crate) struct Servers {
     pub(crate) kafka: Arc<Kafka>,
     to_postgres: Relay,
     to_kafka: Relay,
-    /// Between that relay and the broker.
-    pub(crate) kafka_latency: DelayRelay,
+    /// Between that relay and the brokers.
+    pub(crate) gateways: Arc<Gateways>,
 }
 
 impl Servers {
-    pub(crate) fn start() -> Self {
-        let port = ports::free();
-        let kafka_latency = DelayRelay::to(port, Duration::ZERO);
-        let to_kafka = Relay::to(kafka_latency.port());
-        let kafka = Kafka::start(&Options {
-            behind: Some((port, to_kafka.port())),
-            // A broker that was frozen for long is not admitted at first.
-            properties: &[
-                ("broker.session.timeout.ms", "1000"),
-                ("broker.heartbeat.interval.ms", "250"),
-                // Partitions of a process that was killed are soon given to another.
-                ("group.min.session.timeout.ms", "500"),
-            ],
-            ..Options::default()
-        });
+    pub(crate) fn start(mode: Mode) -> Self {
+        // The topics of a source move between two brokers.
+        let (kafka, to_kafka, gateways) = brokers::start(if mode == Mode::Sink { 1 } else { 2 });
         let postgres = Postgres::private(SETTINGS);
         Self {
             to_postgres: Relay::to(postgres.port()),
             to_kafka,
-            kafka_latency,
+            gateways: Arc::new(gateways),
             postgres,
             kafka,
         }
@@ -84,6 +75,10 @@ pub(crate) struct Stage {
     admin: Option<Client>,
     password_file: PathBuf,
     clock: Option<Clock>,
+    /// The arguments that name walpost's files.
+    files: Vec<String>,
+    /// Those of processes that have been replaced.
+    past_recoveries: Recoveries,
 }
 
 impl Stage {
@@ -110,6 +105,8 @@ impl Stage {
             admin: None,
             password_file,
             clock: None,
+            files: Vec::new(),
+            past_recoveries: Recoveries::default(),
         }
     }
 
@@ -143,12 +140,22 @@ impl Stage {
     ) {
         let mut environment = environment.to_vec();
         environment.extend(self.clock.iter().flat_map(Clock::environment));
-        let files = connector::write_files(worker, &[connector]);
+        self.files = connector::write_files(worker, &[connector]);
         for _ in 0..count {
-            let walpost = Walpost::start_files(files.clone(), &environment).allowing("");
+            let walpost = Walpost::start_files(self.files.clone(), &environment).allowing("");
             self.walposts.push(walpost);
         }
         self.walposts.iter_mut().for_each(Walpost::wait_streaming);
+    }
+
+    /// Runs a command with the files of the stage's walposts, but not their environment.
+    pub(crate) fn run(&self, words: &[&str]) -> Finished {
+        let files = self.files.iter().map(String::as_str);
+        command::run(&words.iter().copied().chain(files).collect::<Vec<_>>())
+    }
+
+    pub(crate) fn recoveries(&self) -> Recoveries {
+        (self.walposts.iter()).fold(self.past_recoveries, Recoveries::with_those_of)
     }
 
     /// Ends walpost.
@@ -224,6 +231,7 @@ impl Stage {
         if walpost.log().contains("panicked at") {
             return Err("walpost panicked, see its log".to_owned());
         }
+        self.past_recoveries = self.past_recoveries.with_those_of(walpost);
         let next = walpost.again();
         let former = std::mem::replace(walpost, next);
         let log = former.log_file().to_owned();
@@ -243,8 +251,12 @@ impl Stage {
             servers.relay(link).set(Weather::Fair);
         }
         servers.postgres.thaw();
-        servers.kafka.thaw();
         self.postgres_away = false;
+        self.thaw_kafka();
+    }
+
+    pub(crate) fn thaw_kafka(&mut self) {
+        self.scene.kafka.thaw();
         self.kafka_away = false;
     }
 }

@@ -87,8 +87,7 @@ pub(super) fn compare(
         stage.drop_slot(&slot);
     }
     row.walpost(WALPOST, results);
-    // With one request in flight, the baseline needs many seconds to visit every partition.
-    if options.baseline.is_some() && load.partitions as u64 * load.setup.round_trip_ms < 1000 {
+    if options.baseline.is_some() {
         row.walpost(BASELINE, results);
     }
 }

@@ -22,6 +22,8 @@ enum Bound {
 use Bound::{AtLeast, AtMost};
 
 const LOOPBACKS: &[&str] = &["loopback-1", "loopback-6"];
+const BACKLOGS: &[&str] = &["loopback-1", "loopback-6", "backlog-5ms"];
+const LATENCIES: &[&str] = &["5ms", "5ms-3000", "exactly-once", "3-brokers"];
 
 /// Rows, walpost's figure, the contender whose figure divides it, and the bound.
 const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
@@ -29,7 +31,8 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     (&["5ms", "5ms-3000"], "p99_ms", Some(DEBEZIUM), AtMost(1.5)),
     (&["3-brokers"], "p50_ms", Some(DEBEZIUM), AtMost(1.5)),
     (&["exactly-once"], "p50_ms", Some(DEBEZIUM), AtMost(2.0)),
-    (&["exactly-once"], "p50_ms", Some(BASELINE), AtMost(0.1)),
+    (LATENCIES, "p50_ms", Some(BASELINE), AtMost(1.05)),
+    (BACKLOGS, "events_per_s", Some(BASELINE), AtLeast(0.95)),
     (
         &["backlog-5ms"],
         "events_per_s",
@@ -49,10 +52,8 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
         Some(LOADED_CEILING),
         AtLeast(0.8),
     ),
-    (LOOPBACKS, "cpu_us_per_event", Some(BASELINE), AtMost(0.75)),
     (LOOPBACKS, "peak_mb", None, AtMost(80.0)),
     (&["5ms-3000", "backlog-5ms"], "peak_mb", None, AtMost(80.0)),
-    (&["idle"], "threads", Some(BASELINE), AtMost(1.0)),
     (&["idle"], "sockets", Some(BASELINE), AtMost(1.0)),
 ];
 

@@ -21,7 +21,7 @@ const PER_TRANSACTION: u64 = 100;
 const IDLE: Duration = Duration::from_secs(14);
 
 fn backlog<'a>(stage: &'a Stage, options: &Options, partitions: i32) -> Backlog<'a> {
-    let (rows, slots) = (options.rows(ROWS), 2 + 2 * options.rounds);
+    let (rows, slots) = (options.rows(ROWS), 2 + 3 * options.rounds);
     Backlog::write(stage, &PLAIN, rows, PER_TRANSACTION, partitions, slots)
 }
 
@@ -79,6 +79,13 @@ pub(super) fn delayed(
         let run = |slot, setup| figures(contender::walpost(&backlog, backlog.slot(slot), setup));
         results.add(LOOPBACK, &run(2 * round, Setup::default()));
         results.add(WALPOST, &run(2 * round + 1, setup));
+        if options.baseline.is_some() {
+            let baseline = Setup {
+                baseline: true,
+                ..setup
+            };
+            results.add(BASELINE, &run(2 * options.rounds + 1 + round, baseline));
+        }
     }
     let Some(debezium) = debezium else { return };
     for (slot, name) in ["Debezium, warm-up", DEBEZIUM].into_iter().enumerate() {

@@ -6,7 +6,6 @@
 {{- end }}
 {{- /* Connectors of a cluster resolve placeholders only by what the worker declares. */}}
 {{- $providers := dict
-      "config.providers" "dir,file"
       "config.providers.dir.class" "org.apache.kafka.common.config.provider.DirectoryConfigProvider"
       "config.providers.dir.param.allowed.paths" "/run/secrets"
       "config.providers.file.class" "org.apache.kafka.common.config.provider.FileConfigProvider"

@@ -10,25 +10,22 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::source::{Auditor, Source, each};
 use super::{LetterFilter, Settled, letters, none};
+use crate::admin::produce::{flush, send};
 use crate::config::SourceConnector;
 use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
 use crate::error::Failure;
-use crate::lsn::Lsn;
 use crate::outbox::{Item, Outbox, Outcome};
 use crate::postgres::Session;
-use crate::producer::Producer;
-use crate::record::{Origin, Record, TableIndex, wall_clock_ms};
+use crate::record::wall_clock_ms;
 use crate::registry::Resolver;
 use crate::source::row::{Change, LogicalMessage, Operation, Relation};
 
 /// Letters published before it is noted that they are: what a crash repeats.
 const CHUNK: usize = 500;
-/// How long Kafka may take for a chunk.
-const PATIENCE: Duration = Duration::from_secs(120);
 /// How long a running connector may take to release an aggregate.
 const ANSWER: Duration = Duration::from_secs(30);
 /// Between two looks for letters that came meanwhile.
@@ -215,9 +212,13 @@ impl<'c> Replay<'c> {
                     letter.describe()
                 );
             }
-            Ok(Outcome::Record(record)) => {
+            Ok(Outcome::Record(mut record)) => {
                 audit.outcome = Some(record.topic.clone().into_owned());
                 self.audits.producer.prepare_for(&record).await?;
+                let committed_us = letter.commit.map(|commit| commit.time_us);
+                self.audits
+                    .producer
+                    .renew_if_late(&mut record, committed_us);
                 if let Err(failure) =
                     send(&mut self.audits.producer, &record, Some(letter.lsn)).await
                 {
@@ -338,48 +339,4 @@ fn operation(body: &Body) -> Operation<'_> {
         },
         RowOperation::Truncate => Operation::Truncate,
     }
-}
-
-/// Hands a record over, once there is room.
-pub(super) async fn send(
-    producer: &mut Producer,
-    record: &Record<'_>,
-    lsn: Option<Lsn>,
-) -> Result<(), Failure> {
-    while !producer.has_room() {
-        producer.seal(None);
-        producer.progressed().await?;
-    }
-    let Some(lsn) = lsn.or(Lsn::new(1)) else {
-        return Err(Failure::internal("a position of 0"));
-    };
-    producer.enqueue(
-        record,
-        Origin {
-            lsn,
-            table: TableIndex(0),
-            committed_us: None,
-        },
-    )
-}
-
-/// Waits until Kafka has everything.
-pub(super) async fn flush(producer: &mut Producer) -> Result<(), Failure> {
-    let deadline = Instant::now() + PATIENCE;
-    producer.seal(None);
-    while producer.in_flight().records > 0 {
-        if let Ok(progressed) = timeout_at(deadline, producer.progressed()).await {
-            progressed?;
-            continue;
-        }
-        let trouble = producer
-            .trouble()
-            .map_or(String::new(), |text| format!(": {text}"));
-        return Err(Failure::retriable(format!(
-            "kafka has not acknowledged {} records within {} s{trouble}",
-            producer.in_flight().records,
-            PATIENCE.as_secs(),
-        )));
-    }
-    Ok(())
 }

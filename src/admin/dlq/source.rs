@@ -3,11 +3,11 @@
 use tokio::sync::mpsc;
 
 use super::LetterFilter;
+use crate::admin::produce;
 use crate::config::{DeadLetters, SourceConnector, Worker};
 use crate::deadletter::{Action, Audit, FoundLetter, Letter, Log, News};
 use crate::error::Failure;
-use crate::producer::{BatchSize, Producer};
-use crate::publish::producer_options;
+use crate::producer::Producer;
 use crate::record::wall_clock_ms;
 
 /// A source with dead letters, and the worker that goes with it.
@@ -26,10 +26,7 @@ impl Auditor {
         (worker, connector, topics): Source<'_>,
         by: &str,
     ) -> Result<Self, Failure> {
-        let mut options = producer_options(worker, connector, BatchSize::default());
-        options.client_id = format!("walpost-dlq-{}", connector.name);
-        options.delivery.exactly_once = None;
-        let mut producer = Producer::open(&options)?;
+        let mut producer = produce::open(worker, connector, "dlq")?;
         let topic = topics.audit_topic();
         producer.prepare(&topic).await?;
         Ok(Self {
@@ -58,9 +55,9 @@ impl Auditor {
     /// Writes records and waits until Kafka has them.
     pub(super) async fn write(&mut self, audits: &[Audit]) -> Result<(), Failure> {
         for audit in audits {
-            super::replay::send(&mut self.producer, &audit.record(&self.topic), None).await?;
+            produce::send(&mut self.producer, &audit.record(&self.topic), None).await?;
         }
-        super::replay::flush(&mut self.producer).await?;
+        produce::flush(&mut self.producer).await?;
         for audit in audits.iter().filter(|audit| audit.action.settles()) {
             tracing::info!(
                 event = audit.event_id,

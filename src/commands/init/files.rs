@@ -157,6 +157,8 @@ pub(super) fn source(
     let (tls, columns) = (&database.tls, &table.columns);
     let mode = Some(tls.mode).filter(|mode| *mode != SslMode::Prefer);
     let unless = |value: &str, usual: &str| Some(value.to_owned()).filter(|value| value != usual);
+    let required = database.requirements().settings();
+    let required = |name: &str| Some(required.iter().find(|(it, _)| *it == name)?.1.clone());
     let mut pairs = vec![
         ("database.hostname", Some(hostname)),
         ("database.port", port.map(|port| port.to_string())),
@@ -167,9 +169,12 @@ pub(super) fn source(
         ("database.sslrootcert", path(&tls.root_cert)),
         ("database.sslcert", path(&tls.cert)),
         ("database.sslkey", path(&tls.key)),
+        ("database.channelBinding", required("channel_binding")),
+        ("database.requireAuth", required("require_auth")),
         ("slot.name", Some(stream.slot.clone())),
         ("publication.name", unless(&stream.publication, PUBLICATION)),
         ("table.include.list", Some(expression(&table.label()))),
+        ("offset.gap.strategy", Some("recover".to_owned())),
     ];
     let named: Vec<_> = [
         (

@@ -285,23 +285,29 @@ async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 
             ));
             kafka = late();
         }
-        look(&config.worker, source, kafka, &mut |subject, outcome| {
-            if let Ok(text) = &outcome
-                && text.starts_with("warning: ")
-            {
-                dialogue.tell(text);
-            }
-            if let Err(failure) = outcome
-                && !(subject == "kafka" && failure.class() == Class::Retriable)
-            {
-                dialogue.tell(format!("still to do: {subject}: {failure}"));
-                code = if code == 0 {
-                    failure.class().exit_code()
-                } else {
-                    code
-                };
-            }
-        })
+        look(
+            &config.worker,
+            source,
+            &config.definition.recovery_options(source),
+            kafka,
+            &mut |subject, outcome| {
+                if let Ok(text) = &outcome
+                    && text.starts_with("warning: ")
+                {
+                    dialogue.tell(text);
+                }
+                if let Err(failure) = outcome
+                    && !(subject == "kafka" && failure.class() == Class::Retriable)
+                {
+                    dialogue.tell(format!("still to do: {subject}: {failure}"));
+                    code = if code == 0 {
+                        failure.class().exit_code()
+                    } else {
+                        code
+                    };
+                }
+            },
+        )
         .await;
     }
     code

@@ -59,14 +59,10 @@ impl InitRequest {
     fn database(&self, url: Option<&str>) -> Result<Database, Failure> {
         let user = self.variable("PGUSER").or_else(|| self.variable("USER"));
         let user = self.user.as_deref().or(user).unwrap_or("postgres");
-        let mode = self.variable("PGSSLMODE").unwrap_or("prefer");
-        let local = format!("postgresql://localhost?sslmode={mode}");
-        let mut database = database_at(url.unwrap_or(&local), user)
+        let secured = self.with_psql_variables(url.unwrap_or("postgresql://localhost"));
+        let mut database = database_at(&secured, user)
             .map_err(|text| Failure::config(format!("the database's address {text}")))?;
         let of_psql = |name| self.variable(name).filter(|_| url.is_none());
-        if let Some(path) = of_psql("PGSSLROOTCERT") {
-            database.tls.root_cert = Some(PathBuf::from(path));
-        }
         let port = of_psql("PGPORT").and_then(|port| port.parse().ok());
         for host in &mut database.hosts {
             if let Some(name) = self.host.as_deref().or(of_psql("PGHOST")) {
@@ -81,6 +77,26 @@ impl InitRequest {
             user.clone_into(&mut database.user);
         }
         Ok(database)
+    }
+
+    /// As in libpq, the variables apply to a URL that does not set their parameters. pgjdbc reads none.
+    fn with_psql_variables(&self, url: &str) -> String {
+        let mut url = url.trim().to_owned();
+        for (variable, name) in PSQL_VARIABLES {
+            let query = url.split_once('?').map(|(_, query)| query);
+            let mut given = query.unwrap_or_default().split('&');
+            let is_given = given.any(|it| {
+                it.split('=').next() == Some(name) || (it, name) == ("ssl=true", "sslmode")
+            });
+            if let Some(value) = self.variable(variable)
+                && !is_given
+                && !url.starts_with("jdbc:")
+            {
+                let separator = if query.is_some() { '&' } else { '?' };
+                let _ = write!(url, "{separator}{name}={}", encode_component(value));
+            }
+        }
+        url
     }
 
     /// The database that is meant, without a password that only somebody could type.
@@ -174,12 +190,22 @@ pub(super) fn address(database: &Database, user: Option<&str>) -> String {
     let given = parameters
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name}={}", value?)));
-    let given: Vec<String> = given.collect();
+    let required = database.requirements().settings().into_iter();
+    let required = required.map(|(name, value)| format!("{name}={}", encode_component(&value)));
+    let given: Vec<String> = given.chain(required).collect();
     if !given.is_empty() {
         let _ = write!(url, "?{}", given.join("&"));
     }
     url
 }
+
+/// libpq's variables that secure a connection, and their parameters in a URL.
+const PSQL_VARIABLES: [(&str, &str); 4] = [
+    ("PGSSLMODE", "sslmode"),
+    ("PGSSLROOTCERT", "sslrootcert"),
+    ("PGCHANNELBINDING", "channel_binding"),
+    ("PGREQUIREAUTH", "require_auth"),
+];
 
 #[cfg(test)]
 mod tests {

@@ -15,6 +15,9 @@ use crate::config::{
 const VENDOR: &str = "io.apicurio.";
 const URL: &str = "apicurio.registry.url";
 const HEADERS: &str = "apicurio.registry.headers.enabled";
+const URL_VERSION: &str = "apicurio.registry.url.version";
+const TLS: &str = "apicurio.registry.tls.";
+const TRUST_ALL: &str = "apicurio.registry.tls.trust-all";
 const TIMEOUT: Duration = Duration::from_secs(30);
 const STRATEGIES: [(&str, SubjectStrategy); 4] = [
     ("TopicIdStrategy", SubjectStrategy::TopicAndSide),
@@ -33,7 +36,10 @@ pub(super) fn read(settings: &Settings, prefix: &str, findings: &mut Findings) -
     let view = settings.view(prefix, &APICURIO_AVRO);
     let text = |name| view.optional(name).map(|text| text.trim().to_owned());
     let registry = access(settings, &view, findings);
-    let v3 = registry.urls.iter().any(|url| url.ends_with("/v3"));
+    let v3 = match view.choice(URL_VERSION) {
+        "" => registry.urls.iter().any(|url| url.ends_with("/v3")),
+        version => version == "3",
+    };
     let strategy = "apicurio.registry.artifact-resolver-strategy";
     let subject = registry::class(&view, strategy, VENDOR, &STRATEGIES, findings);
     AvroConverter {
@@ -94,8 +100,14 @@ fn framing(view: &View<'_>, v3: bool, findings: &mut Findings) -> Framing {
 
 fn access(settings: &Settings, view: &View<'_>, findings: &mut Findings) -> RegistryAccess {
     let (mut urls, in_url) = registry::urls(view, URL, findings);
+    let version = view.choice(URL_VERSION);
     for url in &mut urls {
-        if url.ends_with("/api") || url.ends_with("/v1") || url.contains("/ccompat") {
+        if !version.is_empty() {
+            // A proxy may serve the API under any path.
+            if url.matches('/').count() == 2 {
+                *url = format!("{url}/apis/registry/v{version}");
+            }
+        } else if url.ends_with("/api") || url.ends_with("/v1") || url.contains("/ccompat") {
             view.problem(
                 URL,
                 "this API is not supported; use /apis/registry/v2 or /apis/registry/v3",
@@ -108,6 +120,17 @@ fn access(settings: &Settings, view: &View<'_>, findings: &mut Findings) -> Regi
     let mut prefixes = ["apicurio.auth.", "apicurio.registry.auth."].into_iter();
     let auth = prefixes.find_map(|prefix| auth(view, prefix, findings));
     let retry_wait = view.millis("apicurio.registry.retry-backoff-ms");
+    let of_version_2 = registry::stores(view, "apicurio.registry.request.ssl.");
+    let of_version_3 = registry::stores(view, TLS)
+        .with_apicurio_pem(|name| view.configured(&format!("{TLS}{name}")));
+    let trusts_all = view.flag(TRUST_ALL) && !of_version_2.has_trust();
+    if trusts_all {
+        view.notice(
+            TRUST_ALL,
+            "is true, so the registry's certificate is not verified",
+            findings,
+        );
+    }
     RegistryAccess {
         property: view.full(URL),
         urls,
@@ -119,8 +142,9 @@ fn access(settings: &Settings, view: &View<'_>, findings: &mut Findings) -> Regi
             &view.full("apicurio.registry.request.headers."),
             findings,
         ),
-        stores: registry::stores(view, "apicurio.registry.request.ssl."),
-        verify_hostname: true,
+        stores: vec![of_version_2, of_version_3],
+        verify_certificate: !trusts_all,
+        verify_hostname: view.flag("apicurio.registry.tls.verify-host"),
         proxy: None,
         connect_timeout: TIMEOUT,
         read_timeout: TIMEOUT,
@@ -145,8 +169,7 @@ fn auth(view: &View<'_>, prefix: &str, findings: &mut Findings) -> Option<Regist
         return Some(registry::oauth(
             view,
             endpoint,
-            prefix,
-            "client.scope",
+            ["id", "secret", "scope"].map(|name| format!("{prefix}client.{name}")),
             findings,
         ));
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::registry;
 use crate::config::problem::Findings;
-use crate::config::properties::{AVRO, CONFLUENT_AVRO};
+use crate::config::properties::{AVRO, CLIENT_NAMESPACE, CONFLUENT_AVRO};
 use crate::config::settings::{Settings, View};
 use crate::config::{
     AvroConverter, Framing, IdKind, RegistryAccess, RegistryApi, RegistryAuth, SchemaSelection,
@@ -67,6 +67,16 @@ fn selection(view: &View<'_>, findings: &mut Findings) -> SchemaSelection {
     SchemaSelection::Register
 }
 
+/// The name under which an option of the registry client is set. Java accepts each also behind
+/// `schema.registry.`.
+fn spelling(view: &View<'_>, option: &str) -> String {
+    let prefixed = format!("{CLIENT_NAMESPACE}{option}");
+    match view.configured(&prefixed) {
+        Some(value) if !value.trim().is_empty() => prefixed,
+        _ => option.to_owned(),
+    }
+}
+
 fn access(settings: &Settings, view: &View<'_>, findings: &mut Findings) -> RegistryAccess {
     let (urls, in_url) = registry::urls(view, URL, findings);
     let mut headers = registry::headers(settings, &view.full("request.header."), findings);
@@ -75,12 +85,12 @@ fn access(settings: &Settings, view: &View<'_>, findings: &mut Findings) -> Regi
         ("Confluent-Identity-Pool-Id", "bearer.auth.identity.pool.id"),
     ] {
         headers.extend(
-            view.optional(option)
+            view.optional(&spelling(view, option))
                 .map(|value| (header.to_owned(), Secret::new(value.trim()))),
         );
     }
-    let proxy = view.optional("proxy.host").map(|host| {
-        let port: u16 = view.number("proxy.port");
+    let proxy = view.optional(&spelling(view, "proxy.host")).map(|host| {
+        let port: u16 = view.number(&spelling(view, "proxy.port"));
         if port == 0 {
             view.problem("proxy.port", "is required with proxy.host", findings);
         }
@@ -91,35 +101,37 @@ fn access(settings: &Settings, view: &View<'_>, findings: &mut Findings) -> Regi
         urls,
         auth: auth(view, in_url, findings),
         headers,
-        stores: registry::stores(view, "schema.registry.ssl."),
+        stores: vec![registry::stores(view, "schema.registry.ssl.")],
+        verify_certificate: true,
         verify_hostname: view
             .optional("schema.registry.ssl.endpoint.identification.algorithm")
             .is_some(),
         proxy,
-        connect_timeout: view.millis("http.connect.timeout.ms"),
-        read_timeout: view.millis("http.read.timeout.ms"),
-        retries: view.number("max.retries"),
-        retry_wait: view.millis("retries.wait.ms"),
-        max_retry_wait: view.millis("retries.max.wait.ms"),
+        connect_timeout: view.millis(&spelling(view, "http.connect.timeout.ms")),
+        read_timeout: view.millis(&spelling(view, "http.read.timeout.ms")),
+        retries: view.number(&spelling(view, "max.retries")),
+        retry_wait: view.millis(&spelling(view, "retries.wait.ms")),
+        max_retry_wait: view.millis(&spelling(view, "retries.max.wait.ms")),
     }
 }
 
 fn auth(view: &View<'_>, in_url: Option<Secret>, findings: &mut Findings) -> RegistryAuth {
     const USER_INFO: &str = "basic.auth.user.info";
-    if view.choice("bearer.auth.credentials.source") == "OAUTHBEARER" {
-        let endpoint = view.required("bearer.auth.issuer.endpoint.url", findings);
+    if view.choice(&spelling(view, "bearer.auth.credentials.source")) == "OAUTHBEARER" {
+        let endpoint = view.required(&spelling(view, "bearer.auth.issuer.endpoint.url"), findings);
         return registry::oauth(
             view,
             endpoint.unwrap_or_default(),
-            "bearer.auth.",
-            "scope",
+            ["client.id", "client.secret", "scope"]
+                .map(|name| spelling(view, &format!("bearer.auth.{name}"))),
             findings,
         );
     }
-    let user_info = view
-        .optional("schema.registry.basic.auth.user.info")
-        .or(view.optional(USER_INFO));
-    match (view.choice("basic.auth.credentials.source"), user_info) {
+    let user_info = view.optional(&spelling(view, USER_INFO));
+    match (
+        view.choice(&spelling(view, "basic.auth.credentials.source")),
+        user_info,
+    ) {
         ("USER_INFO", Some(text)) => return RegistryAuth::Basic(Secret::new(text.trim())),
         ("USER_INFO", None) => view.problem(USER_INFO, "is required", findings),
         (_, Some(_)) => view.notice(
@@ -129,7 +141,7 @@ fn auth(view: &View<'_>, in_url: Option<Secret>, findings: &mut Findings) -> Reg
         ),
         (_, None) => {}
     }
-    match view.optional("bearer.auth.token") {
+    match view.optional(&spelling(view, "bearer.auth.token")) {
         Some(token) => RegistryAuth::Bearer(Secret::new(token.trim())),
         None => in_url.map_or(RegistryAuth::None, RegistryAuth::Basic),
     }

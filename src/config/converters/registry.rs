@@ -73,25 +73,24 @@ pub(super) fn headers(
     headers
 }
 
-/// OAuth with `<prefix>client.id` and `<prefix>client.secret`.
+/// OAuth, given the names of the properties for the client's id, secret and scope.
 pub(super) fn oauth(
     view: &View<'_>,
     endpoint: String,
-    prefix: &str,
-    scope: &str,
+    [id, secret, scope]: [String; 3],
     findings: &mut Findings,
 ) -> RegistryAuth {
     let mut required = |name| {
-        view.required(&format!("{prefix}{name}"), findings)
+        view.required(name, findings)
             .unwrap_or_default()
             .trim()
             .to_owned()
     };
     RegistryAuth::OAuth {
         endpoint: endpoint.trim().to_owned(),
-        client_id: required("client.id"),
-        client_secret: Secret::new(required("client.secret")),
-        scope: view.optional(&format!("{prefix}{scope}")),
+        client_id: required(&id),
+        client_secret: Secret::new(required(&secret)),
+        scope: view.optional(&scope),
     }
 }
 

@@ -5,7 +5,10 @@ use std::borrow::Cow;
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use java_properties::PropertiesIter;
 
+use crate::config::check::belongs_to_worker;
+use crate::config::connector::is_connector_property;
 use crate::config::problem::Findings;
+use crate::redact::is_ordinary;
 
 /// Names and values in the order of the file.
 pub(in crate::config) type Pairs = Vec<(String, String)>;
@@ -13,8 +16,11 @@ pub(in crate::config) type Pairs = Vec<(String, String)>;
 /// Bounds the time spent on a file that is not a configuration.
 const MAX_PROPERTIES: usize = 5000;
 
+/// Bounds the memory for any `.properties` file, also one with users or secrets.
+const MAX_ENTRIES: usize = 100_000;
+
 /// Rejects more properties than a connector or a worker can have.
-pub(super) fn limit(properties: usize) -> Result<(), String> {
+pub(in crate::config) fn limit(properties: usize) -> Result<(), String> {
     match properties > MAX_PROPERTIES {
         true => Err(format!(
             "too many properties: the limit is {MAX_PROPERTIES}"
@@ -40,17 +46,27 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Cow<'_, str>> {
 /// Calls `each` with every entry; an error names the line, where it is known.
 pub(in crate::config) fn properties(
     bytes: &[u8],
-    each: impl FnMut(String, String),
+    mut each: impl FnMut(String, String),
 ) -> Result<(), String> {
     // Decoded here, since the decoder of the library panics where a file ends within what may be a
     // byte order mark.
     let (Ok(text) | Err(text)) = decode(bytes);
+    let mut entries = 0;
     PropertiesIter::new_with_encoding(text.as_bytes(), UTF_8)
-        .read_into(each)
+        .read_into(|name, value| {
+            entries += 1;
+            if entries <= MAX_ENTRIES {
+                each(name, value);
+            }
+        })
         .map_err(|error| match error.line_number() {
             Some(line) => format!(" (line {line})"),
             None => String::new(),
-        })
+        })?;
+    match entries > MAX_ENTRIES {
+        true => Err(format!(" (too many entries: the limit is {MAX_ENTRIES})")),
+        false => Ok(()),
+    }
 }
 
 /// Reads a worker or connector file, with warnings for syntax that other formats have.
@@ -68,7 +84,7 @@ pub(super) fn parse(origin: &str, text: &str, findings: &mut Findings) -> Result
         .map_err(|line| format!("is not a valid .properties file{line}"))?;
     limit(entries.len())?;
     let mut pairs = Pairs::new();
-    for (name, value) in entries {
+    for (name, value) in without_pasted_secrets(origin, entries, findings) {
         if pairs.iter().any(|(known, _)| *known == name) {
             findings.notice(origin, &name, "is set twice; the last value applies");
             pairs.retain(|(known, _)| *known != name);
@@ -79,6 +95,36 @@ pub(super) fn parse(origin: &str, text: &str, findings: &mut Findings) -> Result
         pairs.push((name, value));
     }
     Ok(pairs)
+}
+
+/// A key that is pasted without backslashes turns into property names, which messages would quote.
+fn without_pasted_secrets(origin: &str, entries: Pairs, findings: &mut Findings) -> Pairs {
+    const STRAY: &str = "<text-without-a-value>";
+    let (mut kept, mut in_pem): (Pairs, bool) = (Pairs::new(), false);
+    for (name, value) in entries {
+        let is_bare = value.trim_end().trim_matches('=').is_empty() && !name.contains('.');
+        let is_known = name == "name" || is_connector_property(&name) || belongs_to_worker(&name);
+        let is_pem = name.contains("-----") || (in_pem && !is_known && !name.contains('.'));
+        let line = format!("{name} {value}");
+        in_pem = (is_pem || line.contains("-----BEGIN ")) && !line.contains("-----END ");
+        if is_pem
+            && let Some((owner, start)) = kept.last()
+            && start.contains("-----BEGIN ")
+            && !start.contains("-----END ")
+        {
+            let text = "its PEM block is cut off; end each line but the last with \\n\\, or read the \
+                        file with ${dir:/path:file}";
+            findings.problem(origin, owner, text);
+        }
+        if is_pem || (is_bare && !is_known && !is_ordinary(&name)) {
+            if kept.iter().all(|(name, _)| name != STRAY) {
+                kept.push((STRAY.to_owned(), String::new()));
+            }
+            continue;
+        }
+        kept.push((name, value));
+    }
+    kept
 }
 
 fn pitfall(value: &str) -> Option<&'static str> {

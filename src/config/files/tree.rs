@@ -1,14 +1,24 @@
 //! JSON and YAML documents as one kind of tree. Errors give a position and never quote a value.
 
+use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
+use std::str::Chars;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
-use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use saphyr_parser::{BufferedInput, Event, Parser, ScalarStyle};
+use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
 const MAX_DEPTH: usize = 64;
 /// Bytes that YAML anchors and aliases may copy; nested aliases grow exponentially.
 const MAX_COPIED: usize = 16 << 20;
+/// Keys and values in a file. Each takes up to a hundred times the size of its text.
+const MAX_NODES: usize = 500_000;
+/// Syntax characters that the YAML parser may read without returning a node.
+const MAX_LOOKAHEAD: usize = 250_000;
+
+fn too_many() -> String {
+    format!("too many keys and values: the limit is {MAX_NODES}")
+}
 
 /// A value. Scalars stay text, and objects keep duplicate keys.
 #[derive(Clone, PartialEq)]
@@ -72,28 +82,84 @@ pub(super) fn json(text: &str) -> Option<Result<Node, String>> {
             *byte = original;
         }
     }
-    Some(match (serde_json::from_slice(&stripped), outcome) {
-        (Err(error), _) => Err(format!("is not valid JSON: {error}")),
-        (Ok(_), Err(_)) => Err("is not valid JSON: unexpected / outside a comment".to_owned()),
-        (Ok(node), Ok(())) => Ok(node),
-    })
+    let nodes = Cell::new(0);
+    let mut parser = serde_json::Deserializer::from_slice(&stripped);
+    let parsed = NodeVisitor(&nodes).deserialize(&mut parser);
+    Some(
+        match (parsed.and_then(|node| parser.end().map(|()| node)), outcome) {
+            _ if nodes.get() > MAX_NODES => Err(too_many()),
+            (Err(error), _) => Err(format!("is not valid JSON: {error}")),
+            (Ok(_), Err(_)) => Err("is not valid JSON: unexpected / outside a comment".to_owned()),
+            (Ok(node), Ok(())) => Ok(node),
+        },
+    )
 }
 
 /// Parses a YAML stream into an array of its documents.
 pub(super) fn yaml(text: &str) -> Result<Node, String> {
+    let lookahead = Cell::new(0);
     let mut reader = YamlReader {
-        parser: Parser::new_from_str(text),
+        parser: Parser::new_from_iter(Metered {
+            chars: text.chars(),
+            lookahead: &lookahead,
+            line: Line::Indentation,
+        }),
+        lookahead: &lookahead,
         anchors: HashMap::new(),
         copied: 0,
+        count: 0,
     };
-    let documents = reader.nodes(0).map(Node::Array);
-    documents.map_err(|error| format!("is not valid YAML: {error}"))
+    match reader.nodes(0) {
+        _ if reader.count > MAX_NODES => Err(too_many()),
+        _ if lookahead.get() > MAX_LOOKAHEAD => Err(format!(
+            "too many items in one value: the limit is {MAX_LOOKAHEAD} punctuation characters"
+        )),
+        Ok(documents) => Ok(Node::Array(documents)),
+        Err(error) => Err(format!("is not valid YAML: {error}")),
+    }
+}
+
+/// Ends the input at [`MAX_LOOKAHEAD`]. The parser buffers all tokens of a `[…]` or `{…}` before it
+/// returns the first, since the whole may turn out to be a key.
+struct Metered<'a> {
+    chars: Chars<'a>,
+    lookahead: &'a Cell<usize>,
+    line: Line,
+}
+
+#[derive(Clone, Copy)]
+enum Line {
+    Indentation,
+    Comment,
+    Content,
+}
+
+impl Iterator for Metered<'_> {
+    type Item = char;
+
+    fn next(&mut self) -> Option<char> {
+        let next = self.chars.next();
+        let next = next.filter(|_| self.lookahead.get() <= MAX_LOOKAHEAD)?;
+        self.line = match (self.line, next) {
+            (_, '\n' | '\r') | (Line::Indentation, ' ' | '\t') => Line::Indentation,
+            // What looks like a comment may be the end of a quoted scalar.
+            (_, '"' | '\'') => Line::Content,
+            (Line::Indentation, '#') | (Line::Comment, _) => Line::Comment,
+            _ => Line::Content,
+        };
+        if matches!(self.line, Line::Content) && ",:?[]{}&*!#\"'".contains(next) {
+            self.lookahead.set(self.lookahead.get() + 1);
+        }
+        Some(next)
+    }
 }
 
 struct YamlReader<'a> {
-    parser: Parser<'a, StrInput<'a>>,
+    parser: Parser<'a, BufferedInput<Metered<'a>>>,
+    lookahead: &'a Cell<usize>,
     anchors: HashMap<usize, Node>,
     copied: usize,
+    count: usize,
 }
 
 impl YamlReader<'_> {
@@ -104,6 +170,11 @@ impl YamlReader<'_> {
         }
         let mut nodes = Vec::new();
         while let Some(event) = self.parser.next() {
+            // The caller reports which limit was exceeded.
+            if self.count > MAX_NODES || self.lookahead.get() > MAX_LOOKAHEAD {
+                return Err(String::new());
+            }
+            self.lookahead.set(0);
             let (event, span) = event
                 .map_err(|error| format!("{} at line {}", error.info(), error.marker().line()))?;
             let (node, anchor) = match event {
@@ -129,6 +200,7 @@ impl YamlReader<'_> {
                 self.anchors
                     .insert(anchor, copy(&node, depth, &mut self.copied)?);
             }
+            self.count += 1;
             nodes.push(node);
         }
         Ok(nodes)
@@ -179,15 +251,23 @@ fn mapping(nodes: Vec<Node>, line: usize) -> Result<Node, String> {
     Ok(Node::Object(members))
 }
 
-impl<'de> Deserialize<'de> for Node {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NodeVisitor)
+/// Counts the nodes.
+#[derive(Clone, Copy)]
+struct NodeVisitor<'a>(&'a Cell<usize>);
+
+impl<'de> DeserializeSeed<'de> for NodeVisitor<'_> {
+    type Value = Node;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Node, D::Error> {
+        self.0.set(self.0.get() + 1);
+        if self.0.get() > MAX_NODES {
+            return Err(de::Error::custom(too_many()));
+        }
+        deserializer.deserialize_any(self)
     }
 }
 
-struct NodeVisitor;
-
-impl<'de> Visitor<'de> for NodeVisitor {
+impl<'de> Visitor<'de> for NodeVisitor<'_> {
     type Value = Node;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -223,7 +303,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Node, A::Error> {
         let mut items = Vec::new();
-        while let Some(item) = array.next_element()? {
+        while let Some(item) = array.next_element_seed(self)? {
             items.push(item);
         }
         Ok(Node::Array(items))
@@ -231,8 +311,9 @@ impl<'de> Visitor<'de> for NodeVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Node, A::Error> {
         let mut members = Vec::new();
-        while let Some(member) = map.next_entry()? {
-            members.push(member);
+        while let Some(key) = map.next_key()? {
+            self.0.set(self.0.get() + 1);
+            members.push((key, map.next_value_seed(self)?));
         }
         Ok(Node::Object(members))
     }

@@ -8,6 +8,24 @@ const JAVA: &str = "Java classes cannot be loaded";
 const CONFLUENT_PREFIX: &str = "the schema id is always written in front of the data";
 const INLINE: &str = "nested records are written inline, and references are resolved when reading";
 
+/// The optional prefix of the options of Confluent's registry client.
+pub(in super::super) const CLIENT_NAMESPACE: &str = "schema.registry.";
+
+/// `name` without [`CLIENT_NAMESPACE`], if it is such an option of `family`.
+pub(super) fn client_option<'n>(family: &Family, name: &'n str) -> Option<&'n str> {
+    const STARTS: [&str; 6] = [
+        "basic.auth.",
+        "bearer.auth.",
+        "proxy.",
+        "http.",
+        "max.retries",
+        "retries.",
+    ];
+    let option = name.strip_prefix(CLIENT_NAMESPACE)?;
+    let is_client_option = STARTS.iter().any(|start| option.starts_with(start));
+    (is_client_option && std::ptr::eq(family, &CONFLUENT_AVRO)).then_some(option)
+}
+
 #[rustfmt::skip] // one row per property
 pub(in super::super) static AVRO: Family = Family {
     title: "Avro converters",
@@ -24,7 +42,8 @@ pub(in super::super) static AVRO: Family = Family {
 #[rustfmt::skip] // one row per property
 pub(in super::super) static CONFLUENT_AVRO: Family = Family {
     title: "Confluent's Avro converter",
-    intro: "Options of `io.confluent.connect.avro.AvroConverter`.",
+    intro: "Options of `io.confluent.connect.avro.AvroConverter`. Those for authentication, the proxy, timeouts and retries may \
+            also have the prefix `schema.registry.`, which takes precedence.",
     prefix: "<key|value>.converter.",
     properties: &[
         works("schema.registry.url", Kind::List, "", "Registry URLs, tried in turn. Required."),
@@ -33,8 +52,8 @@ pub(in super::super) static CONFLUENT_AVRO: Family = Family {
         works("use.schema.id", Kind::Number(-1, i32::MAX as i64), "-1", "Without auto-registration, write with this schema."),
         works("use.latest.version", Kind::Flag, "false", "Without auto-registration, write with the subject's latest schema."),
         works("latest.cache.ttl.sec", Kind::Number(-1, i32::MAX as i64), "-1", "How long the latest schema is cached; -1 is until the connector reconnects."),
-        works("id.compatibility.strict", Kind::Flag, "true", "With `use.schema.id`, record names must match."),
-        works("latest.compatibility.strict", Kind::Flag, "true", "With `use.latest.version`, record names must match."),
+        works("id.compatibility.strict", Kind::Flag, "true", "With `use.schema.id`, the record names of envelopes and of `SetSchemaMetadata` must match."),
+        works("latest.compatibility.strict", Kind::Flag, "true", "With `use.latest.version`, the record names of envelopes and of `SetSchemaMetadata` must match."),
         works("key.subject.name.strategy", Kind::Class, "TopicNameStrategy", "Subject of key schemas: `TopicNameStrategy`, `RecordNameStrategy` or `TopicRecordNameStrategy`."),
         works("value.subject.name.strategy", Kind::Class, "TopicNameStrategy", "Subject of value schemas: `TopicNameStrategy`, `RecordNameStrategy` or `TopicRecordNameStrategy`."),
         works("scrub.invalid.names", Kind::Flag, "false", "Replace characters that Avro names cannot contain."),
@@ -87,6 +106,7 @@ pub(in super::super) static APICURIO_AVRO: Family = Family {
     prefix: "<key|value>.converter.",
     properties: &[
         works("apicurio.registry.url", Kind::Text, "", "Registry URL, ending in `/apis/registry/v2` or `/apis/registry/v3`. Required."),
+        works("apicurio.registry.url.version", Kind::Choice(&["2", "3"]), "", "The API version, for a URL with another path."),
         works("apicurio.registry.auto-register", Kind::Flag, "false", "Register new schemas."),
         works("apicurio.registry.auto-register.if-exists", Kind::Choice(&["RETURN_OR_UPDATE", "FIND_OR_CREATE_VERSION"]), "RETURN_OR_UPDATE", "Both values reuse a matching version, or add one."),
         works("apicurio.registry.find-latest", Kind::Flag, "false", "Without auto-registration, write with the artifact's latest schema."),
@@ -117,12 +137,24 @@ pub(in super::super) static APICURIO_AVRO: Family = Family {
         works("apicurio.registry.auth.client.scope", Kind::Text, "", "OAuth scope (Apicurio 3)."),
         works("apicurio.registry.request.headers.<name…>", Kind::Secret, "", "An extra HTTP header."),
         works("apicurio.registry.request.ssl.truststore.location", Kind::Path, "", "CA certificates: PEM, JKS or PKCS#12. The default is those of the system."),
+        works("apicurio.registry.request.ssl.truststore.certificates", Kind::Text, "", "CA certificates as PEM text."),
         works("apicurio.registry.request.ssl.truststore.password", Kind::Secret, "", "Password of the trust store."),
         works("apicurio.registry.request.ssl.keystore.location", Kind::Path, "", "Client certificate and key: PEM, JKS or PKCS#12."),
         works("apicurio.registry.request.ssl.keystore.password", Kind::Secret, "", "Password of the key store."),
         works("apicurio.registry.request.ssl.key.password", Kind::Secret, "", "Password of the private key."),
         no_effect("apicurio.registry.request.ssl.truststore.type", Kind::Text, "", "Format of the trust store.", DETECTED),
         no_effect("apicurio.registry.request.ssl.keystore.type", Kind::Text, "", "Format of the key store.", DETECTED),
+        works("apicurio.registry.tls.truststore.location", Kind::Path, "", "CA certificates (Apicurio 3), unless `request.ssl` has a trust store."),
+        works("apicurio.registry.tls.truststore.password", Kind::Secret, "", "Password of that trust store."),
+        works("apicurio.registry.tls.certificates", Kind::Text, "", "CA certificates as PEM text, or a list of PEM files."),
+        works("apicurio.registry.tls.keystore.location", Kind::Path, "", "Client certificate and key (Apicurio 3), unless `request.ssl` has a key store."),
+        works("apicurio.registry.tls.keystore.password", Kind::Secret, "", "Password of that key store."),
+        works("apicurio.registry.tls.client-certificate", Kind::Text, "", "Client certificate as PEM text or file."),
+        works("apicurio.registry.tls.client-key", Kind::Secret, "", "Private key as PEM text or file."),
+        works("apicurio.registry.tls.verify-host", Kind::Flag, "true", "Verify the host name in the registry's certificate."),
+        works("apicurio.registry.tls.trust-all", Kind::Flag, "false", "Accept any certificate, unless `request.ssl` has a trust store. Insecure."),
+        no_effect("apicurio.registry.tls.truststore.type", Kind::Text, "", "Format of the trust store.", DETECTED),
+        no_effect("apicurio.registry.tls.keystore.type", Kind::Text, "", "Format of the key store.", DETECTED),
         works("apicurio.registry.retry-count", Kind::Number(0, i32::MAX as i64), "3", "Retries after HTTP 408, 429 or 5xx, before the connector's own backoff."),
         works("apicurio.registry.retry-backoff-ms", Kind::Millis(0), "300", "Retry delay."),
         no_effect("apicurio.registry.dereference-schema", Kind::Flag, "true", "Inline referenced schemas.", INLINE),

@@ -133,6 +133,7 @@ impl Family {
                     .iter()
                     .find(|property| property.name.contains('<') && fits(property.name, name))
             })
+            .or_else(|| self.find(avro::client_option(self, name)?))
     }
 }
 
@@ -154,7 +155,7 @@ fn fits(template: &str, name: &str) -> bool {
     !part.is_empty() && fits(after, name)
 }
 
-pub(super) use avro::{APICURIO_AVRO, AVRO, CONFLUENT_AVRO};
+pub(super) use avro::{APICURIO_AVRO, AVRO, CLIENT_NAMESPACE, CONFLUENT_AVRO};
 pub(super) use connector::{CONNECTOR, DATABASE};
 pub(super) use consumer::CONSUMER;
 pub(super) use framework::{CONVERTER, FRAMEWORK, PREDICATE, TOPIC_GROUP, TRANSFORM};

@@ -49,7 +49,7 @@ pub(in super::super) static OWN: Family = Family {
             "slot.retained.wal.unready.bytes",
             Kind::Number(0, i64::MAX),
             "0",
-            "Retained WAL at which the readiness probe fails; 0 disables it.",
+            "Retained WAL at which the readiness probe fails, except in cluster mode; 0 disables it.",
         ),
         works(
             "slot.retained.wal.drop.bytes",
@@ -64,6 +64,41 @@ pub(in super::super) static OWN: Family = Family {
             "60000",
             "How long retained WAL must stay at or above `slot.retained.wal.drop.bytes`, without \
              shrinking, before the slot is dropped.",
+        ),
+        works(
+            "offset.gap.strategy",
+            Kind::Choice(&["stop", "recover"]),
+            "stop",
+            "What a source does when its slot can no longer provide every event: exit with code 3, or \
+             [publish the rows that Kafka lacks](recovery.md) and continue.",
+        ),
+        works(
+            "verify.interval.ms",
+            Kind::Millis(0),
+            "0",
+            "Interval at which the active connector [compares its recent rows with \
+             Kafka](recovery.md#verify); 0 disables it.",
+        ),
+        works(
+            "outbox.version.column",
+            Kind::Text,
+            "",
+            "Column that orders the events of a key in a recovery. By default, the integer column that \
+             is sent as `version`, or has such a name.",
+        ),
+        works(
+            "outbox.sequence.column",
+            Kind::Text,
+            "",
+            "Column that increases with each insert, and orders a recovery without versions and commit \
+             timestamps. By default, an integer id.",
+        ),
+        works(
+            "outbox.time.column",
+            Kind::Text,
+            "",
+            "`timestamptz` or `timestamp` column with the time of the insert, for `recover` and \
+             `verify`. By default, one with a name like `created_at`.",
         ),
         works(
             "record.timestamp",
@@ -91,8 +126,8 @@ pub(in super::super) static OWN: Family = Family {
             "include.partitions",
             Kind::Flag,
             "true",
-            "Include the partitions of an included table. With `false`, as in Debezium, only the \
-             published table name is matched.",
+            "Include the partitions of an included table, and the tables that inherit from it. With \
+             `false`, as in Debezium, only the published table name is matched.",
         ),
         works(
             "publication.mismatch.strategy",

@@ -122,7 +122,7 @@ pub(in crate::config) static ROUTER: Family = Family {
             "table.op.invalid.behavior",
             Kind::Choice(&["warn", "error", "fatal"]),
             "warn",
-            "What an UPDATE of an outbox row does: log a warning, log an error, or stop.",
+            "What an UPDATE of an outbox row does, if the publication publishes updates: log a warning, log an error, or stop.",
         ),
         works(
             "tracing.span.context.field",

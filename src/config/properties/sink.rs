@@ -16,7 +16,7 @@ pub(in super::super) static SINK: Family = Family {
     properties: &[
         works("topics", Kind::List, "", "Topics with the events to apply."),
         works("topics.regex", Kind::Regex, "", "Pattern for whole topic names, instead of `topics`."),
-        works("connection.url", Kind::Secret, "", "Read model database: `jdbc:postgresql://host:port/database` or `postgresql://…`, with one or more hosts. Required. Parameters: `sslmode`, `sslrootcert`, `sslcert`, `sslkey`, `currentSchema`, `options` (`-c name=value`; `TimeZone` defaults to UTC), `connectTimeout`, `socketTimeout` (seconds per statement, default 600), `targetServerType`, `connect_timeout`, `target_session_attrs`."),
+        works("connection.url", Kind::Secret, "", "Read model database: `jdbc:postgresql://host:port/database` or `postgresql://…`, with one or more hosts. Required. Parameters: `sslmode`, `sslrootcert`, `sslcert`, `sslkey`, `sslfactory`, `channel_binding`, `require_auth`, `ssl_min_protocol_version`, `ssl_max_protocol_version`, `currentSchema`, `options` (`-c name=value`; `TimeZone` defaults to UTC), `connectTimeout`, `socketTimeout` (seconds per statement, default 600), `targetServerType`, `connect_timeout`, `target_session_attrs`."),
         works("connection.username", Kind::Text, "", "Role. Required unless the URL names it."),
         works("connection.password", Kind::Secret, "", "Password of the role."),
         works("apply.statement", Kind::Text, "", "One SQL statement, run once for each event. Parameters: `:id`, `:key`, `:type`, `:topic` (text), `:version` (bigint) and `:payload` (jsonb). Required."),

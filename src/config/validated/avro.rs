@@ -81,7 +81,9 @@ pub(crate) struct RegistryAccess {
     pub(crate) urls: Vec<String>,
     pub(crate) auth: RegistryAuth,
     pub(crate) headers: Vec<(String, Secret)>,
-    pub(crate) stores: Stores,
+    /// The first that has CA certificates supplies them; likewise for the client certificate.
+    pub(crate) stores: Vec<Stores>,
+    pub(crate) verify_certificate: bool,
     pub(crate) verify_hostname: bool,
     pub(crate) proxy: Option<String>,
     pub(crate) connect_timeout: Duration,

@@ -86,6 +86,15 @@ pub struct Tls {
     pub key_password: Option<Secret>,
 }
 
+impl Tls {
+    /// libpq's `sslrootcert=system`.
+    pub(crate) fn trusts_system(&self) -> bool {
+        self.root_cert
+            .as_ref()
+            .is_some_and(|path| path.as_os_str() == "system")
+    }
+}
+
 /// IAM authentication for RDS and Aurora.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RdsIam {

@@ -50,6 +50,15 @@ pub enum Topics {
     Matching(fancy_regex::Regex),
 }
 
+impl Topics {
+    pub(crate) fn includes(&self, topic: &str) -> bool {
+        match self {
+            Self::Named(names) => names.iter().any(|name| name == topic),
+            Self::Matching(expression) => expression.is_match(topic).unwrap_or(false),
+        }
+    }
+}
+
 /// `apply.versions`: what the header `version` decides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Versions {

@@ -114,6 +114,18 @@ impl TableFilter {
     pub fn takes_leaf(&self, schema: &str, partition: &str) -> bool {
         self.partitions || self.takes(schema, partition)
     }
+
+    /// Whether a table that inherits from an outbox table is one as well.
+    pub(crate) fn takes_child(&self, schema: &str, child: &str) -> bool {
+        self.partitions && !self.excludes(schema, child)
+    }
+
+    /// Whether any list is set. A connector for logical messages needs none.
+    pub(crate) fn has_lists(&self) -> bool {
+        [&self.schemas, &self.tables]
+            .iter()
+            .any(|names| !names.include.is_empty() || !names.exclude.is_empty())
+    }
 }
 
 /// `column.*` rules, on `schema.table.column`.

@@ -7,12 +7,34 @@ use crate::config::rewriter::TopicRewriter;
 /// One entry of `transforms`.
 #[derive(Debug, Clone)]
 pub struct Transform {
-    /// Its alias.
+    /// Its alias; empty for the default router of a file that names Debezium's class.
     pub alias: String,
     /// `transforms.<alias>.predicate`, resolved.
     pub predicate: Option<Predicate>,
     /// What it does.
     pub kind: TransformKind,
+}
+
+impl Transform {
+    /// Alias under which the default router's options are set.
+    pub(crate) const DEFAULT_ALIAS: &str = "outbox";
+
+    /// The remedy for [`Transform::replaces_change_events`].
+    pub(crate) const DECLARE_ROUTER: &str = "if the consumers expect outbox events, set transforms=outbox \
+        and transforms.outbox.type=io.debezium.transforms.outbox.EventRouter";
+
+    /// Whether this is the default router of a file with which Debezium publishes change events.
+    pub(crate) fn replaces_change_events(&self) -> bool {
+        self.alias.is_empty()
+    }
+
+    /// The `<alias>` in the names of its properties.
+    pub(crate) fn property_alias(&self) -> &str {
+        match self.replaces_change_events() {
+            true => Self::DEFAULT_ALIAS,
+            false => &self.alias,
+        }
+    }
 }
 
 /// A predicate and whether it is negated.

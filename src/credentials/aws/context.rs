@@ -1,6 +1,7 @@
 //! Connects reqsign to our HTTP client, file reader and OpenSSL.
 
 use std::error::Error as _;
+use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,11 +12,14 @@ use openssl::sha;
 use openssl::sign::Signer;
 use reqsign_aws_v4::EMPTY_STRING_SHA256;
 use reqsign_core::crypto::CryptoProvider;
-use reqsign_core::{Context, Error, ErrorKind, FileRead, HttpSend, OsEnv};
+use reqsign_core::{Context, Error, ErrorKind, FileRead, HttpSend, OsEnv, StaticEnv};
 
 use crate::error::Failure;
 use crate::http_client::{HttpClient, HttpOptions, Proxy, is_transient};
 use crate::keystore;
+
+/// No file can have this path.
+const PARSED_CONFIG: &str = "\0config";
 
 pub(super) fn context() -> Result<Context, Failure> {
     let bundle = std::env::var("AWS_CA_BUNDLE")
@@ -42,9 +46,21 @@ pub(super) fn context() -> Result<Context, Failure> {
     };
     Ok(Context::new()
         .with_env(OsEnv)
-        .with_file_read(Files)
+        .with_file_read(Files::default())
         .with_http_send(http)
         .with_crypto(Crypto::Standard))
+}
+
+/// `context` with `config` as its config file, of which the default profile is selected.
+pub(super) fn with_config(context: &Context, config: String) -> Context {
+    let mut envs = context.env_vars();
+    envs.remove("AWS_PROFILE");
+    envs.insert("AWS_CONFIG_FILE".to_owned(), PARSED_CONFIG.to_owned());
+    let home_dir = context.home_dir();
+    context
+        .clone()
+        .with_env(StaticEnv { home_dir, envs })
+        .with_file_read(Files { config })
 }
 
 /// For presigning only.
@@ -99,12 +115,25 @@ impl HttpSend for Http {
     }
 }
 
-#[derive(Debug)]
-struct Files;
+/// Reads token files as they are.
+#[derive(Default)]
+struct Files {
+    /// The content of [`PARSED_CONFIG`].
+    config: String,
+}
+
+impl fmt::Debug for Files {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Files")
+    }
+}
 
 impl FileRead for Files {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
-        Ok(crate::file::read(path)?)
+        Ok(match path {
+            PARSED_CONFIG => self.config.clone().into_bytes(),
+            _ => crate::file::read(path)?,
+        })
     }
 }
 

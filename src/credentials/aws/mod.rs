@@ -1,17 +1,22 @@
 //! AWS access keys and regions, and the tokens and requests that are signed with them.
 
 mod context;
+mod ini;
 pub(super) mod msk;
+mod profile;
 pub(super) mod rds;
+mod resolve;
 pub(super) mod secrets;
 
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use reqsign_aws_v4::{
     AssumeRoleCredentialProvider, AssumeRoleWithWebIdentityCredentialProvider, Credential,
-    DefaultCredentialProvider, ECSCredentialProvider, EnvCredentialProvider,
-    IMDSv2CredentialProvider, IMDSv2RegionProvider, RequestSigner, SharedConfig,
-    StaticCredentialProvider,
+    ECSCredentialProvider, EnvCredentialProvider, IMDSv2CredentialProvider, IMDSv2RegionProvider,
+    RequestSigner, StaticCredentialProvider,
 };
 use reqsign_core::{
     Context, ProvideCredential as _, ProvideCredentialDyn, SignRequest as _, Signer,
@@ -21,6 +26,7 @@ use super::cache::{Cache, Lease, RETRY_INTERVAL};
 use crate::config::Secret;
 use crate::error::Failure;
 use context::{context, failure};
+use profile::{Profiles, selected};
 
 /// The longest that MSK and RDS accept a token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(900);
@@ -57,19 +63,50 @@ pub(crate) struct StaticKeys {
     pub(crate) session_token: Option<Secret>,
 }
 
+impl AssumeRole {
+    async fn assume(
+        &self,
+        context: &Context,
+        caller: &Credential,
+        region: &str,
+        seconds: Option<u32>,
+    ) -> Result<Credential, Failure> {
+        let session_name = self.session_name.as_deref().unwrap_or(SESSION_NAME);
+        let signer = signer(context, caller, "sts", region);
+        let mut provider = AssumeRoleCredentialProvider::new(self.arn.clone(), signer)
+            .with_role_session_name(session_name.to_owned())
+            .with_region(region.to_owned())
+            .with_regional_sts_endpoint();
+        if let Some(id) = &self.external_id {
+            provider = provider.with_external_id(id.reveal().to_owned());
+        }
+        if let Some(seconds) = seconds {
+            provider = provider.with_duration_seconds(seconds);
+        }
+        // In a damaged file, the rest of the line may be the next setting, and so a secret.
+        let arn = self.arn.split([' ', '\t']).next().unwrap_or_default();
+        let attempt = format!("assume the AWS role {arn}");
+        let keys = provider
+            .provide_credential(context)
+            .await
+            .map_err(|error| failure(&attempt, &error))?;
+        keys.ok_or_else(|| Failure::retriable(attempt))
+    }
+}
+
+/// A step of the credential chain.
+enum Source<'a> {
+    Provider(Box<dyn ProvideCredentialDyn<Credential = Credential>>),
+    /// The named or default profile.
+    Profile(Option<&'a str>),
+}
+
 impl AwsIdentity {
     /// `known`, or else the region of the environment, the profile or the instance.
     async fn region(&self, known: Option<&str>) -> Result<String, Failure> {
-        let mut config = SharedConfig::new().with_imds(IMDSv2RegionProvider::new());
-        if let Some(profile) = &self.profile {
-            config = config.with_profile(profile);
-        }
         let region = match known {
             Some(region) => Some(region.to_owned()),
-            None => config
-                .resolve_region(&context()?)
-                .await
-                .map_err(|error| failure("find the AWS region (set AWS_REGION)", &error))?,
+            None => self.configured_region(&context()?).await?,
         };
         // It becomes part of host names.
         let valid = |region: &String| {
@@ -80,6 +117,18 @@ impl AwsIdentity {
         region
             .filter(valid)
             .ok_or_else(|| Failure::config("the AWS region is unknown or invalid; set AWS_REGION"))
+    }
+
+    async fn configured_region(&self, context: &Context) -> Result<Option<String>, Failure> {
+        if let Some(region) = environment_region(context) {
+            return Ok(Some(region));
+        }
+        let name = selected(context, self.profile.as_deref());
+        if let Some(region) = Profiles::read(context)?.get(&name).get("region") {
+            return Ok(Some(region.to_owned()));
+        }
+        let region = IMDSv2RegionProvider::new().resolve_region(context).await;
+        region.map_err(|error| failure("find the AWS region (set AWS_REGION)", &error))
     }
 
     async fn keys(&self, region: &str) -> Result<Credential, Failure> {
@@ -118,40 +167,13 @@ impl AwsIdentity {
             },
             None => self.chain(context, region).await?,
         };
-        let mut provider = AssumeRoleCredentialProvider::new(
-            role.arn.clone(),
-            signer(context, &caller, "sts", region),
-        )
-        .with_role_session_name(
-            role.session_name
-                .as_deref()
-                .unwrap_or(SESSION_NAME)
-                .to_owned(),
-        )
-        .with_region(region.to_owned())
-        .with_regional_sts_endpoint();
-        if let Some(id) = &role.external_id {
-            provider = provider.with_external_id(id.reveal().to_owned());
-        }
-        let attempt = format!("assume the AWS role {}", role.arn);
-        let keys = provider
-            .provide_credential(context)
+        role.assume(&sts_context(context), &caller, region, None)
             .await
-            .map_err(|error| failure(&attempt, &error))?;
-        keys.ok_or_else(|| Failure::retriable(attempt))
     }
 
     /// The first source that is configured decides. The crate's own chain continues after an error,
     /// which during an STS outage would replace a pod's role with that of its node.
     async fn chain(&self, context: &Context, region: &str) -> Result<Credential, Failure> {
-        let profiles = || {
-            DefaultCredentialProvider::builder()
-                .no_env()
-                .no_web_identity()
-                .no_process()
-                .no_ecs()
-                .no_imds()
-        };
         let session_name = context
             .env_var("AWS_ROLE_SESSION_NAME")
             .unwrap_or_else(|| SESSION_NAME.to_owned());
@@ -159,19 +181,28 @@ impl AwsIdentity {
             .with_role_session_name(session_name)
             .with_region(region.to_owned())
             .with_regional_sts_endpoint();
-        let mut sources: Vec<Box<dyn ProvideCredentialDyn<Credential = Credential>>> = vec![
-            Box::new(EnvCredentialProvider::new()),
-            Box::new(web_identity),
-            Box::new(profiles().build()),
-            Box::new(ECSCredentialProvider::new()),
-            Box::new(IMDSv2CredentialProvider::new()),
-        ];
+        let mut sources = Vec::new();
         if let Some(profile) = &self.profile {
-            sources.insert(0, Box::new(profiles().with_profile(profile).build()));
+            sources.push(Source::Profile(Some(profile)));
         }
+        sources.extend([
+            Source::Provider(Box::new(EnvCredentialProvider::new())),
+            Source::Provider(Box::new(web_identity)),
+            Source::Profile(None),
+            Source::Provider(Box::new(ECSCredentialProvider::new())),
+            Source::Provider(Box::new(IMDSv2CredentialProvider::new())),
+        ]);
+        ignored_variables(context).into_iter().for_each(warn_once);
+        let sts = sts_context(context);
         for source in sources {
-            let keys = source.provide_credential_dyn(context).await;
-            if let Some(keys) = keys.map_err(|error| failure("load AWS credentials", &error))? {
+            let keys = match source {
+                Source::Profile(name) => Box::pin(resolve::keys(context, name, region)).await?,
+                Source::Provider(provider) => provider
+                    .provide_credential_dyn(&sts)
+                    .await
+                    .map_err(|error| failure("load AWS credentials", &error))?,
+            };
+            if let Some(keys) = keys {
                 return Ok(keys);
             }
         }
@@ -217,6 +248,55 @@ impl AwsIdentity {
             .await
             .map_err(|error| failure("sign an AWS IAM token", &error))?;
         Ok((request.uri.to_string(), expires_at))
+    }
+}
+
+/// Warnings about variables with which the AWS CLI would use another identity, or fail.
+fn ignored_variables(context: &Context) -> Vec<String> {
+    let get = |name: &str| context.env_var(name).filter(|value| !value.is_empty());
+    let mut warnings = Vec::new();
+    for [first, second] in [
+        ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
+        ["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"],
+    ] {
+        if get(first).is_some() != get(second).is_some() {
+            warnings.push(format!(
+                "only one of {first} and {second} is set, so it is ignored"
+            ));
+        }
+    }
+    if get("AWS_DEFAULT_PROFILE").is_some_and(|name| Some(name) != get("AWS_PROFILE")) {
+        warnings.push("AWS_DEFAULT_PROFILE is ignored; set AWS_PROFILE".to_owned());
+    }
+    for name in ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"] {
+        let path = get(name).and_then(|path| context.expand_home_dir(&path));
+        if path.is_some_and(|path| !Path::new(&path).exists()) {
+            warnings.push(format!("{name} names no accessible file, so it is ignored"));
+        }
+    }
+    warnings
+}
+
+/// Keys are loaded repeatedly, so each warning is logged only once.
+fn warn_once(text: String) {
+    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    if warned.insert(text.clone()) {
+        tracing::warn!("{text}");
+    }
+}
+
+fn environment_region(context: &Context) -> Option<String> {
+    let region = context.env_var("AWS_REGION");
+    region.or_else(|| context.env_var("AWS_DEFAULT_REGION"))
+}
+
+/// For roles that no profile names. They take only the STS endpoint from the environment's profile,
+/// so a malformed file does not stop them.
+fn sts_context(context: &Context) -> Context {
+    match Profiles::read(context) {
+        Ok(profiles) => profiles.context_for(context, &profiles.get(&selected(context, None))),
+        Err(_) => context.clone(),
     }
 }
 

@@ -31,7 +31,23 @@ pub(super) struct Figures {
     pub(super) oldest_waiting_seconds: Option<f64>,
     pub(super) dead_letters: DeadLetters,
     pub(super) reconciliation: Option<Reconciliation>,
+    pub(super) recoveries: Option<Recoveries>,
+    pub(super) verification: Option<Verification>,
     pub(super) history: History,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Recoveries {
+    pub(super) causes: BTreeMap<String, u64>,
+    pub(super) published_rows: u64,
+    pub(super) removed_rows: u64,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Verification {
+    pub(super) missing_events: Option<u64>,
+    pub(super) error: Option<String>,
+    pub(super) last_success_seconds_ago: Option<f64>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -1,6 +1,6 @@
 //! What is to be said of a connector: what stands still, and what should be looked at. Pure.
 
-use super::figures::{Figures, Obstacle};
+use super::figures::{Figures, Obstacle, Verification};
 use super::view::Seen;
 use super::words::{lasting, many, sentence};
 use crate::herder::State;
@@ -67,8 +67,30 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
         .iter()
         .map(|one| obstacle(figures, one))
         .collect();
+    notes.extend(figures.verification.iter().flat_map(verification));
     notes.extend(warnings(figures));
     notes
+}
+
+fn verification(verification: &Verification) -> impl Iterator<Item = Note> {
+    let missing = verification.missing_events.filter(|events| *events > 0);
+    let missing = missing.map(|events| {
+        look(
+            &format!("{} missing from Kafka", many(events, "event")),
+            None,
+            "“walpost verify --all” lists the ids, and publishes the events with --repair."
+                .to_owned(),
+        )
+    });
+    let failing = verification.error.as_ref().map(|error| Note {
+        cause: Some(error.clone()),
+        ..look(
+            "Delivery cannot be verified",
+            None,
+            "A loss would go unnoticed. “walpost check” tests what verification needs.".to_owned(),
+        )
+    });
+    missing.into_iter().chain(failing)
 }
 
 fn obstacle(figures: &Figures, obstacle: &Obstacle) -> Note {

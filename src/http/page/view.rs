@@ -2,7 +2,7 @@
 
 use super::actions::{Action, actions};
 use super::chart::Chart;
-use super::figures::Figures;
+use super::figures::{Figures, Recoveries, Verification};
 use super::notes::{Level, Note, notes};
 use super::words::{bytes, count, duration, lasting, many, rate};
 use crate::herder::{Kind, State, Status};
@@ -178,7 +178,40 @@ fn figures(figures: &Figures) -> Vec<Figure> {
             "since start".to_owned(),
         ));
     }
+    shown.extend(figures.verification.as_ref().map(missing_events));
+    let recoveries = figures.recoveries.as_ref();
+    shown.extend(
+        recoveries
+            .filter(|all| !all.causes.is_empty())
+            .map(recovered),
+    );
     shown
+}
+
+fn missing_events(verification: &Verification) -> Figure {
+    let ago = verification.last_success_seconds_ago;
+    figure(
+        "Missing events",
+        verification.missing_events.map_or_else(unknown, count),
+        ago.map_or("not verified yet".to_owned(), |ago| {
+            format!("verified {} ago", lasting(ago))
+        }),
+    )
+}
+
+fn recovered(recoveries: &Recoveries) -> Figure {
+    let mut detail: Vec<_> = recoveries.causes.keys().cloned().collect();
+    if recoveries.removed_rows > 0 {
+        detail.push(format!(
+            "{} in Kafka without a row",
+            many(recoveries.removed_rows, "event")
+        ));
+    }
+    figure(
+        "Recovered",
+        many(recoveries.published_rows, "row"),
+        detail.join(", "),
+    )
 }
 
 fn behind(figures: &Figures) -> Figure {

@@ -60,6 +60,7 @@ pub(super) fn size(value: &Value<'_>) -> usize {
             .members()
             .map(|(name, _, value)| name.len() + MEMBER + size(value))
             .sum::<usize>(),
+        Value::Document(document) => document.text.as_ref().map_or(OTHERS, |text| text.len()),
         _ => OTHERS,
     }
 }
@@ -205,6 +206,7 @@ impl Writer {
     fn bare(&self, out: &mut String, value: &Value<'_>) -> Result<(), ConversionError> {
         match value {
             Value::Null => out.push_str("null"),
+            Value::Document(_) => return Err(ConversionError::unexpanded()),
             Value::Boolean(value) => out.push_str(if *value { "true" } else { "false" }),
             Value::Int8(value) => put(out, value),
             Value::Int16(value) => put(out, value),

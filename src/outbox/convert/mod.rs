@@ -20,6 +20,12 @@ use crate::config::Converter;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ConversionError(pub(super) String);
 
+impl ConversionError {
+    fn unexpanded() -> Self {
+        Self("a JSON document was not expanded for this converter".to_owned())
+    }
+}
+
 /// Bytes, or `None` for Kafka's null.
 pub(super) type Bytes<'a> = Option<Cow<'a, [u8]>>;
 

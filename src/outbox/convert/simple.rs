@@ -17,6 +17,7 @@ pub(super) fn text(value: &Value<'_>) -> String {
 fn write(out: &mut String, value: &Value<'_>, embedded: bool) {
     match value {
         Value::Null => out.push_str("null"),
+        Value::Document(document) => out.push_str(document.text.as_deref().unwrap_or_default()),
         Value::Boolean(value) => out.push_str(if *value { "true" } else { "false" }),
         Value::Int8(value) => put(out, value),
         Value::Int16(value) => put(out, value),

@@ -15,6 +15,7 @@ pub(super) fn java_text(value: &Value<'_>) -> Result<String, ConversionError> {
 fn write(out: &mut String, value: &Value<'_>) -> Result<(), ConversionError> {
     match value {
         Value::Null => out.push_str("null"),
+        Value::Document(_) => return Err(ConversionError::unexpanded()),
         Value::Boolean(value) => out.push_str(if *value { "true" } else { "false" }),
         Value::Int8(value) => put(out, value),
         Value::Int16(value) => put(out, value),

@@ -310,6 +310,13 @@ pub(super) fn legacy_timestamp(text: &str) -> Option<Moment> {
     rest.is_empty().then(|| moment(day, of_day)).flatten()
 }
 
+/// Reads a `timestamptz` or `timestamp` as microseconds since the epoch.
+pub(crate) fn timestamp_micros(text: &[u8]) -> Option<i64> {
+    let text = std::str::from_utf8(text).ok()?;
+    let moment = parse_zoned(text).or_else(|| parse_timestamp(text));
+    moment.map(Moment::epoch_micros)
+}
+
 /// Reads a `timestamptz`, infinity excepted.
 pub(super) fn parse_zoned(text: &str) -> Option<Moment> {
     let (civil, clock) = split_timestamp(text)?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::measure::{Measure, root};
-use super::{Codec, Numeric, Precision};
+use super::{Codec, Numeric, Precision, VARIABLE_SCALE_DECIMAL};
 use crate::config::{BinaryMode, DecimalMode, HstoreMode, IntervalMode, TimeMode, ValueOptions};
 use crate::outbox::schema::{Field, Kind, Schema};
 use crate::source::row::{PgType, PgTypeKind};
@@ -202,10 +202,7 @@ fn variable_decimal_schema() -> Schema {
         field("scale", Schema::new(Kind::Int32)),
         field("value", Schema::new(Kind::Bytes)),
     ];
-    let mut schema = Schema::logical(
-        Kind::Struct(fields),
-        "io.debezium.data.VariableScaleDecimal",
-    );
+    let mut schema = Schema::logical(Kind::Struct(fields), VARIABLE_SCALE_DECIMAL);
     schema.doc = Some("Variable scaled decimal");
     schema
 }

@@ -15,6 +15,9 @@ pub(super) use measure::{Measure, root};
 
 use crate::config::{BinaryMode, DecimalMode, HstoreMode, IntervalMode, TimeMode};
 
+/// The schema name of a `numeric` without precision.
+pub(super) const VARIABLE_SCALE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
+
 /// How a type's text is read. Everything that options decide is decided.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Codec {

@@ -1,5 +1,5 @@
-//! What a slot's retained WAL means: how long it may go on, what to say of it, when to give the
-//! slot up. Pure: time comes in as an argument.
+//! Evaluates the WAL that a slot retains: the time until its limit, warnings, and when to drop the
+//! slot. Pure: the time is an argument.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -7,44 +7,43 @@ use std::time::{Duration, Instant};
 use crate::config::RetainedWalLimits;
 use crate::source::SlotState;
 
-/// The rate is taken over so long: shorter than an operator's patience, longer than a checkpoint's
-/// jump.
+/// The growth rate is averaged over this window: short enough to be current, long enough to smooth
+/// out checkpoints.
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 
-/// Below this a rate would be a guess.
-const RATE_SPAN: Duration = Duration::from_secs(4);
+/// The shortest sample history that gives a meaningful rate.
+const MIN_RATE_SPAN: Duration = Duration::from_secs(4);
 
-/// The kind, which does not change with the figures, and the text.
+/// The kind of warning, which stays the same when the figures change, and its text.
 pub(super) type Warning = (&'static str, String);
 
-/// What one look at the slot comes to.
+/// The result of evaluating one sample of the slot.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Assessment {
-    /// The nearest limit, in bytes that the slot holds back.
+    /// The nearest limit, in bytes of retained WAL.
     pub(super) limit: Option<u64>,
-    /// Seconds until then at the current rate; `None` without a limit or growth.
+    /// Seconds until the limit at the current rate; `None` without a limit or growth.
     pub(super) seconds_to_limit: Option<u64>,
-    /// What to warn about.
     pub(super) warning: Option<Warning>,
     /// Why the connector is not ready.
     pub(super) unready: Option<String>,
     /// Why the slot is to be dropped.
-    pub(super) drop_because: Option<String>,
+    pub(super) drop_reason: Option<String>,
 }
 
-/// Since when the slot has been above its last threshold, counted from its lowest point.
+/// The lowest retained WAL since the slot exceeded the drop threshold, and when it was reached.
 #[derive(Debug, Clone, Copy)]
-struct Above {
+struct OverDropLimit {
     since: Instant,
     lowest: u64,
 }
 
-/// Remembers enough of one slot to tell growth from a backlog that is being worked off.
+/// Keeps enough history of one slot to distinguish growth from a shrinking backlog.
 #[derive(Debug)]
 pub(super) struct RetainedWal {
     limits: RetainedWalLimits,
     history: VecDeque<(Instant, u64)>,
-    above: Option<Above>,
+    over_drop_limit: Option<OverDropLimit>,
 }
 
 impl RetainedWal {
@@ -52,12 +51,12 @@ impl RetainedWal {
         Self {
             limits,
             history: VecDeque::new(),
-            above: None,
+            over_drop_limit: None,
         }
     }
 
-    /// Takes the slot as it is now. `ours`: no other process streams from it.
-    pub(super) fn look(
+    /// Adds a sample of the slot and evaluates it. `ours`: no other process streams from the slot.
+    pub(super) fn assess(
         &mut self,
         slot: Option<&SlotState>,
         ours: bool,
@@ -65,25 +64,25 @@ impl RetainedWal {
     ) -> Assessment {
         let Some((slot, retained)) = slot.and_then(|slot| Some((slot, slot.retained_bytes?)))
         else {
-            // A slot that is gone or lost holds nothing back.
+            // A missing or invalidated slot retains no WAL.
             self.history.clear();
-            self.above = None;
+            self.over_drop_limit = None;
             return Assessment::default();
         };
-        self.remember(retained, now);
+        self.add_sample(retained, now);
         let limit = self.limit(slot.safe_wal_size, retained);
         let seconds_to_limit = limit.and_then(|limit| self.seconds_to(limit, retained));
         Assessment {
             limit,
             seconds_to_limit,
             warning: self.warning(slot, retained, seconds_to_limit),
-            unready: reached(self.limits.unready, retained)
-                .map(|limit| beyond(retained, "slot.retained.wal.unready.bytes", limit)),
-            drop_because: self.drop_because(retained, ours, now),
+            unready: exceeded_limit(self.limits.unready, retained)
+                .map(|limit| exceeded_message(retained, "slot.retained.wal.unready.bytes", limit)),
+            drop_reason: self.drop_reason(retained, ours, now),
         }
     }
 
-    fn remember(&mut self, retained: u64, now: Instant) {
+    fn add_sample(&mut self, retained: u64, now: Instant) {
         self.history.push_back((now, retained));
         while let Some((at, _)) = self.history.get(1)
             && now.duration_since(*at) >= RATE_WINDOW
@@ -92,16 +91,17 @@ impl RetainedWal {
         }
     }
 
-    /// Bytes a second, while it grows.
+    /// The growth of retained WAL in bytes per second; `None` if it is not growing or the history
+    /// is too short.
     #[allow(clippy::cast_precision_loss, reason = "an estimate")]
-    fn growth(&self) -> Option<f64> {
+    fn growth_rate(&self) -> Option<f64> {
         let ((began, first), (ended, last)) = (self.history.front()?, self.history.back()?);
         let span = ended.duration_since(*began);
-        (span >= RATE_SPAN && last > first).then(|| (last - first) as f64 / span.as_secs_f64())
+        (span >= MIN_RATE_SPAN && last > first).then(|| (last - first) as f64 / span.as_secs_f64())
     }
 
-    /// The server's limit and the one at which we drop the slot are both ends; without either it
-    /// is the next threshold of ours.
+    /// The lower of the server's limit and the drop threshold. Without either, the unready
+    /// threshold, or else the warning threshold.
     fn limit(&self, safe_wal_size: Option<i64>, retained: u64) -> Option<u64> {
         let safe = safe_wal_size.map(|safe| u64::try_from(safe).unwrap_or(0));
         let of_the_server = safe.map(|safe| retained.saturating_add(safe));
@@ -117,7 +117,7 @@ impl RetainedWal {
         reason = "an estimate; a cast of a float saturates"
     )]
     fn seconds_to(&self, limit: u64, retained: u64) -> Option<u64> {
-        Some((limit.saturating_sub(retained) as f64 / self.growth()?) as u64)
+        Some((limit.saturating_sub(retained) as f64 / self.growth_rate()?) as u64)
     }
 
     fn warning(&self, slot: &SlotState, retained: u64, seconds: Option<u64>) -> Option<Warning> {
@@ -129,10 +129,10 @@ impl RetainedWal {
                      to; raise max_slot_wal_keep_size"
                 ),
             ),
-            status => match (reached(self.limits.warn, retained), status) {
+            status => match (exceeded_limit(self.limits.warn, retained), status) {
                 (Some(limit), _) => (
                     "threshold",
-                    beyond(retained, "slot.retained.wal.warn.bytes", limit),
+                    exceeded_message(retained, "slot.retained.wal.warn.bytes", limit),
                 ),
                 (None, Some("extended")) => (
                     "extended",
@@ -147,35 +147,38 @@ impl RetainedWal {
         Some((kind, seconds.map_or(text.clone(), left)))
     }
 
-    fn drop_because(&mut self, retained: u64, ours: bool, now: Instant) -> Option<String> {
-        let Some(limit) = reached(self.limits.drop, retained).filter(|_| ours) else {
-            self.above = None;
+    /// Returns why to drop the slot, once it has exceeded the drop threshold for the configured
+    /// time without shrinking.
+    fn drop_reason(&mut self, retained: u64, ours: bool, now: Instant) -> Option<String> {
+        let Some(limit) = exceeded_limit(self.limits.drop, retained).filter(|_| ours) else {
+            self.over_drop_limit = None;
             return None;
         };
-        let above = match self.above {
-            Some(above) if retained >= above.lowest => above,
-            _ => Above {
+        let over_drop_limit = match self.over_drop_limit {
+            Some(over_drop_limit) if retained >= over_drop_limit.lowest => over_drop_limit,
+            _ => OverDropLimit {
                 since: now,
                 lowest: retained,
             },
         };
-        self.above = Some(above);
-        let waited = now.duration_since(above.since);
+        self.over_drop_limit = Some(over_drop_limit);
+        let waited = now.duration_since(over_drop_limit.since);
         (waited >= self.limits.drop_after).then(|| {
             format!(
                 "{}, and had not decreased for {} s",
-                beyond(retained, "slot.retained.wal.drop.bytes", limit),
+                exceeded_message(retained, "slot.retained.wal.drop.bytes", limit),
                 waited.as_secs()
             )
         })
     }
 }
 
-fn reached(limit: Option<u64>, retained: u64) -> Option<u64> {
+/// Returns `limit` if `retained` has reached it.
+fn exceeded_limit(limit: Option<u64>, retained: u64) -> Option<u64> {
     limit.filter(|limit| retained >= *limit)
 }
 
-fn beyond(retained: u64, property: &str, limit: u64) -> String {
+fn exceeded_message(retained: u64, property: &str, limit: u64) -> String {
     format!("the slot retains {retained} bytes of WAL ({property} is {limit})")
 }
 
@@ -215,7 +218,7 @@ mod tests {
 
         fn at(&mut self, seconds: u64, slot: &SlotState) -> Assessment {
             let now = self.began + Duration::from_secs(seconds);
-            self.retained_wal.look(Some(slot), true, now)
+            self.retained_wal.assess(Some(slot), true, now)
         }
     }
 
@@ -231,7 +234,7 @@ mod tests {
         assert!(assessment.warning.is_some() && assessment.unready.is_none());
         let assessment = watch.at(2, &slot(200));
         assert!(assessment.unready.is_some_and(|text| text.contains("200")));
-        assert_eq!(watch.at(3, &slot(299)).drop_because, None);
+        assert_eq!(watch.at(3, &slot(299)).drop_reason, None);
         let mut watch = Watch::new(RetainedWalLimits::default());
         for second in 0..100 {
             assert_eq!(watch.at(second, &slot(u64::MAX)), Assessment::default());
@@ -252,8 +255,8 @@ mod tests {
             (38, 600, false),
             (39, 480, true),
         ] {
-            let drop_because = watch.at(second, &slot(retained)).drop_because;
-            assert_eq!(drop_because.is_some(), dropped, "second {second}");
+            let drop_reason = watch.at(second, &slot(retained)).drop_reason;
+            assert_eq!(drop_reason.is_some(), dropped, "second {second}");
         }
     }
 
@@ -267,20 +270,20 @@ mod tests {
         assert_eq!(
             watch
                 .retained_wal
-                .look(Some(&slot(900)), false, now)
-                .drop_because,
+                .assess(Some(&slot(900)), false, now)
+                .drop_reason,
             None
         );
         assert_eq!(
-            watch.retained_wal.look(None, true, now),
+            watch.retained_wal.assess(None, true, now),
             Assessment::default()
         );
         let lost = SlotState {
             retained_bytes: None,
             ..slot(0)
         };
-        assert_eq!(watch.at(0, &lost).drop_because, None);
-        assert!(watch.at(0, &slot(900)).drop_because.is_some());
+        assert_eq!(watch.at(0, &lost).drop_reason, None);
+        assert!(watch.at(0, &slot(900)).drop_reason.is_some());
     }
 
     #[test]

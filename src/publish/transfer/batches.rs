@@ -1,10 +1,12 @@
-//! Batch by batch: what was read is handed over, acknowledged, and its position becomes durable.
+//! Drives the pipeline batch by batch: enqueues events, receives acknowledgements and stores
+//! offsets.
 
 use std::future::pending;
 
 use tokio::time::{Instant, sleep_until};
+use tracing::warn;
 
-use super::{BatchEnd, EventSource, Needed, Transfer};
+use super::{BatchEnd, EventSource, Lookup, Transfer};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::observability::{Queue, Trouble};
@@ -12,35 +14,47 @@ use crate::offset::{Partial, Stored};
 use crate::postgres::Session;
 use crate::producer::Moved;
 use crate::publish::dead_letters::next_audit;
+use crate::publish::forced_commits::Aborted;
 use crate::source::Unfinished;
 
-/// How far everything has come.
-pub(in crate::publish) enum Reached {
-    /// Kafka has everything up to here.
+/// An advance of the delivered or stored offset.
+pub(in crate::publish) enum OffsetProgress {
+    /// Kafka has acknowledged everything up to this LSN.
     Delivered(Lsn),
-    /// And this position is durable.
+    /// This offset is durable.
     Stored(Stored),
 }
 
 impl Transfer {
-    /// Notes that the existing rows are read from now on, so that a crash meanwhile is seen.
+    /// Stores the mark that a snapshot is in progress, so that a crash during it is detected.
     pub(in crate::publish) async fn begin_snapshot(&mut self) -> Result<(), Failure> {
         self.positions.begin_snapshot(&mut self.producer).await
     }
 
-    /// The existing rows are all read; the stream is to begin at `end`.
-    pub(in crate::publish) fn end_snapshot(&mut self, end: ResumePoint) -> Result<(), Failure> {
+    /// Seals the snapshot's last batch with the offset `end`, at which the stream will start.
+    /// `partial` is the delivered part of its first transaction.
+    pub(in crate::publish) fn end_snapshot(
+        &mut self,
+        end: ResumePoint,
+        partial: Option<Partial>,
+    ) -> Result<(), Failure> {
         if let Some(letters) = &mut self.dead_letters {
             letters.snapshot_ended()?;
         }
-        self.positions.read(Unfinished::default());
+        self.positions.set_unfinished(Unfinished {
+            is_open: false,
+            read: partial,
+            read_but_last: partial,
+            left_out: partial,
+        });
+        self.witnesses.on_commit(ResumePoint::slot_start(end.lsn()));
         self.batch.last = Some(end);
         self.seal();
         self.close();
         Ok(())
     }
 
-    /// The stream begins at `at`, without what `partial` says is delivered.
+    /// Switches to streaming from `at`. `partial` is the delivered part of the first transaction.
     pub(in crate::publish) fn stream_from(
         &mut self,
         at: ResumePoint,
@@ -48,176 +62,237 @@ impl Transfer {
         unfinished: Unfinished,
     ) {
         // Rows of a snapshot have no commit of their own.
-        self.of_open = 0;
+        self.open_transaction_events = 0;
         self.positions.stream_from(at, partial, unfinished);
     }
 
-    /// Whether there is room for further events, and nothing that they have to wait for.
+    /// Whether more events can be read: the producer has room, and no replay has paused reading.
     pub(in crate::publish) fn has_room(&self) -> bool {
         self.producer.has_room() && self.paused_until().is_none()
     }
 
-    /// Whether nothing can be produced until Kafka has answered.
+    /// The last resume point read; `None` during the snapshot.
+    pub(in crate::publish) fn resume_lsn(&self) -> Option<Lsn> {
+        self.positions.resume_point().map(ResumePoint::lsn)
+    }
+
+    /// Whether a Kafka commit is in progress, during which nothing can be produced.
     pub(in crate::publish) fn is_committing(&self) -> bool {
         self.producer.is_committing()
     }
 
-    /// Hands what the buffer of `events` holds over to the producer, as far as there is room.
+    /// Passes the buffered `events` to the producer as one batch, while it has room. `to_commit`
+    /// stops at the first commit.
     ///
     /// # Errors
-    /// A poison event that the policy does not tolerate; what the source or the producer report.
+    /// A poison event that is not tolerated, or an error of the source or the producer.
     pub(in crate::publish) async fn read(
         &mut self,
         events: &mut impl EventSource,
         session: &Session,
         to_commit: bool,
     ) -> Result<(), Failure> {
-        let to_commit = to_commit || self.positions.want_boundary();
-        let outcome = self.bursts(events, session, to_commit).await;
-        // Also after a failure: the commits before it are worth keeping.
-        self.positions.read(events.unfinished());
-        events.handed_over(self.seal());
+        let to_commit = to_commit || self.positions.must_stop_at_commit();
+        self.producer.expire_lookups();
+        let outcome = self.process_with_lookups(events, session, to_commit).await;
+        // Seal the batch after a failure too, to keep the transactions before it.
+        let mut unfinished = events.unfinished();
+        if self.is_holding_event() {
+            unfinished.read = unfinished.read_but_last;
+        }
+        self.positions.set_unfinished(unfinished);
+        events.on_batch_enqueued(self.seal());
         outcome
     }
 
-    async fn bursts(
+    /// Processes buffered events, and runs the table, topic and schema lookups that they need.
+    async fn process_with_lookups(
         &mut self,
         events: &mut impl EventSource,
         session: &Session,
         to_commit: bool,
     ) -> Result<(), Failure> {
-        while let Some(needed) = self.burst(events, to_commit)? {
+        while let Some(needed) = self.process_buffered(events, to_commit)? {
             match needed {
-                Needed::Binding(relation) => {
-                    let facts = events.beside(session.facts(&relation)).await?;
+                Lookup::Binding(relation) => {
+                    let facts = events.with_keepalive(session.facts(&relation)).await?;
                     self.outbox.bind(&relation, &facts)?;
+                    self.witnesses.bind(&relation);
+                    if self.positions.is_streaming() {
+                        // New rows of a late table must not overtake its earlier ones.
+                        events
+                            .with_keepalive(self.late_tables.find(session))
+                            .await?;
+                        self.late_tables.restart_if_found()?;
+                    }
                 }
-                Needed::Topic => self.release(events).await?,
+                Lookup::Topic if self.positions.is_commit_forced() => break,
+                Lookup::Topic => self.resolve_held(events).await?,
             }
         }
         Ok(())
     }
 
-    /// Publishes a heartbeat. Inside a transaction the rows show as well that we are alive.
+    /// Publishes a heartbeat, except inside a transaction, whose rows already show liveness.
     pub(in crate::publish) async fn heartbeat(
         &mut self,
         events: &mut impl EventSource,
     ) -> Result<(), Failure> {
-        if !self.positions.are_inside() {
+        if !self.positions.is_transaction_open() {
             self.hold_heartbeat()?;
-            self.release(events).await?;
-            events.handed_over(self.seal());
+            self.resolve_held(events).await?;
+            events.on_batch_enqueued(self.seal());
         }
         Ok(())
     }
 
-    /// Ends the batch; says what ended in it.
+    /// Closes the open batch, and returns its resume point and commits.
     fn seal(&mut self) -> BatchEnd {
         let batch = std::mem::take(&mut self.batch);
+        self.witnesses.on_batch_sealed();
         self.producer.seal(batch.last);
-        self.positions.sealed(batch.last, &self.producer);
-        self.tally.seal();
-        self.complaints
+        self.positions.on_batch_sealed(batch.last, &self.producer);
+        self.counters.seal();
+        self.late.report(&self.telemetry);
+        self.drop_reporter
             .replaced(&self.telemetry, &self.outbox.take_notices());
+        for (what, count) in self.outbox.take_losses() {
+            if count > 0 {
+                self.telemetry.replaced(what, count);
+            }
+        }
         batch
     }
 
-    /// Resolves when something has moved that was handed over; `None`: there may be room again.
-    /// Cancel-safe.
+    /// Waits for the next acknowledgement, commit or stored offset, and starts commits that are
+    /// due. `None` means that no offset advanced, but there may be room again. Cancel-safe.
     ///
     /// # Errors
-    /// A record was refused, the producer is lost, or a position cannot be stored.
-    pub(in crate::publish) async fn progressed(&mut self) -> Result<Option<Reached>, Failure> {
+    /// A record was rejected, the producer has failed, or an offset cannot be stored.
+    pub(in crate::publish) async fn next_progress(
+        &mut self,
+    ) -> Result<Option<OffsetProgress>, Failure> {
         let commit_at = self.positions.commit_at(&self.producer);
         if commit_at.is_some_and(|at| at <= Instant::now()) {
-            // Not left to the timer, which may fire late while rows pour in.
+            // Do not rely on the timer, which may fire late under sustained load.
             let begun = self.positions.commit(&mut self.producer);
-            self.producer_ended = begun.is_err();
+            self.producer_failed = begun.is_err();
             return begun.map(|()| None);
         }
         let paused_until = self.paused_until();
-        let listens = self.positions.are_streamed() && !self.producer.is_committing();
+        let listens = self.positions.is_streaming() && !self.producer.is_committing();
         tokio::select! {
             biased;
-            moved = self.producer.progressed(), if !self.producer_ended => match moved {
+            moved = self.producer.progressed(), if !self.producer_failed => match moved {
                 Ok(Moved::Delivered(delivered)) => {
-                    let at = self.positions.delivered(delivered, &self.producer);
-                    Ok(Some(Reached::Delivered(at)))
+                    let at = self.positions.on_delivered(delivered, &self.producer);
+                    Ok(Some(OffsetProgress::Delivered(at)))
                 }
                 Ok(Moved::Committed(committed)) => {
-                    let at = self.positions.committed(&committed);
-                    Ok(at.map(Reached::Delivered))
+                    let at = self.positions.on_kafka_commit(&committed);
+                    Ok(at.map(OffsetProgress::Delivered))
                 }
                 Ok(Moved::Room) => Ok(None),
                 Err(failure) => {
-                    self.producer_ended = true;
+                    self.producer_failed = true;
                     Err(failure)
                 }
             },
-            stored = self.positions.stored() => Ok(stored?.map(Reached::Stored)),
-            said = next_audit(&mut self.dead_letters), if listens => {
-                self.apply_audit(&said?)?;
+            stored = self.positions.next_stored() => Ok(stored?.map(OffsetProgress::Stored)),
+            audit = next_audit(&mut self.dead_letters), if listens => {
+                self.apply_audit(&audit?)?;
                 self.seal();
                 Ok(None)
             }
-            () = moment(commit_at) => Ok(None),
-            () = moment(paused_until) => Ok(None),
+            () = sleep_until_some(commit_at) => Ok(None),
+            () = sleep_until_some(paused_until) => Ok(None),
         }
     }
 
-    /// Nothing more is read: call [`Transfer::progressed`] until everything [is settled](Self::is_settled).
+    /// Ends reading. Afterwards, call [`Transfer::next_progress`] until [`Transfer::is_flushed`].
     pub(in crate::publish) fn close(&mut self) {
         self.positions.close(&mut self.producer);
-        // It may have delivered more since.
-        self.producer_ended = false;
+        // A failed producer may have delivered more since it reported its error.
+        self.producer_failed = false;
     }
 
     /// Whether nothing more can become durable.
-    pub(in crate::publish) fn is_settled(&self) -> bool {
-        let producer = Some(&self.producer).filter(|_| !self.producer_ended);
-        self.positions.is_settled(producer)
+    pub(in crate::publish) fn is_flushed(&self) -> bool {
+        let producer = Some(&self.producer).filter(|_| !self.producer_failed);
+        self.positions.is_flushed(producer)
     }
 
-    /// Events handed over that are not delivered, or may be taken back.
+    /// The number of enqueued events that are unacknowledged or uncommitted.
     pub(in crate::publish) fn undelivered(&self) -> u64 {
         let waiting = self.producer.in_flight().records;
         waiting.max(self.producer.uncommitted())
     }
 
-    /// An event ends the stream: with exactly-once delivery, stores where in its transaction it stands.
-    pub(in crate::publish) async fn note_stop(&mut self) -> Result<(), Failure> {
-        if let Some(record) = self.positions.stop_record(&self.producer)? {
+    /// With exactly-once delivery, stores the position of the poison event within its transaction.
+    pub(in crate::publish) async fn store_poison_position(&mut self) -> Result<(), Failure> {
+        if let Some(record) = self.positions.poison_position_record(&self.producer)? {
             self.producer.replace(&record).await?;
         }
         Ok(())
     }
 
-    /// Gives up what is not committed: nothing of it becomes visible.
-    pub(in crate::publish) async fn abandon(&mut self) {
+    /// The complete transactions that [`Transfer::abort`] would abort.
+    pub(in crate::publish) fn aborted(&self) -> Option<Aborted> {
+        let until = self.last_complete.filter(|_| self.producer.has_whole())?;
+        let by_kafka = !self.producer.is_sound();
+        Some(Aborted { until, by_kafka })
+    }
+
+    /// Aborts the open Kafka transaction, so that none of it becomes visible, and reports delivery
+    /// anomalies.
+    pub(in crate::publish) async fn abort(&mut self) {
         self.producer.abandon().await;
+        self.report_anomalies();
+    }
+
+    /// Logs and counts the possible duplicates and reorderings that the producer has detected.
+    fn report_anomalies(&mut self) {
+        let anomalies = self.producer.take_anomalies();
+        for (topic, records) in anomalies.unconfirmed {
+            self.telemetry.unconfirmed(records);
+            warn!(
+                topic,
+                records,
+                "a record was not acknowledged with an offset; it will be sent again and may be a \
+                 duplicate"
+            );
+        }
+        for topic in anomalies.reordered {
+            self.telemetry.possible_reordering();
+            warn!(
+                topic,
+                "records may be out of order: while requests were in flight, the topic was deleted or \
+                 the broker lost the producer's sequence numbers"
+            );
+        }
     }
 
     /// Whether the producer has looked up a topic, and so has authenticated.
     pub(in crate::publish) fn has_found_topic(&self) -> bool {
-        self.tally.has_topics()
+        self.counters.has_topics()
     }
 
-    /// From now on topics are asked what they refuse.
-    pub(in crate::publish) fn be_wary(&mut self) {
+    /// From now on, checks records against their topic's settings before sending them.
+    pub(in crate::publish) fn enable_prechecks(&mut self) {
         self.producer.be_wary();
     }
 
-    /// Ends the producer, since another one may get over what this one struggles with.
-    pub(in crate::publish) fn fail(&self) {
+    /// Fails the producer, so that the next attempt creates a new one.
+    pub(in crate::publish) fn fail_producer(&self) {
         self.producer.fail();
     }
 
-    /// Tells the metrics what Kafka has acknowledged and how full the way there is.
-    pub(in crate::publish) fn tell_telemetry(&mut self) {
+    /// Updates the metrics for acknowledged records, the producer queue and Kafka errors.
+    pub(in crate::publish) fn update_metrics(&mut self) {
         let waiting = self.producer.in_flight();
         let open = self.undelivered();
-        self.tally.acknowledged(open);
-        // A commit that is not answered keeps them waiting as much as a missing acknowledgement.
+        self.counters.acknowledged(open);
+        // Records in an unfinished commit count as queued, like unacknowledged ones.
         let waits = match self.producer.is_committing() {
             true => open,
             false => waiting.records,
@@ -228,16 +303,16 @@ impl Transfer {
             fill_ratio: self.producer.fill_ratio(),
             waits_for_kafka: self.waits_for_kafka(),
         });
-        self.telemetry.trouble(Trouble::Kafka, self.trouble());
+        self.telemetry.trouble(Trouble::Kafka, self.kafka_error());
     }
 
-    /// What the Kafka client struggles with. It matters while something waits for it; after that it
-    /// is history, although the client says nothing when it is over.
-    pub(in crate::publish) fn trouble(&self) -> Option<String> {
+    /// The Kafka client's last error, while something waits for Kafka. Otherwise the error may be
+    /// stale, because the client does not report recovery.
+    pub(in crate::publish) fn kafka_error(&self) -> Option<String> {
         self.producer.trouble().filter(|_| self.waits_for_kafka())
     }
 
-    /// Whether something is handed over, or held, that Kafka has not answered for.
+    /// Whether a record is in flight or held, or a commit is in progress.
     pub(in crate::publish) fn waits_for_kafka(&self) -> bool {
         self.producer.in_flight().records > 0
             || self.held.is_some()
@@ -245,8 +320,8 @@ impl Transfer {
     }
 }
 
-/// Resolves at that moment, if there is one.
-async fn moment(at: Option<Instant>) {
+/// Sleeps until `at`; forever for `None`.
+async fn sleep_until_some(at: Option<Instant>) {
     match at {
         Some(at) => sleep_until(at).await,
         None => pending().await,

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use super::unpublishable::skip;
-use super::{EventSource, Transfer, end_of, wall_clock_ms};
+use super::unpublishable::report_skipped;
+use super::{EventSource, Transfer, resume_point_after, wall_clock_ms};
 use crate::deadletter::Letter;
-use crate::error::{Class, Failure};
+use crate::error::{Class, Failure, Restart};
 use crate::lsn::ResumePoint;
-use crate::observability::{REGISTRY_WAIT, Trouble};
 use crate::outbox::{Conversion, Item, Pending};
 use crate::publish::dead_letters::Unpublishable;
 use crate::record::{Origin, Record};
@@ -16,20 +15,31 @@ use crate::source::row::Boundary;
 /// A longer wait for the schema registry makes the connector unready.
 const SLOW_REGISTRY: Duration = Duration::from_secs(3);
 
+/// How long complete transactions stay uncommitted while a record is held. Committing before each
+/// lookup would slow a start with many topics.
+const COMMIT_AFTER: Duration = Duration::from_millis(100);
+
+/// The same if the Kafka transaction also has earlier records of the held record's Postgres
+/// transaction. It must then be aborted, which an ordinary topic creation does not justify.
+const ABORT_AFTER: Duration = Duration::from_secs(3);
+
 /// A record whose topic or schema id is not known yet.
-pub(super) struct Held {
+pub(super) struct HeldRecord {
     record: Record<'static>,
-    /// What the record still lacks.
+    /// The schema lookups that the record still needs.
     pending: Option<Box<Pending>>,
     origin: Origin,
-    /// Its letter, should it turn out to be poison: the row is gone by then.
+    /// `false` for a heartbeat or transaction metadata.
+    is_event: bool,
+    /// Its dead letter and unsanitized topic, in case it is rejected: the row is no longer
+    /// available by then.
     letter: Option<(Letter, String)>,
-    /// Where a restart may begin after it, if that is no commit.
+    /// The resume point after the record, if it is a non-transactional message.
     end: Option<ResumePoint>,
 }
 
 impl Transfer {
-    /// Keeps the record of an event until its topic is known.
+    /// Holds the record of an event until its topic and schema id are known.
     pub(super) fn hold(
         &mut self,
         item: &Item<'_>,
@@ -39,25 +49,26 @@ impl Transfer {
     ) {
         let letter = self.dead_letters.as_ref().map(|letters| {
             // The reason is not known yet.
-            let trouble = Unpublishable::Refused(String::new());
-            let letter = letters.letter(&self.outbox, item, trouble);
+            let trouble = Unpublishable::RejectedByKafka(String::new());
+            let letter = letters.build_letter(&self.outbox, item, trouble);
             (letter, self.outbox.raw_topic(item))
         });
-        self.held = Some(Held {
+        self.held = Some(HeldRecord {
             record,
             pending,
             origin,
+            is_event: true,
             letter,
-            end: end_of(item),
+            end: resume_point_after(item),
         });
     }
 
-    /// Makes a heartbeat the held record, unless a row is waiting already: the row shows as well
-    /// that we are alive.
+    /// Holds a heartbeat record, unless a record is already held, which shows liveness just as
+    /// well.
     pub(super) fn hold_heartbeat(&mut self) -> Result<(), Failure> {
         if self.held.is_none() {
             let (record, pending) = self.outbox.convert_heartbeat(wall_clock_ms())?;
-            self.hold_own(record, pending);
+            self.hold_internal(record, pending, None);
         }
         Ok(())
     }
@@ -69,39 +80,83 @@ impl Transfer {
         now_ms: i64,
     ) -> Result<bool, Failure> {
         match self.outbox.boundary(boundary, now_ms) {
-            Ok(Conversion::Record(record, pending)) => self.hold_own(record, pending),
+            Ok(Conversion::Record(record, pending)) => {
+                self.hold_internal(record, pending, Some(boundary.commit.time_us))
+            }
             Ok(Conversion::Dropped(_)) => {}
-            Err(failure) if self.tolerate => skip(&self.telemetry, &failure),
+            Err(failure) if self.tolerate => report_skipped(&self.telemetry, &failure),
             Err(failure) => return Err(failure),
         }
         Ok(self.held.is_some())
     }
 
-    fn hold_own(&mut self, record: Record<'static>, pending: Option<Box<Pending>>) {
-        self.held = Some(Held {
+    /// Holds a record that walpost generates itself: a heartbeat or transaction metadata.
+    fn hold_internal(
+        &mut self,
+        record: Record<'static>,
+        pending: Option<Box<Pending>>,
+        committed_us: Option<i64>,
+    ) {
+        self.held = Some(HeldRecord {
             record,
             pending,
-            origin: self.origin_of_own(),
+            origin: Origin {
+                committed_us,
+                ..self.internal_origin()
+            },
+            is_event: false,
             letter: None,
             end: None,
         });
     }
 
-    /// Whether a record is held.
     pub(in crate::publish) fn is_holding_record(&self) -> bool {
         self.held.is_some()
     }
 
-    /// Looks up (or creates) the topic that the held record waits for, and enqueues the record.
-    /// It may take as long as Kafka is unavailable.
-    pub(super) async fn release(&mut self, events: &mut impl EventSource) -> Result<(), Failure> {
-        self.tell_telemetry();
-        events.beside(self.enqueue_held()).await
+    /// Whether the last event that was read is held, so that no offset may include it.
+    pub(super) fn is_holding_event(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.is_event)
     }
 
-    /// Asks the schema registry for what the held record lacks.
-    async fn complete_held(&mut self) -> Result<(), Failure> {
-        let Some(Held {
+    /// Looks up (or creates) the topic that the held record waits for, and enqueues the record.
+    /// It may take as long as Kafka is unavailable. If complete transactions would stay uncommitted
+    /// meanwhile, it forces their commit instead, and the record is still held afterwards.
+    pub(super) async fn resolve_held(
+        &mut self,
+        events: &mut impl EventSource,
+    ) -> Result<(), Failure> {
+        self.update_metrics();
+        if !self.producer.has_whole() {
+            return events.with_keepalive(self.enqueue_held()).await;
+        }
+        let can_commit = self.producer.has_only_complete();
+        let timeout = if can_commit {
+            COMMIT_AFTER
+        } else {
+            ABORT_AFTER
+        };
+        let limited = async {
+            let enqueued = tokio::time::timeout(timeout, self.enqueue_held()).await;
+            enqueued.unwrap_or(Ok(()))
+        };
+        events.with_keepalive(limited).await?;
+        match &self.held {
+            None => {}
+            Some(_) if can_commit => self.positions.force_commit(),
+            Some(held) => {
+                let failure = format!("prepare an event for topic {:?}", held.record.topic);
+                let cause =
+                    Restart("still waiting, so the earlier transactions are committed first");
+                return Err(Failure::retriable(failure).caused_by(cause));
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes the held record with schema ids from the registry, and reports a slow registry.
+    async fn resolve_held_schemas(&mut self) -> Result<(), Failure> {
+        let Some(HeldRecord {
             record,
             pending: Some(pending),
             ..
@@ -115,40 +170,44 @@ impl Transfer {
             pending,
             wall_clock_ms()
         ));
-        let mut completing = std::pin::pin!(self.producer.during(completing));
+        let mut completing = std::pin::pin!(self.producer.keep_sending_during(completing));
         if let Ok(completed) = tokio::time::timeout(SLOW_REGISTRY, &mut completing).await {
             return Ok(completed??);
         }
-        self.telemetry
-            .trouble(Trouble::Kafka, Some(REGISTRY_WAIT.to_owned()));
+        self.telemetry.waits_for_registry(true);
         let completed = completing.await;
-        self.telemetry.trouble(Trouble::Kafka, None);
+        self.telemetry.waits_for_registry(false);
         Ok(completed??)
     }
 
+    /// Looks up the held record's schema ids and topic, and enqueues it. A tolerated poison record
+    /// is dead-lettered or skipped. Cancel-safe.
     async fn enqueue_held(&mut self) -> Result<(), Failure> {
-        let completed = self.complete_held().await;
-        let Some(Held { record, origin, .. }) = &self.held else {
+        let completed = self.resolve_held_schemas().await;
+        let Some(HeldRecord { record, origin, .. }) = &mut self.held else {
             return Ok(());
         };
-        let topic = record.topic.as_ref();
         let prepared = match completed {
             Ok(()) => self.producer.prepare_for(record).await,
             failed => failed,
         };
         let outcome = match prepared {
             Ok(()) => {
-                let index = self.tally.add_topic(topic, self.telemetry.topic(topic));
+                let lateness = self.producer.renew_if_late(record, origin.committed_us);
+                let topic = record.topic.as_ref();
+                self.late.add(topic, lateness);
+                let index = self.counters.add_topic(topic, self.telemetry.topic(topic));
                 let sent = self.producer.enqueue(record, *origin);
                 if sent.is_ok() {
-                    self.tally.count(index, record);
+                    self.counters.count(index, record);
                 }
                 sent
             }
             Err(failure) => Err(failure.at(*origin).of_event(record.event_id())),
         };
-        let Some(Held {
+        let Some(HeldRecord {
             origin,
+            is_event,
             letter,
             end,
             ..
@@ -159,14 +218,22 @@ impl Transfer {
         match (outcome, letter) {
             (Err(failure), letter) if self.tolerate && failure.class() == Class::Poison => {
                 let Some((mut letter, raw_topic)) = letter else {
-                    skip(&self.telemetry, &failure);
+                    report_skipped(&self.telemetry, &failure);
                     return Ok(());
                 };
                 letter.reason = failure.to_string();
                 self.send_dead_letter(&letter, &raw_topic, origin, wall_clock_ms())?;
-                self.reached(end)
+                self.mark_complete(end)
             }
-            (Ok(()), _) => self.reached(end),
+            (Ok(()), _) => {
+                if is_event && !std::mem::replace(&mut self.has_sent_event, true) && !self.tolerate
+                {
+                    // This may be the event that stopped the last run. The events after it must not
+                    // be published again at every start.
+                    self.producer.pause_until_acknowledged();
+                }
+                self.mark_complete(end)
+            }
             (Err(failure), _) => Err(failure),
         }
     }

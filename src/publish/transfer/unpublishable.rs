@@ -1,4 +1,4 @@
-//! What becomes of an event that cannot be published: a dead letter in its place, or nothing.
+//! Dead-letters or skips events that cannot be published.
 
 use std::collections::HashMap;
 
@@ -12,36 +12,38 @@ use crate::lsn::{Lsn, ResumePoint};
 use crate::observability::{Awaited, Telemetry};
 use crate::outbox::Item;
 use crate::publish::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
-use crate::publish::supervisor::{Context, Refused};
+use crate::publish::supervisor::{Context, RejectedEvent};
 use crate::record::{Origin, Record, TableIndex};
 use crate::source::row::Operation;
 
 impl Transfer {
-    /// Makes ready for dead letters, if the connector wants them. Before the first event.
+    /// Opens the dead-letter queue, if one is configured, and prepares its topics. Call this before
+    /// the first event.
     pub(in crate::publish) async fn open_dead_letters(
         &mut self,
         context: &Context,
-        again: ReadFrom,
+        read_from: ReadFrom,
     ) -> Result<(), Failure> {
-        let Some(letters) = DeadLetterQueue::open(context, again).await? else {
+        let Some(letters) = DeadLetterQueue::open(context, read_from).await? else {
             return Ok(());
         };
         for topic in letters.topics() {
             self.producer.prepare(topic).await?;
-            self.tally.add_topic(topic, self.telemetry.topic(topic));
+            self.counters.add_topic(topic, self.telemetry.topic(topic));
         }
         self.dead_letters = Some(letters);
         context.telemetry.awaits(Awaited::Postgres);
         Ok(())
     }
 
-    pub(super) fn follows(&self, item: &Item<'_>) -> bool {
+    pub(super) fn is_aggregate_blocked(&self, item: &Item<'_>) -> bool {
         let letters = self.dead_letters.as_ref();
-        letters.is_some_and(|letters| letters.follows(&self.outbox, item))
+        letters.is_some_and(|letters| letters.is_aggregate_blocked(&self.outbox, item))
     }
 
-    /// An event that the policy tolerates and that cannot be published.
-    pub(super) fn set_aside(
+    /// Dead-letters a tolerated event that cannot be published, or skips it if there is no
+    /// dead-letter queue.
+    pub(super) fn dead_letter_or_skip(
         &mut self,
         item: &Item<'_>,
         origin: Origin,
@@ -53,20 +55,20 @@ impl Transfer {
             return Ok(());
         }
         if let Some(letters) = &self.dead_letters {
-            let letter = letters.letter(&self.outbox, item, why);
+            let letter = letters.build_letter(&self.outbox, item, why);
             let raw_topic = self.outbox.raw_topic(item);
             return self.send_dead_letter(&letter, &raw_topic, origin, now_ms);
         }
         match why {
-            // Told and counted when it was refused.
-            Unpublishable::Refused(_) | Unpublishable::Follows => {}
-            Unpublishable::Poison(poison) => skip(&self.telemetry, &poison),
-            Unpublishable::Unsendable(failure) => skip(&self.telemetry, &failure),
+            // Already logged and counted when Kafka rejected it.
+            Unpublishable::RejectedByKafka(_) | Unpublishable::AggregateBlocked => {}
+            Unpublishable::Poison(poison) => report_skipped(&self.telemetry, &poison),
+            Unpublishable::RejectedByProducer(failure) => report_skipped(&self.telemetry, &failure),
         }
         Ok(())
     }
 
-    /// Sends a dead letter, in its event's place.
+    /// Enqueues a dead-letter record in place of its event.
     pub(super) fn send_dead_letter(
         &mut self,
         letter: &Letter,
@@ -77,10 +79,10 @@ impl Transfer {
         let Some(letters) = &mut self.dead_letters else {
             return Err(Failure::internal("a dead letter without a topic for it"));
         };
-        let record = letters.take(letter, raw_topic, now_ms)?;
+        let record = letters.register(letter, raw_topic, now_ms)?;
         match record {
-            Some(record) => self.send_own(&record, origin).map_err(|failure| {
-                // Without an origin: it is not to be tolerated in its turn.
+            Some(record) => self.enqueue_internal(&record, origin).map_err(|failure| {
+                // The new failure has no origin, so that it is not tolerated as well.
                 let attempt = format!("store the dead letter of {}", letter.describe());
                 Failure::new(failure.class(), attempt).caused_by(failure)
             }),
@@ -88,63 +90,66 @@ impl Transfer {
         }
     }
 
-    /// Sends a record to a topic that was made ready at the start.
-    fn send_own(&mut self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
+    /// Enqueues a dead-letter or audit record, whose topic was prepared at startup.
+    fn enqueue_internal(&mut self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
         self.producer.enqueue(record, origin)?;
-        if let Some(topic) = self.tally.find(&record.topic) {
-            self.tally.count(topic, record);
+        if let Some(topic) = self.counters.find(&record.topic) {
+            self.counters.count(topic, record);
         }
         Ok(())
     }
 
-    /// Applies what was said in the audit topic, and answers there.
-    pub(super) fn apply_audit(&mut self, said: &Audit) -> Result<(), Failure> {
+    /// Applies a record from the audit topic, and enqueues the reply, if any.
+    pub(super) fn apply_audit(&mut self, audit: &Audit) -> Result<(), Failure> {
         let Some(letters) = &mut self.dead_letters else {
             return Ok(());
         };
-        let answer = letters.apply_audit(said, wall_clock_ms());
+        let answer = letters.apply_audit(audit, wall_clock_ms());
         match answer {
-            Some(answer) => self.send_own(&answer, self.origin_of_own()),
+            Some(answer) => self.enqueue_internal(&answer, self.internal_origin()),
             None => Ok(()),
         }
     }
 
-    /// The origin of a record that stands for no row.
-    pub(super) fn origin_of_own(&self) -> Origin {
+    /// The origin of a record that walpost generates itself and that has no row.
+    pub(super) fn internal_origin(&self) -> Origin {
         Origin {
-            lsn: self.positions.reached().map_or(Lsn::MIN, ResumePoint::lsn),
+            lsn: self
+                .positions
+                .resume_point()
+                .map_or(Lsn::MIN, ResumePoint::lsn),
             table: TableIndex(0),
             committed_us: None,
         }
     }
 
-    /// Until when no event is to be read, while somebody replays an aggregate.
+    /// Until when reading is paused for the replay of an aggregate.
     pub(super) fn paused_until(&self) -> Option<Instant> {
         self.dead_letters.as_ref()?.paused_until()
     }
 }
 
-/// Why Kafka refused the record of this event before, if it did.
-pub(super) fn refusal<'m>(
-    refused: &'m HashMap<Refused, String>,
+/// The reason why Kafka rejected this event's record in an earlier attempt, if it did.
+pub(super) fn earlier_rejection<'m>(
+    rejected_events: &'m HashMap<RejectedEvent, String>,
     item: &Item<'_>,
     record: &Record<'_>,
 ) -> Option<&'m String> {
-    if refused.is_empty() {
+    if rejected_events.is_empty() {
         return None;
     }
     let id = record.event_id();
-    // A snapshot taken again shows the row at another position.
+    // A repeated snapshot has the row at another LSN.
     let anywhere = id.is_some()
         && matches!(item, Item::Change(change) if matches!(change.operation, Operation::Read { .. }));
     if anywhere {
-        let found = refused.iter().find(|((_, known), _)| *known == id);
+        let found = rejected_events.iter().find(|((_, known), _)| *known == id);
         return found.map(|(_, reason)| reason);
     }
-    refused.get(&(item.lsn(), id))
+    rejected_events.get(&(item.lsn(), id))
 }
 
-pub(super) fn skip(telemetry: &Telemetry, why: &impl std::fmt::Display) {
+pub(super) fn report_skipped(telemetry: &Telemetry, why: &impl std::fmt::Display) {
     telemetry.error(Class::Poison);
     telemetry.dropped("poison", 1);
     error!(error = %why, "skipping an event (errors.tolerance=all)");

@@ -10,12 +10,12 @@ use super::Task;
 use crate::config::{SinkConnector, Versions};
 use crate::error::{Class, Failure};
 use crate::postgres::sqlstate;
-use crate::sink::assignment::{Assignment, Blocked, Record, Run};
+use crate::sink::assignment::{Assignment, Blocked, PartitionBatch, Record};
 use crate::sink::bisector::BatchBisector;
+use crate::sink::dlq_writer::{DlqWriter, LetterContent, Origin, RejectedEvent};
 use crate::sink::event::Event;
-use crate::sink::letters::{Content, Letters, Origin, Refused};
 use crate::sink::read_model::{Applied, Rejection};
-use crate::sink::store::Changes;
+use crate::sink::store::OffsetChanges;
 use crate::traces;
 
 /// Batches grow towards `batch.size` while a transaction, and so its locks, lasts less than this.
@@ -24,17 +24,17 @@ const TRANSACTION_TIME: Duration = Duration::from_millis(400);
 const FOREIGN_KEY_VIOLATION: &str = "23503";
 
 /// The size of the first batch, of slow ones, and of those after an error.
-pub(super) fn small_batch(sink: &SinkConnector) -> usize {
+pub(super) fn small_batch_size(sink: &SinkConnector) -> usize {
     sink.batch_size.min(500)
 }
 
-/// The records of all runs by timestamp, which puts most parents before their children. Each run keeps its
-/// order.
-fn merge<'r, 'g>(runs: &'r [Run<'g>]) -> Vec<&'r Record<'g>> {
+/// Merges the records of all batches by timestamp, which puts most parent rows before their
+/// children. Each partition keeps its order.
+fn merge_by_timestamp<'r, 'g>(batches: &'r [PartitionBatch<'g>]) -> Vec<&'r Record<'g>> {
     let mut merged = Vec::new();
-    for run in runs {
+    for batch in batches {
         let mut latest = None;
-        for record in &run.records {
+        for record in &batch.records {
             latest = latest.max(record.time_ms());
             merged.push((latest, record));
         }
@@ -43,82 +43,93 @@ fn merge<'r, 'g>(runs: &'r [Run<'g>]) -> Vec<&'r Record<'g>> {
     merged.into_iter().map(|(_, record)| record).collect()
 }
 
-impl Run<'_> {
+impl PartitionBatch<'_> {
     /// The offset after its first `count` records.
-    fn after(&self, count: usize) -> i64 {
+    fn offset_after(&self, count: usize) -> i64 {
         let last = self.records[..count].last();
         last.map_or(self.from.next, |record| record.message.offset() + 1)
     }
 
-    fn changes(&self, count: usize) -> Changes {
-        let mut changes = Changes::default();
-        changes.advance(&self.place, self.from, self.after(count));
+    /// The change of the stored offset for applying the first `count` records.
+    fn offset_changes(&self, count: usize) -> OffsetChanges {
+        let mut changes = OffsetChanges::default();
+        changes.advance(&self.topic_partition, self.from, self.offset_after(count));
         changes
     }
 
-    /// The database has committed its first `count` records.
+    /// Removes the first `count` records, which the database has committed, and advances the
+    /// partition's position.
     fn advance(&mut self, assignment: &mut Assignment<'_>, count: usize) {
-        self.from.next = self.after(count);
+        self.from.next = self.offset_after(count);
         self.records.drain(..count);
-        assignment.advanced(&self.place, self.from.next);
+        assignment.record_advance(&self.topic_partition, self.from.next);
     }
 }
 
 impl Task {
+    /// Applies the buffered records: in one transaction if possible, otherwise partition by
+    /// partition.
     pub(super) fn apply_buffered(
         &mut self,
         assignment: &mut Assignment<'_>,
     ) -> Result<(), Failure> {
-        let is_full = assignment.is_full(self.limit);
-        let runs = assignment.take()?;
-        if runs.is_empty() || !self.verify_topics(assignment)? {
+        let is_full = assignment.is_full(self.batch_limit);
+        let batches = assignment.take_ready()?;
+        if batches.is_empty() || !self.verify_topics(assignment)? {
             return Ok(());
         }
         #[cfg(feature = "sabotage")]
-        assignment.group.hurry();
+        assignment.group.sabotage_commit_early();
         let is_retrying = self.backoff.attempts() > 0;
-        let (mut together, mut apart): (Vec<_>, Vec<_>) = runs.into_iter().partition(|run| {
-            !is_retrying
-                && run.blocked.is_none()
-                && run.records.iter().all(|record| record.event.is_ok())
-        });
+        let (mut together, mut separately): (Vec<_>, Vec<_>) =
+            batches.into_iter().partition(|batch| {
+                !is_retrying
+                    && batch.blocked.is_none()
+                    && batch.records.iter().all(|record| record.event.is_ok())
+            });
         let oldest = together
             .iter()
-            .filter_map(|run| run.records.first()?.time_ms())
+            .filter_map(|batch| batch.records.first()?.time_ms())
             .min();
         if !together.is_empty() && !self.apply_together(assignment, &mut together)? {
-            self.limit = small_batch(&self.context.sink);
-            apart.append(&mut together);
+            self.batch_limit = small_batch_size(&self.context.sink);
+            separately.append(&mut together);
         }
-        for mut run in apart {
-            self.apply_run(assignment, &mut run)?;
-            assignment.put_back(run);
+        for mut batch in separately {
+            self.apply_partition(assignment, &mut batch)?;
+            assignment.put_back(batch);
         }
         if let Some(oldest) = oldest {
-            assignment.extend_waits(oldest);
+            assignment.restart_foreign_key_waits(oldest);
         }
         if is_full {
             self.progress.get().saturated_at = Some(Instant::now());
         }
-        self.recovered();
+        self.clear_error();
         Ok(())
     }
 
-    /// Applies runs in one transaction, and fetches the next batch meanwhile. Returns `false` if the
-    /// database rejects an event.
+    /// Applies the batches of several partitions in one transaction, and prefetches meanwhile.
+    /// Returns `false` if the database rejects an event.
     fn apply_together(
         &mut self,
         assignment: &mut Assignment<'_>,
-        runs: &mut [Run<'_>],
+        batches: &mut [PartitionBatch<'_>],
     ) -> Result<bool, Failure> {
-        let mut changes = Changes::default();
-        for run in &*runs {
-            changes.advance(&run.place, run.from, run.after(run.records.len()));
+        let mut changes = OffsetChanges::default();
+        for batch in &*batches {
+            changes.advance(
+                &batch.topic_partition,
+                batch.from,
+                batch.offset_after(batch.records.len()),
+            );
         }
-        let (records, began) = (merge(runs), Instant::now());
+        let (records, began) = (merge_by_timestamp(batches), Instant::now());
         let (applied, fetched) = self.block_on(async {
-            let transaction = self.transact(&changes, &records, &[]);
-            Ok::<_, Failure>(tokio::join!(biased; transaction, assignment.prefetch(self.limit)))
+            let transaction = self.apply_in_transaction(&changes, &records, &[]);
+            Ok::<_, Failure>(
+                tokio::join!(biased; transaction, assignment.prefetch(self.batch_limit)),
+            )
         })?;
         match applied {
             Ok(()) => {}
@@ -130,66 +141,76 @@ impl Task {
         let sink = &self.context.sink;
         let fitting = TRANSACTION_TIME.as_micros() * records.len() as u128
             / began.elapsed().as_micros().max(1);
-        self.limit = usize::try_from(fitting)
+        self.batch_limit = usize::try_from(fitting)
             .unwrap_or(usize::MAX)
-            .clamp(small_batch(sink), sink.batch_size);
-        for run in runs {
-            run.advance(assignment, run.records.len());
+            .clamp(small_batch_size(sink), sink.batch_size);
+        for batch in batches {
+            batch.advance(assignment, batch.records.len());
         }
         fetched.map(|()| true)
     }
 
-    /// Applies one partition's records and isolates the rejected ones. What is left in `run` is blocked.
-    fn apply_run(
+    /// Applies one partition's records, bisecting to isolate and reject poison records. Records
+    /// left in `batch` are blocked by a foreign key violation.
+    fn apply_partition(
         &mut self,
         assignment: &mut Assignment<'_>,
-        run: &mut Run<'_>,
+        batch: &mut PartitionBatch<'_>,
     ) -> Result<(), Failure> {
-        let mut bisector = BatchBisector::new(small_batch(&self.context.sink));
-        if run.blocked.is_some() {
-            bisector.refused(1, Some(run.after(1) - 1));
+        let mut bisector = BatchBisector::new(small_batch_size(&self.context.sink));
+        if batch.blocked.is_some() {
+            bisector.record_rejected(1, Some(batch.offset_after(1) - 1));
         }
         let mut removed = Vec::new();
-        while !run.records.is_empty() && !self.is_stopping() {
+        while !batch.records.is_empty() && !self.is_stopping() {
             self.report(assignment);
-            let count = bisector.next(run.records.iter().map(|record| record.message.offset()));
-            let (records, began) = (Vec::from_iter(&run.records[..count]), SystemTime::now());
-            let rejection =
-                match self.block_on(self.transact(&run.changes(count), &records, &removed)) {
-                    Ok(()) => {
-                        run.advance(assignment, count);
-                        // A wait that timed out also counts for the records that shared it.
-                        run.blocked.take_if(|it| {
-                            it.since.elapsed() < self.context.sink.foreign_key_timeout
-                        });
-                        bisector.applied(count);
-                        removed.clear();
-                        continue;
-                    }
-                    Err(rejection) if rejection.failure.class() != Class::Poison => {
-                        return Err(rejection.failure);
-                    }
-                    Err(rejection) => rejection,
-                };
+            let count = bisector
+                .next_batch_size(batch.records.iter().map(|record| record.message.offset()));
+            let (records, began) = (Vec::from_iter(&batch.records[..count]), SystemTime::now());
+            let rejection = match self.block_on(self.apply_in_transaction(
+                &batch.offset_changes(count),
+                &records,
+                &removed,
+            )) {
+                Ok(()) => {
+                    batch.advance(assignment, count);
+                    // A wait that timed out also counts for the records that shared it.
+                    batch
+                        .blocked
+                        .take_if(|it| it.since.elapsed() < self.context.sink.foreign_key_timeout);
+                    bisector.record_applied(count);
+                    removed.clear();
+                    continue;
+                }
+                Err(rejection) if rejection.failure.class() != Class::Poison => {
+                    return Err(rejection.failure);
+                }
+                Err(rejection) => rejection,
+            };
             let index = rejection.index.or((count == 1).then_some(0));
-            if !bisector.refused(
+            if !bisector.record_rejected(
                 count,
-                index.map(|index| run.records[index].message.offset()),
+                index.map(|index| batch.records[index].message.offset()),
             ) {
                 continue;
             }
-            if self.waits_for_parent(run, &rejection.failure) {
+            if self.waits_for_parent(batch, &rejection.failure) {
                 break;
             }
-            let (record, failure) = (&run.records[0], &rejection.failure);
+            let (record, failure) = (&batch.records[0], &rejection.failure);
             let origin = Origin::of(&record.message);
             if let Some(waited) = rejection.waited {
-                // The event that released it is applied without it.
-                self.reject(Content::Waited(&waited), origin, &waited.id, failure)?;
+                // Retry the event that released the rejected one, this time without it.
+                self.reject(
+                    LetterContent::WaitingEvent(&waited),
+                    origin,
+                    &waited.id,
+                    failure,
+                )?;
                 removed.push(*waited);
                 continue;
             }
-            self.trace(&[record], began, Some(failure));
+            self.emit_spans(&[record], began, Some(failure));
             let id = record
                 .event
                 .as_ref()
@@ -202,31 +223,32 @@ impl Task {
                 .avro()
                 .and_then(|_| record.event.as_ref().ok()?.key.as_deref());
             self.reject(
-                Content::Record(&record.message, avro_key),
+                LetterContent::Record(&record.message, avro_key),
                 origin,
                 id,
                 failure,
             )?;
-            self.store(&run.changes(1))?;
-            run.advance(assignment, 1);
+            self.store(&batch.offset_changes(1))?;
+            batch.advance(assignment, 1);
         }
         Ok(())
     }
 
-    /// Blocks a run whose first record violates a foreign key, unless it has waited long enough.
-    fn waits_for_parent(&self, run: &mut Run<'_>, failure: &Failure) -> bool {
+    /// Blocks a batch whose first record violates a foreign key. Returns whether to keep waiting
+    /// for the parent row, which ends after `apply.foreign.key.timeout.ms`.
+    fn waits_for_parent(&self, batch: &mut PartitionBatch<'_>, failure: &Failure) -> bool {
         if sqlstate(failure) != Some(FOREIGN_KEY_VIOLATION) {
             return false;
         }
-        let (now, offset) = (Instant::now(), run.after(1) - 1);
-        let (since, horizon) = match &run.blocked {
-            Some(blocked) if offset < blocked.horizon => (blocked.since, blocked.horizon),
-            _ => (now, run.after(run.records.len())),
+        let (now, offset) = (Instant::now(), batch.offset_after(1) - 1);
+        let (since, end_offset) = match &batch.blocked {
+            Some(blocked) if offset < blocked.end_offset => (blocked.since, blocked.end_offset),
+            _ => (now, batch.offset_after(batch.records.len())),
         };
         let waited = now - since;
-        run.blocked = Some(Blocked {
+        batch.blocked = Some(Blocked {
             since,
-            horizon,
+            end_offset,
             retry_at: now + (waited / 2).clamp(Duration::from_millis(20), Duration::from_secs(1)),
             cause: format!(
                 "offset {offset} violates a foreign key (apply.foreign.key.timeout.ms): {failure}"
@@ -235,10 +257,10 @@ impl Task {
         waited < self.context.sink.foreign_key_timeout
     }
 
-    /// One transaction, with its metrics and traces.
-    async fn transact(
+    /// Applies records and offset changes in one transaction, and records metrics and traces.
+    async fn apply_in_transaction(
         &self,
-        changes: &Changes,
+        changes: &OffsetChanges,
         records: &[&Record<'_>],
         removed: &[Event<'static>],
     ) -> Result<(), Box<Rejection>> {
@@ -253,12 +275,12 @@ impl Task {
         });
         let (events, began) = (events.collect::<Result<Vec<_>, _>>()?, SystemTime::now());
         let applied = self.read_model()?.apply(changes, &events, removed).await?;
-        self.count(&events, records, &applied);
-        self.trace(records, began, None);
+        self.record_metrics(&events, records, &applied);
+        self.emit_spans(records, began, None);
         Ok(())
     }
 
-    fn count(&self, events: &[&Event<'_>], records: &[&Record<'_>], applied: &Applied) {
+    fn record_metrics(&self, events: &[&Event<'_>], records: &[&Record<'_>], applied: &Applied) {
         let telemetry = &self.context.telemetry;
         let mut topics: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
         for (index, _) in &applied.effects {
@@ -277,7 +299,8 @@ impl Task {
         }));
     }
 
-    fn trace(&self, records: &[&Record<'_>], began: SystemTime, failure: Option<&Failure>) {
+    /// Emits a span for each record, if tracing is enabled.
+    fn emit_spans(&self, records: &[&Record<'_>], began: SystemTime, failure: Option<&Failure>) {
         let Some(tracer) = &self.tracer else { return };
         let text = failure.map(ToString::to_string);
         let refused = failure.zip(text.as_deref()).map(|(failure, text)| {
@@ -292,18 +315,20 @@ impl Task {
     /// Passes events that waited for a repaired aggregate through the inbox again. The owner of partition 0
     /// does this for all tasks.
     pub(super) fn release_repaired(&mut self, assignment: &Assignment<'_>) -> Result<(), Failure> {
-        let first = assignment.checkpoints().find(|(place, _)| place.1 == 0);
+        let first = assignment
+            .checkpoints()
+            .find(|(topic_partition, _)| topic_partition.1 == 0);
         let Some(((topic, _), _)) = first.filter(|_| self.context.sink.versions == Versions::Delta)
         else {
             return Ok(());
         };
-        let unchanged = Changes::default();
+        let unchanged = OffsetChanges::default();
         for event in self.block_on(self.read_model()?.repaired(topic))? {
             let (mut events, mut removed) = (vec![&event], vec![event.clone()]);
             loop {
                 let rejection =
                     match self.block_on(self.read_model()?.apply(&unchanged, &events, &removed)) {
-                        Ok(applied) => break self.count(&events, &[], &applied),
+                        Ok(applied) => break self.record_metrics(&events, &[], &applied),
                         Err(it) if it.failure.class() != Class::Poison || events.is_empty() => {
                             return Err(it.failure);
                         }
@@ -318,7 +343,7 @@ impl Task {
                 };
                 let rejected = rejection.waited.as_deref().unwrap_or(&event);
                 self.reject(
-                    Content::Waited(rejected),
+                    LetterContent::WaitingEvent(rejected),
                     origin,
                     &rejected.id,
                     &rejection.failure,
@@ -328,8 +353,8 @@ impl Task {
                     None => events.clear(),
                 }
             }
-            // There may be more.
-            self.auditing.next = Instant::now();
+            // More events may be due, so check again immediately.
+            self.check_timer.next = Instant::now();
         }
         Ok(())
     }
@@ -337,7 +362,7 @@ impl Task {
     /// Handles a poison event as `errors.*` configure: stops, skips it, or writes a dead-letter record.
     fn reject(
         &mut self,
-        content: Content<'_>,
+        content: LetterContent<'_>,
         origin: Origin<'_>,
         id: &str,
         failure: &Failure,
@@ -361,18 +386,18 @@ impl Task {
             telemetry.dropped("poison", 1);
             return Ok(());
         };
-        let letters = match self.letters.take() {
-            Some(letters) => letters,
-            None => self.block_on(Letters::open(sink, topics))?,
+        let dlq_writer = match self.dlq_writer.take() {
+            Some(dlq_writer) => dlq_writer,
+            None => self.block_on(DlqWriter::open(sink, topics))?,
         };
-        let written = self.block_on(letters.write(&Refused {
+        let written = self.block_on(dlq_writer.write(&RejectedEvent {
             content,
             origin,
             id,
             reason,
         }));
         written.map_err(|failure| failure.within(&event))?;
-        self.letters = Some(letters);
+        self.dlq_writer = Some(dlq_writer);
         warn!(error = reason, "{event} goes to the dead-letter topic");
         telemetry.dead_letter("poison");
         Ok(())

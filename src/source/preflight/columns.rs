@@ -1,32 +1,125 @@
-//! Which columns the routers want of every outbox table.
+//! Which router takes each outbox table, and whether the columns that it needs arrive.
 
-use crate::config::{NameAdjustment, Place, Router, SourceConnector, TransformKind};
-use crate::source::tables::ColumnState;
+use super::{Check, Severity};
+use crate::config::{NameAdjustment, Place, Router};
+use crate::outbox::{self, Dropped, TableRouter};
+use crate::postgres::identifier;
+use crate::source::relation::TableName;
+use crate::source::tables::{ColumnState, PublishedTable, TableState};
 
-/// The property that names a column, and the column, for all routers.
-pub(super) fn wanted_columns(connector: &SourceConnector) -> Vec<(String, String)> {
-    let mut wanted = Vec::new();
-    // The routers then look for adjusted names, which the catalog does not know.
-    if connector.routing.values.field_names != NameAdjustment::None {
-        return wanted;
+impl<'a> Check<'a> {
+    /// The routers that take the table's rows; its partitions may have different ones.
+    pub(super) fn routers(&mut self, table: &TableState, via_root: bool) -> Vec<TableRouter<'a>> {
+        let connector = self.connector;
+        let mut names = vec![table.configured_name(&connector.tables)];
+        if table.leaves.is_some() && !via_root {
+            names = table.published_as(via_root);
+            names.retain(|(schema, leaf)| connector.tables.takes_leaf(schema, leaf));
+        }
+        let mut routers: Vec<TableRouter<'a>> = Vec::new();
+        for (schema, name) in &names {
+            match outbox::router_of(connector, schema, name) {
+                Ok(router) if routers.iter().any(|known| known.alias == router.alias) => {}
+                Ok(router) => routers.push(router),
+                Err(Dropped::NotRouted) if table.parent.is_none() => {
+                    self.warnings
+                        .push(outbox::unrouted_warning(connector, schema, name));
+                }
+                Err(_) => {}
+            }
+        }
+        if !routers.is_empty() {
+            self.routed.push(table.oid);
+        }
+        for router in &routers {
+            self.large_object(table, router);
+        }
+        routers
     }
-    for transform in &connector.routing.transforms {
-        let TransformKind::EventRouter(router) = &transform.kind else {
-            continue;
-        };
-        // A router behind a predicate need not see every table.
-        if transform.predicate.is_none() {
-            let prefix = format!("transforms.{}", transform.alias);
-            wanted.extend(
-                router_columns(router)
-                    .into_iter()
-                    .map(|(name, column)| (format!("{prefix}.{name}"), column.to_owned())),
-            );
+
+    fn large_object(&mut self, table: &TableState, router: &TableRouter<'_>) {
+        let payload = &router.options.payload;
+        let is_oid = |column: &ColumnState| column.is_oid && column.name == *payload;
+        if table.parent.is_none() && table.columns.iter().any(is_oid) {
+            self.notes.push(format!(
+                "{}the payload column \"{payload}\" of {} has the type oid, so records contain the number \
+                 of a large object instead of its content; use text, jsonb or bytea (in JPA, remove @Lob)",
+                super::Preflight::WARNING,
+                table.label()
+            ));
         }
     }
-    wanted
+
+    /// Why columns that the routers need do not arrive. `entry` is `None` until the table is published.
+    pub(super) fn column_problems(
+        &self,
+        table: &TableState,
+        routers: &[TableRouter<'_>],
+        entry: Option<&PublishedTable>,
+        server_major: u32,
+    ) -> Vec<(Severity, String)> {
+        // The routers then look for adjusted names, which the catalog does not know.
+        if self.connector.routing.values.field_names != NameAdjustment::None {
+            return Vec::new();
+        }
+        let name = table.configured_name(&self.connector.tables);
+        let mut problems = Vec::new();
+        for router in routers {
+            for (property, wanted) in router_columns(router.options) {
+                let column = table.columns.iter().find(|column| column.name == wanted);
+                let problem = match column {
+                    Some(column) => (self.obstacle(&name, column, entry, server_major))
+                        .map(|reason| (Severity::Fatal, reason)),
+                    None => {
+                        let reason =
+                            format!("it does not exist{}", close_to(wanted, &table.columns));
+                        Some((Severity::Outdated, reason))
+                    }
+                };
+                problems.extend(problem.map(|(severity, reason)| {
+                    let text = format!(
+                        "transforms.{}.{property} requires column \"{wanted}\" of {}, but {reason}",
+                        router.alias,
+                        table.label()
+                    );
+                    (severity, text)
+                }));
+            }
+        }
+        problems
+    }
+
+    /// Why an existing column does not reach the router.
+    fn obstacle(
+        &self,
+        (schema, table): &TableName,
+        column: &ColumnState,
+        entry: Option<&PublishedTable>,
+        server_major: u32,
+    ) -> Option<String> {
+        let published = entry.is_some_and(|entry| entry.has(column, server_major));
+        if !published && column.generated {
+            return Some(
+                "it is a generated column, which Postgres does not publish; use a plain \
+                 column filled by the application or a trigger, or on Postgres 18 and later \
+                 the publication's option publish_generated_columns = stored"
+                    .to_owned(),
+            );
+        }
+        if !published && entry.is_some() {
+            return Some(format!(
+                "the publication's column list leaves it out; run: ALTER PUBLICATION {} SET \
+                 TABLE with the column added, for every table it holds",
+                identifier(&self.connector.publication.name)
+            ));
+        }
+        let filter = &self.connector.routing.columns.filter;
+        (!filter.takes(&format!("{schema}.{table}.{}", column.name)))
+            .then(|| "column.include.list or column.exclude.list leaves it out".to_owned())
+    }
 }
 
+/// The properties of a router that name a column, and their columns.
 fn router_columns(router: &Router) -> Vec<(&'static str, &str)> {
     let mut wanted = vec![
         ("table.field.event.id", router.id.as_str()),
@@ -67,7 +160,7 @@ fn router_columns(router: &Router) -> Vec<(&'static str, &str)> {
 }
 
 /// ` (did you mean "x"?)` for a column of nearly that name.
-pub(super) fn close_to(wanted: &str, columns: &[ColumnState]) -> String {
+fn close_to(wanted: &str, columns: &[ColumnState]) -> String {
     let plain = |name: &str| name.to_lowercase().replace('_', "");
     columns
         .iter()

@@ -1,124 +1,329 @@
 //! Whether the publication delivers what we need of it, or can be created.
 
-use super::Check;
+use std::collections::HashSet;
+
+use super::{Check, SCHEMAS_SINCE, Severity};
 use crate::config::Autocreate;
 use crate::error::Failure;
 use crate::postgres::identifier;
-use crate::source::publication::{PublicationState, alter_statement, create_statement, steps};
+use crate::source::coverage::{MissingTable, PublicationChange};
+use crate::source::publication::{
+    PublicationState, alter_statement, create_statement, verify_mode,
+};
 use crate::source::relation::TableName;
-use crate::source::tables::{PublishedTable, TableState};
+use crate::source::selection::Selection;
+use crate::source::tables::{Published, PublishedTable, TableState};
 
-/// First version whose publications can hold all tables of a schema.
-const SCHEMAS_SINCE: u32 = 15;
+const NEEDS_IDENTITY: &str = "first give it a primary key or REPLICA IDENTITY FULL (each partition, \
+    if it has any), or Postgres will reject its updates and deletes";
+
+/// An existing publication, and what it means for the connector.
+struct Existing {
+    state: PublicationState,
+    published: Published,
+    server_major: u32,
+    /// It publishes at least one of our tables.
+    in_use: bool,
+    /// The mode lets us add tables to it.
+    extensible: bool,
+}
 
 impl Check<'_> {
     pub(super) async fn publication(
         &mut self,
-        names: &[TableName],
+        selection: &Selection,
         tables: &[TableState],
         server_major: u32,
     ) -> Result<(), Failure> {
         let settings = &self.connector.publication;
         let Some(state) = self.session.publication(&settings.name).await? else {
-            self.can_create(names, tables).await?;
-            for table in tables {
-                self.columns(table, None, server_major);
+            self.can_create(tables).await?;
+            if settings.autocreate != Autocreate::NoTables {
+                for table in tables {
+                    let routers = self.routers(table, settings.via_partition_root);
+                    self.add_problems(
+                        table,
+                        self.column_problems(table, &routers, None, server_major),
+                    );
+                }
             }
             return Ok(());
         };
-        if settings.autocreate == Autocreate::NoTables {
-            return Ok(());
+        let existing = self.existing(state, tables, server_major).await?;
+        if !existing.state.inserts {
+            self.without_inserts(&existing);
         }
-        if !state.inserts {
-            self.undeliverable(format!(
-                "publication \"{}\" does not publish inserts, so nothing would ever arrive; run: \
-                 ALTER PUBLICATION {} SET (publish = 'insert, update, delete, truncate')",
-                settings.name,
-                identifier(&settings.name)
-            ));
-        }
-        if state.all_tables {
+        if existing.state.all_tables {
             self.notes.push(format!(
                 "publication \"{}\" is FOR ALL TABLES: every change of the database is sent and \
                  all but the outbox discarded",
                 settings.name
             ));
         }
-        if !self.streaming {
-            self.can_alter(&state, names, tables);
-        }
-        let mut published = self.session.published(&settings.name).await?;
-        let bare = |table: &&TableState| table.partitioned && table.leaves.is_none();
-        for table in tables.iter().filter(bare) {
-            // The server lists partitions, and this table has none yet.
-            let by_name = (table.schema.clone(), table.table.clone());
-            let named = state.all_tables || state.tables.contains(&by_name);
-            let of_schema = || self.session.publishes_schema(&settings.name, &table.schema);
-            if named || (server_major >= SCHEMAS_SINCE && of_schema().await?) {
-                published.push(PublishedTable::whole(by_name));
-            }
-        }
         for table in tables {
-            self.published(table, &state, &published, server_major);
+            self.table(table, &existing);
+        }
+        if !self.streaming {
+            self.problems
+                .extend(verify_mode(self.connector, &existing.state).err());
+            self.removals(&existing.state, selection, tables);
         }
         Ok(())
     }
 
-    /// One table of ours in an existing publication.
-    fn published(
-        &mut self,
-        table: &TableState,
-        state: &PublicationState,
-        published: &[PublishedTable],
+    async fn existing(
+        &self,
+        state: PublicationState,
+        tables: &[TableState],
         server_major: u32,
-    ) {
-        let publication = &self.connector.publication;
-        let by_leaves = table.partitioned && !state.via_root;
-        let leaves: Vec<TableName> = match &table.leaves {
-            Some(leaves) if by_leaves => leaves.clone(),
-            _ => vec![(table.schema.clone(), table.table.clone())],
+    ) -> Result<Existing, Failure> {
+        let settings = &self.connector.publication;
+        let mut published = self.session.published(&settings.name).await?;
+        let bare = |table: &&TableState| table.partitioned && table.leaves.is_none();
+        for table in tables.iter().filter(bare) {
+            // The server lists partitions, and this table has none yet.
+            let named = state.all_tables || state.tables.contains_key(&table.name());
+            let of_schema = || self.session.publishes_schema(&settings.name, &table.schema);
+            if named || (server_major >= SCHEMAS_SINCE && of_schema().await?) {
+                let whole = || PublishedTable::whole(table.name());
+                published.entry(table.name()).or_insert_with(whole);
+            }
+        }
+        let entries: Vec<&PublishedTable> = (tables.iter())
+            .flat_map(|table| table.published_as(state.via_root))
+            .filter_map(|name| published.get(&name))
+            .collect();
+        let in_use = !entries.is_empty();
+        let extensible = match settings.autocreate {
+            Autocreate::Filtered => true,
+            // A publication without our tables may be another subscriber's. With a row filter it may be
+            // one of several shards, each of which would publish all rows of an added table.
+            Autocreate::AllTables => {
+                (in_use || (self.has_backlog && !self.tables_are_optional()))
+                    && !settings.tolerate_mismatch
+                    && entries.iter().all(|entry| entry.rowfilter.is_none())
+            }
+            Autocreate::NoTables | Autocreate::Disabled => false,
         };
-        let will_be_added =
-            publication.autocreate == Autocreate::Filtered && !state.all_tables && !self.streaming;
-        let own = (table.schema.clone(), table.table.clone());
-        let entry_of =
-            |(schema, name): &TableName| published.iter().find(|entry| entry.is(schema, name));
-        let missing: Vec<String> = leaves
-            .iter()
-            .filter(|leaf| entry_of(leaf).is_none())
+        Ok(Existing {
+            extensible: extensible && !state.all_tables,
+            state,
+            published,
+            server_major,
+            in_use,
+        })
+    }
+
+    /// Whether the connector is useful without any table.
+    fn tables_are_optional(&self) -> bool {
+        self.connector.wants_messages()
+            || self.connector.publication.autocreate == Autocreate::NoTables
+    }
+
+    fn add_problems(&mut self, table: &TableState, problems: Vec<(Severity, String)>) {
+        let problems = problems.into_iter();
+        self.table_problems
+            .extend(problems.map(|(severity, text)| (table.oid, severity, text)));
+    }
+
+    fn without_inserts(&mut self, existing: &Existing) {
+        let name = &self.connector.publication.name;
+        let text = format!(
+            "publication \"{name}\" does not publish inserts, so nothing would ever arrive; run: \
+             ALTER PUBLICATION {} SET (publish = 'insert, update, delete, truncate')",
+            identifier(name)
+        );
+        match self.unless_accepted(text, existing) {
+            Some((Severity::Tolerated, text)) => self.isolated.push(text),
+            Some((_, text)) => self.problem(text),
+            None => {}
+        }
+    }
+
+    /// What keeps the publication from delivering is a problem, unless the configuration accepts it.
+    fn unless_accepted(&mut self, text: String, existing: &Existing) -> Option<(Severity, String)> {
+        if self.connector.publication.tolerate_mismatch {
+            self.warnings.push(format!(
+                "{text}; continuing because publication.mismatch.strategy=warn"
+            ));
+        } else if !self.tables_are_optional() {
+            return Some((Severity::Fatal, text));
+        } else if existing.in_use {
+            return Some((Severity::Tolerated, text));
+        } else if self.connector.wants_messages() {
+            self.notes.push(text);
+        } else {
+            self.warnings.push(text);
+        }
+        None
+    }
+
+    fn undeliverable(&mut self, table: &TableState, text: String, existing: &Existing) {
+        let problem = self.unless_accepted(text, existing);
+        self.add_problems(table, problem.into_iter().collect());
+    }
+
+    /// One table of ours in an existing publication.
+    fn table(&mut self, table: &TableState, existing: &Existing) {
+        let (state, published) = (&existing.state, &existing.published);
+        let mode = self.connector.publication.autocreate;
+        let names = table.published_as(state.via_root);
+        // All leaves share the column list of their root.
+        let entry = names.iter().find_map(|name| published.get(name));
+        if entry.is_none() && !self.connector.tables.has_lists() && mode != Autocreate::Filtered {
+            return; // Without lists, the publication chooses the tables.
+        }
+        let mut unfit = Vec::new();
+        if entry.is_some() || existing.extensible {
+            let routers = self.routers(table, state.via_root);
+            if mode != Autocreate::NoTables {
+                unfit = self.column_problems(table, &routers, entry, existing.server_major);
+            }
+        }
+        let missing: Vec<String> = (names.iter())
+            .filter(|name| !published.contains_key(*name))
             .map(|(schema, name)| format!("{schema}.{name}"))
             .collect();
-        // All leaves share the column list of their root.
-        if let Some(entry) = leaves.iter().find_map(entry_of) {
-            self.columns(table, Some(entry), server_major);
+        if !missing.is_empty() {
+            self.unpublished.push(table.oid);
         }
-        let add = alter_statement(&publication.name, "ADD", [&own]);
-        if will_be_added {
-            if !state.tables.contains(&own) {
-                self.columns(table, None, server_major);
+        if unfit.is_empty() {
+            self.addition(table, &missing, existing);
+        } else if entry.is_some() || mode == Autocreate::Filtered {
+            self.add_problems(table, unfit);
+        } else {
+            // Its first row would be poison, and stop the other tables.
+            for (_, reason) in unfit {
+                let text = format!(
+                    "{}, and walpost does not add it: {reason}",
+                    self.lacks(&missing)
+                );
+                self.undeliverable(table, text, existing);
             }
-        } else if !missing.is_empty() {
-            let root = state.via_root && table.is_leaf_of(published);
-            let text = if root {
-                format!(
-                    "publication \"{}\" publishes partitions under their root's name, so \
-                     table.include.list must name the root of {}",
-                    publication.name,
-                    table.label()
-                )
-            } else {
-                format!(
-                    "publication \"{}\" does not contain {}; run: {add}",
-                    publication.name,
-                    missing.join(", ")
-                )
+        }
+        self.table_notes(table, entry);
+        if table.partitioned && !state.via_root {
+            self.by_name_only(table, &names);
+        }
+    }
+
+    fn lacks(&self, missing: &[String]) -> String {
+        format!(
+            "publication \"{}\" does not contain {}, whose events are therefore missing",
+            self.connector.publication.name,
+            missing.join(", ")
+        )
+    }
+
+    /// Plans to add the table, or reports why its `missing` parts stay unpublished.
+    fn addition(&mut self, table: &TableState, missing: &[String], existing: &Existing) {
+        let (settings, state) = (&self.connector.publication, &existing.state);
+        let statement = alter_statement(&settings.name, "ADD", &table.name(), table.has_children);
+        let may_alter = state.owned && table.owned;
+        let at_start = settings.autocreate == Autocreate::Filtered && !self.streaming;
+        if missing.is_empty() {
+            // Its present partitions are published, but only the root covers later ones.
+            let unnamed = table.partitioned && !state.tables.contains_key(&table.name());
+            if unnamed && at_start && existing.extensible && may_alter {
+                self.change(statement, None);
+            }
+            return;
+        }
+        let lacks = self.lacks(missing);
+        let keyless = state.needs_identity && table.lacks_identity;
+        let identity = table.identity_statement().filter(|_| keyless);
+        let breaks_writes = keyless && identity.is_none();
+        let remedy = match keyless {
+            true => format!("{statement}; {NEEDS_IDENTITY}"),
+            false => statement.clone(),
+        };
+        let text = if state.via_root && table.is_leaf_of(&existing.published) {
+            format!(
+                "publication \"{}\" publishes partitions under their root's name, so \
+                 table.include.list must name the root of {}",
+                settings.name,
+                table.label()
+            )
+        } else if !existing.extensible || (breaks_writes && !at_start) {
+            format!("{lacks}; run: {remedy}")
+        } else if !may_alter {
+            format!("{lacks}, and {}: {remedy}", self.may_not_alter())
+        } else {
+            // A start in mode `filtered` always adds the table, as Debezium's does.
+            if breaks_writes {
+                let label = table.label();
+                self.warnings.push(format!(
+                    "{label} has no replica identity, so Postgres rejects its updates and deletes once \
+                     it is in the publication; give it a primary key"
+                ));
+            }
+            self.will_set_identity(identity.as_deref());
+            let missing = MissingTable {
+                label: table.label(),
+                problem: format!("{lacks}; run: {remedy}"),
+                identity,
             };
-            self.undeliverable(text);
+            return self.change(statement, Some(missing));
+        };
+        self.undeliverable(table, text, existing);
+    }
+
+    fn will_set_identity(&mut self, statement: Option<&str>) {
+        let note = statement.map(|statement| format!("will run: {statement}"));
+        self.notes.extend(note);
+    }
+
+    fn may_not_alter(&self) -> String {
+        format!(
+            "role {:?} may not alter it (it must own the publication and the tables); run as their \
+             owner",
+            self.connector.database.user
+        )
+    }
+
+    fn change(&mut self, statement: String, missing: Option<MissingTable>) {
+        self.notes.push(format!("will run: {statement}"));
+        self.changes.push(PublicationChange { statement, missing });
+    }
+
+    /// In mode `filtered`, a start removes the tables that are not ours.
+    fn removals(&mut self, state: &PublicationState, selection: &Selection, tables: &[TableState]) {
+        let settings = &self.connector.publication;
+        // Nothing matches: a typing error must not empty a publication that others may use.
+        if settings.autocreate != Autocreate::Filtered || tables.is_empty() {
+            return;
         }
-        if by_leaves {
-            self.by_name_only(table, &leaves);
+        let ours: HashSet<TableName> = tables.iter().map(TableState::name).collect();
+        for (table, has_children) in &state.tables {
+            if ours.contains(table) || selection.partitions.contains(table) {
+                continue;
+            }
+            let statement = alter_statement(&settings.name, "DROP", table, *has_children);
+            if state.owned {
+                self.change(statement, None);
+                continue;
+            }
+            let text = format!(
+                "publication \"{}\" does not match table.include.list and {}: {statement}",
+                settings.name,
+                self.may_not_alter()
+            );
+            match self.has_backlog {
+                true => self.warnings.push(text),
+                false => self.problem(text),
+            }
         }
-        if table.identity == "d" && !table.columns.iter().any(|column| column.key) {
+    }
+
+    fn table_notes(&mut self, table: &TableState, entry: Option<&PublishedTable>) {
+        if let Some(filter) = entry.and_then(|entry| entry.rowfilter.as_ref()) {
+            // The expression is the operator's own text, from the catalog.
+            self.notes.push(format!(
+                "the publication has a row filter on {}: rows outside of {filter} never arrive",
+                table.label()
+            ));
+        }
+        if table.identity == "d" && table.lacks_identity {
             self.notes.push(format!(
                 "{} has no primary key: if its publication publishes updates or deletes, Postgres \
                  rejects those statements (give it a key, or publish only inserts)",
@@ -140,41 +345,12 @@ impl Check<'_> {
         }
     }
 
-    /// What a start does to an existing publication, and whether it may.
-    fn can_alter(&mut self, state: &PublicationState, names: &[TableName], tables: &[TableState]) {
-        let statements = match steps(self.connector, state, names) {
-            Ok(statements) => statements,
-            Err(failure) => return self.problems.push(failure),
-        };
-        let new = |table: &&TableState| {
-            let name = (table.schema.clone(), table.table.clone());
-            !state.tables.contains(&name)
-        };
-        let may = state.owned && tables.iter().filter(new).all(|table| table.owned);
-        for statement in statements {
-            if may {
-                self.notes.push(format!("will run: {statement}"));
-            } else {
-                self.problem(format!(
-                    "publication \"{}\" does not match table.include.list and role {:?} may \
-                     not alter it (it must own the publication and the tables); run as their \
-                     owner: {statement}",
-                    self.connector.publication.name, self.connector.database.user
-                ));
-            }
-        }
-    }
-
     /// Whether the publication can be created, as far as rights can be read.
-    async fn can_create(
-        &mut self,
-        names: &[TableName],
-        tables: &[TableState],
-    ) -> Result<(), Failure> {
-        if names.is_empty() && self.connector.publication.autocreate != Autocreate::NoTables {
+    async fn can_create(&mut self, tables: &[TableState]) -> Result<(), Failure> {
+        if tables.is_empty() && self.connector.publication.autocreate != Autocreate::NoTables {
             return Ok(()); // said already
         }
-        let statement = create_statement(self.connector, names)?;
+        let statement = create_statement(self.connector, tables)?;
         let name = &self.connector.publication.name;
         if self.streaming {
             self.problem(format!("publication \"{name}\" is gone; run: {statement}"));
@@ -196,6 +372,11 @@ impl Check<'_> {
             .collect();
         if row.get(0) == Some("t") && foreign.is_empty() {
             self.notes.push(format!("will run: {statement}"));
+            if self.connector.publication.autocreate != Autocreate::NoTables {
+                for table in tables {
+                    self.will_set_identity(table.identity_statement().as_deref());
+                }
+            }
         } else {
             self.problem(format!(
                 "publication \"{name}\" does not exist and role {:?} may not create it (it needs \

@@ -1,5 +1,5 @@
-//! From received bytes to events. Finding an event changes the source, and an event borrows from
-//! it, so the two are apart: `step` finds, `event` puts together.
+//! Decodes received bytes into events. Decoding mutates the source while an event borrows from it,
+//! so there are two phases: `decode_next` finds the parts, and `build_event` borrows them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::error::Failure;
 use crate::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::postgres::protocol::{ReplicationFrame, parse_frame, unix_time_us};
 use crate::postgres::row::Tuple;
-use crate::postgres::{Doing, unexpected_tag};
+use crate::postgres::{Doing, to_utf8, unexpected_tag};
 use crate::source::MARKER_PREFIX;
 use crate::source::pgoutput;
 use crate::source::pgoutput::{Message, ParseError};
@@ -20,13 +20,13 @@ use crate::source::replication::Foreign;
 use crate::source::row::{Boundary, Change, Event, LogicalMessage, Operation, Relation};
 use crate::source::transaction::ChangeAction;
 
-/// An event of which the parts still lie in buffers; see [`Source::event`].
+/// A decoded event as ranges in the buffers; see [`Source::build_event`].
 pub(super) enum EventParts {
     Relation(Arc<Relation>),
-    Insert(ChangeAt),
-    Update(ChangeAt, Option<Range<usize>>),
-    Delete(ChangeAt),
-    Truncate(ChangeAt),
+    Insert(ChangeParts),
+    Update(ChangeParts, Option<Range<usize>>),
+    Delete(ChangeParts),
+    Truncate(ChangeParts),
     Message {
         transactional: bool,
         lsn: Lsn,
@@ -39,36 +39,43 @@ pub(super) enum EventParts {
     Skipped(Box<EventParts>),
 }
 
-/// A change: its table, transaction, message in the buffer, and the spans of its new row.
-pub(super) struct ChangeAt {
+/// A row change: its table, its transaction, its message in the buffer, and the spans of its new
+/// row.
+pub(super) struct ChangeParts {
     relation: u32,
     commit: CommitInfo,
     message: Range<usize>,
     row: Range<usize>,
 }
 
-/// What the parser's caller does next.
+/// The result of handling one protocol message.
 enum Handled {
     Event(EventParts),
     /// An event that precedes the message, which is then handled again.
-    Before(EventParts),
+    EventBeforeMessage(EventParts),
     Nothing,
-    /// The message stays where it is until the catalog has answered.
-    Waiting,
+    /// The message stays in the buffer until the catalog query has finished.
+    WaitingForCatalog,
 }
 
 impl Source {
-    pub(super) fn step(&mut self) -> Result<Option<EventParts>, Failure> {
-        if let Some(step) = self.next_truncated()? {
-            return Ok(Some(step));
+    /// Consumes buffered messages until one yields an event. `None` if more data or a catalog query
+    /// is needed.
+    pub(super) fn decode_next(&mut self) -> Result<Option<EventParts>, Failure> {
+        if let Some(parts) = self.next_truncated()? {
+            return Ok(Some(parts));
+        }
+        // Decoding the Relation message again would restart its catalog query.
+        if self.partitions.is_asking() {
+            return Ok(None);
         }
         while let Some(frame) = self.connection.peek()? {
             let handled = match frame.tag {
-                b'd' => self.copy_data(frame.body.clone())?,
+                b'd' => self.handle_copy_data(frame.body.clone())?,
                 b'E' => {
                     let error = self.connection.error(&frame)?;
                     let attempt = match error.is_about_a_row() {
-                        true => self.way_past(),
+                        true => self.unreadable_context(),
                         false => self.attempt.clone(),
                     };
                     return Err(error.into_failure(&attempt, Doing::Streaming));
@@ -90,19 +97,20 @@ impl Source {
                 tag => return Err(unexpected_tag(&self.attempt, tag)),
             };
             match handled {
-                Handled::Before(step) => return Ok(Some(step)),
-                Handled::Waiting => return Ok(None),
+                Handled::EventBeforeMessage(parts) => return Ok(Some(parts)),
+                Handled::WaitingForCatalog => return Ok(None),
                 Handled::Nothing => self.connection.buffer.consume(&frame),
-                Handled::Event(step) => {
+                Handled::Event(parts) => {
                     self.connection.buffer.consume(&frame);
-                    return Ok(Some(step));
+                    return Ok(Some(parts));
                 }
             }
         }
         Ok(None)
     }
 
-    fn copy_data(&mut self, body: Range<usize>) -> Result<Handled, Failure> {
+    /// Handles a CopyData message, which holds a keepalive or WAL data.
+    fn handle_copy_data(&mut self, body: Range<usize>) -> Result<Handled, Failure> {
         let parsed = parse_frame(self.connection.buffer.bytes(body.clone()));
         let frame = parsed.map_err(|error| {
             Failure::internal(format!("{} at {}", self.attempt, self.position.received))
@@ -116,27 +124,29 @@ impl Source {
                 if reply_requested {
                     self.status.due = Instant::now();
                 }
-                Ok(self.keepalive(wal_end))
+                Ok(self.handle_keepalive(wal_end))
             }
             ReplicationFrame::XLogData {
                 start,
                 end,
                 payload,
             } => {
-                self.receive(end);
-                self.message(start, body.start + payload..body.end)
+                self.advance_received(end);
+                self.handle_message(start, body.start + payload..body.end)
             }
         }
     }
 
-    fn receive(&mut self, position: u64) {
+    fn advance_received(&mut self, position: u64) {
         if let Some(position) = Lsn::new(position) {
             self.position.received = self.position.received.max(position);
         }
     }
 
-    fn keepalive(&mut self, wal_end: u64) -> Handled {
-        self.receive(wal_end);
+    /// Advances the received LSN. Between transactions, yields a newer WAL end as an idle resume
+    /// point.
+    fn handle_keepalive(&mut self, wal_end: u64) -> Handled {
+        self.advance_received(wal_end);
         match Lsn::new(wal_end) {
             Some(wal_end) if !self.in_transaction() && wal_end > self.position.resumable => {
                 self.position.resumable = wal_end;
@@ -146,7 +156,8 @@ impl Source {
         }
     }
 
-    fn message(&mut self, start: u64, range: Range<usize>) -> Result<Handled, Failure> {
+    /// Parses one pgoutput message and dispatches it by type.
+    fn handle_message(&mut self, start: u64, range: Range<usize>) -> Result<Handled, Failure> {
         self.spans.clear();
         let bytes = self.connection.buffer.bytes(range.clone());
         let message = pgoutput::parse(bytes, &mut self.spans).map_err(|error| match error {
@@ -157,7 +168,7 @@ impl Source {
             ParseError::Unasked(..) | ParseError::Unknown(_) => Failure::config(format!(
                 "{}; if a proxy sends this, name the server itself in database.hostname; if the server is \
                  newer than walpost, upgrade walpost",
-                self.way_past()
+                self.unreadable_context()
             ))
             .caused_by(error),
         })?;
@@ -166,12 +177,12 @@ impl Source {
             Message::Insert {
                 relation,
                 new_spans,
-            } => self.change(relation, start, range, new_spans, EventParts::Insert),
+            } => self.handle_change(relation, start, range, new_spans, EventParts::Insert),
             Message::Begin {
                 final_lsn,
                 time,
                 xid,
-            } => self.begin(
+            } => self.handle_begin(
                 start,
                 final_lsn,
                 CommitInfo {
@@ -183,36 +194,36 @@ impl Source {
                 commit_lsn,
                 end_lsn,
                 ..
-            } => self.commit(commit_lsn, end_lsn),
-            Message::Relation(relation) => self.describe(relation),
+            } => self.handle_commit(commit_lsn, end_lsn),
+            Message::Relation(relation) => self.handle_relation(relation),
             Message::Update {
                 relation,
                 old_spans,
                 new_spans,
-            } => self.change(relation, start, range, new_spans, |change| {
+            } => self.handle_change(relation, start, range, new_spans, |change| {
                 EventParts::Update(change, old_spans)
             }),
             Message::Delete { relation } => {
-                self.change(relation, start, range, no_row, EventParts::Delete)
+                self.handle_change(relation, start, range, no_row, EventParts::Delete)
             }
-            Message::Truncate { relations } => self.truncate(start, relations),
+            Message::Truncate { relations } => self.handle_truncate(start, relations),
             Message::Message {
                 transactional,
                 lsn,
                 prefix,
                 content,
-            } => self.logical_message(
+            } => self.handle_logical_message(
                 transactional,
                 lsn,
-                shift(&range, &prefix),
-                shift(&range, &content),
+                absolute_range(&range, &prefix),
+                absolute_range(&range, &content),
             ),
             Message::Origin | Message::Type | Message::Undone => Ok(Handled::Nothing),
         }
     }
 
-    /// What cannot be read, and how an operator goes on behind it.
-    fn way_past(&self) -> String {
+    /// An error context that names the unreadable transaction and the command that skips it.
+    fn unreadable_context(&self) -> String {
         let Some((xid, commit, behind)) = self.transactions.way_past() else {
             return format!("{} after {}", self.attempt, self.position.received);
         };
@@ -226,7 +237,7 @@ impl Source {
         )
     }
 
-    fn begin(
+    fn handle_begin(
         &mut self,
         start: u64,
         final_lsn: u64,
@@ -245,28 +256,31 @@ impl Source {
         Ok(Handled::Nothing)
     }
 
-    fn commit(&mut self, commit_lsn: u64, end_lsn: u64) -> Result<Handled, Failure> {
+    fn handle_commit(&mut self, commit_lsn: u64, end_lsn: u64) -> Result<Handled, Failure> {
         // The transaction stays open until its END record is enqueued, so no offset can pass that record.
         if self.metadata
             && let Some(boundary) = self.transactions.end_boundary(end_lsn)
         {
-            return Ok(Handled::Before(EventParts::Boundary(boundary)));
+            return Ok(Handled::EventBeforeMessage(EventParts::Boundary(boundary)));
         }
         let point = self.transactions.commit(commit_lsn, end_lsn)?;
-        self.receive(end_lsn);
+        self.advance_received(end_lsn);
         self.position.resumable = point.lsn();
         Ok(Handled::Event(EventParts::Commit(point)))
     }
 
-    /// An event that an earlier run delivered. The END record still counts it.
-    fn skipped(&self, event: impl FnOnce(CommitInfo) -> EventParts) -> Handled {
+    /// Handles an event that an earlier run delivered. It is yielded as skipped if the END record
+    /// has to count it.
+    fn handle_already_delivered(&self, event: impl FnOnce(CommitInfo) -> EventParts) -> Handled {
         match self.transactions.current().filter(|_| self.metadata) {
             Some(commit) => Handled::Event(EventParts::Skipped(Box::new(event(commit)))),
             None => Handled::Nothing,
         }
     }
 
-    fn describe(&mut self, relation: Relation) -> Result<Handled, Failure> {
+    /// Handles a Relation message: yields it for an outbox table, and starts a catalog query if the
+    /// table may be a partition of one.
+    fn handle_relation(&mut self, relation: Relation) -> Result<Handled, Failure> {
         let ancestors = self.partitions.take(relation.oid);
         let name = format!("{}.{}", relation.schema, relation.table);
         match self.relations.describe(relation, ancestors.as_deref()) {
@@ -279,26 +293,28 @@ impl Source {
             Described::Foreign => Ok(Handled::Nothing),
             Described::AskCatalog(relation) => {
                 self.partitions.ask(relation);
-                Ok(Handled::Waiting)
+                Ok(Handled::WaitingForCatalog)
             }
         }
     }
 
-    fn change(
+    /// Yields a row change, unless it belongs to another table or was already delivered.
+    fn handle_change(
         &mut self,
         relation: u32,
         start: u64,
         message: Range<usize>,
         row: Range<usize>,
-        step: impl FnOnce(ChangeAt) -> EventParts,
+        parts: impl FnOnce(ChangeParts) -> EventParts,
     ) -> Result<Handled, Failure> {
         if self.relations.ours(relation)?.is_none() {
+            self.foreign_changes += 1;
             return Ok(Handled::Nothing);
         }
-        let lsn = self.position_of(start)?;
+        let lsn = self.change_lsn(start)?;
         self.position.change = lsn;
         let event = |commit| {
-            step(ChangeAt {
+            parts(ChangeParts {
                 relation,
                 commit,
                 message,
@@ -306,12 +322,27 @@ impl Source {
             })
         };
         Ok(match self.transactions.change(lsn)? {
-            ChangeAction::Skip => self.skipped(event),
+            ChangeAction::Skip => self.handle_already_delivered(event),
+            ChangeAction::Take(_) if self.is_recovered(relation) => {
+                self.handle_already_delivered(event)
+            }
             ChangeAction::Take(commit) => Handled::Event(event(commit)),
         })
     }
 
-    fn position_of(&self, start: u64) -> Result<Lsn, Failure> {
+    /// Whether a recovery has published this table's rows of the open transaction.
+    fn is_recovered(&mut self, relation: u32) -> bool {
+        if self.recovered.is_empty() {
+            return false;
+        }
+        if let Some((_, commit, _)) = self.transactions.way_past() {
+            self.recovered.retain(|(_, until)| commit.as_u64() < *until);
+        }
+        let label = self.relations.outbox_label(relation);
+        (self.recovered.iter()).any(|(table, _)| Some(table) == label.as_ref())
+    }
+
+    fn change_lsn(&self, start: u64) -> Result<Lsn, Failure> {
         Lsn::new(start).ok_or_else(|| {
             Failure::internal(format!(
                 "{}: a change after {} has no position",
@@ -320,8 +351,8 @@ impl Source {
         })
     }
 
-    fn truncate(&mut self, start: u64, relations: Vec<u32>) -> Result<Handled, Failure> {
-        self.position.change = self.position_of(start)?;
+    fn handle_truncate(&mut self, start: u64, relations: Vec<u32>) -> Result<Handled, Failure> {
+        self.position.change = self.change_lsn(start)?;
         self.truncated = relations;
         self.truncated.reverse();
         Ok(self
@@ -329,29 +360,36 @@ impl Source {
             .map_or(Handled::Nothing, Handled::Event))
     }
 
+    /// Yields the event for the next outbox table of the current TRUNCATE message.
     fn next_truncated(&mut self) -> Result<Option<EventParts>, Failure> {
         while let Some(relation) = self.truncated.pop() {
             let start = self.position.change.as_u64();
-            let handled = self.change(relation, start, 0..0, 0..0, EventParts::Truncate)?;
-            if let Handled::Event(step) = handled {
-                return Ok(Some(step));
+            let handled = self.handle_change(relation, start, 0..0, 0..0, EventParts::Truncate)?;
+            if let Handled::Event(parts) = handled {
+                return Ok(Some(parts));
             }
         }
         Ok(None)
     }
 
-    fn logical_message(
+    fn handle_logical_message(
         &mut self,
         transactional: bool,
         lsn: u64,
         prefix: Range<usize>,
         content: Range<usize>,
     ) -> Result<Handled, Failure> {
-        let lsn = self.position_of(lsn)?;
+        let lsn = self.change_lsn(lsn)?;
         let skip = transactional && self.transactions.change(lsn)? == ChangeAction::Skip;
         if self.connection.buffer.bytes(prefix.clone()) == MARKER_PREFIX.as_bytes() {
             return Ok(Handled::Nothing);
         }
+        // The server treats the content as bytes, so text arrives in the database's encoding.
+        let bytes = self.connection.buffer.bytes(content.clone());
+        self.converted_message = match std::str::from_utf8(bytes) {
+            Ok(_) => None,
+            Err(_) => to_utf8(&self.connection.server_encoding, bytes),
+        };
         let event = EventParts::Message {
             transactional,
             lsn,
@@ -359,15 +397,14 @@ impl Source {
             content,
         };
         Ok(match skip {
-            true => self.skipped(|_| event),
+            true => self.handle_already_delivered(|_| event),
             false => Handled::Event(event),
         })
     }
 
-    /// Puts an event together from what [`Source::step`] found. Apart, because an event borrows
-    /// the buffers that finding it changes.
-    pub(super) fn event(&self, step: EventParts) -> Result<Event<'_>, Failure> {
-        Ok(match step {
+    /// Builds the event from the parts that [`Source::decode_next`] found.
+    pub(super) fn build_event(&self, parts: EventParts) -> Result<Event<'_>, Failure> {
+        Ok(match parts {
             EventParts::Relation(relation) => Event::Relation(relation),
             EventParts::Insert(change) => {
                 let new = self.tuple(&change.message, &change.row);
@@ -389,14 +426,17 @@ impl Source {
                 transactional,
                 prefix: std::str::from_utf8(self.connection.buffer.bytes(prefix))
                     .map_err(|error| Failure::internal(&*self.attempt).caused_by(error))?,
-                content: self.connection.buffer.bytes(content),
+                content: match &self.converted_message {
+                    Some(text) => text.as_bytes(),
+                    None => self.connection.buffer.bytes(content),
+                },
                 lsn,
                 commit: self.transactions.current().filter(|_| transactional),
             }),
             EventParts::Commit(point) => Event::Commit(point),
             EventParts::Idle(point) => Event::Idle(point),
             EventParts::Boundary(boundary) => Event::Boundary(boundary),
-            EventParts::Skipped(event) => Event::Skipped(Box::new(self.event(*event)?)),
+            EventParts::Skipped(event) => Event::Skipped(Box::new(self.build_event(*event)?)),
         })
     }
 
@@ -409,7 +449,7 @@ impl Source {
 
     fn change_event<'a>(
         &'a self,
-        change: &ChangeAt,
+        change: &ChangeParts,
         operation: Operation<'a>,
     ) -> Result<Event<'a>, Failure> {
         let relation = self.relations.ours(change.relation)?.ok_or_else(|| {
@@ -424,6 +464,7 @@ impl Source {
     }
 }
 
-fn shift(message: &Range<usize>, part: &Range<usize>) -> Range<usize> {
+/// Converts a range within `message` to a range in the read buffer.
+fn absolute_range(message: &Range<usize>, part: &Range<usize>) -> Range<usize> {
     message.start + part.start..message.start + part.end
 }

@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use openssl::ssl::SslVerifyMode;
 use serde_json::json;
 
 use super::{expanded, gateway, insert};
@@ -55,6 +54,13 @@ fn each_kind_of_static_credentials_is_sent() {
         confluent
             .clone()
             .converters("request.header.Authorization", "Bearer planted-token"),
+        confluent
+            .clone()
+            .converters("schema.registry.bearer.auth.token", "planted-token"),
+        confluent
+            .clone()
+            .converters("schema.registry.basic.auth.credentials.source", "USER_INFO")
+            .converters("schema.registry.basic.auth.user.info", "app:planted-p@ss"),
         user("apicurio"),
         user("apicurio.registry"),
     ] {
@@ -115,9 +121,12 @@ fn expired_oauth_tokens_are_renewed() {
             &format!("http://127.0.0.1:{port}/token"),
         )
         .converters("bearer.auth.client.id", "app")
-        .converters("bearer.auth.client.secret", "planted-secret")
+        .converters(
+            "schema.registry.bearer.auth.client.secret",
+            "planted-secret",
+        )
         .converters("bearer.auth.scope", "read write")
-        .converters("bearer.auth.logical.cluster", "lsrc-1");
+        .converters("schema.registry.bearer.auth.logical.cluster", "lsrc-1");
     insert(
         &mut scene,
         "k",
@@ -136,26 +145,10 @@ fn mutual_tls_works_on_the_second_url() {
         authority.sign("registry", "localhost"),
         authority.sign("app", "localhost"),
     );
-    let mut roots = rustls::RootCertStore::empty();
-    roots
-        .add(CertificateDer::from_pem_file(authority.certificate()).unwrap())
-        .unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
-        roots.into(),
-        Arc::clone(&provider),
-    )
-    .build()
-    .unwrap();
-    let tls = rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(
-            vec![CertificateDer::from_pem_file(server.certificate).unwrap()],
-            PrivateKeyDer::from_pem_file(server.key).unwrap(),
-        );
-    let port = gateway::start(Some(tls.unwrap()), |_| None);
+    let mut tls = server.acceptor();
+    tls.set_ca_file(authority.certificate()).unwrap();
+    tls.set_verify(SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT);
+    let port = gateway::start(Some(tls.build()), |_| None);
     let down = gateway::start(None, |_| Some((503, String::new())));
     let store = cleanup::folder("store")
         .join("client.p12")
@@ -178,6 +171,8 @@ fn mutual_tls_works_on_the_second_url() {
         authority.certificate().to_str().unwrap(),
     );
     check(&scene, &trusting, 0, "is reachable");
+    let anonymous = trusting.converters("schema.registry.ssl.keystore.location", "");
+    check(&scene, &anonymous, 2, "TLS handshake failed");
 }
 
 /// An imitation: no server of version 3 is among the test services.

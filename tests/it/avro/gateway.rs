@@ -4,6 +4,9 @@
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use openssl::ssl::SslAcceptor;
 
 use crate::support::registry::Registry;
 
@@ -12,25 +15,29 @@ type Handler = dyn Fn(&str) -> Option<(u16, String)> + Send;
 
 /// Returns the port.
 pub(super) fn start(
-    tls: Option<rustls::ServerConfig>,
+    tls: Option<SslAcceptor>,
     handler: impl Fn(&str) -> Option<(u16, String)> + Send + 'static,
 ) -> u16 {
-    let registry = Registry::shared().port;
+    start_for(Arc::new(Registry::shared().port.into()), tls, handler)
+}
+
+/// As [`start`], in front of the registry whose port is in `upstream` at the time.
+pub(super) fn start_for(
+    upstream: Arc<AtomicU16>,
+    tls: Option<SslAcceptor>,
+    handler: impl Fn(&str) -> Option<(u16, String)> + Send + 'static,
+) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let tls = tls.map(Arc::new);
     std::thread::spawn(move || {
         for socket in listener.incoming().flatten() {
+            let registry = upstream.load(Ordering::SeqCst);
             // A client may hang up at any point.
-            let _ = match tls
-                .clone()
-                .map(|tls| rustls::ServerConnection::new(tls).unwrap())
-            {
-                Some(session) => serve(
-                    rustls::StreamOwned::new(session, socket),
-                    registry,
-                    &handler,
-                ),
+            let _ = match &tls {
+                Some(tls) => match tls.accept(socket) {
+                    Ok(stream) => serve(stream, registry, &handler),
+                    Err(_) => continue,
+                },
                 None => serve(socket, registry, &handler),
             };
         }

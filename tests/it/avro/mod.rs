@@ -1,10 +1,14 @@
 //! Avro with a real schema registry. Confluent's Python client is the independent reader and writer.
 
 mod access;
+mod evolution;
 mod gateway;
 mod golden;
+mod registered;
+mod registries;
 mod sink;
 mod source;
+mod trust;
 
 use serde_json::{Value, json};
 
@@ -14,17 +18,19 @@ use crate::support::{Connector, Record, Scene};
 
 /// Runs `client.py`.
 fn python(action: &str, input: &Value) -> Value {
+    let url = Registry::shared().url(CONFLUENT_API);
+    script("client.py", &[action, &url, &input.to_string()])
+}
+
+/// Runs a Python script of this directory, which prints JSON.
+fn script(name: &str, arguments: &[&str]) -> Value {
     let output = plain("python3")
         .env("PYTHONPATH", installed("drivers/avro"))
-        .arg(concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/tests/it/avro/client.py"
+        .arg(format!(
+            "{}/tests/it/avro/{name}",
+            env!("CARGO_MANIFEST_DIR")
         ))
-        .args([
-            action,
-            &Registry::shared().url(CONFLUENT_API),
-            &input.to_string(),
-        ])
+        .args(arguments)
         .output()
         .unwrap();
     assert!(

@@ -1,5 +1,7 @@
 //! Avro records into a read model.
 
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde_json::{Value, json};
 
 use super::{insert, python, subject, with_dead_letters};
@@ -9,7 +11,7 @@ use crate::support::relay::Weather;
 use crate::support::scene::file;
 use crate::support::{Connector, Relay, Scene, Walpost, wait};
 
-fn scene(stem: &str) -> Scene {
+pub(super) fn scene(stem: &str) -> Scene {
     let mut scene = Scene::new(stem);
     scene.sql(&file("inbox.sql"));
     scene.sql("create table order_view (order_id text primary key, state jsonb)");
@@ -17,7 +19,7 @@ fn scene(stem: &str) -> Scene {
     scene
 }
 
-fn sink(scene: &Scene) -> Connector {
+pub(super) fn sink(scene: &Scene) -> Connector {
     crate::sink::sink(scene, "insert into order_view values (:key, :payload)")
         .set("topics", &scene.topic("order"))
 }
@@ -46,7 +48,7 @@ fn sample(name: &str, mut base: Connector) -> Connector {
 }
 
 #[track_caller]
-fn expect_view(scene: &mut Scene, expected: &Value) {
+pub(super) fn expect_view(scene: &mut Scene, expected: &Value) {
     let rows = i64::try_from(expected.as_object().unwrap().len()).ok();
     wait::until("the events are applied", wait::SOON, || {
         scene.number("select count(*) from order_view") >= rows
@@ -62,6 +64,43 @@ fn expect_view(scene: &mut Scene, expected: &Value) {
         serde_json::from_str::<Value>(row.get(0)).unwrap(),
         *expected
     );
+}
+
+fn producer(scene: &Scene) -> BaseProducer {
+    rdkafka::ClientConfig::new()
+        .set("bootstrap.servers", scene.kafka.bootstrap())
+        .create()
+        .unwrap()
+}
+
+/// Writes a record with a text key, and a value in Confluent's framing.
+pub(super) fn send(
+    scene: &Scene,
+    aggregate: &str,
+    key: &str,
+    headers: &[(&str, &str)],
+    id: u32,
+    datum: &[u8],
+) {
+    let headers = headers
+        .iter()
+        .fold(OwnedHeaders::new(), |all, (key, value)| {
+            all.insert(Header {
+                key,
+                value: Some(*value),
+            })
+        });
+    let (topic, value) = (
+        scene.topic(aggregate),
+        [&[0][..], &id.to_be_bytes(), datum].concat(),
+    );
+    let record = BaseRecord::to(&topic)
+        .key(key)
+        .payload(&value)
+        .headers(headers);
+    let producer = producer(scene);
+    producer.send(record).map_err(|(error, _)| error).unwrap();
+    producer.flush(wait::SOON).unwrap();
 }
 
 fn write(scene: &Scene, records: &Value) {
@@ -206,4 +245,43 @@ fn an_event_that_waited_in_the_inbox_can_be_replayed() {
     scene.sql("delete from order_view");
     run_files(&["dlq", "replay", "--all"], &scene.worker(), &[&sink]).expect(0);
     expect_view(&mut scene, &json!({"k": {"n": 2}}));
+}
+
+/// Each record has 5 kB, and its JSON 180 kB.
+#[test]
+fn batches_are_bounded_by_their_decoded_size() {
+    const RECORDS: i64 = 900;
+    let mut scene = scene("avro_memory");
+    let item = json!({"type": "record", "name": "Item", "fields": [{"name": "a".repeat(26), "type": "boolean"}]});
+    let id = Registry::shared().register(
+        &subject(&scene, "value"),
+        &json!({"type": "array", "items": item}),
+    );
+    // One block of 5000 items, and the end of the array.
+    let value = [&[0][..], &id.to_be_bytes(), &[0x90, 0x4e], &[0; 5001]].concat();
+    let producer = producer(&scene);
+    let topic = scene.topic("order");
+    for _ in 0..RECORDS {
+        producer
+            .send(BaseRecord::<(), _>::to(&topic).payload(&value))
+            .map_err(|(error, _)| error)
+            .unwrap();
+    }
+    producer.flush(wait::SOON).unwrap();
+    let connector = sink(&scene)
+        .set(
+            "apply.statement",
+            "insert into order_view values (:id, :payload->0)",
+        )
+        .confluent_avro(Registry::shared().port);
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    wait::until(
+        "the events are applied",
+        std::time::Duration::from_secs(300),
+        || scene.number("select count(*) from order_view") == Some(RECORDS),
+    );
+    let peak = walpost.peak_memory();
+    println!("peak {peak} bytes");
+    assert!(peak < 150_000_000, "{peak} bytes");
+    walpost.stop();
 }

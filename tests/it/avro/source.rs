@@ -12,7 +12,7 @@ use crate::support::registry::{CONFLUENT, CONFLUENT_API, Registry};
 use crate::support::relay::Weather;
 use crate::support::{Relay, Scene, Tail, Walpost};
 
-fn keyed(payloads: &[Value]) -> Value {
+pub(super) fn keyed(payloads: &[Value]) -> Value {
     payloads
         .iter()
         .map(|payload| json!(["k", payload]))
@@ -20,7 +20,7 @@ fn keyed(payloads: &[Value]) -> Value {
 }
 
 /// One partition, so that records of different keys have an order.
-fn scene(stem: &str) -> Scene {
+pub(super) fn scene(stem: &str) -> Scene {
     let mut scene = Scene::new(stem);
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
     scene.create_slot();

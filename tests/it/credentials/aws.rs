@@ -8,12 +8,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Environment, connector_from, end_sessions, worker_from};
+use crate::samples::{Servers, Site};
 use crate::sink::{self, expect_effects};
 use crate::sql;
 use crate::support::cleanup::{self, Service};
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::plain::plain;
-use crate::support::postgres::Shutdown;
+use crate::support::postgres::{PASSWORD, Shutdown};
 use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Scene, consumer, http, ports, services, wait};
 use crate::takeover::distributed;
@@ -70,6 +71,15 @@ impl Aws {
         self.environment([
             ("AWS_ACCESS_KEY_ID", "AKIDEXAMPLE"),
             ("AWS_SECRET_ACCESS_KEY", secret),
+        ])
+    }
+
+    fn pod(&self) -> Environment {
+        let token = cleanup::folder("identity").join("token");
+        fs::write(&token, "planted-web-identity").unwrap();
+        self.environment([
+            ("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/pod"),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", token.to_str().unwrap()),
         ])
     }
 
@@ -192,13 +202,7 @@ fn iam_tokens_are_renewed_on_every_client_and_an_sts_outage_is_retried() {
         .worker()
         .over_tls("SASL_SSL", &scene.kafka.secure_bootstrap(), &authority);
     let worker = worker_from("aws", worker, &["sasl."]);
-    let token = cleanup::folder("identity").join("token");
-    fs::write(&token, "planted-web-identity").unwrap();
-    let pod = aws.environment([
-        ("AWS_ROLE_ARN", "arn:aws:iam::123456789012:role/pod"),
-        ("AWS_WEB_IDENTITY_TOKEN_FILE", token.to_str().unwrap()),
-    ]);
-    let mut walpost = pod.start(&worker, &[&source, &sink]);
+    let mut walpost = aws.pod().start(&worker, &[&source, &sink]);
     walpost.wait_streaming();
 
     // Keys are replaced at half their lifetime, so the fifth comes after two lifetimes.
@@ -251,6 +255,38 @@ fn iam_tokens_are_renewed_on_every_client_and_an_sts_outage_is_retried() {
         "MSK IAM token: no AWS credentials",
         "RDS IAM token: no AWS credentials",
     ]);
+}
+
+#[test]
+fn the_samples_deliver_their_events() {
+    let (aws, authority) = (Aws::start(), Authority::new());
+    let (msk, rds) = (aws.msk(&authority), aws.rds());
+    rds.encrypt(&authority, &authority.sign("rds", "127.0.0.1"));
+    rds.restart(Shutdown::Fast);
+    let ca = authority.certificate().display().to_string();
+    let site = |postgres: Arc<Postgres>| {
+        let address = format!("127.0.0.1:{}", postgres.port());
+        let mut site = Site::new(postgres, Arc::clone(&msk))
+            .replacing(
+                "b-1.orders.abc123.c2.kafka.eu-west-1.amazonaws.com:9098",
+                msk.secure_bootstrap(),
+            )
+            .replacing("orders.abc123.eu-west-1.rds.amazonaws.com", address)
+            .replacing("/etc/walpost/rds-ca.pem", &ca);
+        site.environment.extend(aws.pod().0);
+        site.environment.push(("SSL_CERT_FILE", ca.clone()));
+        site
+    };
+    site(rds).run(Servers::Aws, |_| {});
+    site(Postgres::private(&[])).run(Servers::AwsSecrets, |scene| {
+        let port = scene.postgres.port();
+        let secret =
+            json!({"host": "127.0.0.1", "port": port, "username": "walpost", "password": PASSWORD});
+        let secret = json!({"Name": "orders/db", "SecretString": secret.to_string()});
+        aws.call("secretsmanager.CreateSecret", &secret);
+        let parameter = json!({"Name": "/orders/dbname", "Type": "String", "Value": scene.name});
+        aws.call("AmazonSSM.PutParameter", &parameter);
+    });
 }
 
 #[test]
@@ -341,4 +377,145 @@ fn secrets_are_awaited_rotated_and_kept_through_an_outage() {
     });
     scene.events("late", "k", 1, 1);
     scene.tail("late").at_least(1);
+}
+
+/// Imitates the container and instance metadata services, which hand out a key that `aws.py` knows. Returns the URL.
+fn metadata_service() -> String {
+    use std::io::{BufRead as _, BufReader, Write as _};
+
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let keys = json!({
+        "Code": "Success",
+        "AccessKeyId": "ASIANODE",
+        "SecretAccessKey": "planted-aws-key",
+        "Token": "planted-node-token",
+        "Expiration": "2100-01-01T00:00:00Z",
+    });
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: String = lines.take_while(|line| !line.is_empty()).collect();
+            // The session token and the name of the instance's role are arbitrary.
+            let body = match head.contains("/node HTTP") {
+                true => keys.to_string(),
+                false => "node".to_owned(),
+            };
+            let _ = write!(
+                stream,
+                "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+        }
+    });
+    url
+}
+
+#[test]
+fn profiles_assume_roles_with_a_credential_source_or_a_web_identity() {
+    let aws = Aws::start();
+    let mut scene = Scene::on("profile", aws.rds(), Kafka::shared());
+    let role = scene.name.clone();
+    scene.sql(&format!("create role {role} login superuser"));
+    let source = connector_from("aws-iam", scene.connector(), "database.connection.")
+        .set("database.user", &role)
+        .without("database.password");
+    let folder = cleanup::folder("profiles");
+    let (config, token) = (folder.join("config"), folder.join("token"));
+    fs::write(&token, "planted-web-identity").unwrap();
+    let keys = "AWS_Access_Key_ID = AKIDEXAMPLE\naws_secret_access_key = planted-aws-key";
+    let profiles = [
+        (
+            "web",
+            &*format!("web_identity_token_file = {}", token.display()),
+        ),
+        ("chained", "source_profile = web\nduration_seconds = 900"),
+        ("container", "credential_source = EcsContainer"),
+        ("instance", "credential_source = Ec2InstanceMetadata"),
+        ("environment", "credential_source = Environment"),
+        ("static", "source_profile = keys"),
+        ("own", &format!("source_profile = own\n{keys}")),
+        ("unknown", "credential_source = Keychain"),
+        ("endless", "source_profile = web\nduration_seconds = long"),
+    ]
+    .map(|(name, source)| {
+        format!("[profile {name}]\nrole_arn = arn:aws:iam::123456789012:role/{name}\n{source}\n")
+    });
+    let process = "[profile  process] # comment\ncredential_process = /bin/false\n\
+                   [profile default]\naws_access_key_id = half\n";
+    let text = format!(
+        "\u{feff}{}{process}[profile 'keys']\n{keys}",
+        profiles.concat()
+    );
+    fs::write(&config, text).unwrap();
+    let (config, metadata) = (
+        ("AWS_CONFIG_FILE", config.to_str().unwrap()),
+        metadata_service(),
+    );
+    let check = |profile: &str, more: &[(&'static str, &str)]| {
+        let mut environment = aws.environment([config, ("AWS_PROFILE", profile)]);
+        // Whatever the profile is, instance metadata could only be requested from the imitation.
+        // A request to the real STS would end at a closed port.
+        let endpoint = [
+            ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*metadata),
+            ("HTTPS_PROXY", "http://127.0.0.1:1"),
+            ("NO_PROXY", "127.0.0.1,localhost"),
+        ];
+        let more = more.iter().chain(&endpoint);
+        environment
+            .0
+            .extend(more.map(|(name, value)| (*name, (*value).to_owned())));
+        environment.run("check", &scene.worker(), &source)
+    };
+    check("web", &[]).expect(0);
+    check("chained", &[]).expect(0);
+    check("static", &[]).expect(0);
+    check("own", &[]).expect(0);
+    let container = format!("{metadata}/node");
+    check(
+        "container",
+        &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &container)],
+    )
+    .expect(0);
+    check(
+        "process",
+        &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &container)],
+    )
+    .expect(2)
+    .says(&["credential_process"]);
+    check("default", &[]).expect(2).says(&["needs both"]);
+    let unreadable = ("AWS_SHARED_CREDENTIALS_FILE", folder.to_str().unwrap());
+    check("absent", &[unreadable])
+        .expect(2)
+        .says(&["read the AWS profiles"]);
+    let stray = ("AWS_SHARED_CREDENTIALS_FILE", token.to_str().unwrap());
+    check("absent", &[stray])
+        .expect(2)
+        .says(&["line 1 is no section header"]);
+    check("instance", &[("AWS_EC2_METADATA_DISABLED", "false")]).expect(0);
+    check("environment", &[])
+        .expect(2)
+        .says(&["Environment provides none"]);
+    check("unknown", &[])
+        .expect(2)
+        .says(&["credential_source must be"]);
+    check("endless", &[]).expect(2).says(&["duration_seconds"]);
+    let mut with_key = aws.with_key("planted-aws-key");
+    with_key.0.push((config.0, config.1.to_owned()));
+    let named = source.clone().set("driver.awsProfile", "environment");
+    with_key.run("check", &scene.worker(), &named).expect(0);
+    for name in [
+        "web",
+        "chained",
+        "static",
+        "own",
+        "container",
+        "instance",
+        "environment",
+    ] {
+        assert!(
+            aws.keys_used("rds-db", &format!("{name}/walpost")) > 0,
+            "{name}"
+        );
+    }
 }

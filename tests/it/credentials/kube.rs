@@ -7,8 +7,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Environment, connector_from, end_sessions, mutual_tls_broker, worker_from};
+use crate::samples::{Servers, Site};
 use crate::support::cleanup::{self, Service};
 use crate::support::plain::plain;
+use crate::support::postgres::PASSWORD;
 use crate::support::tls::Authority;
 use crate::support::{Postgres, Scene, ports, services, wait};
 
@@ -193,4 +195,26 @@ fn certificates_and_a_rotating_password_come_from_secrets() {
     );
     scene.tail("order").at_least(1);
     walpost.stop();
+    run_the_sample(&api, &scene);
+}
+
+fn run_the_sample(api: &ApiServer, scene: &Scene) {
+    let mut site = Site::new(Postgres::private(&[]), scene.kafka.clone()).replacing(
+        "main-kafka-bootstrap.kafka:9093",
+        scene.kafka.secure_bootstrap(),
+    );
+    site.environment.extend(api.pod().0);
+    site.run(Servers::Kubernetes, |scene| {
+        let port = scene.postgres.port().to_string();
+        let address = json!({"data": {"host": "127.0.0.1", "port": port, "dbname": scene.name}});
+        let login = json!({"stringData": {"username": "walpost", "password": PASSWORD}});
+        for (kind, object) in [("configmaps", address), ("secrets", login)] {
+            api.write(
+                "PUT",
+                &format!("{CORE}/{kind}/orders-db"),
+                "orders-db",
+                object,
+            );
+        }
+    });
 }

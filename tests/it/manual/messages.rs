@@ -41,7 +41,7 @@ fn product_texts() -> Vec<String> {
     let mut texts = Vec::new();
     for file in files("src") {
         let name = file.strip_prefix(root()).unwrap().to_string_lossy();
-        if name.contains("tests") || name.contains("/live") {
+        if name.contains("tests") {
             continue;
         }
         let source = read(&file);

@@ -10,7 +10,7 @@ use crate::support::command::run_with;
 use crate::support::kafka::{Options, Secure};
 use crate::support::scene::file;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Record, Scene, Walpost, cleanup, postgres, wait};
+use crate::support::{Kafka, Postgres, Record, Scene, Tail, Walpost, cleanup, postgres, wait};
 
 const KAFKA_PASSWORD: &str = "planted-manual-password";
 
@@ -75,6 +75,22 @@ fn grant_documented_acls(kafka: &Kafka) {
     {
         kafka.allow_users(&["walpost"], &arguments.split(' ').collect::<Vec<_>>());
     }
+}
+
+/// The README shows the console consumer's output: headers, key and value, separated by tabs.
+fn expect_record_as_in_readme(scene: &mut Scene) {
+    let mut tail = Tail::new(&scene.kafka.bootstrap(), &["outbox.event.order"]);
+    let record = &tail.at_least(1)[0];
+    assert_eq!(record.headers.len(), 1);
+    // The id is generated, so it is compared with the row instead of the README.
+    let id = record.header("id").unwrap();
+    let rows = format!("SELECT count(*) FROM outbox WHERE id = '{id}'");
+    assert_eq!(scene.number(&rows), Some(1));
+    let shown = sample("README.md", "text");
+    let (header, rest) = shown.split_once('\t').unwrap();
+    assert!(header.starts_with("id:"), "{header}");
+    let printed = format!("{}\t{}\n", record.key_text(), record.value_text());
+    assert_eq!(rest, printed);
 }
 
 #[test]
@@ -157,6 +173,7 @@ fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
     scene.sql(insert.split_once(';').unwrap().0);
     let position = scene.position();
     scene.wait_confirmed(position);
+    expect_record_as_in_readme(&mut scene);
     let mut sink = start(&sink);
     wait::until("the event reaches the read model", wait::SOON, || {
         scene.number("SELECT count(*) FROM order_view WHERE id = '4711' AND state = 'paid'")

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -29,6 +30,29 @@ struct Stored {
     system_id: i64,
     tables: BTreeMap<String, Value>,
     topics: BTreeMap<String, Vec<TextRecord>>,
+    #[serde(default)]
+    sink: Option<SinkCommit>,
+}
+
+/// What the sink committed to its consumer group, and the id that its topic had.
+#[derive(Serialize, Deserialize)]
+struct SinkCommit {
+    topic_id: String,
+    offset: i64,
+    metadata: String,
+}
+
+impl Stored {
+    fn read(release: &Path) -> Self {
+        serde_json::from_slice(&fs::read(release.join("stored.json")).unwrap()).unwrap()
+    }
+}
+
+/// The id of the sink's topic, in hexadecimal.
+fn topic_id(scene: &Scene) -> String {
+    let id = scene.kafka.topic_id(&scene.topic("loan"));
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(id).unwrap();
+    format!("{:032x}", u128::from_be_bytes(bytes.try_into().unwrap()))
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,13 +82,28 @@ pub(super) fn save(scene: &mut Scene, release: &Path) {
             .unwrap(),
         tables: BTreeMap::new(),
         topics: BTreeMap::new(),
+        sink: None,
     };
-    for table in TABLES.iter().filter(|_| scenario::has_sinks(release)) {
+    let mut tables = Vec::new();
+    if scenario::has_sinks(release) {
+        tables.extend(TABLES);
+    }
+    if scenario::has_checkpoints(release) {
+        tables.push("walpost_cleanup");
+        let commit = scenario::sink_group(scene).committed(&scene.topic("loan"));
+        let (offset, metadata) = commit.expect("the sink has committed");
+        stored.sink = Some(SinkCommit {
+            topic_id: topic_id(scene),
+            offset,
+            metadata,
+        });
+    }
+    for table in tables {
         let rows = scene
             .client()
             .query_one(&format!("select json_agg(t)::text from {table} t"), &[]);
         stored.tables.insert(
-            (*table).to_owned(),
+            table.to_owned(),
             serde_json::from_str(rows.unwrap().get(0)).unwrap(),
         );
     }
@@ -85,8 +124,7 @@ pub(super) fn save(scene: &mut Scene, release: &Path) {
 }
 
 pub(super) fn restore(release: &Path) -> Scene {
-    let stored: Stored =
-        serde_json::from_slice(&fs::read(release.join("stored.json")).unwrap()).unwrap();
+    let stored = Stored::read(release);
     let postgres = Postgres::private(&[]);
     postgres.stop(Shutdown::Fast);
     set_system_id(postgres.folder(), stored.system_id);
@@ -111,7 +149,29 @@ pub(super) fn restore(release: &Path) -> Scene {
             .create_topic(topic, 1, &[("cleanup.policy", policy)]);
         produce(&scene, topic, records);
     }
+    if let Some(sink) = &stored.sink {
+        // Kafka cannot be given a topic id, so the checkpoints get that of the restored topic.
+        let (old, new) = (&sink.topic_id, topic_id(&scene));
+        scene.sql(&format!(
+            "update inbox set event_id = replace(event_id, '{old}', '{new}'),
+                 digest = convert_to(replace(convert_from(digest, 'UTF8'), '{old}', '{new}'), 'UTF8')
+             where consumer ~ '^__walpost'"
+        ));
+    }
     scene
+}
+
+/// Restores the sink's commit to its consumer group, with the id of the restored topic.
+pub(super) fn restore_sink_commit(scene: &Scene, release: &Path) {
+    let sink = Stored::read(release).sink.unwrap();
+    assert!(sink.metadata.contains(&sink.topic_id));
+    let metadata = sink.metadata.replace(&sink.topic_id, &topic_id(scene));
+    scenario::sink_group(scene).commit(&scene.topic("loan"), sink.offset, &metadata);
+}
+
+pub(super) fn cleanup_cutoff(release: &Path) -> String {
+    let row = &Stored::read(release).tables["walpost_cleanup"][0];
+    row["cutoff"].as_str().unwrap().to_owned()
 }
 
 /// Appends version 2 of aggregate A to the sink's topic.

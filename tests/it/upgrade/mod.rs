@@ -2,12 +2,11 @@
 //! `tests/releases`.
 
 mod fixtures;
-#[path = "../../releases/rust_paths.rs"]
-mod rust_paths;
 mod scenario;
 mod settings;
 mod stored;
 mod surface;
+mod version;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +20,7 @@ fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(root().join("tests/releases")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
-    assert!(releases.len() >= 2);
+    assert!(releases.len() >= 3);
     releases
 }
 

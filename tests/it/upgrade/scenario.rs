@@ -8,6 +8,7 @@ use crate::reconcile::reconciliation;
 use crate::sink::{EFFECT, VIEW, Writer};
 use crate::support::command::run_files;
 use crate::support::connector::write_files;
+use crate::support::group::Group;
 use crate::support::{
     Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup, http, random, wait,
 };
@@ -25,6 +26,13 @@ pub(super) const KIT: [&str; 5] = [
 /// Sinks, reconcile and cluster mode came together with the inbox.
 pub(super) fn has_sinks(release: &Path) -> bool {
     release.join("sql/inbox.sql").exists()
+}
+
+/// Whether the release stores sink offsets and key hashes in the inbox, marks its commits to the consumer
+/// group, and records cleanup cutoffs. These formats were introduced together.
+pub(super) fn has_checkpoints(release: &Path) -> bool {
+    let inbox = fs::read_to_string(release.join("sql/inbox.sql"));
+    inbox.is_ok_and(|sql| sql.contains("key_hash"))
 }
 
 pub(super) fn install(scene: &mut Scene, release: &Path, outbox: &str) {
@@ -78,6 +86,10 @@ pub(super) fn other_source(scene: &Scene, store: &str) -> Connector {
 
 pub(super) fn sink(scene: &Scene) -> Connector {
     with_dlq(crate::sink::sink(scene, EFFECT)).set("apply.versions", "delta")
+}
+
+pub(super) fn sink_group(scene: &Scene) -> Group {
+    Group::new(&scene.kafka, &format!("connect-{}", sink(scene).name))
 }
 
 /// Finds one difference. Only its first run ever compares all keys.
@@ -137,6 +149,9 @@ impl Deployment {
         advance_wal(&mut scene, RECORDED_LSN);
         let misrouted = source(&scene).router("route.by.field", "type");
         let mut connectors = vec![("source", misrouted.clone())];
+        if has_checkpoints(release) {
+            scene.sql("call outbox_delete_older_than('3 days')");
+        }
         if has_sinks(release) {
             scene.sql("alter table effect add check (status <> 'LOST')");
             let writer = Writer::new(&scene, 1);

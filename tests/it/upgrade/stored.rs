@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use super::scenario::{self, RECORDED_LSN, other_source, request, wait_body};
 use super::{fixtures, releases, root, surface};
+use crate::reconcile::{expect, reconcile, reconciliation};
+use crate::sink::{Writer, expect_effects};
 use crate::support::command::run_files;
 use crate::support::{Scene, Walpost, cleanup, wait};
 
@@ -31,7 +33,12 @@ fn stored_state_of_every_release_is_resumed() {
         offsets_file(&scene, &release);
         if scenario::has_sinks(&release) {
             config_and_status_topics(&scene);
-            inbox_and_reports(&mut scene);
+            inbox_and_reports(&mut scene, &release);
+        }
+        if scenario::has_checkpoints(&release) {
+            key_hashes(&mut scene);
+            consumer_group_mark(&mut scene, &release);
+            cleanup_cutoff(&scene, &release);
         }
     }
 }
@@ -84,7 +91,7 @@ fn config_and_status_topics(scene: &Scene) {
 }
 
 /// The consumer group has no offsets, so only the release's inbox rows prevent duplicates.
-fn inbox_and_reports(scene: &mut Scene) {
+fn inbox_and_reports(scene: &mut Scene, release: &Path) {
     let sink = scenario::sink(scene);
     run_files(&["dlq", "replay", "--all"], &scene.worker(), &[&sink]).expect(0);
     assert_eq!(
@@ -97,7 +104,11 @@ fn inbox_and_reports(scene: &mut Scene) {
     let reports = "select count(*) from reconcile_report";
     let recorded = scene.number(reports);
     let mut walpost = Walpost::start(&scene.worker(), &[&sink, &scenario::reconciler(scene)]);
-    crate::sink::expect_effects(scene, 5);
+    expect_effects(scene, 5);
+    if scenario::has_checkpoints(release) {
+        let duplicates = walpost.metrics().sum("walpost_duplicate_events_total", &[]);
+        assert_eq!(duplicates, 0.0, "the sink resumes at its checkpoint");
+    }
     wait::until("a report is added", wait::SOON, || {
         scene.number(reports) > recorded
     });
@@ -106,6 +117,55 @@ fn inbox_and_reports(scene: &mut Scene) {
         Some(1)
     );
     walpost.stop();
+}
+
+/// The recorded event U1 is a duplicate with its own key, and an id collision with another.
+fn key_hashes(scene: &mut Scene) {
+    let writer = Writer::to(scene, "loan");
+    let sink = scenario::sink(scene);
+    let mut walpost = Walpost::start(&scene.worker(), &[&sink]);
+    let mut send = |key: &str, metric: &str| {
+        writer.send("U1", key, 0, r#"{"status": "OK"}"#);
+        writer.flush();
+        walpost.allow("dead-letter");
+        wait::until(metric, wait::SOON, || {
+            walpost.metrics().sum(metric, &[]) == 1.0
+        });
+    };
+    send("U", "walpost_duplicate_events_total");
+    send("other", "walpost_dead_letters_total");
+    walpost.stop();
+    expect_effects(scene, 5);
+}
+
+/// Only the mark reveals that an empty inbox was restored. Without it, the sink would skip to the offset.
+fn consumer_group_mark(scene: &mut Scene, release: &Path) {
+    scene.sql("truncate inbox, inbox_aggregate, inbox_waiting, effect");
+    fixtures::restore_sink_commit(scene, release);
+    let mut walpost = Walpost::start(&scene.worker(), &[&scenario::sink(scene)])
+        .allowing("dead-letter")
+        .allowing("lost its latest commits");
+    expect_effects(scene, 5);
+    walpost.stop();
+}
+
+/// Of two rows without events, only the one that changed after the recorded cutoff is a difference.
+fn cleanup_cutoff(scene: &Scene, release: &Path) {
+    let cutoff = fixtures::cleanup_cutoff(release);
+    let business = format!(
+        "SELECT key, 1 AS version, 'A' AS state FROM (VALUES ('old', -1), ('new', 1)) AS t (key, hours)
+         WHERE timestamptz '{cutoff}' + hours * interval '1 hour' >= :since"
+    );
+    let log = "SELECT aggregateid AS key, version, type AS state FROM outbox WHERE aggregatetype = 'none'";
+    let file = reconciliation(scene, &business).set("reconcile.log", log);
+    expect(
+        reconcile(scene, &["--all"], &file),
+        3,
+        &[
+            "MISSING_EVENT   new  business v1 A, log none",
+            "2 keys, 1 difference, 0 in flight, 1 unknown (older than the outbox cleanup)",
+        ],
+    );
 }
 
 #[test]

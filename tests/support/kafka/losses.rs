@@ -1,16 +1,16 @@
 //! Ways in which a cluster loses what it had.
 
-use rdkafka::admin::AdminOptions;
+use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use super::{Kafka, block_on, settings, wait};
 
 impl Kafka {
-    /// Deletes the records of a partition before `offset`, as retention does.
+    /// Deletes the records of a partition before `offset`, as retention does; -1 deletes all.
     pub(crate) fn delete_records(&self, topic: &str, partition: i32, offset: i64) {
         let mut list = TopicPartitionList::new();
-        list.add_partition_offset(topic, partition, Offset::Offset(offset))
+        list.add_partition_offset(topic, partition, Offset::from_raw(offset))
             .unwrap();
         let deleted = block_on(self.admin().delete_records(&list, &AdminOptions::new())).unwrap();
         deleted.elements()[0].error().unwrap();
@@ -24,6 +24,18 @@ impl Kafka {
                 deleted.as_deref(),
                 Ok([Ok(_) | Err((_, Code::GroupIdNotFound))])
             )
+        });
+    }
+
+    /// Creates `topic` with one replica unless it exists, also if the brokers are fenced at first.
+    pub(crate) fn ensure_topic(&self, topic: &str, partitions: i32) {
+        let wanted = [NewTopic::new(topic, partitions, TopicReplication::Fixed(1))];
+        wait::until("all brokers have the topic", wait::SOON, || {
+            let created = block_on(self.admin().create_topics(&wanted, &AdminOptions::new()));
+            matches!(
+                created.as_deref(),
+                Ok([Ok(_) | Err((_, Code::TopicAlreadyExists))])
+            ) && self.brokers_with_topic(topic) == self.nodes.len()
         });
     }
 

@@ -19,6 +19,7 @@ pub(super) fn write(nodes: &[Node], options: &Options<'_>) {
     let voters: Vec<String> = controllers
         .iter()
         .enumerate()
+        .filter(|(index, _)| nodes[*index].is_controller)
         .map(|(index, port)| format!("{}@127.0.0.1:{port}", index + 1))
         .collect();
     let identity = options
@@ -69,10 +70,14 @@ fn properties(
     voters: &[String],
     options: &Options<'_>,
 ) -> String {
-    let mut listeners = format!(
-        "CONTROLLER://127.0.0.1:{controller},PLAINTEXT://127.0.0.1:{}",
-        node.port
-    );
+    let (roles, mut listeners) = match node.is_controller {
+        true => (
+            "broker,controller",
+            format!("CONTROLLER://127.0.0.1:{controller},"),
+        ),
+        false => ("broker", String::new()),
+    };
+    write!(listeners, "PLAINTEXT://127.0.0.1:{}", node.port).unwrap();
     let host = options.host.unwrap_or("127.0.0.1");
     let mut advertised = format!("PLAINTEXT://{host}:{}", node.advertised);
     let mut protocols = "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT".to_owned();
@@ -103,7 +108,7 @@ fn properties(
     let copies = voters.len().min(3);
     let in_sync = copies.div_ceil(2);
     let mut text = format!(
-        "process.roles=broker,controller
+        "process.roles={roles}
 node.id={id}
 controller.quorum.voters={}
 controller.listener.names=CONTROLLER

@@ -1,5 +1,6 @@
 //! The Avro converters. A key or value whose schema id is not cached stays [`Pending`]; the caller
-//! asks the registry, so that no I/O happens here.
+//! asks the registry, so that no I/O happens here. So does one that the cached latest schema cannot
+//! hold completely, in case there is a newer version.
 
 mod cache;
 mod datum;
@@ -10,15 +11,18 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use cache::Cache;
+use cache::{Cache, Cause, Key};
+use datum::Source;
 
 use super::json;
-use crate::avro::{Registered, Side, Subject, frame};
-use crate::config::{AvroConverter, Converter, Converters, SchemaSelection};
+use crate::avro::{EncodeOptions, Registered, Side, Subject, frame};
+use crate::config::{AvroConverter, Converter, Converters, RegistryApi, SchemaSelection};
 use crate::error::Failure;
+use crate::lsn::CommitInfo;
 use crate::outbox::Poison;
 use crate::outbox::draft::Part;
 use crate::outbox::expand::half_expanded;
+use crate::outbox::losses::Losses;
 use crate::outbox::schema::Schema;
 use crate::outbox::value::Value;
 use crate::record::Record;
@@ -32,7 +36,6 @@ pub(crate) struct Pending {
     parts: VecDeque<(Side, Arc<Schema>, Value<'static>)>,
     /// The event, still without a reason; `None` for the connector's own records.
     pub(in crate::outbox) event: Option<Poison>,
-    omits_fields: bool,
 }
 
 impl Pending {
@@ -45,19 +48,16 @@ impl Pending {
             ))),
         }
     }
-
-    /// Whether the registered schema lacked a field of the event.
-    pub(crate) fn omits_fields(&self) -> bool {
-        self.omits_fields
-    }
 }
 
 /// What to ask the registry.
 pub(crate) struct SchemaRequest {
     pub(crate) side: Side,
     pub(crate) subject: Subject,
-    /// The Avro schema derived from the event.
+    /// The Avro schema derived from the event; empty for a latest or fixed schema.
     pub(crate) text: String,
+    /// Names in it that the subject may spell differently.
+    pub(crate) scrubbed: Vec<String>,
     schema: Arc<Schema>,
 }
 
@@ -65,6 +65,9 @@ pub(crate) struct SchemaRequest {
 pub(crate) struct AvroWriters {
     key: Option<Writer>,
     value: Option<Writer>,
+    /// The commit time of the last event; 0 in a snapshot.
+    committed_ms: i64,
+    pub(in crate::outbox) omitted: Losses,
 }
 
 struct Writer {
@@ -73,6 +76,8 @@ struct Writer {
     /// It is the delegate of `BinaryDataConverter`, which keeps bytes for itself.
     delegate: bool,
     cache: Cache,
+    /// Why the last part had to wait for the registry.
+    cause: Cause,
 }
 
 impl AvroWriters {
@@ -83,12 +88,25 @@ impl AvroWriters {
                 options: Box::new(options.clone()),
                 delegate: matches!(converter, Converter::BinaryData(_)),
                 cache: Cache::default(),
+                cause: Cause::Omission,
             })
         };
         Self {
             key: writer(Side::Key, &converters.key),
             value: writer(Side::Value, &converters.value),
+            committed_ms: 0,
+            omitted: Losses::omitted_fields(),
         }
+    }
+
+    /// Whether values are written with a latest or fixed schema, and need no inferred one.
+    pub(in crate::outbox) fn has_registered_schema(&self, side: Side) -> bool {
+        let writer = side.pick(&self.key, &self.value).as_ref();
+        writer.is_some_and(|writer| uses_registered_schema(&writer.options))
+    }
+
+    pub(in crate::outbox) fn begin_event(&mut self, commit: Option<CommitInfo>) {
+        self.committed_ms = commit.map_or(0, |commit| commit.time_us / 1000);
     }
 
     /// Whether `part` needs a schema id. NULL never does.
@@ -124,12 +142,7 @@ impl AvroWriters {
             return Err(reason.to_owned());
         }
         // The value waits behind the key, which keeps Apicurio's headers in order.
-        if pending.is_some()
-            || self
-                .writer(side)?
-                .write(&schema, &part.value, record, now_ms)?
-                .is_none()
-        {
+        if pending.is_some() || !self.write_cached(side, &schema, &part.value, record, now_ms)? {
             pending.get_or_insert_default().parts.push_back((
                 side,
                 schema,
@@ -137,6 +150,22 @@ impl AvroWriters {
             ));
         }
         Ok(())
+    }
+
+    /// `false`: the registry must be asked first.
+    fn write_cached(
+        &mut self,
+        side: Side,
+        schema: &Arc<Schema>,
+        value: &Value<'_>,
+        record: &mut Record<'_>,
+        now_ms: i64,
+    ) -> Result<bool, String> {
+        let committed_ms = self.committed_ms;
+        let writer = self.writer(side)?;
+        let omitted = writer.write(schema, value, record, committed_ms, now_ms)?;
+        self.omitted.add(&record.topic, omitted.unwrap_or(0));
+        Ok(omitted.is_some())
     }
 
     /// Writes pending parts until one needs the registry. `None`: the record is complete.
@@ -148,18 +177,10 @@ impl AvroWriters {
     ) -> Result<Option<SchemaRequest>, String> {
         while let Some((side, schema, value)) = pending.parts.front() {
             let explain = |reason: String| super::unwritable(*side, &reason);
-            let writer = self.writer(*side)?;
-            match writer
-                .write(schema, value, record, now_ms)
-                .map_err(explain)?
-            {
-                Some(written) => pending.omits_fields |= written.omits_fields,
-                None => {
-                    return writer
-                        .request(&record.topic, schema)
-                        .map(Some)
-                        .map_err(explain);
-                }
+            let written = self.write_cached(*side, schema, value, record, now_ms);
+            if !written.map_err(explain)? {
+                let request = self.writer(*side)?.request(&record.topic, schema);
+                return request.map(Some).map_err(explain);
             }
             pending.parts.pop_front();
         }
@@ -182,52 +203,91 @@ impl AvroWriters {
             (_, SchemaSelection::Latest { ttl: Some(ttl) }) => ttl.as_millis(),
             _ => u128::MAX,
         };
-        let entry = cache::Entry {
-            response,
-            fetched_ms: now_ms,
-            ttl_ms,
+        let key = match uses_registered_schema(&writer.options) {
+            true => Key::Subject(&request.subject),
+            false => Key::Derived(topic, &request.schema),
         };
-        writer.cache.insert(topic, &request.schema, entry);
+        writer
+            .cache
+            .insert(&key, writer.cause, response, now_ms, ttl_ms);
+    }
+}
+
+/// Whether the converter writes with a latest or fixed schema, instead of the event's own.
+fn uses_registered_schema(options: &AvroConverter) -> bool {
+    !matches!(
+        options.selection,
+        SchemaSelection::Register | SchemaSelection::Lookup
+    )
+}
+
+/// Whether the registry may return another schema later.
+fn follows_latest(options: &AvroConverter) -> bool {
+    match &options.selection {
+        SchemaSelection::Latest { .. } => true,
+        // Apicurio also accepts `latest` and `branch=...`.
+        SchemaSelection::Version(version) => version == "latest" || version.starts_with("branch="),
+        _ => false,
     }
 }
 
 impl Writer {
-    /// `None`: the schema id is not cached.
+    /// Returns the number of omitted fields, or `None` if the registry must be asked first.
     fn write(
         &mut self,
         schema: &Arc<Schema>,
         value: &Value<'_>,
         record: &mut Record<'_>,
+        committed_ms: i64,
         now_ms: i64,
-    ) -> Result<Option<datum::Written>, String> {
-        let Some(entry) = self.cache.get(&record.topic, schema, now_ms) else {
+    ) -> Result<Option<u64>, String> {
+        let (options, side) = (&*self.options, self.side);
+        let subject = uses_registered_schema(options)
+            .then(|| names::subject(options, side, &record.topic, schema))
+            .transpose()?;
+        let key = subject
+            .as_ref()
+            .map_or(Key::Derived(&record.topic, schema), Key::Subject);
+        let Some(entry) = self.cache.get(&key, now_ms) else {
+            self.cause = Cause::Omission;
             return Ok(None);
         };
-        let registered = entry.response.as_ref()?;
-        let framing = self.options.framing;
-        let mut bytes = Vec::with_capacity(1 + framing.id_bytes + json::size(value));
-        frame::write(
-            framing,
-            self.side,
-            registered.id,
-            &mut bytes,
-            &mut record.headers,
-        );
-        let written = datum::write(&self.options, &registered.schema, schema, value, &mut bytes)
-            .map_err(|reason| {
-                format!(
-                    "the event is incompatible with schema id {}: {reason}",
-                    registered.id
-                )
-            })?;
-        *self.side.pick(&mut record.key, &mut record.value) = Some(Cow::Owned(bytes));
-        Ok(Some(written))
+        let Registered { id, schema: target } = entry.response.as_ref()?;
+        let mut bytes = Vec::with_capacity(1 + options.framing.id_bytes + json::size(value));
+        let headers = record.headers.len();
+        frame::write(options.framing, side, *id, &mut bytes, &mut record.headers);
+        let encoding = EncodeOptions {
+            strict_names: options.strict,
+            unsized_bytes: options.api == RegistryApi::Confluent,
+        };
+        let omitted = target.encode(Source::new(options, schema, value), encoding, &mut bytes);
+        self.cause = match omitted {
+            Ok(_) => Cause::Omission,
+            Err(_) => Cause::Rejection,
+        };
+        if !matches!(omitted, Ok(0))
+            && follows_latest(options)
+            && entry.may_refresh(self.cause, committed_ms, now_ms)
+        {
+            record.headers.truncate(headers);
+            return Ok(None);
+        }
+        let omitted = omitted.map_err(|mismatch| {
+            format!("the event is incompatible with schema id {id}: {mismatch}")
+        })?;
+        *side.pick(&mut record.key, &mut record.value) = Some(Cow::Owned(bytes));
+        Ok(Some(omitted))
     }
 
     fn request(&self, topic: &str, schema: &Arc<Schema>) -> Result<SchemaRequest, String> {
+        let text = match uses_registered_schema(&self.options) {
+            true => String::new(),
+            false => schema::derive(&self.options, schema)?,
+        };
         Ok(SchemaRequest {
             side: self.side,
-            text: schema::derive(&self.options, schema)?,
+            text,
+            scrubbed: names::with_older_spelling(&self.options, schema),
             subject: names::subject(&self.options, self.side, topic, schema)?,
             schema: Arc::clone(schema),
         })

@@ -29,7 +29,7 @@ pub(super) fn scrub<'n>(options: &AvroConverter, name: &'n str) -> Cow<'n, str> 
         return Cow::Borrowed(name);
     }
     let mut scrubbed = String::new();
-    if !name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_') {
+    if name.is_empty() || name.starts_with(|first: char| first.is_ascii_digit()) {
         scrubbed.push('x');
     }
     for byte in name.bytes() {
@@ -40,6 +40,38 @@ pub(super) fn scrub<'n>(options: &AvroConverter, name: &'n str) -> Cow<'n, str> 
         }
     }
     Cow::Owned(scrubbed)
+}
+
+/// Whether scrubbing replaces the first character. Older converters then put an `x` in front.
+fn has_older_spelling(options: &AvroConverter, name: &str) -> bool {
+    options.scrub_names
+        && name.starts_with(|first: char| !first.is_ascii_alphanumeric() && first != '_')
+}
+
+/// Whether `avro_name` stands for `name`, in either spelling.
+pub(super) fn matches(options: &AvroConverter, name: &str, avro_name: &str) -> bool {
+    let scrubbed = scrub(options, name);
+    scrubbed == avro_name
+        || (has_older_spelling(options, name) && avro_name.strip_prefix('x') == Some(&scrubbed))
+}
+
+/// The scrubbed names in `schema` that a subject may have in the older spelling.
+pub(super) fn with_older_spelling(options: &AvroConverter, schema: &Schema) -> Vec<String> {
+    let (mut found, mut pending) = (Vec::new(), vec![schema]);
+    while let Some(schema) = pending.pop() {
+        match &schema.kind {
+            Kind::Struct(fields) => {
+                let of_record = schema.name.iter().flat_map(|name| name.split('.'));
+                let names = of_record.chain(fields.iter().map(|field| &*field.name));
+                let names = names.filter(|name| has_older_spelling(options, name));
+                found.extend(names.map(|name| scrub(options, name).into_owned()));
+                pending.extend(fields.iter().map(|field| &*field.schema));
+            }
+            Kind::Array(item) | Kind::Map(_, item) => pending.push(item),
+            _ => {}
+        }
+    }
+    found
 }
 
 pub(super) fn scrub_full(options: &AvroConverter, full_name: &str) -> String {

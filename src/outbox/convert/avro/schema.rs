@@ -242,7 +242,8 @@ fn default(out: &mut String, schema: &Schema, value: &Value<'_>) {
     let latin1 = |bytes: &[u8]| bytes.iter().copied().map(char::from).collect::<String>();
     let item = datum::item_schema(schema);
     match value {
-        Value::Null => out.push_str("null"),
+        // A document is never a column's default.
+        Value::Null | Value::Document(_) => out.push_str("null"),
         Value::Boolean(value) => put(out, value),
         Value::Float32(value) if value.is_finite() => java::write_float(out, *value),
         Value::Float32(value) => default(out, schema, &Value::Float64(f64::from(*value))),

@@ -1,0 +1,104 @@
+//! The part of `walpost check` that compares a source's settings with the broker's.
+
+use std::time::Duration;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use tokio::time::timeout;
+
+use crate::config::{SourceConnector, TopicCreation};
+use crate::error::Failure;
+use crate::kafka::{Admin, Creation, TopicSpec};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Begins a finding that could not be verified.
+pub(crate) const NOT_CHECKED: &str = "not checked: ";
+
+/// Stands in for the names of outbox topics, which come from rows. It is never created.
+const SAMPLE_TOPIC: &str = "walpost-validate-only";
+
+/// The values of these broker settings. Brokers need not reveal them.
+async fn settings<const N: usize>(
+    connector: &SourceConnector,
+    names: [&str; N],
+) -> Option<[Option<String>; N]> {
+    let admin = Admin::start(&connector.delivery.producer, "walpost-check").ok()?;
+    let settings = timeout(TIMEOUT, admin.broker_settings()).await.ok()?.ok()?;
+    Some(names.map(|name| settings.get(name)?.value.clone()))
+}
+
+/// A warning if a missing topic would not be created.
+pub(crate) async fn topic_creation_warning(connector: &SourceConnector) -> Option<String> {
+    if let Some(creation) = &connector.delivery.topic_creation {
+        let rejection = timeout(TIMEOUT, rejected_group(connector, creation)).await;
+        return Some(format!("warning: {}", rejection.ok()??));
+    }
+    let [enabled] = settings(connector, ["auto.create.topics.enable"]).await?;
+    (enabled? == "false").then(|| {
+        "warning: the broker has auto.create.topics.enable=false, so a missing topic blocks delivery; \
+         create the topics, or set topic.creation.default.partitions and \
+         topic.creation.default.replication.factor"
+            .to_owned()
+    })
+}
+
+/// The first group whose settings the broker rejects. An ACL for the sample's name proves nothing.
+async fn rejected_group(connector: &SourceConnector, creation: &TopicCreation) -> Option<Failure> {
+    let admin = Admin::start(&connector.delivery.producer, "walpost-check").ok()?;
+    for group in &creation.groups {
+        let plan = TopicSpec {
+            topic: SAMPLE_TOPIC,
+            partitions: group.partitions,
+            replication_factor: group.replication_factor,
+            settings: &group.settings,
+        };
+        if let Err(error) = admin.create(&plan, Creation::ValidateOnly).await
+            && let Code::InvalidReplicationFactor
+            | Code::InvalidPartitions
+            | Code::InvalidConfig
+            | Code::PolicyViolation = error.code
+        {
+            let prefix = format!("topic.creation.{}", group.name);
+            return Some(plan.failure("a missing topic could not be created", &prefix, &error));
+        }
+    }
+    None
+}
+
+/// Findings about the transaction timeout of exactly-once delivery.
+pub(super) async fn transaction_timeout(
+    connector: &SourceConnector,
+) -> Vec<Result<String, Failure>> {
+    let Some(exactly_once) = &connector.delivery.exactly_once else {
+        return Vec::new();
+    };
+    let ours = exactly_once.timeout.as_millis();
+    let millis = |text: &String| text.parse::<u128>().ok();
+    let names = ["transaction.max.timeout.ms", "log.retention.ms"];
+    let [maximum, retention] = settings(connector, names).await.unwrap_or_default();
+    let mut findings = Vec::new();
+    match maximum.as_ref().and_then(millis) {
+        Some(maximum) if ours > maximum => findings.push(Err(Failure::config(format!(
+            "the transaction timeout of {ours} ms is above the broker's \
+             transaction.max.timeout.ms={maximum}; lower producer.override.transaction.timeout.ms"
+        )))),
+        Some(_) => {}
+        None => findings.push(Ok(format!(
+            "{NOT_CHECKED}the broker's transaction.max.timeout.ms, which needs DESCRIBE_CONFIGS on the cluster"
+        ))),
+    }
+    let groups = connector.delivery.topic_creation.iter();
+    let of_groups = groups
+        .flat_map(|creation| &creation.groups)
+        .filter_map(|group| group.settings.get("retention.ms"));
+    // An event may already be half as old as the retention when it is sent.
+    if let Some(shortest) = of_groups.chain(&retention).filter_map(millis).min()
+        && shortest < 2 * ours
+    {
+        findings.push(Ok(format!(
+            "warning: new topics get retention.ms={shortest}, so Kafka can delete events before their \
+             transaction commits; keep it above twice producer.override.transaction.timeout.ms ({ours})"
+        )));
+    }
+    findings
+}

@@ -1,0 +1,54 @@
+//! `walpost locate`.
+
+use super::recover::connect;
+use super::verify::await_snapshot;
+use crate::compare::{Comparison, LocateRequest, LocatedEvent, Target};
+use crate::config::{Config, Connector, SinkConnector, SourceConnector};
+use crate::error::Failure;
+use crate::sink::{self, SinkState};
+
+pub(crate) struct Located {
+    pub(crate) event: LocatedEvent,
+    /// By the sink's name, in the order of the files.
+    pub(crate) sinks: Vec<(String, SinkState)>,
+}
+
+/// How far each event of `target` has got in the configuration's source and sinks.
+pub(crate) async fn locate(config: &Config, target: &Target) -> Result<Vec<Located>, Failure> {
+    let (configured, sinks) = source_and_sinks(config)?;
+    let options = config.definition.recovery_options(configured);
+    let (session, connector) = connect(config, configured, "locate").await?;
+    let mut comparison = Comparison::open(&session, &connector, &options, None).await?;
+    let (facts, pending_from) = await_snapshot(&config.worker, &connector, &session).await?;
+    let request = LocateRequest {
+        target,
+        scope: facts.horizon.scope,
+        pending_from,
+        subscriptions: sinks.iter().map(|sink| &sink.topics).collect(),
+    };
+    let events = comparison.locate(&request).await?;
+    let mut states = vec![Vec::new(); events.len()];
+    for sink in sinks {
+        let found = sink::locate(sink, &events).await;
+        let found = found.map_err(|failure| failure.within(&format!("sink {:?}", sink.name)))?;
+        for (states, state) in states.iter_mut().zip(found) {
+            states.push((sink.name.clone(), state));
+        }
+    }
+    let located = |(event, sinks)| Located { event, sinks };
+    Ok(events.into_iter().zip(states).map(located).collect())
+}
+
+fn source_and_sinks(config: &Config) -> Result<(&SourceConnector, Vec<&SinkConnector>), Failure> {
+    const USAGE: &str = "locate needs the file of one source, and takes any number of sinks' files";
+    let (mut found, mut sinks): (Option<&SourceConnector>, Vec<&SinkConnector>) =
+        (None, Vec::new());
+    for connector in &config.connectors {
+        match connector {
+            Connector::Source(source) if found.is_none() => found = Some(source),
+            Connector::Sink(sink) => sinks.push(sink),
+            other => return Err(Failure::config(format!("{}: {USAGE}", other.origin()))),
+        }
+    }
+    Ok((found.ok_or_else(|| Failure::config(USAGE))?, sinks))
+}

@@ -1,0 +1,71 @@
+//! Produces records from a command, beside the running connector.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use crate::config::{SourceConnector, Worker};
+use crate::error::Failure;
+use crate::lsn::Lsn;
+use crate::producer::{BatchSize, Producer};
+use crate::publish::producer_options;
+use crate::record::{Origin, Record, TableIndex};
+
+/// How long Kafka may take to acknowledge.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// A producer without the connector's transactional id, which would fence it.
+pub(super) fn open(
+    worker: &Worker,
+    connector: &SourceConnector,
+    command: &str,
+) -> Result<Producer, Failure> {
+    let mut options = producer_options(worker, connector, BatchSize::default());
+    options.client_id = format!("walpost-{command}-{}", connector.name);
+    options.delivery.exactly_once = None;
+    Producer::open(&options)
+}
+
+/// Hands a record over, once there is room.
+pub(super) async fn send(
+    producer: &mut Producer,
+    record: &Record<'_>,
+    lsn: Option<Lsn>,
+) -> Result<(), Failure> {
+    while !producer.has_room() {
+        producer.seal(None);
+        producer.progressed().await?;
+    }
+    let Some(lsn) = lsn.or(Lsn::new(1)) else {
+        return Err(Failure::internal("a position of 0"));
+    };
+    producer.enqueue(
+        record,
+        Origin {
+            lsn,
+            table: TableIndex(0),
+            committed_us: None,
+        },
+    )
+}
+
+/// Waits until Kafka has everything.
+pub(super) async fn flush(producer: &mut Producer) -> Result<(), Failure> {
+    let deadline = Instant::now() + PATIENCE;
+    producer.seal(None);
+    while producer.in_flight().records > 0 {
+        if let Ok(progressed) = timeout_at(deadline, producer.progressed()).await {
+            progressed?;
+            continue;
+        }
+        let trouble = producer
+            .trouble()
+            .map_or(String::new(), |text| format!(": {text}"));
+        return Err(Failure::retriable(format!(
+            "kafka has not acknowledged {} records within {} s{trouble}",
+            producer.in_flight().records,
+            PATIENCE.as_secs(),
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! `walpost recover`.
+
+use std::sync::Arc;
+
+use crate::compare::Comparison;
+use crate::config::{Config, SourceConnector};
+use crate::error::Failure;
+use crate::kafka::ReadEnd;
+use crate::offset::{HorizonTracker, Policy};
+use crate::postgres::Session;
+use crate::publish::ownership::resolve_stored_renames;
+use crate::publish::{self, Facts, LateTables, RecoverOptions, Recovered, Recovery};
+
+/// Closes the gap of a stopped source, and stores the offset from which it continues.
+pub(crate) async fn recover(
+    config: &Config,
+    options: RecoverOptions,
+) -> Result<Recovered, Failure> {
+    let connector = super::single_source(config, "recover")?;
+    publish::recover(&config.worker, connector, &config.definition, options).await
+}
+
+/// What [`recover`] would do. Changes nothing.
+pub(crate) async fn dry_run(
+    config: &Config,
+    options: RecoverOptions,
+) -> Result<Recovered, Failure> {
+    let configured = super::single_source(config, "recover")?;
+    let (session, connector) = connect(config, configured, "recover").await?;
+    let facts = Facts::read(&config.worker, &connector, &session).await?;
+    facts.verify(&connector)?;
+    let late_tables = stored_late_tables(
+        &connector,
+        config.definition.recovery_options(configured),
+        &facts,
+    );
+    let policy = Policy::of(&connector);
+    let decision = (&policy, &facts.decide(&policy));
+    let recovery = Recovery::plan(&session, &facts, decision, &late_tables, Some(options)).await?;
+    let recovery = recovery.ok_or_else(|| Failure::internal("no recovery was planned"))?;
+    recovery.dry_run(&session, &late_tables).await
+}
+
+/// A session, and the connector with that session's server and the current names of its tables.
+pub(super) async fn connect(
+    config: &Config,
+    connector: &SourceConnector,
+    purpose: &str,
+) -> Result<(Session, Arc<SourceConnector>), Failure> {
+    crate::compare::id_header(connector)?;
+    let session = Session::connect(&connector.database, purpose).await?;
+    let pinned = connector.at(session.host());
+    let following =
+        resolve_stored_renames(&session, &config.worker, &pinned, ReadEnd::LastStableOffset);
+    let following = following.await?;
+    Ok((session, Arc::new(following)))
+}
+
+pub(super) fn stored_late_tables(
+    connector: &Arc<SourceConnector>,
+    options: crate::config::RecoveryOptions,
+    facts: &Facts,
+) -> LateTables {
+    let horizon = HorizonTracker::default();
+    horizon.reset(facts.horizon.clone(), facts.offset());
+    LateTables {
+        connector: Arc::clone(connector),
+        options,
+        horizon,
+        version: facts.server.version,
+    }
+}
+
+/// Checks what recovery and verification need, and describes it.
+pub(super) async fn check_comparison(
+    session: &Session,
+    connector: &SourceConnector,
+    options: &crate::config::RecoveryOptions,
+) -> Result<String, Failure> {
+    let mut comparison = Comparison::open(session, connector, options, None).await?;
+    let topics = comparison.check_topics().await?;
+    Ok(format!("rows can be compared with their {topics} topics"))
+}

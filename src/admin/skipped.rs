@@ -1,0 +1,109 @@
+//! Warns when a change of a source's offset makes its next start skip events.
+
+use tracing::warn;
+
+use crate::config::{SnapshotMode, SourceConnector};
+use crate::error::Failure;
+use crate::lsn::Lsn;
+use crate::offset::{Decision, Gap, OffsetStore, Policy, SlotFate, SnapshotState};
+use crate::postgres::ServerIdentity;
+use crate::publish::Facts;
+use crate::source::SlotState;
+
+const REMEDY: &str = "to publish the rows that Kafka lacks, run \"walpost recover\" before starting \
+                      the connector";
+
+/// The facts from before a change. The change does not depend on them, since it is also the remedy for
+/// an offset that cannot be read.
+pub(super) struct SkipCheck(Result<Facts, Failure>);
+
+/// How much of the server's history is in Kafka.
+enum Delivered {
+    /// Neither an offset nor a usable slot exists, so a change loses nothing.
+    NotStarted,
+    UpTo(Lsn),
+    /// No LSN of this server describes it, for this reason.
+    Unknown(&'static str),
+}
+
+impl SkipCheck {
+    pub(super) async fn before(
+        connector: &SourceConnector,
+        store: &mut OffsetStore,
+        slot: Option<SlotState>,
+        server: ServerIdentity,
+    ) -> Self {
+        Self(match store.load().await {
+            Ok(stored) => {
+                Facts::new(connector, (stored, store.loaded_horizon()), slot, server).await
+            }
+            Err(failure) => Err(failure),
+        })
+    }
+
+    /// Call it once `store` has the new offset.
+    pub(super) async fn warn(self, connector: &SourceConnector, store: &mut OffsetStore) {
+        let name = connector.name.as_str();
+        match self.skipped(connector, store).await {
+            Ok(None) => {}
+            Ok(Some(what)) => warn!(connector = name, "{what}; {REMEDY}"),
+            Err(failure) => {
+                warn!(connector = name, error = %failure, "the next start may skip events; {REMEDY}");
+            }
+        }
+    }
+
+    async fn skipped(
+        self,
+        connector: &SourceConnector,
+        store: &mut OffsetStore,
+    ) -> Result<Option<String>, Failure> {
+        let (mut facts, policy) = (self.0?, Policy::of(connector));
+        let delivered = delivered(&facts, &policy)?;
+        facts.stored = store.load().await?;
+        Ok(match (delivered, next_start(&facts, &policy)) {
+            (Delivered::UpTo(from), Some(to)) if to > from => Some(format!(
+                "the next start skips any events between {from} and {to} ({} bytes of WAL)",
+                to.bytes_since(from)
+            )),
+            (Delivered::Unknown(why), Some(to)) => Some(format!(
+                "the next start may skip events before {to}, because {why}"
+            )),
+            _ => None,
+        })
+    }
+}
+
+fn delivered(facts: &Facts, policy: &Policy) -> Result<Delivered, Failure> {
+    let is_unfinished = |snapshot| snapshot == SnapshotState::Unfinished;
+    if (facts.stored.as_ref()).is_some_and(|stored| is_unfinished(stored.snapshot)) {
+        return Ok(Delivered::Unknown("the snapshot had not finished"));
+    }
+    Ok(match (facts.offset(), facts.gap(policy)?) {
+        (None, (_, SlotFate::Keep(confirmed))) => Delivered::UpTo(confirmed),
+        (None, _) => Delivered::NotStarted,
+        (_, (Some(Gap::TimelineForked(fork)), _)) => Delivered::UpTo(fork),
+        (_, (Some(Gap::OffsetPastWalEnd), _)) => {
+            Delivered::Unknown("the server was restored to before the previous offset")
+        }
+        // Another slot of the same database has the same WAL.
+        (_, (Some(Gap::Foreign { what, .. }), _)) if what != "slot" => Delivered::Unknown(
+            "the previous offset belongs to another cluster, database or timeline",
+        ),
+        (Some(offset), _) => Delivered::UpTo(offset),
+    })
+}
+
+/// The LSN before which the next start publishes nothing; `None` if it publishes the existing rows.
+fn next_start(facts: &Facts, policy: &Policy) -> Option<Lsn> {
+    let confirmed = facts.slot.as_ref().and_then(|slot| slot.confirmed);
+    let new_slot = (policy.snapshot == SnapshotMode::NoData).then_some(facts.server.wal_position);
+    match facts.decide(policy) {
+        Decision::Create { .. } => new_slot,
+        // Postgres sends nothing that the slot has confirmed.
+        Decision::Adopt { at } | Decision::Resume { at, .. } => confirmed.max(Some(at.lsn())),
+        // Once the cause is removed: the server reaches the offset, or the invalidated slot is dropped.
+        Decision::Stop(_) => facts.offset().or(new_slot),
+        Decision::SnapshotAgain { .. } | Decision::Done | Decision::Wait { .. } => None,
+    }
+}

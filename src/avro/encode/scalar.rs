@@ -1,0 +1,148 @@
+//! Encodes values that contain no others.
+
+use std::borrow::Cow;
+
+use super::{Encoded, Encoder, Mismatch, Shape};
+use crate::avro::number::{self, INEXACT, OUT_OF_RANGE};
+use crate::avro::{TimeUnit, Type};
+
+/// Bounds the padding that a schema can ask for.
+const MAX_FIXED_DECIMAL_BYTES: usize = 64 << 10;
+
+/// Whether a consumer of this type would get `text` itself.
+pub(super) fn holds_verbatim(kind: &Type, text: &str) -> bool {
+    match kind {
+        Type::String => true,
+        Type::Bytes { size, scale, .. } => size.is_none() && scale.is_none(),
+        Type::Enum(symbols) => symbols.iter().any(|symbol| symbol == text),
+        _ => false,
+    }
+}
+
+impl Shape<'_> {
+    /// The integer of a column or document. Without a unit to convert to, a time is its count.
+    fn integer(&self) -> Option<i64> {
+        match *self {
+            Shape::Int(number) => Some(number.into()),
+            Shape::Long(number) | Shape::Time(_, number) => Some(number),
+            _ => None,
+        }
+    }
+
+    fn number_text(&self) -> Option<Cow<'_, str>> {
+        Some(match self {
+            Shape::Int(number) => number.to_string().into(),
+            Shape::Long(number) => number.to_string().into(),
+            Shape::Float(number) => format!("{number:?}").into(),
+            Shape::Double(number) => format!("{number:?}").into(),
+            Shape::Number(text) => Cow::Borrowed(*text),
+            Shape::Decimal(text, _) => text.into(),
+            _ => return None,
+        })
+    }
+}
+
+impl Encoder<'_> {
+    pub(super) fn scalar(&mut self, kind: &Type, shape: &Shape<'_>) -> Encoded {
+        match (kind, shape) {
+            (Type::Null, Shape::Null) => {}
+            (Type::Boolean, Shape::Boolean(value)) => self.out.push(u8::from(*value)),
+            (Type::Int(unit), _) => {
+                let number = i32::try_from(integer(kind, *unit, shape)?);
+                self.long(number.map_err(|_| OUT_OF_RANGE)?.into());
+            }
+            (Type::Long(unit), _) => self.long(integer(kind, *unit, shape)?),
+            (Type::Float, _) => self.out.extend(float(shape)?.to_le_bytes()),
+            (Type::Double, _) => self.out.extend(double(shape)?.to_le_bytes()),
+            (Type::Uuid, Shape::Text(text)) if uuid::Uuid::try_parse(text).is_err() => {
+                return Err("the string is not a UUID".into());
+            }
+            (Type::String | Type::Uuid, Shape::Text(text)) => self.bytes(None, text.as_bytes())?,
+            (Type::Enum(symbols), Shape::Text(text)) => {
+                let index = symbols.iter().position(|symbol| symbol == text);
+                self.length(index.ok_or("the string is not a symbol of the schema's enum")?);
+            }
+            (
+                &Type::Bytes {
+                    size,
+                    scale,
+                    precision,
+                },
+                _,
+            ) => match (scale, shape) {
+                (_, Shape::Bytes(bytes)) => self.bytes(size, bytes)?,
+                (None, Shape::Text(text)) => self.bytes(size, text.as_bytes())?,
+                // Connect's own form of a decimal.
+                (None, Shape::Decimal(text, scale)) => self.decimal(size, text, *scale, None)?,
+                (None, _) => return Err(wrong_type(kind, shape)),
+                (Some(scale), Shape::Text(text)) => {
+                    self.decimal(size, text, scale.into(), precision)?;
+                }
+                (Some(scale), _) => {
+                    self.decimal(size, &number_text(kind, shape)?, scale.into(), precision)?;
+                }
+            },
+            _ => return Err(wrong_type(kind, shape)),
+        }
+        Ok(())
+    }
+
+    fn decimal(
+        &mut self,
+        size: Option<usize>,
+        text: &str,
+        scale: i32,
+        precision: Option<u64>,
+    ) -> Encoded {
+        let bytes = number::decimal(text, scale, precision)?;
+        let Some(size) = size else {
+            return self.bytes(None, &bytes);
+        };
+        if size > MAX_FIXED_DECIMAL_BYTES {
+            return Err("the schema's fixed size exceeds 64 KiB".into());
+        }
+        let padding = size.checked_sub(bytes.len()).ok_or(OUT_OF_RANGE)?;
+        let sign = if bytes[0] >= 0x80 { 0xff } else { 0 };
+        self.out.extend(std::iter::repeat_n(sign, padding));
+        self.out.extend_from_slice(&bytes);
+        Ok(())
+    }
+}
+
+fn wrong_type(kind: &Type, shape: &Shape<'_>) -> Mismatch {
+    Mismatch::wrong_type(std::iter::once(kind), shape)
+}
+
+fn number_text<'s>(kind: &Type, shape: &'s Shape<'_>) -> Result<Cow<'s, str>, Mismatch> {
+    shape.number_text().ok_or_else(|| wrong_type(kind, shape))
+}
+
+fn integer(kind: &Type, unit: Option<TimeUnit>, shape: &Shape<'_>) -> Result<i64, Mismatch> {
+    let number = match (unit, shape, shape.integer()) {
+        (Some(unit), Shape::Text(text), _) => return Ok(unit.parse(text)?),
+        (Some(unit), Shape::Time(own, count), _) => return Ok(unit.convert(*own, *count)?),
+        (.., Some(number)) => number,
+        (.., None) => number::integer(&number_text(kind, shape)?)?,
+    };
+    Ok(unit.map_or(Ok(number), |unit| unit.count(number))?)
+}
+
+fn float(shape: &Shape<'_>) -> Result<f32, Mismatch> {
+    match (shape, shape.integer()) {
+        (Shape::Float(number), _) => Ok(*number),
+        (Shape::Double(number), _) if !number.is_finite() => Ok(*number as f32),
+        (_, Some(number)) if number as f32 as i128 == i128::from(number) => Ok(number as f32),
+        (Shape::Time(..), _) => Err(INEXACT.into()),
+        _ => Ok(number::float(&number_text(&Type::Float, shape)?)?),
+    }
+}
+
+fn double(shape: &Shape<'_>) -> Result<f64, Mismatch> {
+    match (shape, shape.integer()) {
+        (Shape::Float(number), _) => Ok((*number).into()),
+        (Shape::Double(number), _) => Ok(*number),
+        (_, Some(number)) if number as f64 as i128 == i128::from(number) => Ok(number as f64),
+        (Shape::Time(..), _) => Err(INEXACT.into()),
+        _ => Ok(number::float(&number_text(&Type::Double, shape)?)?),
+    }
+}

@@ -1,0 +1,123 @@
+//! The arguments of `recover`, `verify` and `locate`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use walpost::commands::{RecoverRequest, Target, VerifyRequest};
+use walpost::config::LoadRequest;
+
+use super::{LetterFormat, OneFile, moment};
+
+pub(super) const RECOVER_CODES: &str = "\
+Exit codes:
+  0  recovered, or a dry run could proceed
+  1  internal error: please report it
+  2  configuration error, a missing privilege or ACL, or the connector is running
+  3  no evidence that the gap can be closed; see --force
+  4  poison: a row cannot be published
+  5  Postgres or Kafka is unreachable";
+
+pub(super) const VERIFY_CODES: &str = "\
+Exit codes:
+  0  no event is missing, or all were repaired
+  1  internal error: please report it
+  2  configuration error, or a missing privilege or ACL
+  3  events are missing
+  5  Postgres or Kafka is unreachable";
+
+pub(super) const LOCATE_CODES: &str = "\
+Exit codes:
+  0  the search has finished, whatever it has found
+  1  internal error: please report it
+  2  configuration error, or a missing privilege or ACL
+  5  a database or Kafka is unreachable";
+
+#[derive(Debug, Args)]
+pub(crate) struct Recover {
+    #[command(flatten)]
+    pub(crate) file: OneFile,
+    /// Report what would be published, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Also compare the rows since this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago. For
+    /// an offset without a horizon, compare only those.
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    since: Option<i64>,
+    /// Proceed although rows may have been deleted, and publish rows that Kafka may once have had.
+    #[arg(long)]
+    force: bool,
+    /// Output format.
+    #[arg(long, default_value = "text")]
+    pub(crate) format: LetterFormat,
+}
+
+impl Recover {
+    pub(crate) fn request(&self) -> RecoverRequest {
+        let mut request = RecoverRequest::default();
+        (request.dry_run, request.since_ms, request.force) = (self.dry_run, self.since, self.force);
+        request
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Verify {
+    #[command(flatten)]
+    pub(crate) file: OneFile,
+    /// Compare the rows since this time: `2026-01-31T12:00:00Z`, or `2h` for two hours ago.
+    #[arg(long, value_name = "TIME", value_parser = moment, default_value = "1h", conflicts_with = "all")]
+    since: i64,
+    /// Compare all rows, regardless of age.
+    #[arg(long)]
+    all: bool,
+    /// Publish the missing events, with a `resend` header.
+    #[arg(long)]
+    repair: bool,
+    /// Output format.
+    #[arg(long, default_value = "text")]
+    pub(crate) format: LetterFormat,
+}
+
+impl Verify {
+    pub(crate) fn request(&self) -> VerifyRequest {
+        let mut request = VerifyRequest::default();
+        (request.since_ms, request.repair) = ((!self.all).then_some(self.since), self.repair);
+        request
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Locate {
+    /// The event with this id.
+    #[arg(
+        long,
+        required_unless_present = "key",
+        conflicts_with = "key",
+        allow_negative_numbers = true
+    )]
+    id: Option<String>,
+    /// All events with this key (aggregate id).
+    #[arg(long, allow_negative_numbers = true)]
+    key: Option<String>,
+    /// Output format.
+    #[arg(long, default_value = "text")]
+    pub(crate) format: LetterFormat,
+    /// Worker file, as for `run`.
+    #[arg(short, long, value_name = "WORKER.properties")]
+    worker: Option<PathBuf>,
+    /// The source's file, and the files of any sinks.
+    #[arg(value_name = "CONNECTOR", required = true)]
+    files: Vec<PathBuf>,
+}
+
+impl Locate {
+    pub(crate) fn request(&self) -> LoadRequest {
+        super::request(self.worker.clone(), self.files.clone())
+    }
+
+    pub(crate) fn target(&self) -> Target {
+        match &self.id {
+            Some(id) => Target::Id(id.clone()),
+            None => Target::Key(self.key.clone().unwrap_or_default()),
+        }
+    }
+}

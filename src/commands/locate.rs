@@ -1,0 +1,113 @@
+//! `walpost locate`: its result as text or JSON.
+
+use rdkafka::Message as _;
+use rdkafka::message::OwnedMessage;
+use serde_json::{Map, Value, json};
+
+use super::ListFormat;
+use crate::admin::locate::Located;
+use crate::compare::{LocatedEvent, State, Target};
+use crate::config::{Config, printable};
+use crate::error::Failure;
+use crate::sink::SinkState;
+
+/// Finds the events of `target` in a source and its sinks, and returns what to print.
+///
+/// # Errors
+/// The configuration does not have exactly one source, or a server cannot be read.
+pub async fn locate(
+    config: &Config,
+    target: &Target,
+    format: ListFormat,
+) -> Result<String, Failure> {
+    let events = crate::admin::locate::locate(config, target).await?;
+    Ok(match format {
+        ListFormat::Json => events.iter().map(json_line).collect(),
+        _ if events.is_empty() => "no row, record or dead-letter record has this key\n".to_owned(),
+        _ => events.iter().map(text).collect::<Vec<_>>().join("\n"),
+    })
+}
+
+fn json_line(Located { event, sinks }: &Located) -> String {
+    let place = |record: &OwnedMessage| json!({"topic": record.topic(), "partition": record.partition(), "offset": record.offset()});
+    let records: Vec<Value> = event.records.iter().map(place).collect();
+    let sinks = sinks
+        .iter()
+        .map(|(name, state)| (name.clone(), state.label().into()));
+    let sinks: Map<String, Value> = sinks.collect();
+    let line =
+        json!({"id": event.id, "state": event.state.label(), "records": records, "sinks": sinks});
+    format!("{line}\n")
+}
+
+fn text(Located { event, sinks }: &Located) -> String {
+    let mut text = format!(
+        "event {}\n  source: {}{}\n",
+        printable(&event.id),
+        event.state.label(),
+        source_advice(event)
+    );
+    for record in &event.records {
+        let (topic, partition, offset) = (record.topic(), record.partition(), record.offset());
+        text += &format!("  record: topic {topic}, partition {partition}, offset {offset}\n");
+    }
+    for (name, state) in sinks {
+        let (name, advice) = (printable(name), sink_advice(*state));
+        text += &format!("  sink {name}: {}{advice}\n", state.label());
+    }
+    text
+}
+
+fn source_advice(event: &LocatedEvent) -> &'static str {
+    match (event.state, event.has_row) {
+        (State::Published, true) => "",
+        (State::Published, false) => "; its row is no longer in the outbox",
+        (State::Pending, _) => {
+            "; the connector has not reached it. Start the connector, or check its status and lag"
+        }
+        (State::DeadLettered, _) => {
+            "; \"walpost dlq list\" shows why. Fix the cause, then run \"walpost dlq replay\""
+        }
+        (State::Dropped, _) => {
+            "; a transform, errors.tolerance or \"walpost dlq discard\" dropped it. If it is needed, \
+             fix the cause and resend it"
+        }
+        (State::Unknown, true) => {
+            "; its row exists, but retention or compaction may have removed its record, or it predates \
+             the connector. If a consumer lacks it, resend it"
+        }
+        (State::Unknown, false) => {
+            "; no row, record or dead-letter record has this id. Check the id and that its transaction \
+             committed; cleanup and retention may also have removed it"
+        }
+        (State::Missing, _) => {
+            "; it must be in Kafka, and is not. Run \"walpost recover\" if the connector has stopped on \
+             a gap, otherwise \"walpost verify --all --repair\""
+        }
+    }
+}
+
+fn sink_advice(state: SinkState) -> &'static str {
+    match state {
+        SinkState::Applied => "",
+        SinkState::Waiting => {
+            "; an earlier version of its key has not been applied. Find it with \"walpost locate --key\""
+        }
+        SinkState::Pending => {
+            "; the sink has not reached it. Start the sink, or check its status and lag"
+        }
+        SinkState::NotReceived => "; the sink has not received it",
+        SinkState::DeadLettered => {
+            "; \"walpost dlq list\" with the sink's file shows why. Fix the cause, then run \
+             \"walpost dlq replay\""
+        }
+        SinkState::Discarded => {
+            "; its dead-letter record was discarded. If it is needed, resend it"
+        }
+        SinkState::Passed => {
+            "; errors.tolerance skipped it, or the sink's offset was set past it. If it is needed, \
+             resend it"
+        }
+        SinkState::NotForSink => "; it is not published to a topic of this sink",
+    }
+}

@@ -1,0 +1,152 @@
+//! What makes a record the record of a row, and a set of millions of those in 8 bytes each.
+
+use std::hash::BuildHasher as _;
+
+use foldhash::quality::FixedState;
+
+/// 63 bits. A missing event passes for one of ten million others once in 10¹² times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Fingerprint(u64);
+
+/// The bit that marks a fingerprint as seen in Kafka.
+const SEEN: u64 = 1;
+
+/// Small sorted vectors grow without doubling the whole set, and are searched quickly.
+const BUCKET_BITS: u32 = 12;
+const BUCKETS: usize = 1 << BUCKET_BITS;
+
+/// The most fingerprints in one range: 84 MB.
+const CAPACITY: usize = 10_500_000;
+
+impl Fingerprint {
+    /// Ids from a sequence are used again after a restore, so with them the content counts too.
+    pub(super) fn of(topic: &str, id: &str, key: Option<&[u8]>, value: Option<&[u8]>) -> Self {
+        let content = (!is_uuid(id)).then_some((key, value));
+        Self(FixedState::default().hash_one((topic, id, content)) & !SEEN)
+    }
+
+    fn bucket(self) -> usize {
+        (self.0 >> (u64::BITS - BUCKET_BITS)) as usize
+    }
+}
+
+pub(super) fn is_uuid(id: &str) -> bool {
+    uuid::Uuid::try_parse_ascii(id.as_bytes()).is_ok()
+}
+
+/// The fingerprints of a range of buckets. The range shrinks when it exceeds its capacity.
+#[derive(Debug)]
+pub(super) struct Fingerprints {
+    first_bucket: usize,
+    buckets: Vec<Vec<u64>>,
+    len: usize,
+    capacity: usize,
+}
+
+impl Default for Fingerprints {
+    fn default() -> Self {
+        Self::starting_at(0, CAPACITY)
+    }
+}
+
+impl Fingerprints {
+    fn starting_at(first_bucket: usize, capacity: usize) -> Self {
+        Self {
+            first_bucket,
+            buckets: vec![Vec::new(); BUCKETS - first_bucket],
+            len: 0,
+            capacity,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Ignores a fingerprint outside the range.
+    pub(super) fn add(&mut self, fingerprint: Fingerprint) {
+        let Some(bucket) = self.bucket_mut(fingerprint) else {
+            return;
+        };
+        if bucket.len() == bucket.capacity() {
+            bucket.reserve_exact(bucket.len() / 8 + 16);
+        }
+        bucket.push(fingerprint.0);
+        self.len += 1;
+        if self.len > self.capacity && self.buckets.len() > 1 {
+            self.len -= self.buckets.pop().map_or(0, |bucket| bucket.len());
+        }
+    }
+
+    /// Call this between [`Fingerprints::add`] and [`Fingerprints::mark_seen`].
+    pub(super) fn sort(&mut self) {
+        for bucket in &mut self.buckets {
+            bucket.sort_unstable();
+            bucket.dedup();
+        }
+    }
+
+    /// Returns whether the fingerprint is expected, or `None` if it is outside the range.
+    pub(super) fn mark_seen(&mut self, fingerprint: Fingerprint) -> Option<bool> {
+        let bucket = self.bucket_mut(fingerprint)?;
+        let found = bucket.binary_search_by_key(&fingerprint.0, |entry| entry & !SEEN);
+        Some(found.map(|index| bucket[index] |= SEEN).is_ok())
+    }
+
+    /// Returns an empty set for the buckets after this one's range, if there are any.
+    pub(super) fn move_unseen_to(self, absent: &mut Self) -> Option<Self> {
+        let end = self.first_bucket + self.buckets.len();
+        for (mut bucket, target) in
+            (self.buckets.into_iter()).zip(&mut absent.buckets[self.first_bucket..])
+        {
+            bucket.retain(|entry| entry & SEEN == 0);
+            bucket.shrink_to_fit();
+            absent.len += bucket.len();
+            *target = bucket;
+        }
+        (end < BUCKETS).then(|| Self::starting_at(end, self.capacity))
+    }
+
+    /// For the target of [`Fingerprints::move_unseen_to`].
+    pub(super) fn contains(&self, fingerprint: Fingerprint) -> bool {
+        let bucket = &self.buckets[fingerprint.bucket()];
+        bucket.binary_search(&fingerprint.0).is_ok()
+    }
+
+    fn bucket_mut(&mut self, fingerprint: Fingerprint) -> Option<&mut Vec<u64>> {
+        let index = fingerprint.bucket().checked_sub(self.first_bucket)?;
+        self.buckets.get_mut(index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_fingerprints_than_fit_are_compared_range_by_range() {
+        let of = |n: u32| Fingerprint::of("t", &n.to_string(), None, None);
+        let (mut absent, mut rounds) = (Fingerprints::default(), 0);
+        let mut next = Some(Fingerprints::starting_at(0, 3_000));
+        while let Some(mut expected) = next {
+            (0..10_000).chain(0..5).for_each(|n| expected.add(of(n)));
+            assert!(expected.len <= 3_010);
+            expected.sort();
+            for n in (0..11_000).filter(|n| n % 1_000 != 3) {
+                assert_ne!(expected.mark_seen(of(n)), Some(n >= 10_000));
+            }
+            next = expected.move_unseen_to(&mut absent);
+            rounds += 1;
+        }
+        assert_eq!((rounds, absent.len), (4, 10));
+        assert!((0..10_000).all(|n| absent.contains(of(n)) == (n % 1_000 == 3)));
+    }
+
+    #[test]
+    fn the_content_counts_unless_the_id_is_a_uuid() {
+        let of = |id, value: &[u8]| Fingerprint::of("t", id, Some(b"k"), Some(value));
+        let uuid = "0192f0c1-0000-7000-8000-000000000000";
+        assert_eq!(of(uuid, b"a"), of(uuid, b"b"));
+        assert_ne!(of("7", b"a"), of("7", b"b"));
+    }
+}

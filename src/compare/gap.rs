@@ -1,0 +1,158 @@
+//! Chooses the rows that close a gap, if there is evidence that they do.
+
+mod bound;
+mod deletes;
+mod restore;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::fingerprints::is_uuid;
+use super::state::Rules;
+use super::{Comparison, Report, State};
+use crate::error::Failure;
+use crate::lsn::Lsn;
+use crate::offset::{Horizon, Scope, Witness};
+use crate::source::{ComparedTable, FoundRow, Selection};
+
+const FORCE: &str = "\"walpost recover --force\"";
+
+/// How the server's WAL relates to the WAL that the stored offset refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum History {
+    Same,
+    /// They agree up to this LSN.
+    Forked(Lsn),
+    /// They agree up to an unknown LSN.
+    Restored,
+    /// Neither LSNs nor transaction ids are comparable.
+    OtherCluster,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct GapRequest {
+    pub(crate) history: History,
+    pub(crate) horizon: Horizon,
+    /// Nothing suggests that events after the stored offset were delivered.
+    pub(crate) offset_is_newest: bool,
+    /// When the offset's transaction was committed, if it has one.
+    pub(crate) offset_time_ms: Option<i64>,
+    /// If the slot is intact: it provides the rows of this transaction and later ones, unless their table
+    /// is late.
+    pub(crate) slot_provides_from: Option<u64>,
+    /// Also compare the tables that have no gap.
+    pub(crate) all_tables: bool,
+    /// Also compare the rows since this time.
+    pub(crate) since_ms: Option<i64>,
+    pub(crate) force: bool,
+}
+
+impl Comparison {
+    /// Leaves out the tables that the stream will not continue. They are recovered once they are published.
+    pub(crate) fn keep_published_tables(&mut self) {
+        self.tables.retain_mut(ComparedTable::keep_published);
+    }
+
+    /// Chooses the rows to publish. Also returns the witnesses that exist, as the rows are now.
+    ///
+    /// # Errors
+    /// `Gap` without evidence that the tables have the gap's rows and that Kafka never had them.
+    pub(crate) async fn find_gap(
+        &mut self,
+        request: &GapRequest,
+    ) -> Result<(Report, BTreeMap<String, Witness>), Failure> {
+        let has_slot = request.slot_provides_from.is_some();
+        if self.connector.wants_messages() && !has_slot {
+            let reason = "logical messages exist only in the WAL, so those of the gap are lost";
+            refuse_unless_forced(request, reason)?;
+        }
+        if request.horizon.samples.is_empty() && !has_slot {
+            tracing::warn!(
+                "the offset has no horizon, so rows that were deleted from the gap may go unnoticed"
+            );
+        }
+        let (mut tables, mut witnesses, mut from_ms) = (Vec::new(), BTreeMap::new(), i64::MAX);
+        for table in self.tables.clone() {
+            let bound = self.bound(&table, request).await?;
+            let has_gap = !has_slot || bound.is_late || !bound.late_members.is_empty();
+            if has_gap && let Some(reason) = self.find_deletes(&table, &bound, request).await? {
+                let label = &table.label;
+                refuse_unless_forced(
+                    request,
+                    &format!("table {label} may lack rows of the gap: {reason}"),
+                )?;
+            }
+            if let Some((witness, row)) = bound.witness.zip(bound.row) {
+                let xid = row.xid as u32;
+                witnesses.insert(
+                    table.label.clone(),
+                    Witness {
+                        xid,
+                        ..witness.clone()
+                    },
+                );
+            }
+            from_ms = from_ms.min(bound.sample.map_or(0, |sample| sample.began_ms));
+            if has_gap || request.all_tables {
+                let (conditions, mut rules) = self.select_gap(&table, &bound, request);
+                rules.pending_from = request.slot_provides_from.filter(|_| !has_gap);
+                let table = Arc::new(table);
+                tables.push((Selection { table, conditions }, rules));
+            }
+        }
+        let has_lost_commits = matches!(request.history, History::Forked(_) | History::Restored);
+        if has_lost_commits {
+            self.find_all_topics().await?;
+        }
+        let rules = Rules {
+            scope: request.scope(),
+            publishes: true,
+            is_recovery: true,
+            force: request.force,
+            unmatched_from_ms: has_lost_commits.then_some(from_ms),
+            ..Rules::default()
+        };
+        let mut report = self.run(tables, &rules).await?;
+        if request.horizon.samples.is_empty()
+            && !has_slot
+            && report.count(State::Published) == 0
+            && let Some(reason) = self.find_cleanup_after(request.offset_time_ms).await?
+        {
+            refuse_unless_forced(request, &reason)?;
+        }
+        if let Some((rows, id)) = &report.needing_force {
+            return Err(Failure::gap(format!(
+                "Kafka lacks {rows} rows that may have been delivered and removed since, or predate the \
+                 connector, such as event {id:?}; {FORCE} publishes them"
+            )));
+        }
+        report.removed_rows = self.count_records_without_row().await?;
+        Ok((report, witnesses))
+    }
+}
+
+impl GapRequest {
+    /// The horizon's scope in terms of this server.
+    pub(crate) fn scope(&self) -> Scope {
+        match (self.horizon.scope, self.history) {
+            (Scope::From(_, ms), History::OtherCluster) => Scope::From(0, ms),
+            (scope, _) => scope,
+        }
+    }
+}
+
+/// Whether the row is certainly the witness's. A restored sequence gives its ids to other rows.
+fn is_same_row(witness: &Witness, row: Option<FoundRow>) -> bool {
+    let has_same_time = |row: FoundRow| row.time_us.is_some() && row.time_us == witness.row_time_us;
+    row.is_some_and(|row| is_uuid(&witness.id) || has_same_time(row))
+}
+
+fn refuse_unless_forced(request: &GapRequest, reason: &str) -> Result<(), Failure> {
+    if !request.force {
+        return Err(Failure::gap(format!(
+            "{reason}; {FORCE} publishes the rows that exist, and accepts the loss of the others"
+        )));
+    }
+    tracing::warn!("events may be lost: {reason}");
+    Ok(())
+}

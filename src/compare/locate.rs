@@ -1,0 +1,289 @@
+//! Finds the events with an id or a key: their rows, their records and their dead-letter records.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use rdkafka::Message as _;
+use rdkafka::message::OwnedMessage;
+use tracing::warn;
+
+use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
+use super::rows::Row;
+use super::search::{FoundRecord, RecordSearch, Target, may_publish_to};
+use super::state::{Rules, TableRules};
+use super::{Comparison, SCAN_MARGIN_MS, State, letters};
+use crate::config::Topics as Subscription;
+use crate::error::{Class, Failure};
+use crate::offset::Scope;
+use crate::source::Condition;
+
+pub(crate) struct LocateRequest<'a> {
+    pub(crate) target: &'a Target,
+    pub(crate) scope: Scope,
+    /// The connector has yet to read the rows of this transaction and later ones.
+    pub(crate) pending_from: Option<u64>,
+    /// The sinks' topics, which are searched for events without a row.
+    pub(crate) subscriptions: Vec<&'a Subscription>,
+}
+
+#[derive(Debug)]
+pub(crate) struct LocatedEvent {
+    pub(crate) id: String,
+    pub(crate) state: State,
+    pub(crate) has_row: bool,
+    /// The topic of its row or of its first record.
+    pub(crate) topic: Option<String>,
+    /// Without keys and values.
+    pub(crate) records: Vec<OwnedMessage>,
+}
+
+impl LocatedEvent {
+    fn without_row(id: String, state: State) -> Self {
+        Self {
+            id,
+            state,
+            has_row: false,
+            topic: None,
+            records: Vec::new(),
+        }
+    }
+
+    /// Ids from a sequence are used again after a restore.
+    pub(crate) fn has_unique_id(&self) -> bool {
+        is_uuid(&self.id)
+    }
+}
+
+/// The records of each event, in offset order.
+type Records = HashMap<Fingerprint, Vec<FoundRecord>>;
+
+impl Comparison {
+    /// The events of the target: first those without a row, then the rows in their order. An id
+    /// always has at least one.
+    pub(crate) async fn locate(
+        &mut self,
+        request: &LocateRequest<'_>,
+    ) -> Result<Vec<LocatedEvent>, Failure> {
+        let target = request.target;
+        let rows = self.read_rows(target).await?;
+        let needs_no_search = matches!(target, Target::Id(_)) && !rows.is_empty();
+        let mut topics = self.router.topic_names().to_vec();
+        if !needs_no_search {
+            topics = self.possible_topics(&request.subscriptions).await?;
+        }
+        let (states, mut records) =
+            (self.find_rows(request, &rows, topics, needs_no_search)).await?;
+        let mut of_rows = Vec::new();
+        for ((row, id), state) in rows.iter().zip(states) {
+            let found = row.record().and_then(|one| records.get(&one.fingerprint));
+            of_rows.push(LocatedEvent {
+                id: id.clone(),
+                state,
+                has_row: true,
+                topic: (row.record()).map(|one| self.router.topic_names()[one.topic].clone()),
+                records: (found.into_iter().flatten().map(|one| one.record.clone())).collect(),
+            });
+        }
+        if needs_no_search {
+            return Ok(of_rows);
+        }
+        for record in rows.iter().filter_map(|(row, _)| row.record()) {
+            records.remove(&record.fingerprint);
+        }
+        let mut events = events_of_records(records, &of_rows);
+        events.extend(
+            self.letters_without_row(target, [&events, &of_rows])
+                .await?,
+        );
+        events.extend(of_rows);
+        if let (Target::Id(id), true) = (target, events.is_empty()) {
+            events.push(LocatedEvent::without_row(id.clone(), State::Unknown));
+        }
+        Ok(events)
+    }
+
+    async fn read_rows(&mut self, target: &Target) -> Result<Vec<(Row, String)>, Failure> {
+        self.selections = self.in_every_table(&match target {
+            Target::Id(_) => Condition::IdIn(target.spellings()),
+            Target::Key(_) => Condition::KeyIn(target.spellings()),
+        });
+        let mut rows = Vec::new();
+        self.for_each_row(|row, id| rows.push((row.clone(), id.to_owned())))
+            .await?;
+        rows.sort_by_key(|(Row { order, .. }, _)| {
+            let written = (order.commit_us, order.sequence, order.time_us, order.xid);
+            (order.version.unwrap_or(i64::MAX), written)
+        });
+        Ok(rows)
+    }
+
+    /// The topics of all rows, and the readable ones that the routing can produce or a sink reads.
+    async fn possible_topics(
+        &mut self,
+        subscriptions: &[&Subscription],
+    ) -> Result<Vec<String>, Failure> {
+        self.find_all_topics().await?;
+        let mut topics = self.router.topic_names().to_vec();
+        let mut others = self.topics.list().await?;
+        others.retain(|topic| {
+            let is_read = subscriptions.iter().any(|topics| topics.includes(topic));
+            !topics.contains(topic) && (is_read || may_publish_to(&self.connector, topic))
+        });
+        let denial = match self.topics.check_access(others.clone()).await {
+            Ok(()) => return Ok([topics, others].concat()),
+            Err(failure) if failure.class() == Class::Config => failure,
+            Err(failure) => return Err(failure),
+        };
+        // A broad template also matches the topics of other applications.
+        for topic in others {
+            match self.topics.check_access(vec![topic.clone()]).await {
+                Ok(()) => topics.push(topic),
+                Err(failure) if failure.class() == Class::Config => {
+                    warn!(topic, error = %failure, "a topic was not searched");
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        match topics.is_empty() {
+            true => Err(denial),
+            false => Ok(topics),
+        }
+    }
+
+    /// The state of each row, and the target's records. Reads more only while a state is in doubt:
+    /// the topics' tails if `tails_first`, the whole topics, and then all rows as `verify --all` does.
+    async fn find_rows(
+        &mut self,
+        request: &LocateRequest<'_>,
+        rows: &[(Row, String)],
+        topics: Vec<String>,
+        tails_first: bool,
+    ) -> Result<(Vec<State>, Records), Failure> {
+        let rules = Rules {
+            scope: request.scope,
+            reads_from_start: true,
+            ..Rules::default()
+        };
+        let table_rules = self.tables.iter().map(|table| TableRules {
+            pending_from: request.pending_from,
+            time_is_local: table.columns.time_is_local,
+            ..TableRules::default()
+        });
+        let tables: Vec<_> = table_rules.collect();
+        let earliest = (rows.iter()).map(|(row, _)| tables[row.table].earliest_record_ms(row));
+        let mut from_ms = (earliest.min().flatten().filter(|_| tails_first))
+            .map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
+        let in_doubt = |state: &State| matches!(state, State::Missing | State::Unknown);
+        let records = loop {
+            let records = (self.search(request.target, rows, topics.clone(), from_ms)).await?;
+            let mut absent = Fingerprints::default();
+            let expected = rows.iter().filter_map(|(row, _)| row.record());
+            for record in expected.filter(|one| !records.contains_key(&one.fingerprint)) {
+                absent.add(record.fingerprint);
+            }
+            absent.sort();
+            let states = self.states(rows, &absent, &tables, &rules).await?;
+            if !states.iter().any(in_doubt) {
+                return Ok((states, records));
+            }
+            if from_ms.take().is_none() {
+                break records;
+            }
+        };
+        // Other rows show what compaction has removed, and what predates the connector.
+        (self.selections, self.cache) = (self.in_every_table(&Condition::All), None);
+        let (_, absent) = self.find_absent(&tables, &rules).await?;
+        Ok((self.states(rows, &absent, &tables, &rules).await?, records))
+    }
+
+    async fn search(
+        &mut self,
+        target: &Target,
+        rows: &[(Row, String)],
+        topics: Vec<String>,
+        from_ms: Option<i64>,
+    ) -> Result<Records, Failure> {
+        let of_rows = rows.iter().filter_map(|(row, _)| row.record());
+        let expected = of_rows.map(|record| record.fingerprint).collect();
+        let search = RecordSearch::new(&self.connector, target, expected);
+        let search = (self.topics).read(topics, from_ms, search, RecordSearch::visit);
+        let mut records = Records::new();
+        for found in search.await?.finish()? {
+            records.entry(found.fingerprint).or_default().push(found);
+        }
+        Ok(records)
+    }
+
+    async fn states(
+        &mut self,
+        rows: &[(Row, String)],
+        absent: &Fingerprints,
+        tables: &[TableRules],
+        rules: &Rules,
+    ) -> Result<Vec<State>, Failure> {
+        if rows.iter().all(|(row, _)| row.is_published(absent)) {
+            return Ok(vec![State::Published; rows.len()]);
+        }
+        let evidence = self.gather_evidence(absent, tables, rules).await?;
+        let state = |(row, _): &(Row, String)| match row.is_published(absent) {
+            true => State::Published,
+            false => evidence.explain(row, &tables[row.table], rules).state,
+        };
+        Ok(rows.iter().map(state).collect())
+    }
+
+    /// The target's events in the dead-letter queue that are not among the `known` ones.
+    async fn letters_without_row(
+        &self,
+        target: &Target,
+        known: [&Vec<LocatedEvent>; 2],
+    ) -> Result<Vec<LocatedEvent>, Failure> {
+        let mut letters = letters::read(&self.connector).await?;
+        letters.retain(|letter| match target {
+            Target::Id(_) => target.matches(&letter.id),
+            Target::Key(_) => {
+                (letter.aggregate.as_deref()).is_some_and(|key| target.matches_key(key))
+            }
+        });
+        let mut ids: HashSet<String> =
+            (known.into_iter().flatten().map(|one| one.id.clone())).collect();
+        // A pending letter follows an earlier discard of the same event, and counts instead of it.
+        let letters = letters
+            .into_iter()
+            .rev()
+            .filter(|letter| ids.insert(letter.id.clone()));
+        let mut events: Vec<_> = letters
+            .map(|letter| LocatedEvent::without_row(letter.id, letter.state))
+            .collect();
+        events.reverse();
+        Ok(events)
+    }
+}
+
+/// The events of records that match no row, in the order of their first records.
+fn events_of_records(records: Records, of_rows: &[LocatedEvent]) -> Vec<LocatedEvent> {
+    let place = |record: &OwnedMessage| {
+        (
+            record.topic().to_owned(),
+            record.partition(),
+            record.offset(),
+        )
+    };
+    let mut records: Vec<FoundRecord> = records.into_values().flatten().collect();
+    records.sort_by_cached_key(|found| place(&found.record));
+    let with_row: HashSet<&str> = of_rows.iter().map(|event| event.id.as_str()).collect();
+    let (mut events, mut indexes) = (BTreeMap::new(), HashMap::new());
+    for (index, found) in records.into_iter().enumerate() {
+        // A UUID names one event, also if it is in several topics.
+        let content = (!is_uuid(&found.id)).then_some(found.fingerprint);
+        if content.is_none() && with_row.contains(found.id.as_str()) {
+            continue;
+        }
+        let first = *indexes.entry((found.id.clone(), content)).or_insert(index);
+        let event = events.entry(first).or_insert_with(|| LocatedEvent {
+            topic: Some(found.record.topic().to_owned()),
+            ..LocatedEvent::without_row(found.id, State::Published)
+        });
+        event.records.push(found.record);
+    }
+    events.into_values().collect()
+}

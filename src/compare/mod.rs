@@ -1,0 +1,281 @@
+//! Compares outbox rows with the connector's topics, for recovery, `verify` and `locate`. It writes
+//! nothing.
+//!
+//! Rows are routed with the connector's configuration and reduced to fingerprints, which one scan of
+//! the topics ticks off. Only if some remain are the rows read again, to explain each absence.
+
+mod fingerprints;
+mod gap;
+mod letters;
+mod locate;
+mod report;
+mod rows;
+mod search;
+mod state;
+mod topics;
+mod verify;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use crate::config::{RecoveryOptions, SourceConnector};
+use crate::error::Failure;
+use crate::lsn::{Lsn, ResumePoint};
+use crate::outbox::router_of;
+use crate::postgres::Session;
+use crate::source::{ComparedTable, Condition, OutboxReader, RowId, Selection};
+use fingerprints::{Fingerprint, Fingerprints};
+pub(crate) use gap::{GapRequest, History};
+pub(crate) use letters::blocked_aggregates;
+pub(crate) use locate::{LocateRequest, LocatedEvent};
+pub(crate) use report::Report;
+pub(crate) use rows::id_header;
+use rows::{Routed, Row, RowRouter};
+pub use search::Target;
+pub(crate) use state::State;
+use state::{Evidence, Rules, TableRules};
+use topics::Topics;
+pub(crate) use verify::{KnownMissing, VerifyRequest, wait_for_connector};
+
+/// Up to this many rows are kept in memory instead of being read again.
+const CACHED_ROWS: usize = 100_000;
+
+/// Allows for the clocks of brokers, and for commits that became visible late.
+const SCAN_MARGIN_MS: i64 = 60_000;
+
+/// The rows of one snapshot, and access to the topics.
+pub(crate) struct Comparison {
+    connector: Arc<SourceConnector>,
+    tables: Vec<ComparedTable>,
+    router: RowRouter,
+    topics: Topics,
+    selections: Vec<Selection>,
+    /// The selected rows with their ids, if there are few.
+    cache: Option<Vec<(Row, String)>>,
+    /// The rows that a recovery or repair has to publish.
+    to_publish: HashSet<RowId>,
+}
+
+/// The connector's outbox tables that a router takes.
+pub(crate) async fn outbox_tables(
+    session: &Session,
+    connector: &SourceConnector,
+    options: &RecoveryOptions,
+) -> Result<Vec<ComparedTable>, Failure> {
+    let router =
+        |schema: &str, table: &str| Some(router_of(connector, schema, table).ok()?.options);
+    session.compared_tables(connector, options, router).await
+}
+
+impl Comparison {
+    /// Takes a snapshot of the server of `session`, or imports a slot's, which ends at its point.
+    pub(crate) async fn open(
+        session: &Session,
+        connector: &SourceConnector,
+        options: &RecoveryOptions,
+        exported: Option<(&str, ResumePoint)>,
+    ) -> Result<Self, Failure> {
+        let connector = Arc::new(connector.at(session.host()));
+        let header = id_header(&connector)?;
+        let tables = outbox_tables(session, &connector, options).await?;
+        for table in &tables {
+            table.check(&connector.database.user, options)?;
+        }
+        let at = exported.map_or(ResumePoint::slot_start(Lsn::MIN), |(_, at)| at);
+        let reader = OutboxReader::open(&connector.database, exported.map(|(name, _)| name), at);
+        let reader = reader.await?;
+        Ok(Self {
+            topics: Topics::open(&connector, header.clone(), reader.time_ms)?,
+            router: RowRouter::new(session, &connector, header, reader),
+            connector,
+            tables,
+            selections: Vec::new(),
+            cache: None,
+            to_publish: HashSet::new(),
+        })
+    }
+
+    /// Checks that the topics of the existing rows may be read, and returns their number.
+    pub(crate) async fn check_topics(&mut self) -> Result<usize, Failure> {
+        self.find_all_topics().await?;
+        let names = self.router.topic_names();
+        self.topics.check_access(names.to_vec()).await?;
+        Ok(names.len())
+    }
+
+    /// A reader of the rows that the comparison has chosen to publish, each key's in order.
+    pub(crate) fn into_rows_to_publish(self) -> OutboxReader {
+        let mut reader = self.router.reader;
+        reader.select_in_order(&self.selections, self.to_publish);
+        reader
+    }
+
+    /// Makes later scans cover the topics of rows that are not selected.
+    async fn find_all_topics(&mut self) -> Result<(), Failure> {
+        let selections = self.in_every_table(&Condition::OnePerRoute);
+        self.router.read(&selections, |_, _| {}).await
+    }
+
+    fn in_every_table(&self, condition: &Condition) -> Vec<Selection> {
+        let selection = |table: &ComparedTable| Selection {
+            table: Arc::new(table.clone()),
+            conditions: vec![condition.clone()],
+        };
+        self.tables.iter().map(selection).collect()
+    }
+
+    /// Gives each selected row a state. `tables` are the selections with their rules.
+    async fn run(
+        &mut self,
+        tables: Vec<(Selection, TableRules)>,
+        rules: &Rules,
+    ) -> Result<Report, Failure> {
+        let (selections, table_rules): (_, Vec<_>) = tables.into_iter().unzip();
+        (self.selections, self.cache) = (selections, None);
+        self.to_publish.clear();
+        let mut report = Report::default();
+        let (rows, absent) = self.find_absent(&table_rules, rules).await?;
+        if rows.unrouted == 0 && absent.is_empty() {
+            report.add_count(State::Published, rows.total - rows.dropped);
+            report.add_count(State::Dropped, rows.dropped);
+            return Ok(report);
+        }
+        let evidence = self.gather_evidence(&absent, &table_rules, rules).await?;
+        let (mut to_publish, mut key_tables) = (HashSet::new(), HashMap::new());
+        self.for_each_row(|row, id| {
+            let verdict = match row.is_published(&absent) {
+                true => State::Published.into(),
+                false => evidence.explain(row, &table_rules[row.table], rules),
+            };
+            report.add(row, id, verdict);
+            if rules.publishes && verdict.is_to_be_published() {
+                to_publish.insert(row.id);
+                if let Some(key) = row
+                    .record()
+                    .and_then(|record| record.key)
+                    .filter(|_| table_rules.len() > 1)
+                {
+                    report.has_key_in_several_tables |=
+                        *key_tables.entry(key).or_insert(row.table) != row.table;
+                }
+            }
+        })
+        .await?;
+        #[cfg(feature = "sabotage")]
+        crate::sabotage::omit_one(&mut to_publish);
+        self.to_publish = to_publish;
+        Ok(report)
+    }
+
+    /// Counts the selected rows, and returns the fingerprints that the topics lack. If there are too
+    /// many for memory, rows and topics are read once for each range of fingerprints.
+    async fn find_absent(
+        &mut self,
+        table_rules: &[TableRules],
+        rules: &Rules,
+    ) -> Result<(RowCounts, Fingerprints), Failure> {
+        let (mut absent, mut next) = (Fingerprints::default(), Some(Fingerprints::default()));
+        let mut counts = RowCounts::default();
+        while let Some(mut expected) = next {
+            counts = RowCounts::default();
+            // `None` is the start of the topics.
+            let mut from_ms = Some(rules.unmatched_from_ms.unwrap_or(i64::MAX));
+            self.for_each_row(|row, _| {
+                counts.total += 1;
+                match &row.routed {
+                    Routed::Dropped => counts.dropped += 1,
+                    Routed::Poison => counts.unrouted += 1,
+                    Routed::Record(record) => {
+                        expected.add(record.fingerprint);
+                        from_ms = from_ms.min(table_rules[row.table].earliest_record_ms(row));
+                    }
+                }
+            })
+            .await?;
+            let from_ms = from_ms.filter(|_| !rules.reads_from_start);
+            let from_ms = from_ms.map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
+            #[cfg(feature = "sabotage")]
+            let from_ms = crate::sabotage::scan_start(from_ms);
+            let names = self.router.topic_names().to_vec();
+            let scan = self
+                .topics
+                .scan(names, from_ms, expected, rules.unmatched_from_ms);
+            next = scan.await?.move_unseen_to(&mut absent);
+        }
+        Ok((counts, absent))
+    }
+
+    async fn gather_evidence(
+        &mut self,
+        absent: &Fingerprints,
+        table_rules: &[TableRules],
+        rules: &Rules,
+    ) -> Result<Evidence, Failure> {
+        let topics = self.topics.describe(self.router.topic_names()).await?;
+        let letters = letters::read(&self.connector)
+            .await?
+            .into_iter()
+            .map(|event| {
+                let key = letters::letter_key(
+                    &event.id,
+                    event.table.as_deref(),
+                    event.aggregate.as_deref(),
+                );
+                (key, event.state)
+            });
+        let letters = letters.collect();
+        let mut evidence = Evidence::new(&self.connector, topics, letters, table_rules.len());
+        self.for_each_row(|row, _| match row.is_published(absent) {
+            true => evidence.add_published(row),
+            false => evidence.add_absent(row, &table_rules[row.table], rules),
+        })
+        .await?;
+        if evidence.needs_later_events() {
+            self.for_each_row(|row, _| evidence.add_later_event(row, row.is_published(absent)))
+                .await?;
+        }
+        Ok(evidence)
+    }
+
+    /// Counts the records that the last scan has collected and that belong to no row.
+    async fn count_records_without_row(&mut self) -> Result<u64, Failure> {
+        let mut unmatched: HashMap<Fingerprint, String> = self.topics.take_unmatched();
+        if !unmatched.is_empty() {
+            let ids = Condition::IdIn(unmatched.values().cloned().collect());
+            let selections = self.in_every_table(&ids);
+            let reading = self.router.read(&selections, |row, _| {
+                if let Routed::Record(record) = &row.routed {
+                    unmatched.remove(&record.fingerprint);
+                }
+            });
+            reading.await?;
+        }
+        Ok(unmatched.len() as u64)
+    }
+
+    async fn for_each_row(&mut self, mut visit: impl FnMut(&Row, &str)) -> Result<(), Failure> {
+        if let Some(rows) = &self.cache {
+            rows.iter().for_each(|(row, id)| visit(row, id));
+            return Ok(());
+        }
+        let mut cache = Some(Vec::new());
+        let reading = self.router.read(&self.selections, |row, id| {
+            visit(row, id);
+            match &mut cache {
+                Some(rows) if rows.len() < CACHED_ROWS => rows.push((row.clone(), id.to_owned())),
+                _ => cache = None,
+            }
+        });
+        reading.await?;
+        self.cache = cache;
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct RowCounts {
+    total: u64,
+    dropped: u64,
+    /// Poison rows, which have no topic.
+    unrouted: u64,
+}

@@ -1,0 +1,73 @@
+//! The result of a comparison.
+
+use std::collections::HashSet;
+
+use super::fingerprints::Fingerprint;
+use super::rows::Row;
+use super::state::{State, Verdict};
+
+/// The most ids in a list.
+const LISTED_IDS: usize = 1_000;
+
+/// The most missing events that are remembered for the next comparison.
+const REMEMBERED: usize = 1_000_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    counts: [u64; State::ALL.len()],
+    pub(crate) missing_ids: Vec<String>,
+    /// Absent events whose key has a later event in Kafka. Publishing them changes its order.
+    pub(crate) overtaken: u64,
+    pub(crate) overtaken_ids: Vec<String>,
+    /// Those of them that are not published, because their topic is compacted.
+    pub(crate) superseded: u64,
+    /// Events in Kafka whose rows a failover or restore has removed.
+    pub(crate) removed_rows: u64,
+    /// A key has missing events in several tables, which are published one after the other.
+    pub(crate) has_key_in_several_tables: bool,
+    /// Some rows are unknown because they may be older than the connector.
+    pub(super) may_predate: bool,
+    /// Unknown rows that may belong to a gap, with the id of one.
+    pub(super) needing_force: Option<(u64, String)>,
+    pub(super) missing: HashSet<Fingerprint>,
+    /// The lowest transaction id and time column among the missing rows.
+    pub(super) oldest_missing: Option<(u64, Option<i64>)>,
+}
+
+impl Report {
+    pub(crate) fn count(&self, state: State) -> u64 {
+        self.counts[state as usize]
+    }
+
+    pub(super) fn add_count(&mut self, state: State, rows: u64) {
+        self.counts[state as usize] += rows;
+    }
+
+    pub(super) fn add(&mut self, row: &Row, id: &str, verdict: Verdict) {
+        let list =
+            |ids: &mut Vec<String>| ids.extend((ids.len() < LISTED_IDS).then(|| id.to_owned()));
+        self.add_count(verdict.state, 1);
+        let is_missing = verdict.state == State::Missing;
+        if verdict.is_superseded || (verdict.is_overtaken && is_missing) {
+            self.overtaken += 1;
+            self.superseded += u64::from(verdict.is_superseded);
+            list(&mut self.overtaken_ids);
+        }
+        self.may_predate |= verdict.may_predate;
+        if verdict.needs_force {
+            self.needing_force
+                .get_or_insert_with(|| (0, id.to_owned()))
+                .0 += 1;
+        }
+        if !is_missing {
+            return;
+        }
+        list(&mut self.missing_ids);
+        let (xid, time_us) = (row.order.xid, row.order.time_us.or(row.order.commit_us));
+        let oldest = self.oldest_missing.get_or_insert((xid, time_us));
+        *oldest = (oldest.0.min(xid), oldest.1.min(time_us));
+        if let Some(record) = row.record().filter(|_| self.missing.len() < REMEMBERED) {
+            self.missing.insert(record.fingerprint);
+        }
+    }
+}

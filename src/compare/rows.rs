@@ -1,0 +1,333 @@
+//! Routes outbox rows as the connector would, and keeps what a comparison needs of each.
+
+use std::cmp::Ordering;
+use std::hash::BuildHasher as _;
+use std::time::Duration;
+
+use foldhash::quality::FixedState;
+
+use super::fingerprints::{Fingerprint, Fingerprints};
+use super::letters::letter_key;
+use crate::config::{Place, Router, SourceConnector, TransformKind};
+use crate::error::Failure;
+use crate::event_id::decode_event_id;
+use crate::outbox::{Conversion, Item, Outbox, timestamp_micros};
+use crate::postgres::Session;
+use crate::producer::murmur2;
+use crate::record::{FastMap, Record, wall_clock_ms};
+use crate::registry::{NOT_REGISTERED_YET, Resolver};
+use crate::source::row::{Change, Operation};
+use crate::source::{OutboxReader, RowDetails, RowEvent, RowId, Selection};
+
+#[derive(Debug, Clone)]
+pub(super) struct Row {
+    pub(super) id: RowId,
+    /// The index of its selection.
+    pub(super) table: usize,
+    pub(super) order: Order,
+    /// See [`letter_key`]; 0 without a dead-letter queue.
+    pub(super) letter_key: u64,
+    pub(super) routed: Routed,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Routed {
+    Record(RoutedRecord),
+    Dropped,
+    Poison,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct RoutedRecord {
+    pub(super) fingerprint: Fingerprint,
+    /// An index into [`RowRouter::topic_names`].
+    pub(super) topic: usize,
+    /// A hash of topic and key.
+    pub(super) key: Option<u64>,
+    /// Its partition, modulo their number.
+    pub(super) partition: Option<u32>,
+    pub(super) size: usize,
+    pub(super) is_tombstone: bool,
+    /// Its Avro converter rejects it.
+    pub(super) is_poison: bool,
+}
+
+/// What tells when a row was written.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Order {
+    pub(super) version: Option<i64>,
+    pub(super) commit_us: Option<i64>,
+    pub(super) sequence: Option<i64>,
+    pub(super) time_us: Option<i64>,
+    pub(super) xid: u64,
+    /// `cmin`, and the block and item of `ctid`.
+    pub(super) place: (u32, u32, u16),
+}
+
+impl Order {
+    /// For two events of one key, by the same columns that order a recovery.
+    pub(super) fn precedes(&self, other: &Self) -> bool {
+        let order = compare(self.version, other.version)
+            .then(compare(self.commit_us, other.commit_us))
+            .then(compare(self.sequence, other.sequence))
+            .then(compare(self.time_us, other.time_us));
+        order
+            .then((self.xid, self.place).cmp(&(other.xid, other.place)))
+            .is_lt()
+    }
+
+    /// Whether this is the later event by its version or commit time, or by everything else at once.
+    pub(super) fn clearly_follows(&self, other: &Self) -> bool {
+        let certain =
+            compare(self.version, other.version).then(compare(self.commit_us, other.commit_us));
+        // The rows of one statement may fill free space in any order.
+        let signs = [
+            compare(self.sequence, other.sequence),
+            compare(self.time_us, other.time_us),
+            (self.xid, self.place.0).cmp(&(other.xid, other.place.0)),
+        ];
+        let all_agree =
+            signs.iter().all(|sign| sign.is_ge()) && signs.iter().any(|sign| sign.is_gt());
+        certain.is_gt() || (certain.is_eq() && all_agree)
+    }
+
+    /// For any two rows of a table.
+    pub(super) fn is_older_than(&self, other: &Self) -> bool {
+        let order = compare(self.sequence, other.sequence).then(self.xid.cmp(&other.xid));
+        order.then(compare(self.time_us, other.time_us)).is_lt()
+    }
+}
+
+fn compare(one: Option<i64>, other: Option<i64>) -> Ordering {
+    one.zip(other)
+        .map_or(Ordering::Equal, |(one, other)| one.cmp(&other))
+}
+
+impl Row {
+    pub(super) fn record(&self) -> Option<&RoutedRecord> {
+        match &self.routed {
+            Routed::Record(record) => Some(record),
+            Routed::Dropped | Routed::Poison => None,
+        }
+    }
+
+    pub(super) fn is_published(&self, absent: &Fingerprints) -> bool {
+        self.record()
+            .is_some_and(|record| !absent.contains(record.fingerprint))
+    }
+}
+
+/// The header that has the event id in the connector's records.
+///
+/// # Errors
+/// `Config` if rows cannot be matched with records.
+pub(crate) fn id_header(connector: &SourceConnector) -> Result<String, Failure> {
+    let kinds = || {
+        connector
+            .routing
+            .transforms
+            .iter()
+            .map(|transform| &transform.kind)
+    };
+    let routers: Vec<&Router> = kinds()
+        .filter_map(|kind| match kind {
+            TransformKind::EventRouter(router) => Some(&**router),
+            _ => None,
+        })
+        .collect();
+    let routes_by_time = kinds().any(|kind| matches!(kind, TransformKind::TimestampRouter { .. }));
+    if routes_by_time && routers.iter().any(|router| router.timestamp.is_none()) {
+        return Err(Failure::config(
+            "rows cannot be compared with Kafka: with TimestampRouter, a row determines its topic only \
+             if table.field.event.timestamp is set",
+        ));
+    }
+    let is_kept = |name: &&str| {
+        !kinds().any(|kind| matches!(kind, TransformKind::DropHeaders(names) if names.iter().any(|one| one == name)))
+    };
+    let aliases = routers.first().into_iter().flat_map(|router| {
+        let placements = router.placements.iter();
+        let copies = placements.filter(|one| one.place == Place::Header && one.column == router.id);
+        copies.map(|copy| copy.alias.as_str())
+    });
+    let header = std::iter::once("id").chain(aliases).find(is_kept);
+    header.map(str::to_owned).ok_or_else(|| {
+        Failure::config(
+            "rows cannot be compared with Kafka, because the records have no event id; remove \"id\" \
+             from the headers of DropHeaders",
+        )
+    })
+}
+
+pub(super) struct RowRouter {
+    pub(super) reader: OutboxReader,
+    session: Session,
+    outbox: Outbox,
+    resolver: Resolver,
+    publishes_inserts: bool,
+    has_letters: bool,
+    records: RecordDigester,
+}
+
+/// Reduces records to [`RoutedRecord`]s, and collects their topics.
+struct RecordDigester {
+    id_header: String,
+    partitions_by_key: bool,
+    topic_names: Vec<String>,
+    topics: FastMap<String, usize>,
+}
+
+impl RowRouter {
+    pub(super) fn new(
+        session: &Session,
+        connector: &SourceConnector,
+        id_header: String,
+        reader: OutboxReader,
+    ) -> Self {
+        let ignores_keys = connector.delivery.producer.get("partitioner.ignore.keys");
+        Self {
+            reader,
+            session: session.clone(),
+            outbox: Outbox::new(connector, ""),
+            resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
+            publishes_inserts: connector.routing.insert_events,
+            has_letters: connector.errors.dead_letters.is_some(),
+            records: RecordDigester {
+                id_header,
+                partitions_by_key: !ignores_keys
+                    .is_some_and(|flag| flag.eq_ignore_ascii_case("true")),
+                topic_names: Vec::new(),
+                topics: FastMap::default(),
+            },
+        }
+    }
+
+    /// The topics of all rows read so far.
+    pub(super) fn topic_names(&self) -> &[String] {
+        &self.records.topic_names
+    }
+
+    /// Passes each selected row to `visit`, with its event id.
+    pub(super) async fn read(
+        &mut self,
+        selections: &[Selection],
+        mut visit: impl FnMut(&Row, &str),
+    ) -> Result<(), Failure> {
+        self.reader.select(selections);
+        let now_ms = wall_clock_ms();
+        while self.reader.ask().await? {
+            let (change, details) = match self.reader.next_row()? {
+                Some(RowEvent::Row(change, details)) => (change, details),
+                Some(RowEvent::Relation(relation)) => {
+                    let facts = self.session.facts(&relation).await?;
+                    self.outbox.bind(&relation, &facts)?;
+                    continue;
+                }
+                None => {
+                    // Other tasks keep sessions alive, and must not starve.
+                    tokio::task::yield_now().await;
+                    self.reader.fill().await?;
+                    continue;
+                }
+            };
+            let item = as_streamed(change, self.publishes_inserts);
+            let letter = self.has_letters.then(|| {
+                let (subject, relation) = (self.outbox.subject(&item), change.relation);
+                let table = format!("{}.{}", relation.schema, relation.table);
+                letter_key(
+                    &subject.event_id.unwrap_or_default(),
+                    Some(&table),
+                    subject.aggregate.as_deref(),
+                )
+            });
+            let mut emit =
+                |routed, id: &str| visit(&row(&details, letter.unwrap_or(0), routed), id);
+            let incomplete = match self.outbox.convert(&item, now_ms) {
+                Ok(Conversion::Record(record, None)) => {
+                    self.records.digest(&record, false, emit);
+                    continue;
+                }
+                Err(poison) => {
+                    emit(Routed::Poison, &poison.event_id.unwrap_or_default());
+                    continue;
+                }
+                Ok(Conversion::Record(record, Some(pending))) => {
+                    Some((record.into_owned(), pending))
+                }
+                Ok(Conversion::Dropped(_)) => None,
+            };
+            let Some((mut record, mut pending)) = incomplete else {
+                let id = self.outbox.subject(&item).event_id;
+                emit(Routed::Dropped, &id.unwrap_or_default());
+                continue;
+            };
+            let completing =
+                (self.resolver).complete(&mut self.outbox, &mut record, &mut pending, now_ms);
+            let rejection = completing.await?.err();
+            let is_poison = rejection.is_some_and(|why| !why.reason.contains(NOT_REGISTERED_YET));
+            self.records.digest(&record, is_poison, emit);
+        }
+        Ok(())
+    }
+}
+
+/// `skipped.operations` drops inserts, but no rows of a snapshot.
+fn as_streamed(mut change: Change<'_>, publishes_inserts: bool) -> Item<'_> {
+    if let (Operation::Read { new }, false) = (change.operation, publishes_inserts) {
+        change.operation = Operation::Insert { new };
+    }
+    Item::Change(change)
+}
+
+fn row(details: &RowDetails<'_>, letter_key: u64, routed: Routed) -> Row {
+    Row {
+        id: details.id,
+        table: details.selection,
+        letter_key,
+        order: Order {
+            version: details.version,
+            commit_us: details.commit_time.and_then(timestamp_micros),
+            sequence: details.sequence,
+            time_us: details.time.and_then(timestamp_micros),
+            xid: details.xid,
+            place: details.place,
+        },
+        routed,
+    }
+}
+
+impl RecordDigester {
+    fn digest(&mut self, record: &Record<'_>, is_poison: bool, emit: impl FnOnce(Routed, &str)) {
+        let header = record
+            .headers
+            .iter()
+            .rfind(|header| header.name == self.id_header);
+        let id = decode_event_id(
+            header
+                .and_then(|id| id.value.as_deref())
+                .unwrap_or_default(),
+        );
+        let (topic, key) = (&*record.topic, record.key.as_deref());
+        let by_key = key.filter(|_| self.partitions_by_key);
+        let routed = RoutedRecord {
+            fingerprint: Fingerprint::of(topic, &id, key, record.value.as_deref()),
+            topic: self.topic_index(topic),
+            key: key.map(|key| FixedState::default().hash_one((topic, key))),
+            partition: (record.partition.map(i32::unsigned_abs))
+                .or_else(|| by_key.map(|key| murmur2(key) & 0x7fff_ffff)),
+            size: record.size(),
+            is_tombstone: record.value.is_none(),
+            is_poison,
+        };
+        emit(Routed::Record(routed), &id);
+    }
+
+    fn topic_index(&mut self, topic: &str) -> usize {
+        if let Some(index) = self.topics.get(topic) {
+            return *index;
+        }
+        self.topics.insert(topic.to_owned(), self.topic_names.len());
+        self.topic_names.push(topic.to_owned());
+        self.topic_names.len() - 1
+    }
+}

@@ -1,0 +1,167 @@
+//! Recognises the records of an id or a key, and the topics that may have them.
+
+use std::collections::HashSet;
+
+use rdkafka::Message as _;
+use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Headers as _, OwnedMessage};
+use tokio::runtime::Handle;
+use uuid::Uuid;
+
+use super::fingerprints::Fingerprint;
+use crate::avro::Side;
+use crate::config::{SourceConnector, TransformKind};
+use crate::error::Failure;
+use crate::event_id::decode_event_id;
+use crate::registry::Reader;
+
+/// A sink's dead-letter record copies the headers and key of its event, and adds headers with one of
+/// these prefixes.
+const DEAD_LETTER_HEADERS: [&str; 2] = ["__walpost.errors.", "__connect.errors."];
+
+/// What `walpost locate` looks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Target {
+    /// The event with this id.
+    Id(String),
+    /// All events whose key column or record key has this text.
+    Key(String),
+}
+
+impl Target {
+    /// The text as given and, for a UUID, as Postgres prints it.
+    pub(super) fn spellings(&self) -> Vec<String> {
+        let (Self::Id(text) | Self::Key(text)) = self;
+        let uuid = Uuid::try_parse(text).ok().map(|uuid| uuid.to_string());
+        std::iter::once(text.clone()).chain(uuid).collect()
+    }
+
+    pub(super) fn matches(&self, found: &str) -> bool {
+        let (Self::Id(text) | Self::Key(text)) = self;
+        found == text || Uuid::try_parse(text).is_ok_and(|uuid| Uuid::try_parse(found) == Ok(uuid))
+    }
+
+    /// `key` may be plain text or JSON.
+    pub(super) fn matches_key(&self, key: &[u8]) -> bool {
+        str::from_utf8(key).is_ok_and(|key| self.matches(key))
+            || self.matches(&decode_event_id(key))
+    }
+}
+
+/// Whether the connector's routing can produce this topic name. May be true for others too.
+pub(super) fn may_publish_to(connector: &SourceConnector, topic: &str) -> bool {
+    let is_dead_letter_topic = (connector.errors.dead_letters.as_ref())
+        .is_some_and(|topics| topic == topics.topic || topic == topics.audit_topic());
+    let is_internal = topic.starts_with("__");
+    let mut kinds = connector.routing.transforms.iter().map(|one| &one.kind);
+    !is_dead_letter_topic
+        && !is_internal
+        && kinds.any(|kind| match kind {
+            TransformKind::EventRouter(router) => contains_in_order(topic, router.topic.literals()),
+            TransformKind::RegexRouter(rewriter) => contains_in_order(topic, rewriter.literals()),
+            // The format usually includes the earlier name, which then matches above.
+            TransformKind::TimestampRouter { topic_format, .. } => {
+                !topic_format.contains("${topic}")
+                    && contains_in_order(topic, topic_format.split("${timestamp}"))
+            }
+            _ => false,
+        })
+}
+
+fn contains_in_order<'p>(text: &str, mut parts: impl Iterator<Item = &'p str>) -> bool {
+    let rest = parts.try_fold(text, |rest, part| Some(rest.split_once(part)?.1));
+    rest.is_some()
+}
+
+pub(super) struct FoundRecord {
+    pub(super) id: String,
+    pub(super) fingerprint: Fingerprint,
+    /// Without key and value.
+    pub(super) record: OwnedMessage,
+}
+
+/// Collects the target's records on the thread of a scan.
+pub(super) struct RecordSearch {
+    target: Target,
+    /// Those of the target's rows, whose records may have another key.
+    expected: HashSet<Fingerprint>,
+    avro_key: Option<Reader>,
+    runtime: Handle,
+    found: Result<Vec<FoundRecord>, Failure>,
+}
+
+impl RecordSearch {
+    pub(super) fn new(
+        connector: &SourceConnector,
+        target: &Target,
+        expected: HashSet<Fingerprint>,
+    ) -> Self {
+        let avro = connector.routing.converters.key.avro();
+        Self {
+            target: target.clone(),
+            expected,
+            avro_key: avro.map(|options| Reader::new(Side::Key, options)),
+            runtime: Handle::current(),
+            found: Ok(Vec::new()),
+        }
+    }
+
+    pub(super) fn visit(
+        &mut self,
+        record: &BorrowedMessage<'_>,
+        id: &str,
+        fingerprint: Fingerprint,
+    ) {
+        let is_wanted = match self.target {
+            _ if self.expected.contains(&fingerprint) => true,
+            Target::Id(_) => self.target.matches(id),
+            Target::Key(_) => self.has_key(record),
+        };
+        if let Ok(found) = &mut self.found
+            && is_wanted
+            && !is_dead_letter(record)
+        {
+            found.push(FoundRecord {
+                id: id.to_owned(),
+                fingerprint,
+                record: OwnedMessage::new(
+                    None,
+                    None,
+                    record.topic().to_owned(),
+                    record.timestamp(),
+                    record.partition(),
+                    record.offset(),
+                    record.headers().map(BorrowedHeaders::detach),
+                ),
+            });
+        }
+    }
+
+    /// # Errors
+    /// The schema of a key could not be fetched.
+    pub(super) fn finish(self) -> Result<Vec<FoundRecord>, Failure> {
+        self.found
+    }
+
+    fn has_key(&mut self, record: &BorrowedMessage<'_>) -> bool {
+        let Some(reader) = &mut self.avro_key else {
+            return record.key().is_some_and(|key| self.target.matches_key(key));
+        };
+        if self.found.is_ok()
+            && reader.missing(record).is_some()
+            && let Err(failure) = self.runtime.block_on(reader.fetch(record))
+        {
+            self.found = Err(failure);
+        }
+        let decoded = reader.decode(record).ok().flatten();
+        decoded.is_some_and(|key| self.target.matches_key(key.json.as_bytes()))
+    }
+}
+
+fn is_dead_letter(record: &BorrowedMessage<'_>) -> bool {
+    let mut headers = record.headers().into_iter().flat_map(|all| all.iter());
+    headers.any(|header| {
+        DEAD_LETTER_HEADERS
+            .iter()
+            .any(|prefix| header.key.starts_with(prefix))
+    })
+}

@@ -1,0 +1,162 @@
+//! Verifies that the rows of a period are in Kafka.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::fingerprints::Fingerprint;
+use super::state::{MAX_ZONE_OFFSET_MS, Rules, TableRules};
+use super::{Comparison, Report, State};
+use crate::error::Failure;
+use crate::lsn::Lsn;
+use crate::offset::{Horizon, Scope};
+use crate::source::{ComparedTable, Condition, Selection};
+
+/// How long to wait for a connector that makes no progress, and for one that does.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
+const LONGEST_WAIT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) struct VerifyRequest<'a> {
+    /// `None` compares all rows.
+    pub(crate) since_ms: Option<i64>,
+    pub(crate) horizon: &'a Horizon,
+    /// The connector has yet to read the rows of this transaction and later ones.
+    pub(crate) pending_from: Option<u64>,
+    pub(crate) repairs: bool,
+}
+
+/// The missing events of one verification. The next one compares them again, however old they are.
+#[derive(Debug, Default)]
+pub(crate) struct KnownMissing {
+    fingerprints: HashSet<Fingerprint>,
+    oldest_xid: Option<u64>,
+    /// The oldest time column among them.
+    pub(crate) since_ms: Option<i64>,
+}
+
+/// Waits until `position` reaches `target`, stalls, or is `None`: the connector is not running.
+pub(crate) async fn wait_for_connector(
+    target: Lsn,
+    mut position: impl AsyncFnMut() -> Result<Option<Lsn>, Failure>,
+) -> Result<(), Failure> {
+    let began = Instant::now();
+    let mut last = (Lsn::MIN, began);
+    while let Some(at) = position().await?.filter(|at| *at < target) {
+        if at > last.0 {
+            last = (at, Instant::now());
+        }
+        if last.1.elapsed() > STALLED_AFTER || began.elapsed() > LONGEST_WAIT {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+impl Comparison {
+    pub(crate) async fn verify(
+        &mut self,
+        request: &VerifyRequest<'_>,
+        known: &mut KnownMissing,
+    ) -> Result<Report, Failure> {
+        if self.tables.is_empty() {
+            return Err(Failure::config(
+                "no table matches table.include.list and a router; logical messages cannot be verified",
+            ));
+        }
+        let plan = |table: &ComparedTable| {
+            let since = request
+                .since_ms
+                .and_then(|ms| self.rows_since(table, ms, request.horizon));
+            let (mut conditions, mut selected_from_ms) =
+                since.unwrap_or((vec![Condition::All], None));
+            if let Some(xid) = known.oldest_xid.filter(|_| table.columns.time.is_none()) {
+                conditions.push(Condition::XidFrom(xid));
+                selected_from_ms = None;
+            }
+            let rules = TableRules {
+                pending_from: request.pending_from,
+                selected_from_ms,
+                time_is_local: table.columns.time_is_local,
+                ..TableRules::default()
+            };
+            let table = Arc::new(table.clone());
+            (Selection { table, conditions }, rules)
+        };
+        let tables: Vec<_> = self.tables.iter().map(plan).collect();
+        let mut rules = Rules {
+            scope: request.horizon.scope,
+            publishes: request.repairs,
+            known_missing: known.fingerprints.clone(),
+            ..Rules::default()
+        };
+        let mut report = self.run(tables.clone(), &rules).await?;
+        if let Some(since_ms) = request.since_ms.filter(|_| report.may_predate) {
+            if self.has_published_before(since_ms).await? {
+                rules.scope = Scope::All;
+            }
+            report = self.run(tables.clone(), &rules).await?;
+        }
+        if !report.missing.is_subset(&rules.known_missing) {
+            // A time column may be later than its record's timestamp.
+            rules.reads_from_start = true;
+            report = self.run(tables, &rules).await?;
+        }
+        *known = KnownMissing {
+            fingerprints: std::mem::take(&mut report.missing),
+            oldest_xid: report.oldest_missing.map(|(xid, _)| xid),
+            since_ms: (report.oldest_missing).and_then(|(_, us)| Some(us?.div_euclid(1_000))),
+        };
+        debug_assert_eq!(report.count(State::Missing) > 0, known.oldest_xid.is_some());
+        Ok(report)
+    }
+
+    /// Whether one of the last rows before a time is in Kafka, so that later ones do not predate the connector.
+    async fn has_published_before(&mut self, since_ms: i64) -> Result<bool, Failure> {
+        let selections =
+            self.in_every_table(&Condition::LastBefore(since_ms.saturating_mul(1_000)));
+        let with_rules = |selection: Selection| {
+            let rules = TableRules {
+                time_is_local: selection.table.columns.time_is_local,
+                ..TableRules::default()
+            };
+            (selection, rules)
+        };
+        let report = self
+            .run(
+                selections.into_iter().map(with_rules).collect(),
+                &Rules::default(),
+            )
+            .await?;
+        Ok(report.count(State::Published) > 0)
+    }
+
+    /// Selects at least the rows since a time, and says when those were inserted at the earliest.
+    /// `None` if nothing dates the table's rows.
+    pub(super) fn rows_since(
+        &self,
+        table: &ComparedTable,
+        since_ms: i64,
+        horizon: &Horizon,
+    ) -> Option<(Vec<Condition>, Option<i64>)> {
+        if table.columns.time.is_some() {
+            let zone_ms = if table.columns.time_is_local {
+                MAX_ZONE_OFFSET_MS
+            } else {
+                0
+            };
+            let since_us = since_ms.saturating_sub(zone_ms).saturating_mul(1_000);
+            return Some((vec![Condition::TimeFrom(since_us), Condition::NoTime], None));
+        }
+        if self.router.reader.has_commit_times {
+            let condition = Condition::CommitTimeFrom(since_ms.saturating_mul(1_000));
+            return Some((vec![condition], Some(since_ms)));
+        }
+        let sample = (horizon.samples.iter()).rfind(|sample| sample.time_ms <= since_ms)?;
+        let is_usable = self.router.reader.is_recent_xid(sample.xmin);
+        is_usable.then(|| (vec![Condition::XidFrom(sample.xmin)], Some(sample.began_ms)))
+    }
+}

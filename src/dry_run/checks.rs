@@ -1,0 +1,152 @@
+//! The checks of `walpost run`, applied by the same code and without producing.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use tracing::warn;
+
+use super::causes::Cause;
+use super::topics::Topics;
+use crate::admin::check;
+use crate::admin::check_broker::NOT_CHECKED;
+use crate::config::{SnapshotMode, SourceConnector, TopicCreation, Worker};
+use crate::error::{Class, Failure};
+use crate::outbox::{Outbox, Poison};
+use crate::producer::{BatchSize, Producer};
+use crate::publish::producer_options;
+use crate::record::{Origin, Record, wall_clock_ms};
+
+/// Well below the timeout of the temporary slot's walsender, which gets no status updates meanwhile.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Fails if `run` would not start. Returns the checks that were skipped for lack of an ACL, since shadow
+/// may have other credentials than `run`.
+pub(super) async fn startup(
+    worker: &Worker,
+    connector: &SourceConnector,
+) -> Result<Vec<String>, Failure> {
+    let (mut failures, mut unchecked) = (Vec::new(), Vec::new());
+    let mut take = |subject: &str, outcome: Result<String, Failure>| match outcome {
+        Ok(found) if found.starts_with("would create the slot") => {
+            let slot = &connector.slot.name;
+            warn!("slot {slot:?} does not exist, so walpost {found}");
+            unchecked.push(format!(
+                "whether a new slot {slot:?} starts where the live connector stops"
+            ));
+        }
+        Ok(found) => unchecked.extend(found.strip_prefix(NOT_CHECKED).map(str::to_owned)),
+        Err(failure) if failure.is_about_rights() => {
+            unchecked.push(format!("{subject}: {failure}"))
+        }
+        Err(failure) => failures.push(failure),
+    };
+    if let Err(failure) = crate::registry::verify_access(&connector.routing.converters).await {
+        take("schema registry", Err(failure));
+    }
+    if connector.heartbeat.interval.is_some()
+        && let Err(failure) = Outbox::new(connector, "").convert_heartbeat(wall_clock_ms())
+    {
+        take("heartbeat", Err(failure));
+    }
+    let kafka = check::probe(worker, connector).await;
+    check::look(
+        worker,
+        connector,
+        &crate::config::RecoveryOptions::default(),
+        kafka,
+        &mut take,
+    )
+    .await;
+    match failures.is_empty() {
+        true => Ok(unchecked),
+        false => {
+            Err(crate::publish::combine_failures(failures).within("walpost run would not start"))
+        }
+    }
+}
+
+/// A difference if `run` would not simply continue the live connector's stream.
+pub(super) fn snapshot_difference(connector: &SourceConnector) -> Option<Cause> {
+    let cause = match connector.snapshot.mode {
+        SnapshotMode::InitialOnly => {
+            "with snapshot.mode=initial_only, walpost would stop instead of streaming"
+        }
+        SnapshotMode::Always => "with snapshot.mode=always, walpost would publish all rows again",
+        SnapshotMode::Initial | SnapshotMode::NoData | SnapshotMode::WhenNeeded => return None,
+    };
+    Some(Cause::new(
+        format!("snapshot: {cause}"),
+        "snapshot.mode=initial",
+    ))
+}
+
+/// A producer that checks records and sends none.
+pub(super) struct RecordChecks {
+    producer: Producer,
+    prepared: HashSet<String>,
+}
+
+impl RecordChecks {
+    pub(super) fn open(worker: &Worker, connector: &SourceConnector) -> Result<Self, Failure> {
+        let mut options = producer_options(worker, connector, BatchSize::default());
+        options.delivery.exactly_once = None;
+        // Without a group walpost creates no topic, and forbids the broker to.
+        options.delivery.topic_creation = Some(TopicCreation { groups: Vec::new() });
+        let mut producer = Producer::open(&options)?;
+        producer.be_wary();
+        Ok(Self {
+            producer,
+            prepared: HashSet::new(),
+        })
+    }
+
+    /// Why the record could not be produced. A topic that does not exist yet has no limits.
+    pub(super) async fn rejection(
+        &mut self,
+        record: &Record<'_>,
+        origin: Origin,
+        topics: &Topics,
+    ) -> Result<Option<Poison>, Failure> {
+        let judged = if topics.exists(&record.topic) {
+            self.prepare(record).await?;
+            self.producer.judge(record, origin)
+        } else {
+            self.producer.validate_ignoring_partition(record, origin)
+        };
+        match judged {
+            Ok(()) => Ok(None),
+            Err(failure) if failure.class() == Class::Poison => {
+                // Without the event's id and size, so that the report can group events by their cause.
+                let text = failure.to_string();
+                let reason = text.find("to topic ").map_or(&*text, |at| &text[at..]);
+                Ok(Some(Poison {
+                    reason: format!("produce {reason}"),
+                    event_id: record.event_id(),
+                    table: None,
+                    column: None,
+                    lsn: origin.lsn,
+                }))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn prepare(&mut self, record: &Record<'_>) -> Result<(), Failure> {
+        if self.prepared.contains(&*record.topic) && !self.producer.is_unsure(record) {
+            return Ok(());
+        }
+        let lookup = async {
+            // The first call fails if the topic needs smaller batches, which `run` would simply send.
+            match self.producer.prepare_for(record).await {
+                Ok(()) => Ok(()),
+                Err(_) => self.producer.prepare_for(record).await,
+            }
+        };
+        let topic = &record.topic;
+        tokio::time::timeout(LOOKUP_TIMEOUT, lookup)
+            .await
+            .map_err(|_| Failure::retriable(format!("look up topic {topic:?}: timed out")))??;
+        self.prepared.insert(topic.to_string());
+        Ok(())
+    }
+}

@@ -1,0 +1,217 @@
+//! Published tables that the file omits, and that the live connector may read nevertheless.
+//!
+//! A live walpost stores which tables are its own. Without that evidence, nothing is known about a
+//! table's router, so any value of a row may be its event's id.
+
+use std::collections::BTreeSet;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use serde_json::Value;
+
+use super::causes::Cause;
+use super::display;
+use super::live::{possible_outbox, published_tables, router_columns};
+use super::report::sample;
+use crate::config::{Renamed, SourceConnector, Worker};
+use crate::error::Failure;
+use crate::offset::{OffsetStore, Own, OwnTables, is_complete};
+use crate::postgres::Session;
+use crate::postgres::row::Cell;
+use crate::source::row::{Change, Operation, Relation};
+
+const ATTEMPT: &str = "list the published tables that the file omits";
+
+/// A longer value is considered as an event id only in a known id column.
+const ID_BYTES_MAX: usize = 256;
+
+#[derive(Default)]
+pub(super) struct OmittedTables {
+    pub(super) tables: OwnTables,
+    /// The tables of the file, with their partitions.
+    listed: OwnTables,
+    /// The tables that the file lists under a former name.
+    pub(super) renamed: Vec<Renamed>,
+    /// Omitted tables that have the columns of one of the file's routers, or the default ones.
+    outboxes: BTreeSet<u32>,
+    id_columns: Vec<String>,
+    /// The names of the omitted tables that have received rows.
+    written: BTreeSet<String>,
+}
+
+/// A row that was inserted into an omitted table.
+pub(super) struct OmittedRow {
+    /// The value of the id column, if the table looks like an outbox.
+    pub(super) id: Option<String>,
+    /// Every `id` header that the row could have as an event.
+    pub(super) values: Vec<String>,
+}
+
+impl OmittedTables {
+    /// Also returns a difference if the stored offset lists tables that the file omits.
+    pub(super) async fn find(
+        session: &Session,
+        worker: &Worker,
+        connector: &SourceConnector,
+    ) -> Result<(Self, Option<Cause>), Failure> {
+        let stored = stored_tables(session, worker, connector).await?;
+        let (inventory, _) = session.inventory(connector, &stored).await?;
+        let sql = format!(
+            "SELECT json_build_array(c.oid::bigint, nspname, relname, {}) {}",
+            possible_outbox(connector),
+            published_tables(&connector.publication.name)
+        );
+        let published: Vec<(u32, String, String, bool)> = session.json(ATTEMPT, &sql).await?;
+        let mut omitted = Self {
+            listed: inventory.own,
+            renamed: inventory.renamed,
+            id_columns: router_columns(connector).0,
+            ..Self::default()
+        };
+        let given_up = inventory.given_up.iter();
+        let mut lost: BTreeSet<_> = given_up.map(|name| label(&name.0, &name.1)).collect();
+        // Another connector may share the publication.
+        let knows_all = !stored.is_empty() && is_complete(&stored);
+        for (oid, schema, table, is_outbox) in published {
+            let is_live = stored.contains_key(&oid);
+            if omitted.listed.contains_key(&oid) || (knows_all && !is_live) {
+                continue;
+            }
+            lost.extend(is_live.then(|| label(&schema, &table)));
+            omitted.outboxes.extend(is_outbox.then_some(oid));
+            omitted.tables.insert(oid, Own::Table(schema, table));
+        }
+        let difference = (!lost.is_empty()).then(|| {
+            Cause::new(
+                format!(
+                    "tables: the live connector reads {}, which the file omits",
+                    sample(&lost)
+                ),
+                "check table.include.list, table.exclude.list and include.partitions",
+            )
+        });
+        Ok((omitted, difference))
+    }
+
+    /// The tables that the stream must know by OID: the omitted ones, and the file's, which may be renamed.
+    pub(super) fn streamed(&self) -> OwnTables {
+        let mut tables = self.listed.clone();
+        tables.retain(|_, own| matches!(own, Own::Table(..)));
+        tables.extend(self.tables.clone());
+        tables
+    }
+
+    pub(super) fn contains(&self, relation: &Relation) -> bool {
+        self.tables.contains_key(&relation.oid)
+    }
+
+    /// Whether the stream's table is omitted. The stream also has the partitions of an omitted table.
+    pub(super) async fn recognize(
+        &mut self,
+        session: &Session,
+        relation: &Relation,
+    ) -> Result<bool, Failure> {
+        let oid = relation.oid;
+        if self.contains(relation) || self.tables.is_empty() || self.listed.contains_key(&oid) {
+            return Ok(self.contains(relation));
+        }
+        let sql = format!(
+            "WITH RECURSIVE tree (oid) AS (SELECT {oid}::oid UNION SELECT inhparent FROM tree \
+             JOIN pg_inherits ON inhrelid = tree.oid) SELECT to_json(oid::bigint) FROM tree"
+        );
+        let ancestors: Vec<u32> = session.json(ATTEMPT, &sql).await?;
+        let has_ancestor_in = |of: &OwnTables| ancestors.iter().any(|oid| of.contains_key(oid));
+        if has_ancestor_in(&self.tables) && !has_ancestor_in(&self.listed) {
+            let name = Own::Table(relation.schema.clone(), relation.table.clone());
+            self.tables.insert(oid, name);
+        }
+        Ok(self.contains(relation))
+    }
+
+    /// The id that a logical message in JSON would have as an event.
+    pub(super) fn message_id(&self, content: &[u8]) -> Option<String> {
+        let message: Value = serde_json::from_slice(content).ok()?;
+        let id = self.id_columns.iter().find_map(|name| message.get(name));
+        id.map(display::text)
+    }
+
+    /// `None` unless the change is an insert.
+    pub(super) fn row(&mut self, change: &Change<'_>) -> Option<OmittedRow> {
+        let Operation::Insert { new } = change.operation else {
+            return None;
+        };
+        let relation = change.relation;
+        self.written
+            .insert(label(&relation.schema, &relation.table));
+        let text = |index| match new.cell(index) {
+            Cell::Text(text) => std::str::from_utf8(text).ok(),
+            _ => None,
+        };
+        let columns = &relation.columns;
+        let position = |name: &String| columns.iter().position(|column| column.name == *name);
+        let id = self.id_columns.iter().find_map(position).and_then(text);
+        let values = (0..columns.len())
+            .filter_map(text)
+            .filter(|value| value.len() <= ID_BYTES_MAX)
+            .flat_map(header_forms);
+        Some(OmittedRow {
+            id: id
+                .filter(|_| self.outboxes.contains(&relation.oid))
+                .map(str::to_owned),
+            values: values.collect(),
+        })
+    }
+
+    /// What the search for the rows of omitted tables cannot prove.
+    pub(super) fn unchecked(&self) -> Option<String> {
+        (!self.written.is_empty()).then(|| {
+            format!(
+                "whether the live connector publishes rows of {}, which the file omits, with an id \
+                 header that is none of the row's values",
+                sample(&self.written)
+            )
+        })
+    }
+}
+
+fn label(schema: &str, table: &str) -> String {
+    format!("{schema}.{table}")
+}
+
+/// The tables in the stored offset. The startup checks report an offset that cannot be read.
+async fn stored_tables(
+    session: &Session,
+    worker: &Worker,
+    connector: &SourceConnector,
+) -> Result<OwnTables, Failure> {
+    let server = session.identify_source(&connector.database).await?;
+    if let Ok(Some(mut store)) = OffsetStore::open_existing(worker, connector).await
+        && let Ok(Some(stored)) = store.load().await
+        && let Some(writer) = &stored.identity
+        && (&writer.system_id, &writer.database) == (&server.system_id, &server.database)
+    {
+        return Ok(stored.tables);
+    }
+    Ok(OwnTables::new())
+}
+
+/// A value as the text of a header. That of a `bytea` depends on `binary.handling.mode`.
+fn header_forms(text: &str) -> Vec<String> {
+    let mut forms = vec![text.to_owned()];
+    if let Some(hex) = text.strip_prefix(r"\x") {
+        let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+        if let Some(bytes) = (0..hex.len())
+            .step_by(2)
+            .map(byte)
+            .collect::<Option<Vec<_>>>()
+        {
+            forms.extend([
+                hex.to_owned(),
+                STANDARD.encode(&bytes),
+                URL_SAFE.encode(&bytes),
+                display::text(&display::encode(Some(&bytes))),
+            ]);
+        }
+    }
+    forms
+}

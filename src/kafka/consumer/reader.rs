@@ -1,0 +1,242 @@
+//! Scans many topics from their start or a time, to compare them with an outbox table.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rdkafka::consumer::Consumer as _;
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::message::BorrowedMessage;
+use rdkafka::{Message as _, Offset};
+use tokio_util::sync::CancellationToken;
+
+use super::offsets::list_offsets_with_retries;
+use super::scan::{Scan, check_cancelled, ranges};
+use super::{
+    Consumer, Offsets, READ_UNCOMMITTED, REQUEST_TIMEOUT, TopicPartition, read_failure,
+    retry_on_stale_metadata,
+};
+use crate::config::KafkaProperties;
+use crate::error::Failure;
+use crate::foreign::describe_topics_with_acls;
+use crate::kafka::{Role, Settings, code_of, failed_with, rebootstrap_if_lost};
+
+/// librdkafka fetches only with a group id. The group is never joined.
+const GROUP: (&str, &str) = ("group.id", "walpost-reader");
+/// How long to poll for the cause of a failed request.
+const ERROR_POLL_TIME: Duration = Duration::from_millis(20);
+/// How many topics an error message names.
+const NAMED_TOPICS: usize = 5;
+
+/// Where a scan starts in each partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ScanStart {
+    Earliest,
+    /// At the first record with this timestamp or a later one, in milliseconds since the epoch.
+    Time(i64),
+}
+
+/// What a scan has covered of one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ScannedPartition {
+    pub(crate) topic: String,
+    pub(crate) partition: i32,
+    /// The log start offset after the scan. If it is above `from`, retention may have removed
+    /// records before they were read.
+    pub(crate) log_start: i64,
+    /// The offset that the [`ScanStart`] stands for; at most `end`.
+    pub(crate) from: i64,
+    /// The high watermark when the scan began.
+    pub(crate) end: i64,
+}
+
+/// Reads topics without a consumer group, and never creates one. Its methods block.
+pub(crate) struct TopicReader {
+    settings: Settings,
+    /// Looks up topics and offsets. It is `read_uncommitted`, so that open transactions hide nothing.
+    lookup: Arc<Consumer>,
+}
+
+impl TopicReader {
+    /// Connects in the background. Producer properties in `java` are ignored.
+    pub(crate) fn open(java: &KafkaProperties, client_id: &str) -> Result<Self, Failure> {
+        let settings = Settings::translate(java, Role::Consumer, client_id)?;
+        let lookup = settings.create_reader([READ_UNCOMMITTED])?;
+        Ok(Self { settings, lookup })
+    }
+
+    /// All topics that the principal may describe, sorted.
+    pub(crate) fn topic_names(&self) -> Result<Vec<String>, Failure> {
+        self.serve_events(Duration::ZERO);
+        let metadata = self.lookup.fetch_metadata(None, REQUEST_TIMEOUT);
+        let metadata =
+            metadata.map_err(|error| self.failure("list the topics", code_of(&error)))?;
+        self.lookup.context().errors().clear();
+        let names = metadata
+            .topics()
+            .iter()
+            .map(|topic| topic.name().to_owned());
+        Ok(names.collect::<BTreeSet<_>>().into_iter().collect())
+    }
+
+    /// Passes each committed record from `start` up to the current high watermarks to `on_record`,
+    /// in order per partition. Waits for transactions that are open below those. Topics that do not
+    /// exist are absent from the result, which is sorted.
+    ///
+    /// # Errors
+    /// A missing ACL is about rights, also if there is nothing to read. Cancellation is retriable;
+    /// it takes effect between requests.
+    pub(crate) fn scan(
+        &self,
+        topics: &[String],
+        start: &ScanStart,
+        cancel: &CancellationToken,
+        on_record: impl FnMut(&BorrowedMessage<'_>),
+    ) -> Result<Vec<ScannedPartition>, Failure> {
+        let topics = topics.iter().map(String::as_str).collect();
+        let attempt = describe_attempt(&topics);
+        check_cancelled(cancel, &attempt)?;
+        let partitions = self.readable_partitions(&topics, &attempt)?;
+        let list = |at| {
+            check_cancelled(cancel, &attempt)?;
+            self.list(&partitions, at, &attempt)
+        };
+        let ends = list(Offset::End)?;
+        let (mut starts, given) = match start {
+            ScanStart::Earliest => (list(Offset::Beginning)?, &Offsets::new()),
+            // Negative timestamps have special meanings in ListOffsets.
+            ScanStart::Time(ms) => (ends.clone(), &list(Offset::Offset(*ms.max(&0)))?),
+        };
+        for (partition, from) in &mut starts {
+            *from = (*given.get(partition).unwrap_or(from))
+                .min(ends[partition])
+                .max(0);
+        }
+        let ranges = ranges(&starts, &ends);
+        if !ranges.is_empty() {
+            Scan::new(&self.settings, &[GROUP], &attempt, cancel)?.read_all(ranges, on_record)?;
+        }
+        let scanned = |(partition, log_start): (TopicPartition, i64)| ScannedPartition {
+            log_start,
+            from: starts[&partition],
+            end: ends[&partition],
+            topic: partition.0,
+            partition: partition.1,
+        };
+        Ok(list(Offset::Beginning)?.into_iter().map(scanned).collect())
+    }
+
+    /// The timestamp of the first retained record of each partition that has one. The record may
+    /// belong to an open or aborted transaction, since it only shows how far back the log reaches.
+    pub(crate) fn first_timestamps(
+        &self,
+        partitions: &[TopicPartition],
+    ) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
+        let topics = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
+        let attempt = describe_attempt(&topics);
+        let mut existing = self.readable_partitions(&topics, &attempt)?;
+        let wanted: BTreeSet<_> = partitions.iter().collect();
+        existing.retain(|partition| wanted.contains(partition));
+        let list = |at| self.list(&existing, at, &attempt);
+        let ranges = ranges(&list(Offset::Beginning)?, &list(Offset::End)?);
+        let mut timestamps = BTreeMap::new();
+        if ranges.is_empty() {
+            return Ok(timestamps);
+        }
+        let overrides = [
+            GROUP,
+            READ_UNCOMMITTED,
+            ("max.partition.fetch.bytes", "65536"),
+        ];
+        let never = CancellationToken::new();
+        Scan::new(&self.settings, &overrides, &attempt, &never)?.read(ranges, |record| {
+            let partition = (record.topic().to_owned(), record.partition());
+            timestamps.extend(record.timestamp().to_millis().map(|ms| (partition, ms)));
+            ControlFlow::Break(())
+        })?;
+        Ok(timestamps)
+    }
+
+    /// The partitions of those `topics` that exist. Fails if an ACL is missing: a fetch would not
+    /// name the topic, and an empty range is never fetched.
+    fn readable_partitions(
+        &self,
+        topics: &BTreeSet<&str>,
+        attempt: &str,
+    ) -> Result<Vec<TopicPartition>, Failure> {
+        if topics.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.serve_events(Duration::ZERO);
+        let described = retry_on_stale_metadata(REQUEST_TIMEOUT, || {
+            let names = topics.iter().copied();
+            let described =
+                describe_topics_with_acls(self.lookup.client(), names, REQUEST_TIMEOUT)?;
+            let is_new = described.iter().any(|topic| match topic.error {
+                Code::NoError => topic.leaders.is_empty(),
+                code => code == Code::LeaderNotAvailable,
+            });
+            (!is_new)
+                .then_some(described)
+                .ok_or(Code::LeaderNotAvailable)
+        });
+        let described = described.map_err(|code| self.failure(attempt, code))?;
+        self.lookup.context().errors().clear();
+        let mut partitions = Vec::new();
+        for topic in described {
+            let failed = |code| read_failure(&format!("read topic {:?}", topic.name), code);
+            match topic.error {
+                Code::NoError if topic.is_read_denied => {
+                    return Err(failed(Code::TopicAuthorizationFailed));
+                }
+                Code::NoError => {
+                    let numbers = (0..).take(topic.leaders.len());
+                    partitions.extend(numbers.map(|number| (topic.name.clone(), number)));
+                }
+                Code::UnknownTopicOrPartition | Code::InvalidTopic => {}
+                code => return Err(failed(code)),
+            }
+        }
+        Ok(partitions)
+    }
+
+    fn list(
+        &self,
+        partitions: &[TopicPartition],
+        at: Offset,
+        attempt: &str,
+    ) -> Result<Offsets, Failure> {
+        list_offsets_with_retries(&self.lookup, partitions, at)
+            .map_err(|code| self.failure(attempt, code))
+    }
+
+    /// Passes the lookup client's events to its context, and rebootstraps it if necessary.
+    fn serve_events(&self, time: Duration) {
+        let until = Instant::now() + time;
+        while self
+            .lookup
+            .poll(until.saturating_duration_since(Instant::now()))
+            .is_some()
+        {}
+        rebootstrap_if_lost(self.lookup.client());
+    }
+
+    /// A request only times out if the client cannot connect. The cause arrives as an event.
+    fn failure(&self, attempt: &str, code: Code) -> Failure {
+        self.serve_events(ERROR_POLL_TIME);
+        let errors = self.lookup.context().errors();
+        match errors.config_error() {
+            Some((cause, text)) => failed_with(&format!("{attempt}: {text}"), cause),
+            None => read_failure(&format!("{attempt}{}", errors.message_suffix()), code),
+        }
+    }
+}
+
+fn describe_attempt(topics: &BTreeSet<&str>) -> String {
+    let named: Vec<_> = topics.iter().take(NAMED_TOPICS).collect();
+    match topics.len() - named.len() {
+        0 => format!("read topics {named:?}"),
+        more => format!("read topics {named:?} and {more} more"),
+    }
+}

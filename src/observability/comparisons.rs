@@ -1,0 +1,170 @@
+//! What a source's recoveries and background verifications have found.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use super::clock::{Now, seconds};
+use super::reports::State;
+use super::status::Role;
+use crate::redact::redact;
+
+/// A verification that has no result this long after it was due counts as failing.
+const OVERDUE_AFTER: Duration = Duration::from_secs(15 * 60);
+
+#[derive(Debug, Default)]
+pub(super) struct Comparisons {
+    pub(super) recoveries: Recoveries,
+    /// `None` unless this process is the one that verifies.
+    verification: Option<Verification>,
+}
+
+/// Since the process started.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(super) struct Recoveries {
+    pub(super) causes: BTreeMap<&'static str, u64>,
+    pub(super) published_rows: u64,
+    /// Events in Kafka whose rows a failover or restore has removed.
+    pub(super) removed_rows: u64,
+    last: Option<LastRecovery>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+struct LastRecovery {
+    cause: &'static str,
+    published_rows: u64,
+    removed_rows: u64,
+    timestamp_seconds: f64,
+}
+
+#[derive(Debug)]
+struct Verification {
+    interval: Duration,
+    /// The end of the last run, or the start of verification.
+    since: Instant,
+    /// The missing events and the end of the last successful run.
+    success: Option<(u64, i64)>,
+    /// Of the last run.
+    error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct VerificationStatus {
+    /// Zero only while it is current. A loss stays until a run shows that it is over.
+    pub(super) missing_events: Option<u64>,
+    /// Why verification is failing.
+    pub(super) error: Option<String>,
+    last_success_seconds_ago: Option<f64>,
+    #[serde(skip)]
+    pub(super) last_success_us: Option<i64>,
+}
+
+impl Comparisons {
+    pub(super) fn recovered(
+        &mut self,
+        cause: &'static str,
+        published_rows: u64,
+        removed_rows: u64,
+    ) {
+        let recoveries = &mut self.recoveries;
+        *recoveries.causes.entry(cause).or_default() += 1;
+        recoveries.published_rows += published_rows;
+        recoveries.removed_rows += removed_rows;
+        recoveries.last = Some(LastRecovery {
+            cause,
+            published_rows,
+            removed_rows,
+            timestamp_seconds: seconds(Now::read().unix_us),
+        });
+    }
+
+    /// Keeps the results of an earlier attempt.
+    pub(super) fn start_verifying(&mut self, interval: Duration, now: Now) {
+        self.verification.get_or_insert(Verification {
+            interval,
+            since: now.monotonic,
+            success: None,
+            error: None,
+        });
+    }
+
+    /// Forgets the verification once another process may be the one that verifies.
+    pub(super) fn enter(&mut self, state: &State) {
+        if matches!(state, State::Standby { .. } | State::Stopped { .. }) {
+            self.verification = None;
+        }
+    }
+
+    pub(super) fn verified(&mut self, missing: Result<u64, &str>, now: Now) {
+        let Some(verification) = &mut self.verification else {
+            return;
+        };
+        verification.since = now.monotonic;
+        verification.error = missing.err().map(|error| redact(error).into_owned());
+        if let Ok(missing) = missing {
+            verification.success = Some((missing, now.unix_us));
+        }
+    }
+
+    pub(super) fn verification(&self, state: &State, now: Now) -> Option<VerificationStatus> {
+        let verification = self.verification.as_ref()?;
+        let is_active = Role::of(state) == Role::Active;
+        let silence = now.since(verification.since);
+        let is_overdue = is_active && silence > verification.interval.saturating_add(OVERDUE_AFTER);
+        let overdue = || format!("no verification has finished for {} s", silence.as_secs());
+        let error = (verification.error.clone()).or_else(|| is_overdue.then(overdue));
+        let (missing, last_success_us) = verification.success.unzip();
+        Some(VerificationStatus {
+            missing_events: missing.filter(|count| *count > 0 || (is_active && error.is_none())),
+            error,
+            last_success_seconds_ago: last_success_us.map(|us| seconds(now.unix_us - us)),
+            last_success_us,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zero_missing_events_is_reported_only_while_it_is_current() {
+        let (mut comparisons, start) = (Comparisons::default(), Now::read());
+        let shown = |comparisons: &Comparisons, state: State, minutes: u64| {
+            let mut now = start;
+            now.monotonic += Duration::from_secs(minutes * 60);
+            let status = comparisons.verification(&state, now)?;
+            Some((status.missing_events, status.error.is_some()))
+        };
+        assert_eq!(shown(&comparisons, State::Streaming, 0), None);
+        comparisons.start_verifying(Duration::from_secs(600), start);
+        assert_eq!(
+            shown(&comparisons, State::Streaming, 0),
+            Some((None, false))
+        );
+        comparisons.verified(Ok(0), start);
+        assert_eq!(
+            shown(&comparisons, State::Streaming, 24),
+            Some((Some(0), false))
+        );
+        assert_eq!(
+            shown(&comparisons, State::Streaming, 26),
+            Some((None, true))
+        );
+        assert_eq!(shown(&comparisons, State::Starting, 1), Some((None, false)));
+        comparisons.verified(Err("denied"), start);
+        assert_eq!(shown(&comparisons, State::Streaming, 0), Some((None, true)));
+
+        comparisons.verified(Ok(2), start);
+        comparisons.verified(Err("denied"), start);
+        assert_eq!(
+            shown(&comparisons, State::Starting, 0),
+            Some((Some(2), true))
+        );
+        let holder = String::new();
+        comparisons.enter(&State::Standby { holder });
+        comparisons.verified(Ok(0), start);
+        assert_eq!(shown(&comparisons, State::Streaming, 0), None);
+    }
+}

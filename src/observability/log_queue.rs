@@ -1,0 +1,220 @@
+//! A bounded queue between the threads that log and stderr, so that a full pipe blocks only the writer thread.
+//!
+//! When the queue is full its oldest lines are dropped, because the newest explain an exit or a panic.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::panic::PanicHookInfo;
+use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::error::Failure;
+
+const QUEUE_BYTES: usize = 4 << 20;
+
+/// What is kept for a reader that is too slow for the whole queue at exit.
+const LAST_BYTES: usize = 16 << 10;
+
+/// `PIPE_BUF`: writes up to this size are not interleaved with those of other processes.
+const WRITE_BYTES: usize = 4096;
+
+/// A flush ends when no write has completed for this long.
+const FLUSH_IDLE: Duration = Duration::from_secs(1);
+
+/// The pause after a write to a full, non-blocking pipe.
+const RETRY: Duration = Duration::from_millis(10);
+
+/// Set once the writer thread runs. Until then, lines are written directly.
+static QUEUE: OnceLock<&LogQueue> = OnceLock::new();
+
+thread_local! {
+    static IS_WRITER: Cell<bool> = const { Cell::new(false) };
+}
+
+#[derive(Default)]
+struct LogQueue {
+    state: Mutex<State>,
+    queued: Condvar,
+    written: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    lines: VecDeque<Box<[u8]>>,
+    bytes: usize,
+    is_writing: bool,
+    dropped: u64,
+}
+
+impl State {
+    fn shrink_to(&mut self, bytes: usize) {
+        while self.bytes > bytes
+            && let Some(oldest) = self.lines.pop_front()
+        {
+            self.bytes -= oldest.len();
+            self.dropped += 1;
+        }
+    }
+}
+
+impl LogQueue {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn push(&self, line: &[u8]) {
+        let mut state = self.state();
+        state.shrink_to(QUEUE_BYTES.saturating_sub(line.len()));
+        state.bytes += line.len();
+        state.lines.push_back(line.into());
+        self.queued.notify_one();
+    }
+
+    /// Waits for lines, and takes as many as fit into one write. Also returns the total of dropped lines.
+    fn take(&self) -> (Vec<Box<[u8]>>, u64) {
+        let waited = self
+            .queued
+            .wait_while(self.state(), |state| state.lines.is_empty());
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        let (mut lines, mut bytes) = (Vec::new(), 0);
+        while let Some(line) = state
+            .lines
+            .pop_front_if(|line| bytes == 0 || bytes + line.len() <= WRITE_BYTES)
+        {
+            bytes += line.len();
+            lines.push(line);
+        }
+        state.bytes -= bytes;
+        state.is_writing = true;
+        (lines, state.dropped)
+    }
+
+    fn write_forever(&self) {
+        IS_WRITER.set(true);
+        let mut reported = 0;
+        loop {
+            let (lines, dropped) = self.take();
+            if dropped > reported {
+                tracing::warn!(
+                    lines = dropped - reported,
+                    "dropped log lines because stderr was blocked or failed; check the log's reader"
+                );
+            }
+            let outcome = write_to_stderr(&lines.concat());
+            let mut state = self.state();
+            match outcome {
+                Ok(()) => reported = dropped,
+                Err(_) => state.dropped += lines.len() as u64,
+            }
+            state.is_writing = false;
+            self.written.notify_all();
+        }
+    }
+
+    /// Returns whether `limit` was too short, rather than stderr blocked.
+    fn flush(&self, limit: Duration) -> bool {
+        let began = Instant::now();
+        let mut state = self.state();
+        while state.is_writing || !state.lines.is_empty() {
+            let Some(left) = limit.checked_sub(began.elapsed()) else {
+                return true;
+            };
+            let waited = self.written.wait_timeout(state, left.min(FLUSH_IDLE));
+            let (guard, outcome) = waited.unwrap_or_else(PoisonError::into_inner);
+            if outcome.timed_out() {
+                return left < FLUSH_IDLE;
+            }
+            state = guard;
+        }
+        false
+    }
+}
+
+/// Like `write_all`, but also waits if the parent process has made the pipe non-blocking.
+fn write_to_stderr(mut bytes: &[u8]) -> io::Result<()> {
+    let mut stderr = io::stderr().lock();
+    while !bytes.is_empty() {
+        match stderr.write(bytes) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => bytes = &bytes[written..],
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(RETRY),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// The destination of `tracing`, which writes each line in one call.
+pub(super) struct LogWriter;
+
+impl Write for LogWriter {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        write_log(line);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Writes whole lines to stderr, in order with the log. After [`queue_logs`] it never blocks.
+pub fn write_log(lines: &[u8]) {
+    // The writer's own warning bypasses the queue, so that it appears where lines are missing.
+    match QUEUE.get().filter(|_| !IS_WRITER.get()) {
+        Some(queue) => queue.push(lines),
+        // A failure of stderr cannot be reported.
+        None => drop(write_to_stderr(lines)),
+    }
+}
+
+/// From now on a separate thread writes the log, including panics. Call [`flush_log`] before exiting.
+///
+/// # Errors
+/// `Internal`: the thread cannot be started.
+pub fn queue_logs() -> Result<(), Failure> {
+    let queue: &'static LogQueue = Box::leak(Box::default());
+    thread::Builder::new()
+        .name("log-writer".to_owned())
+        .spawn(|| queue.write_forever())
+        .map_err(|error| Failure::internal("start the log writer").caused_by(error))?;
+    QUEUE.get_or_init(|| queue);
+    std::panic::set_hook(Box::new(log_panic));
+    Ok(())
+}
+
+/// Waits until the queued lines are written, or stderr is blocked. After `limit` it skips to the last lines.
+pub fn flush_log(limit: Duration) {
+    if let Some(queue) = QUEUE.get()
+        && queue.flush(limit)
+    {
+        queue.state().shrink_to(LAST_BYTES);
+        queue.flush(limit.min(FLUSH_IDLE));
+    }
+}
+
+/// Replaces the default hook, which would block on stderr.
+fn log_panic(panic: &PanicHookInfo<'_>) {
+    let (thread, backtrace) = (thread::current(), Backtrace::capture());
+    let mut text = format!(
+        "thread '{}' {panic}\n",
+        thread.name().unwrap_or("<unnamed>")
+    );
+    if backtrace.status() == BacktraceStatus::Captured {
+        text += &backtrace.to_string();
+    }
+    write_log(crate::redact::redact(&text).as_bytes());
+    // The panic may end the process.
+    if let Some(queue) = QUEUE.get() {
+        queue.flush(FLUSH_IDLE);
+    }
+}
+
+/// Lines that were never written.
+pub(super) fn dropped_lines() -> u64 {
+    QUEUE.get().map_or(0, |queue| queue.state().dropped)
+}

@@ -1,0 +1,178 @@
+//! The horizon as JSON in one string, because Connect allows no lists in an offset. LSNs, transaction
+//! ids and times are differences from the newest sample, which are short.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Horizon, LateJoin, RecoveryMark, Sample, Scope, Witness};
+use crate::lsn::Lsn;
+
+/// LSN, transaction id and time.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Base(u64, u64, i64);
+
+/// LSN, `xmin`, time, and the age of the oldest open transaction.
+type StoredSample = (i64, i64, i64, i64);
+
+/// Id, LSN, transaction id, commit time, and the microseconds from the row's time to its commit.
+type StoredWitness = (String, i64, i32, i64, Option<i64>);
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Stored {
+    at: Base,
+    samples: Vec<StoredSample>,
+    witnesses: BTreeMap<String, Vec<StoredWitness>>,
+    scope: Scope,
+    members: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    late: Vec<(u32, String, i64, Option<StoredWitness>)>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    held: BTreeMap<String, StoredSample>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    recovered: Vec<(String, u64)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing_since: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovering: Option<RecoveryMark>,
+}
+
+impl Base {
+    fn encode_sample(self, sample: &Sample) -> StoredSample {
+        (
+            self.0.wrapping_sub(sample.lsn.as_u64()) as i64,
+            self.1.wrapping_sub(sample.xmin) as i64,
+            self.2.wrapping_sub(sample.time_ms),
+            sample.time_ms.wrapping_sub(sample.began_ms),
+        )
+    }
+
+    fn decode_sample(self, (lsn, xmin, time, open): StoredSample) -> Option<Sample> {
+        let time_ms = self.2.wrapping_sub(time);
+        Some(Sample {
+            lsn: Lsn::new(self.0.wrapping_sub(lsn as u64))?,
+            xmin: self.1.wrapping_sub(xmin as u64),
+            time_ms,
+            began_ms: time_ms.wrapping_sub(open),
+        })
+    }
+
+    fn encode_witness(self, witness: &Witness) -> StoredWitness {
+        let commit_us = witness.commit_ms.wrapping_mul(1_000);
+        (
+            witness.id.clone(),
+            self.0.wrapping_sub(witness.lsn.as_u64()) as i64,
+            (self.1 as u32).wrapping_sub(witness.xid) as i32,
+            self.2.wrapping_sub(witness.commit_ms),
+            witness.row_time_us.map(|time| commit_us.wrapping_sub(time)),
+        )
+    }
+
+    fn decode_witness(self, (id, lsn, xid, time, row_time): StoredWitness) -> Option<Witness> {
+        let commit_ms = self.2.wrapping_sub(time);
+        Some(Witness {
+            id,
+            lsn: Lsn::new(self.0.wrapping_sub(lsn as u64))?,
+            xid: (self.1 as u32).wrapping_sub(xid as u32),
+            commit_ms,
+            row_time_us: row_time.map(|before| commit_ms.wrapping_mul(1_000).wrapping_sub(before)),
+        })
+    }
+}
+
+impl Horizon {
+    pub(in crate::offset) fn encode(&self) -> String {
+        let at = self.samples.last().map_or(Base::default(), |newest| {
+            Base(newest.lsn.as_u64(), newest.xmin, newest.time_ms)
+        });
+        let witness = |witness: &Witness| at.encode_witness(witness);
+        let late = |late: &LateJoin| {
+            let last = late.witness.as_ref().map(witness);
+            (late.oid, late.table.clone(), late.noticed_ms, last)
+        };
+        let stored = Stored {
+            at,
+            samples: self
+                .samples
+                .iter()
+                .map(|one| at.encode_sample(one))
+                .collect(),
+            witnesses: (self.witnesses.iter())
+                .map(|(table, history)| (table.clone(), history.iter().map(witness).collect()))
+                .collect(),
+            scope: self.scope,
+            members: self.members,
+            late: self.late.iter().map(late).collect(),
+            held: (self.held.iter())
+                .map(|(table, sample)| (table.clone(), at.encode_sample(sample)))
+                .collect(),
+            recovered: self.recovered.clone(),
+            missing_since: self.missing_since_ms,
+            recovering: self.recovering,
+        };
+        // Numbers and strings always serialize.
+        serde_json::to_string(&stored).unwrap_or_default()
+    }
+
+    /// `None` unless [`Horizon::encode`] wrote the text.
+    pub(in crate::offset) fn decode(text: &str) -> Option<Self> {
+        let stored: Stored = serde_json::from_str(text).ok()?;
+        let at = stored.at;
+        let history = |(table, history): (String, Vec<StoredWitness>)| {
+            let history = history.into_iter().map(|one| at.decode_witness(one));
+            Some((table, history.collect::<Option<_>>()?))
+        };
+        let late = |(oid, table, noticed_ms, last): (_, _, _, Option<StoredWitness>)| LateJoin {
+            oid,
+            table,
+            noticed_ms,
+            witness: last.and_then(|witness| at.decode_witness(witness)),
+        };
+        let samples = stored.samples.into_iter().map(|one| at.decode_sample(one));
+        Some(Self {
+            samples: samples.collect::<Option<_>>()?,
+            witnesses: (stored.witnesses.into_iter().map(history)).collect::<Option<_>>()?,
+            scope: stored.scope,
+            members: stored.members,
+            late: stored.late.into_iter().map(late).collect(),
+            held: (stored.held.into_iter())
+                .map(|(table, sample)| Some((table, at.decode_sample(sample)?)))
+                .collect::<Option<_>>()?,
+            recovered: stored.recovered,
+            missing_since_ms: stored.missing_since,
+            recovering: stored.recovering,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::at_second;
+    use super::*;
+
+    #[test]
+    fn a_horizon_survives_its_encoding_and_other_text_is_rejected() {
+        let table = "public.out\"box".to_owned();
+        let horizon = Horizon {
+            samples: vec![at_second(0).0, at_second(50).0],
+            witnesses: [(table.clone(), vec![at_second(3).1, at_second(51).1])].into(),
+            scope: Scope::From(7, 8),
+            members: 9,
+            late: vec![LateJoin {
+                oid: 4,
+                table: table.clone(),
+                noticed_ms: 5,
+                witness: Some(at_second(1).1),
+            }],
+            held: [(table.clone(), at_second(2).0)].into(),
+            recovered: vec![(table, 6)],
+            missing_since_ms: Some(2),
+            recovering: Some(RecoveryMark::default()),
+        };
+        assert_eq!(Horizon::decode(&horizon.encode()), Some(horizon));
+        for damaged in ["", "7", r#"{"samples":[[0,0,0,0]]}"#, r#"{"samples":[1]}"#] {
+            assert_eq!(Horizon::decode(damaged), None, "{damaged}");
+        }
+    }
+}

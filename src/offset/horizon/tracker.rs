@@ -1,0 +1,140 @@
+//! Holds samples and witnesses back until the offset has reached them.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::{Horizon, Sample, Witness};
+use crate::lsn::Lsn;
+
+/// The horizon of a running connector, shared by the stream and the offset store. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct HorizonTracker(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    horizon: Horizon,
+    samples: VecDeque<Sample>,
+    witnesses: VecDeque<(String, Witness)>,
+    /// The newest offset that is stored, or being stored.
+    offset: Option<Lsn>,
+    changed: bool,
+}
+
+impl HorizonTracker {
+    /// Continues from the horizon that is stored with `offset`.
+    pub(crate) fn reset(&self, mut horizon: Horizon, offset: Option<Lsn>) {
+        horizon.recovering = None;
+        *self.state() = State {
+            horizon,
+            offset,
+            ..State::default()
+        };
+    }
+
+    /// Continues from `horizon` after a recovery, with the samples that no offset has reached yet.
+    pub(crate) fn replace_keeping_new_samples(&self, mut horizon: Horizon) {
+        horizon.recovering = None;
+        let mut state = self.state();
+        (state.horizon, state.offset) = (horizon, None);
+    }
+
+    pub(crate) fn members(&self) -> u64 {
+        self.state().horizon.members
+    }
+
+    pub(crate) fn has_late_tables(&self) -> bool {
+        !self.state().horizon.late.is_empty()
+    }
+
+    /// The newest offset, and its horizon.
+    pub(crate) fn current(&self) -> (Option<Lsn>, Horizon) {
+        let state = self.state();
+        (state.offset, state.horizon.clone())
+    }
+
+    /// Changes the horizon, which is then stored even if the offset does not advance.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Horizon)) {
+        let mut state = self.state();
+        let before = state.horizon.clone();
+        change(&mut state.horizon);
+        state.changed |= state.horizon != before;
+    }
+
+    pub(crate) fn add_sample(&self, sample: Sample) {
+        self.state().samples.push_back(sample);
+    }
+
+    pub(crate) fn add_witness(&self, table: &str, witness: Witness) {
+        self.state()
+            .witnesses
+            .push_back((table.to_owned(), witness));
+    }
+
+    /// The newest sample, even if the offset has not reached it.
+    pub(crate) fn newest_sample(&self) -> Option<Sample> {
+        let state = self.state();
+        state
+            .samples
+            .back()
+            .or(state.horizon.samples.last())
+            .copied()
+    }
+
+    /// Whether WAL has advanced since the newest sample.
+    pub(crate) fn needs_sample(&self) -> bool {
+        let newest = self.newest_sample();
+        newest.is_none_or(|sample| self.state().offset > Some(sample.lsn))
+    }
+
+    /// Whether storing the same offset again would store a newer horizon.
+    pub(in crate::offset) fn has_unstored_changes(&self) -> bool {
+        let state = self.state();
+        let is_reached = |sample: &Sample| state.offset >= Some(sample.lsn);
+        state.changed || state.samples.front().is_some_and(is_reached)
+    }
+
+    /// The text to store with the offset `at`; `None` if nothing is known.
+    pub(in crate::offset) fn encode_for_offset(&self, at: Lsn) -> Option<String> {
+        let state = &mut *self.state();
+        while let Some(sample) = state.samples.pop_front_if(|sample| sample.lsn <= at) {
+            state.horizon.add_sample(sample);
+        }
+        while let Some((table, witness)) = state.witnesses.pop_front_if(|(_, one)| one.lsn <= at) {
+            state.horizon.add_witness(table, witness);
+        }
+        let recovered = &mut state.horizon.recovered;
+        recovered.retain(|(_, until)| *until > at.as_u64());
+        (state.offset, state.changed) = (Some(at), false);
+        (state.horizon != Horizon::default()).then(|| state.horizon.encode())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::at_second;
+    use super::*;
+
+    #[test]
+    fn a_sample_or_witness_is_stored_only_with_an_offset_that_has_reached_it() {
+        let tracker = HorizonTracker::default();
+        let (sample, witness) = at_second(5);
+        tracker.add_sample(sample);
+        tracker.add_witness("t", witness.clone());
+        assert_eq!(tracker.encode_for_offset(at_second(4).0.lsn), None);
+        assert!(!tracker.needs_sample() && !tracker.has_unstored_changes());
+
+        let stored = Horizon::decode(&tracker.encode_for_offset(at_second(6).0.lsn).unwrap());
+        let stored = stored.unwrap();
+        assert_eq!(
+            (stored.witnesses_of("t"), &*stored.samples),
+            (&[witness][..], &[sample][..])
+        );
+        assert!(tracker.needs_sample());
+        tracker.add_sample(at_second(6).0);
+        assert!(!tracker.needs_sample() && tracker.has_unstored_changes());
+    }
+}

@@ -1,0 +1,54 @@
+//! Counts what events lose on their way into records, and warns once per topic.
+
+use std::collections::HashSet;
+
+use tracing::warn;
+
+/// One kind of loss.
+pub(super) struct Losses {
+    label: &'static str,
+    warning: &'static str,
+    count: u64,
+    warned_topics: HashSet<Box<str>, foldhash::fast::RandomState>,
+}
+
+impl Losses {
+    /// Counts fields.
+    pub(super) fn omitted_fields() -> Self {
+        Self::new(
+            "omitted_field",
+            "events have fields that the registered schema lacks; those fields are not published",
+        )
+    }
+
+    /// Counts events.
+    pub(super) fn json_expansion() -> Self {
+        Self::new(
+            "json_expansion",
+            "JSON expansion dropped or altered a value; for lossless settings see \
+             docs/routing.md#json-expansion",
+        )
+    }
+
+    fn new(label: &'static str, warning: &'static str) -> Self {
+        Self {
+            label,
+            warning,
+            count: 0,
+            warned_topics: HashSet::default(),
+        }
+    }
+
+    pub(super) fn add(&mut self, topic: &str, count: u64) {
+        self.count += count;
+        if count > 0 && !self.warned_topics.contains(topic) {
+            self.warned_topics.insert(topic.into());
+            warn!(topic, "{}", self.warning);
+        }
+    }
+
+    /// The metric's label, and the count since the last call.
+    pub(super) fn take(&mut self) -> (&'static str, u64) {
+        (self.label, std::mem::take(&mut self.count))
+    }
+}

@@ -1,0 +1,45 @@
+//! Which router takes the rows of a table. Predicates see only topic and headers before the router,
+//! so this is known without a row.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use super::schema::{Kind, Schema};
+use super::{Dropped, context_header, context_headers, names, transform};
+use crate::config::{Router, SourceConnector};
+
+/// A router of the chain.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TableRouter<'c> {
+    pub(crate) alias: &'c str,
+    pub(crate) options: &'c Router,
+}
+
+/// The router that takes a table's inserts, or why they are dropped before any.
+pub(crate) fn router_of<'c>(
+    connector: &'c SourceConnector,
+    schema: &str,
+    table: &str,
+) -> Result<TableRouter<'c>, Dropped> {
+    let text = Arc::new(Schema::new(Kind::String));
+    let headers = context_headers(connector, "").into_iter();
+    let headers = headers.map(|(name, _)| context_header(name, "", &text));
+    let topic = Cow::Owned(raw_topic(connector, schema, table));
+    transform::router_for(&connector.routing.transforms, topic, headers.collect())
+}
+
+/// The warning for a table whose rows are [`Dropped::NotRouted`].
+pub(crate) fn unrouted_warning(connector: &SourceConnector, schema: &str, table: &str) -> String {
+    format!(
+        "no router's predicate matches table {schema}.{table} (topic name {}), so its rows are not \
+         published; Debezium would publish them as change events; extend a predicate, or remove the \
+         table from table.include.list",
+        raw_topic(connector, schema, table)
+    )
+}
+
+/// The topic of a table's changes before any transform.
+pub(crate) fn raw_topic(connector: &SourceConnector, schema: &str, table: &str) -> String {
+    let delimiter = &connector.routing.topic_delimiter;
+    names::table_prefix(&connector.topic_prefix, delimiter, schema, table)
+}

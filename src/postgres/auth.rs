@@ -1,0 +1,206 @@
+//! Enforces `channel_binding` and `require_auth` on the server's authentication requests, before the
+//! client answers them with a password.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use postgres_protocol::authentication::sasl::SCRAM_SHA_256_PLUS;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::config::{Database, Requirements};
+use crate::error::Failure;
+
+/// The server does not authenticate as the configuration requires.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Violation(String);
+
+impl Violation {
+    pub(super) fn failure(&self, attempt: &str) -> Failure {
+        Failure::config(format!("{attempt}: {self}")).about_access()
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Start,
+    Password,
+    Scram,
+    ScramFinished,
+    Authenticated,
+}
+
+/// Follows the messages of one login.
+#[derive(Debug)]
+pub(super) struct AuthCheck {
+    required: Requirements,
+    /// The connection has channel binding data, which both of our clients use if the server offers to.
+    can_bind: bool,
+    stage: Stage,
+}
+
+impl AuthCheck {
+    pub(super) fn new(db: &Database, can_bind: bool) -> Self {
+        Self {
+            required: db.requirements(),
+            can_bind,
+            stage: Stage::Start,
+        }
+    }
+
+    /// Checks the server's next message.
+    pub(super) fn message(&mut self, tag: u8, body: &[u8]) -> Result<(), Violation> {
+        if self.stage == Stage::Authenticated || matches!(tag, b'E' | b'N' | b'v') {
+            return Ok(());
+        }
+        let request = body.split_first_chunk().filter(|_| tag == b'R');
+        let request = request.map(|(code, rest)| (u32::from_be_bytes(*code), rest));
+        // The codes of AuthenticationOk, CleartextPassword, MD5Password, SASL, SASLContinue, SASLFinal.
+        self.stage = match (self.stage, request) {
+            (Stage::Start, Some((0, _))) => self.allow("none", false, Stage::Authenticated)?,
+            (Stage::Start, Some((3, _))) => self.allow("password", false, Stage::Password)?,
+            (Stage::Start, Some((5, _))) => self.allow("md5", false, Stage::Password)?,
+            (Stage::Start, Some((10, mechanisms))) => {
+                let mut offered = mechanisms.split(|byte| *byte == 0);
+                let binds =
+                    self.can_bind && offered.any(|name| name == SCRAM_SHA_256_PLUS.as_bytes());
+                self.allow("scram-sha-256", binds, Stage::Scram)?
+            }
+            (Stage::Scram, Some((11, _))) => Stage::Scram,
+            (Stage::Scram, Some((12, _))) => Stage::ScramFinished,
+            (Stage::Password | Stage::ScramFinished, Some((0, _))) => Stage::Authenticated,
+            // The client itself rejects other methods, and servers that are not Postgres.
+            (stage, Some((2 | 6..=9, _))) => stage,
+            (stage, _) if self.required == Requirements::default() => stage,
+            _ => {
+                let text = "the server did not complete the authentication";
+                return Err(Violation(text.to_owned()));
+            }
+        };
+        Ok(())
+    }
+
+    fn allow(&self, method: &str, binds: bool, next: Stage) -> Result<Stage, Violation> {
+        if !self.required.allows(method) {
+            return Err(Violation(format!(
+                "the server's authentication method is {method}, which require_auth (requireAuth) does \
+                 not allow"
+            )));
+        }
+        if self.required.channel_binding && !binds {
+            return Err(Violation(format!(
+                "channel binding is required, but the server's authentication method is {method} \
+                 without it; it needs TLS and SCRAM-SHA-256"
+            )));
+        }
+        Ok(next)
+    }
+}
+
+/// Applies an [`AuthCheck`] to what tokio-postgres reads, since that has no hook for it.
+pub(super) struct Checked<S> {
+    stream: S,
+    /// `None` if there is nothing left to check.
+    check: Option<AuthCheck>,
+    /// The start of an incomplete message.
+    pending: Vec<u8>,
+}
+
+impl<S> Checked<S> {
+    pub(super) fn new(stream: S, check: AuthCheck) -> Self {
+        Self {
+            stream,
+            check: Some(check).filter(|check| check.required != Requirements::default()),
+            pending: Vec::new(),
+        }
+    }
+
+    fn inspect(&mut self, received: &[u8]) -> Result<(), Violation> {
+        let Some(check) = &mut self.check else {
+            return Ok(());
+        };
+        self.pending.extend(received);
+        while let Some((&[tag, length @ ..], rest)) = self.pending.split_first_chunk::<5>()
+            && let Some(body) = rest.get(..(u32::from_be_bytes(length) as usize).saturating_sub(4))
+        {
+            check.message(tag, body)?;
+            let end = 5 + body.len();
+            self.pending.drain(..end);
+        }
+        if check.stage == Stage::Authenticated {
+            (self.check, self.pending) = (None, Vec::new());
+        }
+        Ok(())
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Checked<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let (this, before) = (self.get_mut(), buffer.filled().len());
+        ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
+        let inspected = this.inspect(&buffer.filled()[before..]);
+        if inspected.is_err() {
+            buffer.set_filled(before);
+        }
+        Poll::Ready(inspected.map_err(io::Error::other))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Checked<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.get_mut().stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn binding_required() -> Checked<()> {
+        let url = "postgresql://db/l?channel_binding=require";
+        let db = crate::config::database_at(url, "u").unwrap();
+        Checked::new((), AuthCheck::new(&db, true))
+    }
+
+    proptest! {
+        /// A real server cannot be made to skip a step. Code 13 stands for ReadyForQuery.
+        #[test]
+        fn only_a_complete_bound_exchange_authenticates_however_it_is_split(
+            codes in prop::collection::vec(prop::sample::select(vec![0_u32, 3, 5, 10, 11, 12, 13]), 0..4),
+            prefix in 0_usize..4,
+            size in 1_usize..40,
+        ) {
+            let codes = [&[10, 11, 12][..prefix], &codes].concat();
+            let mut bytes = Vec::new();
+            for code in &codes {
+                bytes.push(if *code == 13 { b'Z' } else { b'R' });
+                bytes.extend([&28_u32.to_be_bytes()[..], &code.to_be_bytes(), b"SCRAM-SHA-256-PLUS\0\0"].concat());
+            }
+            let mut checked = binding_required();
+            let outcome = bytes.chunks(size).try_for_each(|chunk| checked.inspect(chunk));
+            let continued = codes.iter().skip(1).take_while(|code| **code == 11).count();
+            let is_complete = codes.first() == Some(&10) && codes[1 + continued..].starts_with(&[12, 0]);
+            prop_assert_eq!(checked.check.is_none(), is_complete);
+            prop_assert!(is_complete || outcome.is_err() || !codes.contains(&0) && !codes.contains(&13));
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! How the dispatcher applies fresh topic metadata: it assigns waiting records to partitions, or
+//! fails the producer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{Dispatcher, Urgency};
+use crate::error::{Failure, Restart};
+use crate::producer::retention::TIMELY_MS;
+use crate::producer::watch::{LookupResult, UnassignedRecords};
+
+/// How long an ending attempt waits for its last metadata lookup.
+const LAST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Dispatcher {
+    /// Whether every record is acknowledged, and no acknowledgement may have come from a recreated
+    /// topic.
+    pub(in crate::producer) fn is_verified(&self) -> bool {
+        self.is_drained() && !self.watch.has_unverified_acks()
+    }
+
+    /// Checks whether the last records went to a recreated topic, which the next producer could not
+    /// detect.
+    pub(in crate::producer) async fn verify_before_closing(&mut self) {
+        let began = Instant::now();
+        let verify = async {
+            while !self.is_verified() && self.watch.expects_lookup_since(began) {
+                self.watch.expedite_lookup(Instant::now());
+                self.refresh_metadata_if_due(Instant::now(), Urgency::Normal);
+                let results = self.watch.lookup_results().await;
+                self.apply_lookup_results(results);
+            }
+        };
+        let _timed_out = tokio::time::timeout(LAST_LOOKUP_TIMEOUT, verify).await;
+    }
+
+    fn is_drained(&self) -> bool {
+        self.brokers.iter().all(|broker| broker.busy == 0)
+    }
+
+    /// Starts a metadata lookup if one is due, or at once if a commit waits for it.
+    pub(super) fn refresh_metadata_if_due(&mut self, now: Instant, urgency: Urgency) {
+        if urgency == Urgency::Flush && self.is_drained() && self.watch.has_unverified_acks() {
+            self.watch.expedite_lookup(now);
+        }
+        let has_records = |name: &str| {
+            let queues = self.topics.get(name).map_or(&[][..], |topic| &topic.queues);
+            queues.iter().any(|&index| !self.queues[index].is_idle())
+        };
+        let brokers = self.brokers.iter().map(|broker| broker.id);
+        self.watch
+            .look_up_if_due(now, self.pool.client(0), brokers, has_records);
+        self.wake_at = self.watch.due_at().unwrap_or(self.wake_at);
+    }
+
+    /// Applies each topic's lookup result, then checks for a stall.
+    pub(super) fn apply_lookup_results(&mut self, results: Vec<LookupResult>) {
+        for result in results {
+            match result {
+                LookupResult::Current {
+                    topic,
+                    leaders,
+                    records,
+                } => self.assign_partitions(&topic, &leaders, records),
+                LookupResult::Deleted(topic) => self.on_topic_deleted(&topic),
+            }
+        }
+        self.check_waiting_records();
+    }
+
+    /// Updates a topic's leaders, and queues the records that waited for its metadata.
+    fn assign_partitions(&mut self, name: &str, leaders: &[i32], records: UnassignedRecords) {
+        // Without topic ids, fewer partitions are the only sign of a new topic.
+        let known = self.topics.get(name).map_or(0, |topic| topic.queues.len());
+        if (1..known).contains(&leaders.len()) {
+            return self.on_topic_deleted(name);
+        }
+        self.set_leaders(name, leaders, Instant::now());
+        for (placement, record) in records {
+            let topic = self.topics.get_mut(name);
+            match topic.and_then(|topic| topic.queue_index(placement)) {
+                Some(index) => self.push_to(index, record),
+                None => return self.on_topic_deleted(name),
+            }
+        }
+    }
+
+    /// Fails the producer because a topic was deleted or recreated, and records whether it had
+    /// records in flight.
+    fn on_topic_deleted(&mut self, name: &str) {
+        let in_flight = self.topics.get(name).is_some_and(|topic| {
+            let is_sent = |&index: &usize| !self.queues[index].in_flight().is_empty();
+            self.watch.has_unverified_ack(topic.watched) || topic.queues.iter().any(is_sent)
+        });
+        if in_flight {
+            self.deleted_in_flight.push(name.to_owned());
+        }
+        let failure = Failure::retriable(format!("produce to topic {name:?}"));
+        self.fail(failure.caused_by(Restart("it was deleted or recreated")));
+    }
+
+    /// Records how long records have waited, and fails the producer if it has stalled.
+    fn check_waiting_records(&mut self) {
+        let sent = self.queues.iter().filter_map(|queue| {
+            let batch = queue.in_flight().front()?;
+            Some((batch.queued_at, batch.sent_at, &queue.topic))
+        });
+        let unplaced = self
+            .watch
+            .waiting()
+            .map(|(since, topic)| (since, since, topic));
+        // Positions inside a batch are released before all of it is acknowledged, and a record that the
+        // broker rejects for its timestamp has no acknowledgement.
+        let waiting = sent.chain(unplaced).map(|(queued_at, since, topic)| {
+            record_wait(&mut self.delayed, topic, queued_at.elapsed());
+            (since, topic)
+        });
+        if let Some((since, topic)) = waiting.min()
+            && !self.pool.has_failed()
+            && self.stall.detect_stall(since, self.watch.reachable_for())
+        {
+            self.fail(Failure::retriable(format!(
+                "produce to topic {topic:?}: no acknowledgement for {} s{}; trying new Kafka clients",
+                since.elapsed().as_secs(),
+                self.pool.client(0).errors().message_suffix()
+            )));
+        }
+    }
+
+    /// Fails the producer and purges its records at once, because librdkafka would retry them into
+    /// a recreated topic.
+    pub(in crate::producer) fn fail(&mut self, failure: Failure) {
+        if !self.pool.has_failed() {
+            self.failure = Some(failure);
+            self.pool.client(0).fail();
+        }
+        self.pool.purge();
+    }
+}
+
+/// Records the longest wait of a topic's records, if it is long enough to have made them late.
+pub(super) fn record_wait(
+    delayed: &mut BTreeMap<Arc<str>, Duration>,
+    topic: &Arc<str>,
+    waited: Duration,
+) {
+    if waited.as_millis() > TIMELY_MS as u128 {
+        let longest = delayed.entry(Arc::clone(topic)).or_default();
+        *longest = waited.max(*longest);
+    }
+}

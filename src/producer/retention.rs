@@ -1,0 +1,132 @@
+//! Keeps late records readable.
+//!
+//! Kafka applies `retention.ms` to record timestamps. After a long outage a record that carries its
+//! commit time would be deleted on arrival, or rejected for `message.timestamp.before.max.ms`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rdkafka::admin::ConfigResource;
+use tokio::task::JoinHandle;
+
+use super::rules::{config_number, config_text, uses_record_timestamps};
+use crate::kafka::Admin;
+use crate::record::{FastMap, Record, wall_clock_ms};
+
+/// A record of up to this age is never late, so the normal case needs no lookup.
+pub(super) const TIMELY_MS: i64 = 2_000;
+
+/// The age from which a record is late if the topic's configuration cannot be read.
+const UNKNOWN_LIMIT_MS: i64 = 300_000;
+
+/// How long a topic's limit is used.
+const CACHE_TTL: Duration = Duration::from_secs(60);
+
+/// Delivery waits no longer than this for a lookup.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most topics in one lookup.
+const TOPICS_PER_LOOKUP: usize = 200;
+
+/// The age in milliseconds from which a record is late; `None` if the broker did not report the
+/// topic's configuration.
+type Limit = Option<i64>;
+
+#[derive(Default)]
+pub(super) struct Retention {
+    /// By topic, with the time of the lookup.
+    limits: FastMap<String, (Limit, Instant)>,
+    /// A task, so that a caller that is cancelled repeatedly still gets the response.
+    lookup: Option<JoinHandle<Vec<(String, Limit)>>>,
+}
+
+impl Retention {
+    /// Whether [`Retention::look_up`] has to come before [`Retention::is_late`].
+    pub(super) fn needs_lookup(&self, record: &Record<'_>) -> bool {
+        age_ms(record) > TIMELY_MS && !self.is_cached(&record.topic)
+    }
+
+    pub(super) fn is_cached(&self, topic: &str) -> bool {
+        let entry = self.limits.get(topic);
+        entry.is_some_and(|(_, at)| at.elapsed() < CACHE_TTL)
+    }
+
+    /// Reads the limit of `topic`, and in the same request those of `others` that are not cached: a
+    /// backlog is late in all its topics. Cancel-safe.
+    pub(super) async fn look_up<'t>(
+        &mut self,
+        topic: &'t str,
+        others: impl Iterator<Item = &'t str>,
+        admin: Arc<Admin>,
+    ) {
+        self.finish_lookup().await;
+        if self.is_cached(topic) {
+            return;
+        }
+        let others = others.filter(|other| *other != topic && !self.is_cached(other));
+        let topics = std::iter::once(topic).chain(others).take(TOPICS_PER_LOOKUP);
+        let topics: Vec<String> = topics.map(str::to_owned).collect();
+        self.lookup = Some(tokio::spawn(read_limits(topics, admin)));
+        self.finish_lookup().await;
+    }
+
+    /// Waits for the running lookup, if any, and caches its results.
+    async fn finish_lookup(&mut self) {
+        let Some(lookup) = &mut self.lookup else {
+            return;
+        };
+        let limits = lookup.await.unwrap_or_default();
+        self.lookup = None;
+        for (topic, limit) in limits {
+            let known = self.limits.get(&topic).and_then(|(limit, _)| *limit);
+            self.limits.insert(topic, (limit.or(known), Instant::now()));
+        }
+    }
+
+    /// Whether the record is older than half of the age that its topic allows. `assume_default`
+    /// applies [`UNKNOWN_LIMIT_MS`] to a topic whose limit is unknown.
+    pub(super) fn is_late(&self, record: &Record<'_>, assume_default: bool) -> bool {
+        let limit = self.limit(&record.topic, assume_default);
+        limit.is_some_and(|limit| age_ms(record) > limit)
+    }
+
+    /// How long a record that was not late when it was enqueued can wait without expiring.
+    pub(super) fn longest_wait(&self, topic: &str) -> Duration {
+        let limit = self.limit(topic, true).unwrap_or(UNKNOWN_LIMIT_MS);
+        Duration::from_millis(limit.unsigned_abs())
+    }
+
+    fn limit(&self, topic: &str, assume_default: bool) -> Limit {
+        let (limit, _) = self.limits.get(topic)?;
+        let limit = limit.or(assume_default.then_some(UNKNOWN_LIMIT_MS))?;
+        Some(limit.max(TIMELY_MS))
+    }
+}
+
+async fn read_limits(topics: Vec<String>, admin: Arc<Admin>) -> Vec<(String, Limit)> {
+    let response = tokio::time::timeout(TIMEOUT, admin.settings_of_topics(&topics)).await;
+    let mut configs = response.ok().and_then(Result::ok).into_iter().flatten();
+    let with_limit = |topic| (topic, configs.next().as_ref().and_then(limit_ms));
+    topics.into_iter().map(with_limit).collect()
+}
+
+fn age_ms(record: &Record<'_>) -> i64 {
+    let age = |timestamp: i64| wall_clock_ms().saturating_sub(timestamp);
+    record.timestamp_ms.map_or(0, age)
+}
+
+/// Half of the record age that a topic allows; `None` if the broker withheld the configuration.
+fn limit_ms(config: &ConfigResource) -> Limit {
+    let retention: i64 = config_number(config, "retention.ms")?;
+    let deletes =
+        config_text(config, "cleanup.policy").is_none_or(|policy| policy.contains("delete"));
+    let limits = [
+        Some(retention).filter(|ms| deletes && *ms >= 0),
+        config_number(config, "message.timestamp.before.max.ms"),
+        // Its name before Kafka 3.6.
+        config_number(config, "message.timestamp.difference.max.ms"),
+    ];
+    let limit = limits.into_iter().flatten().min();
+    let limit = limit.filter(|_| uses_record_timestamps(config));
+    Some(limit.map_or(i64::MAX, |ms| ms / 2))
+}

@@ -1,0 +1,208 @@
+//! Counts delivered records by topic, and counts and logs dropped events and replaced values.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::{error, warn};
+
+use super::publication::TableLog;
+use super::supervisor::Context;
+use crate::config::{InvalidOp, SourceConnector};
+use crate::observability::{Telemetry, TopicCounter};
+use crate::outbox::{Dropped, Item, Notices, Replaced, unrouted_warning};
+use crate::record::{FastMap, Record};
+
+/// The minimum time between two log messages about updates of outbox rows.
+const UPDATE_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Counts records by topic, and adds them to the metrics once their batch is acknowledged.
+#[derive(Default)]
+pub(super) struct DeliveryCounters {
+    index: FastMap<String, usize>,
+    topics: Vec<(TopicCounter, TopicCounts)>,
+    /// Topics with records in the open batch.
+    touched: Vec<usize>,
+    /// Records enqueued so far.
+    enqueued: u64,
+    /// Sealed batches, oldest first: the total enqueued at the end of each, and its counts by topic
+    /// index.
+    sealed: VecDeque<(u64, Vec<(usize, TopicCounts)>)>,
+}
+
+/// One topic's counts in a batch.
+#[derive(Default)]
+struct TopicCounts {
+    records: u64,
+    bytes: u64,
+    unkeyed: u64,
+}
+
+impl DeliveryCounters {
+    /// The index of a registered topic.
+    pub(super) fn find(&self, topic: &str) -> Option<usize> {
+        self.index.get(topic).copied()
+    }
+
+    pub(super) fn has_topics(&self) -> bool {
+        !self.topics.is_empty()
+    }
+
+    /// Registers a topic, if it is new, and returns its index.
+    pub(super) fn add_topic(&mut self, topic: &str, counter: TopicCounter) -> usize {
+        if let Some(known) = self.find(topic) {
+            return known;
+        }
+        let index = self.topics.len();
+        self.topics.push((counter, TopicCounts::default()));
+        self.index.insert(topic.to_owned(), index);
+        index
+    }
+
+    /// Counts a record of the topic with this index in the open batch.
+    pub(super) fn count(&mut self, topic: usize, record: &Record<'_>) {
+        let (_, counts) = &mut self.topics[topic];
+        if counts.records == 0 {
+            self.touched.push(topic);
+        }
+        counts.records += 1;
+        counts.bytes += record.size() as u64;
+        counts.unkeyed += u64::from(record.key.is_none() && record.partition.is_none());
+        self.enqueued += 1;
+    }
+
+    /// Closes the open batch, whose counts then wait for its acknowledgement.
+    pub(super) fn seal(&mut self) {
+        if self.touched.is_empty() {
+            return;
+        }
+        let mut batch = Vec::with_capacity(self.touched.len());
+        for topic in self.touched.drain(..) {
+            batch.push((topic, std::mem::take(&mut self.topics[topic].1)));
+        }
+        self.sealed.push_back((self.enqueued, batch));
+    }
+
+    /// Adds the acknowledged batches to the metrics. Only the newest `outstanding` records are
+    /// unacknowledged.
+    pub(super) fn acknowledged(&mut self, outstanding: u64) {
+        let acknowledged = self.enqueued.saturating_sub(outstanding);
+        while self
+            .sealed
+            .front()
+            .is_some_and(|(end, _)| *end <= acknowledged)
+        {
+            for (topic, counts) in self
+                .sealed
+                .pop_front()
+                .map(|(_, batch)| batch)
+                .unwrap_or_default()
+            {
+                let (counter, _) = &self.topics[topic];
+                counter.add(counts.records, counts.bytes);
+                counter.add_unkeyed(counts.unkeyed);
+            }
+        }
+    }
+}
+
+/// Counts dropped events and replaced values, and logs them at a bounded rate.
+pub(super) struct DropReporter {
+    connector: Arc<SourceConnector>,
+    table_log: TableLog,
+    /// OIDs of the unrouted tables that were reported to `table_log`.
+    unrouted: HashSet<u32>,
+    updates: u64,
+    last: Option<Instant>,
+    /// The columns that have been warned about, with their table.
+    warned_columns: HashSet<(String, Arc<str>, Replaced)>,
+}
+
+impl DropReporter {
+    pub(super) fn new(context: &Context) -> Self {
+        Self {
+            connector: Arc::clone(&context.connector),
+            table_log: context.table_log.clone(),
+            unrouted: HashSet::new(),
+            updates: 0,
+            last: None,
+            warned_columns: HashSet::new(),
+        }
+    }
+
+    /// Counts replaced values and timestamps, and logs the first one of each column.
+    pub(super) fn replaced(&mut self, telemetry: &Telemetry, notices: &Notices) {
+        for (what, count) in [("value", notices.values), ("timestamp", notices.times)] {
+            if count > 0 {
+                telemetry.replaced(what, count);
+            }
+        }
+        for notice in &notices.kept {
+            let text = match notice.what {
+                Replaced::Value => {
+                    "a value cannot be converted to its column's Connect schema and is published as null, \
+                     see event.converting.failure.handling.mode"
+                }
+                Replaced::Time => {
+                    "an event's timestamp is out of range, record.timestamp applies instead, see \
+                     event.timestamp.strict"
+                }
+            };
+            let column = (
+                notice.table.clone(),
+                Arc::clone(&notice.column),
+                notice.what,
+            );
+            if self.warned_columns.insert(column) {
+                warn!(
+                    table = notice.table,
+                    column = &*notice.column,
+                    event = notice.event_id,
+                    lsn = %notice.lsn,
+                    "{text}"
+                );
+            }
+        }
+    }
+
+    /// Counts a dropped event, and logs unrouted tables and updates of outbox rows.
+    pub(super) fn dropped(&mut self, telemetry: &Telemetry, item: &Item<'_>, dropped: Dropped) {
+        telemetry.dropped(label(dropped), 1);
+        if let (Dropped::NotRouted, Item::Change(change)) = (dropped, item)
+            && self.unrouted.insert(change.relation.oid)
+        {
+            let (schema, table) = (&change.relation.schema, &change.relation.table);
+            self.table_log
+                .warn_once(&unrouted_warning(&self.connector, schema, table));
+        }
+        let Dropped::Update(how) = dropped else {
+            return;
+        };
+        self.updates += 1;
+        if self
+            .last
+            .is_some_and(|last| last.elapsed() < UPDATE_LOG_INTERVAL)
+        {
+            return;
+        }
+        let text = "an UPDATE of an outbox row is not published, see table.op.invalid.behavior";
+        match how {
+            InvalidOp::Warn => warn!(updates = self.updates, "{text}"),
+            InvalidOp::Error | InvalidOp::Fatal => error!(updates = self.updates, "{text}"),
+        }
+        self.updates = 0;
+        self.last = Some(Instant::now());
+    }
+}
+
+fn label(dropped: Dropped) -> &'static str {
+    match dropped {
+        Dropped::Update(_) => "update",
+        Dropped::Delete => "delete",
+        Dropped::Truncate => "truncate",
+        Dropped::Skipped => "skipped",
+        Dropped::Prefix => "prefix",
+        Dropped::Filtered => "filtered",
+        Dropped::NotRouted => "not_routed",
+    }
+}

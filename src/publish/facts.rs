@@ -1,0 +1,171 @@
+//! What a startup decision is based on. `run`, `check`, `recover` and `verify` gather it here.
+
+use crate::config::{SourceConnector, Worker};
+use crate::error::Failure;
+use crate::lsn::Lsn;
+use crate::offset::{
+    Decision, Gap, Horizon, OffsetStore, Policy, ServerFacts, SlotFacts, SlotFate, StoredOffset,
+    decide, find_gap, verify_takeover,
+};
+use crate::postgres::{ServerIdentity, Session};
+use crate::source::{Replication, SlotState};
+
+pub(crate) struct Facts {
+    pub(crate) stored: Option<StoredOffset>,
+    pub(crate) horizon: Horizon,
+    pub(crate) slot: Option<SlotState>,
+    pub(crate) server: ServerIdentity,
+    /// Each earlier timeline and its end, if the server was promoted since the offset was stored.
+    past_timelines: Vec<(u32, Lsn)>,
+}
+
+impl Facts {
+    /// `server` must have been read after the offset, which a running connector moves ahead of any
+    /// earlier WAL position.
+    pub(crate) async fn new(
+        connector: &SourceConnector,
+        (stored, horizon): (Option<StoredOffset>, Horizon),
+        slot: Option<SlotState>,
+        server: ServerIdentity,
+    ) -> Result<Self, Failure> {
+        let before = stored.as_ref().and_then(|stored| stored.identity.as_ref());
+        let mut past_timelines = Vec::new();
+        if before.is_some_and(|before| before.timeline < server.timeline) {
+            let mut replication = Replication::connect(&connector.database).await?;
+            past_timelines = replication.timeline_history(server.timeline).await?;
+            replication.close().await;
+        }
+        Ok(Self {
+            stored,
+            horizon,
+            slot,
+            server,
+            past_timelines,
+        })
+    }
+
+    /// Reads the facts from outside the connector, and creates nothing.
+    pub(crate) async fn read(
+        worker: &Worker,
+        connector: &SourceConnector,
+        session: &Session,
+    ) -> Result<Self, Failure> {
+        let offset = match OffsetStore::open_existing(worker, connector).await? {
+            Some(mut store) => (store.load().await?, store.loaded_horizon()),
+            None => (None, Horizon::default()),
+        };
+        let server = session.identify_source(&connector.database).await?;
+        let slot = session.slot(&connector.slot.name).await?;
+        Self::new(connector, offset, slot, server).await
+    }
+
+    /// Fails if the connector cannot start on this server yet, or would change its records.
+    pub(crate) fn verify(&self, connector: &SourceConnector) -> Result<(), Failure> {
+        if self.server.in_recovery {
+            self.verify_standby_usable()?;
+        }
+        verify_takeover(connector, self.stored.as_ref(), self.slot.is_some())
+    }
+
+    pub(crate) fn decide(&self, policy: &Policy) -> Decision {
+        let slot = self.slot.clone().map(slot_facts);
+        decide(
+            self.stored.as_ref(),
+            slot.as_ref(),
+            &self.server_facts(),
+            policy,
+        )
+    }
+
+    /// Why resuming could skip events, and what a recovery has to do with the slot.
+    pub(crate) fn gap(&self, policy: &Policy) -> Result<(Option<Gap>, SlotFate), Failure> {
+        let slot = self.slot.clone().map(slot_facts);
+        let (gap, fate) = find_gap(
+            self.stored.as_ref(),
+            slot.as_ref(),
+            &self.server_facts(),
+            policy,
+        )?;
+        // A running connector has confirmed the slot since its offset was read.
+        let is_real = |gap: &Gap| !(matches!(gap, Gap::SlotAhead(_)) && self.is_slot_active());
+        Ok((gap.filter(is_real), fate))
+    }
+
+    pub(crate) fn offset(&self) -> Option<Lsn> {
+        Some(self.stored.as_ref()?.position?.lsn())
+    }
+
+    pub(crate) fn is_slot_active(&self) -> bool {
+        self.slot
+            .as_ref()
+            .is_some_and(|slot| slot.active_pid.is_some())
+    }
+
+    /// The oldest transaction whose rows an intact slot may still provide.
+    pub(crate) async fn oldest_unread_xid(
+        &self,
+        connector: &SourceConnector,
+        session: &Session,
+    ) -> Result<u64, Failure> {
+        match self.horizon.samples.last() {
+            Some(sample) => Ok(sample.xmin),
+            None => session.slot_catalog_xmin(&connector.slot.name).await,
+        }
+    }
+
+    fn server_facts(&self) -> ServerFacts {
+        let mut facts = server_facts(&self.server);
+        facts.past_timelines.clone_from(&self.past_timelines);
+        // The restored server may have passed the offset since a recovery was interrupted.
+        let wal_end = self
+            .horizon
+            .recovering
+            .and_then(|mark| Lsn::new(mark.wal_end?));
+        facts.wal_position = wal_end.unwrap_or(facts.wal_position);
+        facts
+    }
+
+    /// Fails with a retriable error if this standby server lacks a usable slot or has not replayed the
+    /// stored offset. During a switchover a host name can briefly lead to a standby, and that is no
+    /// gap: the promotion or the primary resolves it. A standby with its own slot can be streamed from.
+    fn verify_standby_usable(&self) -> Result<(), Failure> {
+        let lacks = if self.slot.as_ref().is_some_and(|slot| slot.synced) {
+            "its copy of the slot is not usable before promotion"
+        } else if self.slot.is_none() && self.stored.is_some() {
+            "it has no copy of the slot"
+        } else if self.offset() > Some(self.server.wal_position) {
+            "it has not replayed the stored offset"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::retriable(format!(
+            "the server is a standby at {}, and {lacks}; waiting until it is promoted or \
+             database.hostname leads to the primary",
+            self.server.wal_position
+        )))
+    }
+}
+
+pub(super) fn server_facts(server: &ServerIdentity) -> ServerFacts {
+    ServerFacts {
+        system_id: server.system_id.clone(),
+        timeline: server.timeline,
+        database: server.database.clone(),
+        wal_position: server.wal_position,
+        past_timelines: Vec::new(),
+    }
+}
+
+pub(super) fn slot_facts(slot: SlotState) -> SlotFacts {
+    SlotFacts {
+        plugin: slot.plugin,
+        database: slot.database,
+        holder: slot.active_pid.map(|pid| match &slot.active_client {
+            Some(client) => format!("{client}, server process {pid}"),
+            None => format!("server process {pid}"),
+        }),
+        confirmed: slot.confirmed,
+        wal_status: slot.wal_status,
+        invalidation_reason: slot.invalidation_reason,
+    }
+}

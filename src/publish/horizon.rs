@@ -1,0 +1,238 @@
+//! Samples the horizon, and notes tables that entered the publication late, before any sample passes them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{Instrument as _, debug, warn};
+
+use super::supervisor::Context;
+use crate::compare::outbox_tables;
+use crate::config::{RecoveryOptions, SourceConnector};
+use crate::credentials::CredentialSource;
+use crate::error::{Class, Failure, Restart};
+use crate::lsn::Lsn;
+use crate::offset::{Horizon, HorizonTracker, LateJoin, Scope};
+use crate::postgres::Session;
+use crate::record::wall_clock_ms;
+use crate::source::{ComparedTable, LateTable, OpenTransactions, Reading};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Finds outbox tables that were added to the publication since the newest sample.
+#[derive(Clone)]
+pub(crate) struct LateTables {
+    pub(crate) connector: Arc<SourceConnector>,
+    pub(crate) options: RecoveryOptions,
+    pub(crate) horizon: HorizonTracker,
+    /// `server_version_num`.
+    pub(crate) version: u32,
+}
+
+impl LateTables {
+    pub(super) fn new(context: &Context, connector: &Arc<SourceConnector>, version: u32) -> Self {
+        Self {
+            connector: Arc::clone(connector),
+            options: context.options.clone(),
+            horizon: context.horizon.clone(),
+            version,
+        }
+    }
+
+    /// Adds them to the horizon.
+    pub(crate) async fn find(&self, session: &Session) -> Result<(), Failure> {
+        let members = session.publication_checksum(&self.connector.publication.name, self.version);
+        self.find_if_changed(session, members.await?).await
+    }
+
+    /// Ends the attempt if the next one has tables to recover.
+    pub(super) fn restart_if_found(&self) -> Result<(), Failure> {
+        if self.options.recovers_gaps && self.horizon.has_late_tables() {
+            let cause = Restart("its earlier rows are recovered first");
+            return Err(Failure::retriable("a table entered the publication late").caused_by(cause));
+        }
+        Ok(())
+    }
+
+    async fn find_if_changed(&self, session: &Session, members: u64) -> Result<(), Failure> {
+        if self.horizon.members() == members {
+            return Ok(());
+        }
+        let Some(newest) = self.horizon.newest_sample() else {
+            self.horizon.update(|horizon| horizon.members = members);
+            return Ok(());
+        };
+        let mut added = session.late_tables(&self.connector).await?;
+        added.retain(|table| table.xid.wrapping_sub(newest.xmin as u32) < 1 << 30);
+        let tables = outbox_tables(session, &self.connector, &self.options).await?;
+        self.horizon.update(|horizon| {
+            for table in tables {
+                note_membership(horizon, table, &added);
+            }
+            horizon.members = members;
+        });
+        Ok(())
+    }
+}
+
+/// Records that `table` is among the `added` ones, and holds its horizon while it misses events.
+fn note_membership(horizon: &mut Horizon, mut table: ComparedTable, added: &[LateTable]) {
+    let label = table.label.clone();
+    let witness = horizon.witnesses_of(&label).last().cloned();
+    for oid in added.iter().map(|added| added.oid) {
+        if !table.members_of(oid).is_empty() && horizon.late.iter().all(|known| known.oid != oid) {
+            horizon.late.push(LateJoin {
+                oid,
+                table: label.clone(),
+                noticed_ms: wall_clock_ms(),
+                witness: witness.clone(),
+            });
+        }
+    }
+    let misses_events =
+        !table.keep_published() || horizon.late.iter().any(|late| late.table == label);
+    if let Some(sample) = horizon
+        .samples
+        .last()
+        .filter(|_| misses_events && witness.is_some())
+    {
+        horizon.held.entry(label).or_insert(*sample);
+    } else {
+        horizon.held.remove(&label);
+    }
+}
+
+pub(super) struct Sampler {
+    pub(super) late_tables: LateTables,
+    open_transactions: OpenTransactions,
+    has_warned: bool,
+}
+
+impl Sampler {
+    pub(super) fn new(late_tables: LateTables) -> Self {
+        Self {
+            open_transactions: OpenTransactions::after(late_tables.horizon.newest_sample()),
+            late_tables,
+            has_warned: false,
+        }
+    }
+
+    /// Adds a sample to the horizon. `None` if the server refuses the query: delivery does not depend on it.
+    pub(super) async fn sample(&mut self, session: &Session) -> Result<Option<Reading>, Failure> {
+        let late = &self.late_tables;
+        let reading = async {
+            let reading = session.read_horizon(&late.connector.publication.name, late.version);
+            let reading = reading.await?;
+            late.find_if_changed(session, reading.members).await?;
+            Ok::<_, Failure>(reading)
+        };
+        match reading.await {
+            Ok(reading) => {
+                late.horizon
+                    .add_sample(self.open_transactions.sample(&reading));
+                Ok(Some(reading))
+            }
+            Err(failure) if failure.class() == Class::Retriable => Err(failure),
+            Err(failure) => {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    warn!(error = %failure, "the horizon does not advance, so a recovery reads more rows");
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    /// Samples about every second while WAL advances.
+    pub(super) fn spawn(self, context: &Context, session: Session) -> SamplerTask {
+        let (sender, samples) = mpsc::channel(1);
+        let (requested, late_tables) = (Arc::new(Notify::new()), self.late_tables.clone());
+        let credentials = Arc::clone(&context.credential_source);
+        let task = self.run(session, credentials, Arc::clone(&requested), sender);
+        SamplerTask {
+            late_tables,
+            samples,
+            requested,
+            _task: AbortOnDropHandle::new(tokio::spawn(task.in_current_span())),
+        }
+    }
+
+    async fn run(
+        mut self,
+        mut session: Session,
+        credentials: Arc<CredentialSource>,
+        requested: Arc<Notify>,
+        samples: mpsc::Sender<Option<Lsn>>,
+    ) {
+        let horizon = self.late_tables.horizon.clone();
+        let mut ticks = interval(SAMPLE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut is_first = true;
+        loop {
+            let is_last = tokio::select! {
+                _ = ticks.tick() => false,
+                () = requested.notified() => true,
+            };
+            if !(is_first || is_last || horizon.needs_sample()) {
+                continue;
+            }
+            let sampling = async {
+                if session.is_closed() {
+                    let database = credentials.database(&self.late_tables.connector.database);
+                    session = Session::connect(&database, "horizon").await?;
+                }
+                let reading = self.sample(&session).await?;
+                if let Some(reading) = reading.as_ref().filter(|_| is_last) {
+                    session.request_wal_flush(reading.lsn).await?;
+                }
+                Ok::<_, Failure>(reading)
+            };
+            // The stream reports an outage itself.
+            let reading = sampling
+                .await
+                .inspect_err(|error| debug!(%error, "cannot sample the horizon"));
+            let reading = reading.ok().flatten();
+            if let Some(reading) = reading.as_ref().filter(|_| std::mem::take(&mut is_first)) {
+                // The slot exists, so it has every transaction that ends from now on.
+                horizon.update(|horizon| {
+                    if horizon.scope == Scope::Unknown {
+                        horizon.scope = Scope::From(reading.xmax, reading.time_ms);
+                    }
+                });
+            }
+            if samples
+                .send(reading.map(|reading| reading.lsn))
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    }
+}
+
+/// Dropping it ends the task.
+pub(super) struct SamplerTask {
+    late_tables: LateTables,
+    samples: mpsc::Receiver<Option<Lsn>>,
+    requested: Arc<Notify>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl SamplerTask {
+    pub(super) fn sample_now(&self) {
+        self.requested.notify_one();
+    }
+
+    /// Resolves after each try, with the sample's LSN if it succeeded. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Result<Option<Lsn>, Failure> {
+        let sample = self.samples.recv().await;
+        sample.ok_or_else(|| Failure::internal("the horizon's task has ended unexpectedly"))
+    }
+
+    /// See [`LateTables::restart_if_found`].
+    pub(super) fn restart_for_late_tables(&self) -> Result<(), Failure> {
+        self.late_tables.restart_if_found()
+    }
+}

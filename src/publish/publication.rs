@@ -1,0 +1,149 @@
+//! Keeps the publication in sync with the outbox tables, and reports tables whose events are not
+//! published.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tracing::warn;
+
+use super::supervisor::Context;
+use crate::config::{Database, RecoveryOptions, SourceConnector};
+use crate::error::Failure;
+use crate::observability::{Telemetry, Trouble};
+use crate::offset::Ownership;
+use crate::postgres::Session;
+use crate::source::{Coverage, LateTable, PublicationReport};
+
+/// Problems that the readiness probe lists; the log has all of them.
+const LISTED_PROBLEMS: usize = 5;
+
+/// Logs each finding about a table once, across attempts. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct TableLog {
+    logged: Arc<Mutex<Logged>>,
+    /// What becomes of the earlier events of a table that enters the publication late.
+    earlier_events: &'static str,
+}
+
+#[derive(Default)]
+struct Logged {
+    warnings: HashSet<String>,
+    /// Only the current ones, so that a problem that returns is logged again.
+    problems: HashSet<String>,
+    /// Tables that were reported as missing from the publication, and not seen in it since.
+    unpublished: HashSet<u32>,
+    /// Membership and OID of the late tables that need no report; `None` before the first check.
+    late: Option<HashSet<(u32, u32)>>,
+}
+
+impl TableLog {
+    pub(super) fn new(options: &RecoveryOptions) -> Self {
+        let earlier_events = match options.recovers_gaps {
+            true => "its earlier rows are recovered automatically (offset.gap.strategy=recover)",
+            false => {
+                "its earlier events are missing; to publish them, stop the connector and run \"walpost recover\""
+            }
+        };
+        Self {
+            logged: Arc::default(),
+            earlier_events,
+        }
+    }
+
+    pub(super) fn warn_once(&self, text: &str) {
+        if self.logged().warnings.insert(text.to_owned()) {
+            warn!("{text}");
+        }
+    }
+
+    /// Logs what is new, and fails readiness while there are problems.
+    fn report(&self, coverage: &Coverage, telemetry: &Telemetry) {
+        for text in coverage.warnings() {
+            self.warn_once(text);
+        }
+        for table in coverage.added_late() {
+            warn!(
+                "changed the publication of an existing slot: added {table}; {}",
+                self.earlier_events
+            );
+        }
+        self.logged().unpublished.extend(coverage.unpublished());
+        let mut problems = coverage.problems();
+        let current = problems.iter().cloned().collect();
+        let known = std::mem::replace(&mut self.logged().problems, current);
+        for text in problems.iter().filter(|text| !known.contains(*text)) {
+            warn!("{text}");
+        }
+        if problems.len() > LISTED_PROBLEMS {
+            let more = problems.split_off(LISTED_PROBLEMS).len();
+            problems.push(format!("and {more} more in the log"));
+        }
+        let trouble = (!problems.is_empty()).then(|| problems.join("; "));
+        telemetry.trouble(Trouble::Publication, trouble);
+    }
+
+    /// Counts each outbox table that has entered the publication late, also if an operator added it.
+    fn report_late(&self, tables: &[LateTable], ownership: &Ownership, telemetry: &Telemetry) {
+        let key = |table: &LateTable| (table.membership, table.oid);
+        let logged = &mut *self.logged();
+        let earlier = tables.iter().filter(|table| !table.recent);
+        let known = logged
+            .late
+            .get_or_insert_with(|| earlier.map(key).collect());
+        for table in tables {
+            if ownership.find(table.oid).is_none() || !known.insert(key(table)) {
+                continue;
+            }
+            telemetry.late_table();
+            if !logged.unpublished.remove(&table.oid) {
+                warn!(
+                    "{} existed before it was added to the publication. Unless it had no events or only its \
+                     column list or row filter was changed, {}",
+                    table.label, self.earlier_events
+                );
+            }
+        }
+    }
+
+    fn logged(&self) -> MutexGuard<'_, Logged> {
+        self.logged.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Creates or updates the publication before an attempt reads from it.
+pub(super) async fn prepare(
+    context: &Context,
+    session: &Session,
+) -> Result<PublicationReport, Failure> {
+    let (report, coverage) = session.prepare_publication(&context.connector).await?;
+    let (log, telemetry) = (&context.table_log, &context.telemetry);
+    log.report(&coverage, telemetry);
+    let late = session.late_tables(&context.connector).await?;
+    log.report_late(&late, &context.ownership, telemetry);
+    Ok(report)
+}
+
+/// Adds tables that have begun to match while the connector runs. Returns whether no problem is left.
+pub(super) async fn refresh(
+    session: &Session,
+    connector: &SourceConnector,
+    database: impl FnOnce() -> Database,
+    ownership: &Ownership,
+    log: &TableLog,
+    telemetry: &Telemetry,
+) -> Result<bool, Failure> {
+    let mut coverage = session.coverage(connector).await?;
+    let alter = async {
+        if coverage.has_changes() {
+            // The statement may wait for a lock or a standby, and the stream needs `session`.
+            let own = Session::connect(&database(), "publication").await?;
+            own.alter_publication(&mut coverage).await?;
+        }
+        Ok(())
+    };
+    let outcome: Result<(), Failure> = alter.await;
+    log.report(&coverage, telemetry);
+    outcome?;
+    log.report_late(&session.late_tables(connector).await?, ownership, telemetry);
+    Ok(coverage.problems().is_empty())
+}

@@ -1,0 +1,246 @@
+//! Closes a gap: publishes the rows that Kafka lacks, under the snapshot from which the stream continues.
+//! The stored offset stays until that is complete, so an interrupted recovery starts over and finds its
+//! own records in Kafka.
+
+mod plan;
+
+use std::collections::BTreeMap;
+
+use tracing::{info, warn};
+
+use super::attempt::Attempt;
+use super::dead_letters::ReadFrom;
+use super::horizon::LateTables;
+use super::startup::Prepared;
+use super::stream::RunningStream;
+use super::{publication, snapshot};
+use crate::compare::{Comparison, History, Report, State};
+use crate::error::{Class, Failure};
+use crate::lsn::{Lsn, ResumePoint};
+use crate::offset::{Horizon, SlotFate, Witness};
+use crate::postgres::Session;
+use crate::source::{CreatedSlot, Replication};
+pub(crate) use plan::{RecoverOptions, Recovery};
+
+/// A finished recovery, or one that a dry run would make.
+#[derive(Debug)]
+pub(crate) struct Recovered {
+    /// A fixed word.
+    pub(crate) cause: &'static str,
+    pub(crate) report: Report,
+}
+
+impl<'c> Attempt<'c> {
+    /// Recovers, and starts the stream unless `walpost recover` has asked for it.
+    pub(super) async fn recover(
+        self,
+        mut ready: Prepared,
+        mut recovery: Recovery,
+    ) -> Result<Option<RunningStream<'c>>, Failure> {
+        let context = &*self.context;
+        info!(
+            cause = recovery.cause,
+            "{}; comparing the outbox with Kafka", recovery.reason
+        );
+        let (created, exporter) = self.export_snapshot(&mut ready, &mut recovery).await?;
+        let consistent_point = created.consistent_point;
+        let comparing = async {
+            let exported = Some((created.snapshot_name.as_str(), consistent_point));
+            let comparison = Comparison::open(
+                &ready.session,
+                &context.connector,
+                &context.options,
+                exported,
+            )
+            .await;
+            // This also drops a temporary slot, which would retain WAL.
+            exporter.close().await;
+            let mut comparison = comparison?;
+            comparison.keep_published_tables();
+            let (report, witnesses) = comparison.find_gap(&recovery.request).await?;
+            Ok((comparison, report, witnesses))
+        };
+        let (comparison, report, witnesses) = match comparing.await {
+            Ok(compared) => compared,
+            Err(failure) => return Err(self.undo(&ready, &recovery, failure).await),
+        };
+        let (at, partial) = recovery.resume.unwrap_or((consistent_point, None));
+        let horizon = recovery.next_horizon(consistent_point.lsn(), witnesses);
+        context.horizon.replace_keeping_new_samples(horizon);
+        let read_from = ReadFrom::Snapshot(at.lsn());
+        ready.transfer.open_dead_letters(context, read_from).await?;
+        let mut rows = comparison.into_rows_to_publish();
+        let Some(stored) = snapshot::publish(context, &mut ready, &mut rows, (at, partial)).await?
+        else {
+            return Ok(None);
+        };
+        (context.telemetry).recovered(
+            recovery.cause,
+            report.count(State::Missing),
+            report.removed_rows,
+        );
+        log_result(recovery.cause, &report, rows.rows_in_uncertain_order, at);
+        drop(rows);
+        let cause = recovery.cause;
+        if let Some(once) = &context.recover_once {
+            once.result.set(Some(Recovered { cause, report }));
+            return Ok(None);
+        }
+        let replication = self.connect_replication(&ready.server).await?;
+        self.start_stream(ready, replication, at, partial, Some(stored))
+            .await
+    }
+
+    /// Creates the connector's slot or a temporary one. Its snapshot lasts as long as the connection.
+    async fn export_snapshot(
+        &self,
+        ready: &mut Prepared,
+        recovery: &mut Recovery,
+    ) -> Result<(CreatedSlot, Replication), Failure> {
+        let context = &*self.context;
+        publication::prepare(context, &ready.session).await?;
+        ready.sampler.sample(&ready.session).await?;
+        recovery.add_late_tables(&context.horizon);
+        ready
+            .store
+            .prepare_recovery(&recovery.interrupted_horizon());
+        ready.transfer.begin_snapshot().await?;
+        if recovery.slot == SlotFate::Replace {
+            ready
+                .session
+                .drop_slot(&context.connector.slot.name)
+                .await?;
+        }
+        let fate = match recovery.slot {
+            SlotFate::Keep(_) => SlotFate::PassOver,
+            fate => fate,
+        };
+        let mut replication = self.connect_replication(&ready.server).await?;
+        let created = self.create_slot(ready, &mut replication, fate).await?;
+        Ok((
+            created.ok_or_else(|| Failure::internal("no slot was created"))?,
+            replication,
+        ))
+    }
+
+    /// After a refusal, leaves no new slot that retains WAL, and no mark in the offset.
+    async fn undo(&self, ready: &Prepared, recovery: &Recovery, failure: Failure) -> Failure {
+        let is_repeated = recovery.request.horizon.recovering.is_some();
+        let undoing = async {
+            if matches!(recovery.slot, SlotFate::Create | SlotFate::Replace) {
+                ready
+                    .session
+                    .drop_slot(&self.context.connector.slot.name)
+                    .await?;
+            }
+            match is_repeated {
+                true => Ok(()),
+                false => ready.store.cancel_recovery().await,
+            }
+        };
+        if failure.class() != Class::Retriable
+            && let Err(second) = undoing.await
+        {
+            warn!(error = %second, "could not undo the recovery's preparations");
+        }
+        recovery.explain(failure)
+    }
+}
+
+impl Recovery {
+    /// Compares under a new snapshot, and changes nothing.
+    pub(crate) async fn dry_run(
+        mut self,
+        session: &Session,
+        late_tables: &LateTables,
+    ) -> Result<Recovered, Failure> {
+        late_tables.find(session).await?;
+        self.add_late_tables(&late_tables.horizon);
+        let comparing = async {
+            let (connector, options) = (&late_tables.connector, &late_tables.options);
+            let mut comparison = Comparison::open(session, connector, options, None).await?;
+            comparison.find_gap(&self.request).await
+        };
+        let (report, _) = comparing.await.map_err(|failure| self.explain(failure))?;
+        let cause = self.cause;
+        Ok(Recovered { cause, report })
+    }
+
+    fn explain(&self, failure: Failure) -> Failure {
+        failure.within(&format!("{}; cannot recover", self.reason))
+    }
+
+    /// The horizon once the rows of a snapshot that ends at `end` are published. `witnesses` are those
+    /// that exist.
+    fn next_horizon(&self, end: Lsn, witnesses: BTreeMap<String, Witness>) -> Horizon {
+        let mut horizon = self.request.horizon.clone();
+        let late = std::mem::take(&mut horizon.late);
+        horizon.scope = self.request.scope();
+        (horizon.held).retain(|table, _| late.iter().all(|late| late.table != *table));
+        match self.resume {
+            Some(_) => horizon
+                .recovered
+                .extend(late.into_iter().map(|late| (late.table, end.as_u64()))),
+            None => horizon.recovered.clear(),
+        }
+        horizon.recovered.dedup();
+        if self.request.history != History::Same {
+            let moved = |(table, witness)| {
+                (
+                    table,
+                    vec![Witness {
+                        lsn: end,
+                        ..witness
+                    }],
+                )
+            };
+            horizon.witnesses = witnesses.into_iter().map(moved).collect();
+            horizon.samples.clear();
+            horizon.held.clear();
+        }
+        horizon
+    }
+}
+
+fn log_result(cause: &str, report: &Report, rows_in_uncertain_order: u64, at: ResumePoint) {
+    if rows_in_uncertain_order > 0 {
+        warn!(
+            rows = rows_in_uncertain_order,
+            "the order of recovered events is not guaranteed: they have no distinct versions and no \
+             commit timestamps; set outbox.version.column, or enable track_commit_timestamp"
+        );
+    }
+    if report.count(State::Unknown) > report.superseded {
+        let rows = report.count(State::Unknown) - report.superseded;
+        warn!(
+            rows,
+            "left out rows that Kafka lacks, because they are dated before the gap"
+        );
+    }
+    if report.has_key_in_several_tables {
+        warn!(
+            "the order of recovered events is not guaranteed: a key has events in several outbox tables"
+        );
+    }
+    if report.overtaken > report.superseded {
+        let events = report.overtaken - report.superseded;
+        warn!(
+            events,
+            "recovered events follow a later event of their key that Kafka already had"
+        );
+    }
+    if report.removed_rows > 0 {
+        warn!(
+            events = report.removed_rows,
+            "Kafka has events whose rows the failover or restore has removed from the database"
+        );
+    }
+    warn!(
+        cause,
+        published = report.count(State::Missing),
+        already_in_kafka = report.count(State::Published),
+        removed_rows = report.removed_rows,
+        lsn = %at.lsn(),
+        "recovered"
+    );
+}

@@ -1,0 +1,223 @@
+//! Decides whether a start begins with a recovery, and of which kind.
+
+use crate::compare::{Comparison, GapRequest, History};
+use crate::config::{SnapshotMode, SourceConnector};
+use crate::error::{Class, Failure};
+use crate::lsn::ResumePoint;
+use crate::offset::{
+    Decision, Gap, Horizon, HorizonTracker, Partial, Policy, RecoveryMark, SlotFate, SnapshotState,
+};
+use crate::postgres::Session;
+use crate::publish::facts::Facts;
+use crate::publish::horizon::LateTables;
+
+/// The options of `walpost recover`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RecoverOptions {
+    pub(crate) since_ms: Option<i64>,
+    pub(crate) force: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Recovery {
+    /// A fixed word for logs, metrics and reports.
+    pub(crate) cause: &'static str,
+    pub(crate) reason: String,
+    pub(crate) request: GapRequest,
+    pub(in crate::publish) slot: SlotFate,
+    /// Where an intact slot is read from afterwards. Otherwise the stream follows the snapshot.
+    pub(super) resume: Option<(ResumePoint, Option<Partial>)>,
+    mark: Option<RecoveryMark>,
+}
+
+impl Recovery {
+    /// The recovery that replaces `decision`, if any. `command` is set for `walpost recover`. The horizon
+    /// of `late_tables` must be the stored one.
+    pub(crate) async fn plan(
+        session: &Session,
+        facts: &Facts,
+        (policy, decision): (&Policy, &Decision),
+        late_tables: &LateTables,
+        command: Option<RecoverOptions>,
+    ) -> Result<Option<Self>, Failure> {
+        let connector = &late_tables.connector;
+        if command.is_some() {
+            verify_recoverable(connector, facts)?;
+        }
+        let snapshots_anyway = policy.snapshot == SnapshotMode::Always && policy.starting;
+        let is_automatic =
+            late_tables.options.recovers_gaps && !snapshots_anyway && facts.offset().is_some();
+        if command.is_none() && !(is_automatic && verify_recoverable(connector, facts).is_ok()) {
+            return Ok(None);
+        }
+        let (gap, slot) = facts.gap(policy)?;
+        let mut recovery = Self::new(facts, slot, command.unwrap_or_default());
+        let may_hide_restore = !matches!(
+            gap,
+            Some(Gap::Foreign { .. } | Gap::TimelineForked(_) | Gap::OffsetPastWalEnd)
+        );
+        if may_hide_restore && was_restored(session, facts, late_tables, gap.is_none()).await? {
+            recovery.reason =
+                "the server lacks transactions that it once had: it was restored from a backup"
+                    .to_owned();
+            recovery.set_gap(&Gap::OffsetPastWalEnd, facts);
+            return Ok(Some(recovery));
+        }
+        match (gap, &facts.stored) {
+            (Some(gap), stored) => {
+                let at = stored.as_ref().and_then(|stored| stored.position);
+                recovery.reason = gap.explain(&policy.slot, facts.server.wal_position, at);
+                recovery.set_gap(&gap, facts);
+                let limit = match gap {
+                    Gap::Foreign { .. } => "moves to another cluster, database or slot",
+                    _ if facts.horizon.samples.is_empty() => "accepts an offset without a horizon",
+                    _ => return Ok(Some(recovery)),
+                };
+                match (command, decision) {
+                    (Some(_), _) => Ok(Some(recovery)),
+                    (None, Decision::Stop(_)) => Err(Failure::gap(format!(
+                        "{}; only \"walpost recover\" {limit}, not offset.gap.strategy=recover",
+                        recovery.reason
+                    ))),
+                    (None, _) => Ok(None),
+                }
+            }
+            (None, Some(stored)) => {
+                late_tables.find(session).await?;
+                recovery.add_late_tables(&late_tables.horizon);
+                recovery.resume = stored.position.map(|at| match decision {
+                    Decision::Resume { partial, .. } => (at, *partial),
+                    _ => (at, None),
+                });
+                let request = &mut recovery.request;
+                request.slot_provides_from =
+                    Some(facts.oldest_unread_xid(connector, session).await?);
+                request.all_tables = command.is_some();
+                (recovery.cause, recovery.reason) = match request.horizon.late.first() {
+                    Some(late) => (
+                        "late_table",
+                        format!("table {} entered the publication late", late.table),
+                    ),
+                    None if command.is_some() => ("none", "the slot has no gap".to_owned()),
+                    None => return Ok(None),
+                };
+                Ok(Some(recovery))
+            }
+            (None, None) => Ok(Some(recovery)),
+        }
+    }
+
+    /// A recovery without a stored offset.
+    fn new(facts: &Facts, slot: SlotFate, options: RecoverOptions) -> Self {
+        Self {
+            cause: "no_offset",
+            reason: "no offset is stored".to_owned(),
+            request: GapRequest {
+                history: History::Same,
+                horizon: facts.horizon.clone(),
+                offset_is_newest: true,
+                offset_time_ms: (facts.stored.as_ref())
+                    .and_then(|stored| Some(stored.position?.commit()?.time_us / 1_000)),
+                slot_provides_from: None,
+                all_tables: true,
+                since_ms: options.since_ms,
+                force: options.force,
+            },
+            slot,
+            resume: None,
+            mark: None,
+        }
+    }
+
+    fn set_gap(&mut self, gap: &Gap, facts: &Facts) {
+        let mut mark = facts.horizon.recovering.unwrap_or_default();
+        (self.cause, self.request.history) = match gap {
+            Gap::NoSlot => ("slot_missing", History::Same),
+            Gap::Invalidated(_) => ("slot_invalidated", History::Same),
+            Gap::SlotAhead(_) if mark.slot_lost => ("slot_missing", History::Same),
+            Gap::SlotAhead(_) => ("slot_ahead", History::Same),
+            Gap::TimelineForked(fork) => ("timeline_fork", History::Forked(*fork)),
+            Gap::OffsetPastWalEnd => ("restore", History::Restored),
+            Gap::Foreign { .. } => ("other_cluster", History::OtherCluster),
+        };
+        mark.slot_lost |= matches!(gap, Gap::NoSlot | Gap::Invalidated(_));
+        if *gap == Gap::OffsetPastWalEnd {
+            let before_offset = facts.offset().map_or(0, |at| at.as_u64() - 1);
+            mark.wal_end = mark
+                .wal_end
+                .or(Some(before_offset.min(facts.server.wal_position.as_u64())));
+        }
+        self.request.offset_is_newest = mark.slot_lost || !matches!(gap, Gap::SlotAhead(_));
+        self.mark = Some(mark);
+    }
+
+    /// Takes the late tables that `tracker` has found since the offset was read. On another cluster
+    /// every table looks late.
+    pub(super) fn add_late_tables(&mut self, tracker: &HorizonTracker) {
+        let (_, current) = tracker.current();
+        self.request.horizon.members = current.members;
+        self.request.horizon.held = current.held;
+        self.request.horizon.late = match self.request.history {
+            History::OtherCluster => Vec::new(),
+            _ => current.late,
+        };
+    }
+
+    /// The horizon to store while the recovery runs.
+    pub(super) fn interrupted_horizon(&self) -> Horizon {
+        Horizon {
+            recovering: self.mark,
+            ..self.request.horizon.clone()
+        }
+    }
+}
+
+/// See [`Comparison::was_restored`]. A slot that is exactly at the offset is no older copy.
+async fn was_restored(
+    session: &Session,
+    facts: &Facts,
+    late_tables: &LateTables,
+    has_slot: bool,
+) -> Result<bool, Failure> {
+    let confirmed = facts.slot.as_ref().and_then(|slot| slot.confirmed);
+    let Some(sample) = facts
+        .horizon
+        .samples
+        .last()
+        .filter(|_| confirmed != facts.offset())
+    else {
+        return Ok(false);
+    };
+    let started_ms = session.server_start_ms().await?;
+    if started_ms <= sample.time_ms {
+        return Ok(false);
+    }
+    match Comparison::open(session, &late_tables.connector, &late_tables.options, None).await {
+        Ok(mut comparison) => {
+            comparison
+                .was_restored(&facts.horizon, started_ms, has_slot)
+                .await
+        }
+        // Streaming needs none of what a comparison needs.
+        Err(failure) if failure.class() == Class::Config => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
+
+fn verify_recoverable(connector: &SourceConnector, facts: &Facts) -> Result<(), Failure> {
+    let slot = &connector.slot.name;
+    let problem = if facts.is_slot_active() {
+        format!(
+            "slot {slot:?} is in use; stop the connector first, or use \"walpost verify --repair\""
+        )
+    } else if connector.snapshot.mode == SnapshotMode::InitialOnly {
+        "snapshot.mode=initial_only has no stream".to_owned()
+    } else if (facts.stored.as_ref())
+        .is_some_and(|stored| stored.snapshot == SnapshotState::Unfinished)
+    {
+        "the snapshot has not finished; \"walpost run\" takes it again".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Failure::config(format!("cannot recover: {problem}")))
+}

@@ -1,0 +1,60 @@
+//! Waits for a slot to be created. The server first waits for all open transactions to end, so one
+//! forgotten session can block it for days.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use tracing::{info, warn};
+
+use super::supervisor::Context;
+use crate::error::Failure;
+use crate::observability::Trouble;
+use crate::postgres::Session;
+use crate::source::CreatedSlot;
+
+/// How often to query which transactions block the creation.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After this long, the log message is repeated as a warning.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Awaits the `creation` of `slot`, and reports the transactions that block it.
+pub(super) async fn wait_and_log_blockers(
+    context: &Context,
+    session: &Session,
+    slot: &str,
+    creation: impl Future<Output = Result<CreatedSlot, Failure>>,
+) -> Result<CreatedSlot, Failure> {
+    let mut creation = pin!(creation);
+    let began = Instant::now();
+    let mut last_logged = None;
+    loop {
+        if let Ok(created) = timeout(POLL_INTERVAL, &mut creation).await {
+            context.telemetry.trouble(Trouble::SetUp, None);
+            return created;
+        }
+        let holders = session.slot_creation_waits_for(slot).await?;
+        let names: Vec<String> = holders.iter().map(ToString::to_string).collect();
+        let why = match names.is_empty() {
+            false => format!("the server waits for the end of {}", names.join(", ")),
+            true => "the server has not reached a consistent point; for a standby, run \
+                     pg_log_standby_snapshot() on its primary"
+                .to_owned(),
+        };
+        let text = format!("slot {slot:?} is not created yet: {why}");
+        let pids: Vec<i32> = holders.iter().map(|holder| holder.pid).collect();
+        match &last_logged {
+            Some((known, at)) if *known == pids && Instant::now() < *at + WARN_INTERVAL => {}
+            _ => {
+                if began.elapsed() < WARN_INTERVAL {
+                    info!("{text}");
+                } else {
+                    warn!("{text}");
+                }
+                last_logged = Some((pids, Instant::now()));
+            }
+        }
+        context.telemetry.trouble(Trouble::SetUp, Some(text));
+    }
+}

@@ -1,0 +1,159 @@
+//! Remembers the last event of each outbox table, as the witness of the offset that includes it.
+
+use std::sync::Arc;
+
+use crate::config::{RecoveryOptions, SourceConnector};
+use crate::lsn::ResumePoint;
+use crate::offset::{HorizonTracker, Ownership, Witness};
+use crate::outbox::{router_of, timestamp_micros};
+use crate::postgres::row::Cell;
+use crate::publish::supervisor::Context;
+use crate::record::{FastMap, wall_clock_ms};
+use crate::source::RowColumns;
+use crate::source::row::{Change, Operation, Relation};
+
+/// A longer id would bloat the offset.
+const ID_BYTES_MAX: usize = 128;
+
+pub(super) struct Witnesses {
+    connector: Arc<SourceConnector>,
+    options: RecoveryOptions,
+    ownership: Ownership,
+    horizon: HorizonTracker,
+    /// By OID. Partitions share their table.
+    columns: FastMap<u32, Columns>,
+    tables: Vec<Table>,
+    /// The tables with a row in the open transaction, and those with a committed one in the open batch.
+    open: Vec<usize>,
+    committed: Vec<usize>,
+}
+
+struct Columns {
+    table: usize,
+    id: usize,
+    time: Option<usize>,
+}
+
+#[derive(Default)]
+struct Table {
+    label: String,
+    /// The buffers are reused, since every row passes through here.
+    open: RowText,
+    is_open: bool,
+    committed: RowText,
+    commit: Option<ResumePoint>,
+}
+
+#[derive(Default)]
+struct RowText {
+    id: Vec<u8>,
+    time: Vec<u8>,
+}
+
+impl Witnesses {
+    pub(super) fn new(context: &Context) -> Self {
+        Self {
+            connector: Arc::clone(&context.connector),
+            options: context.options.clone(),
+            ownership: context.ownership.clone(),
+            horizon: context.horizon.clone(),
+            columns: FastMap::default(),
+            tables: Vec::new(),
+            open: Vec::new(),
+            committed: Vec::new(),
+        }
+    }
+
+    pub(super) fn bind(&mut self, relation: &Relation) {
+        match self.find_columns(relation) {
+            Some(columns) => self.columns.insert(relation.oid, columns),
+            None => self.columns.remove(&relation.oid),
+        };
+    }
+
+    fn find_columns(&mut self, relation: &Relation) -> Option<Columns> {
+        let label = self.ownership.label(relation.oid)?;
+        let router = router_of(&self.connector, &relation.schema, &relation.table).ok()?;
+        let typed: Vec<_> = (relation.columns.iter())
+            .map(|column| (column.name.as_str(), column.type_oid))
+            .collect();
+        let found = RowColumns::find(&typed, router.options, &self.options);
+        let position = |name: Option<String>| {
+            typed
+                .iter()
+                .position(|column| Some(column.0) == name.as_deref())
+        };
+        let table = self.tables.iter().position(|table| table.label == label);
+        let table = table.unwrap_or_else(|| {
+            self.tables.push(Table {
+                label,
+                ..Table::default()
+            });
+            self.tables.len() - 1
+        });
+        Some(Columns {
+            table,
+            id: position(found.id)?,
+            time: position(found.time),
+        })
+    }
+
+    pub(super) fn on_change(&mut self, change: &Change<'_>) {
+        let (Operation::Insert { new } | Operation::Read { new }) = change.operation else {
+            return;
+        };
+        let Some(columns) = self.columns.get(&change.relation.oid) else {
+            return;
+        };
+        let text = |index| match new.cell(index) {
+            Cell::Text(text) => text,
+            Cell::Null | Cell::Unchanged => &[],
+        };
+        let (id, time) = (text(columns.id), columns.time.map_or(&[][..], text));
+        let table = &mut self.tables[columns.table];
+        // A snapshot has no order, and ISO timestamps in UTC sort as text.
+        let is_older = change.commit.is_none() && table.is_open && time < &*table.open.time;
+        if is_older || id.is_empty() || id.len() > ID_BYTES_MAX {
+            return;
+        }
+        if !std::mem::replace(&mut table.is_open, true) {
+            self.open.push(columns.table);
+        }
+        id.clone_into(&mut table.open.id);
+        time.clone_into(&mut table.open.time);
+    }
+
+    /// Records that the open transaction or the snapshot ends at `end`.
+    pub(super) fn on_commit(&mut self, end: ResumePoint) {
+        for index in self.open.drain(..) {
+            let table = &mut self.tables[index];
+            std::mem::swap(&mut table.open, &mut table.committed);
+            table.is_open = false;
+            if table.commit.replace(end).is_none() {
+                self.committed.push(index);
+            }
+        }
+    }
+
+    /// Passes the batch's witnesses to the horizon, in commit order.
+    pub(super) fn on_batch_sealed(&mut self) {
+        let tables = &mut self.tables;
+        (self.committed).sort_by_key(|index| tables[*index].commit.map(ResumePoint::lsn));
+        for index in self.committed.drain(..) {
+            let table = &mut tables[index];
+            let Some(end) = table.commit.take() else {
+                continue;
+            };
+            let witness = Witness {
+                id: String::from_utf8_lossy(&table.committed.id).into_owned(),
+                lsn: end.lsn(),
+                xid: end.commit().map_or(0, |commit| commit.xid),
+                commit_ms: end
+                    .commit()
+                    .map_or_else(wall_clock_ms, |commit| commit.time_us / 1_000),
+                row_time_us: timestamp_micros(&table.committed.time),
+            };
+            self.horizon.add_witness(&table.label, witness);
+        }
+    }
+}

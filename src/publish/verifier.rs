@@ -1,0 +1,145 @@
+//! Verifies delivery in the background (`verify.interval.ms`), on a thread of its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::{Instrument as _, Span, debug, error, warn};
+
+use super::supervisor::Context;
+use crate::compare::{Comparison, KnownMissing, Report, State, VerifyRequest, wait_for_connector};
+use crate::config::{RecoveryOptions, SourceConnector};
+use crate::error::Failure;
+use crate::observability::Telemetry;
+use crate::offset::{HorizonTracker, Ownership};
+use crate::postgres::Session;
+use crate::record::wall_clock_ms;
+
+/// The shortest period that a run compares.
+const WINDOW: Duration = Duration::from_secs(3_600);
+
+/// The longest delay of the first run, so that restarts do not postpone it forever.
+const FIRST_RUN_WITHIN: Duration = Duration::from_secs(60);
+
+/// What verification remembers across attempts.
+#[derive(Default)]
+pub(super) struct VerifierState {
+    due: Option<Instant>,
+    missing: KnownMissing,
+    /// The last outcome that was logged.
+    logged: Option<Result<u64, String>>,
+}
+
+struct Verifier {
+    connector: Arc<SourceConnector>,
+    credentials: Arc<crate::credentials::CredentialSource>,
+    worker: Arc<crate::config::Worker>,
+    options: RecoveryOptions,
+    interval: Duration,
+    horizon: HorizonTracker,
+    ownership: Ownership,
+    telemetry: Telemetry,
+    state: Arc<Mutex<VerifierState>>,
+}
+
+/// Starts verifying, if that is configured, until the result is dropped.
+pub(super) fn start(context: &Context) -> Result<Option<DropGuard>, Failure> {
+    let Some(interval) = context.options.verify_interval else {
+        return Ok(None);
+    };
+    let verifier = Verifier {
+        connector: Arc::clone(&context.connector),
+        credentials: Arc::clone(&context.credential_source),
+        worker: Arc::clone(&context.worker),
+        options: context.options.clone(),
+        interval,
+        horizon: context.horizon.clone(),
+        ownership: context.ownership.clone(),
+        telemetry: context.telemetry.clone(),
+        state: Arc::clone(&context.verifier),
+    };
+    context.telemetry.verifies(interval);
+    let failed = |error| Failure::internal("start background verification").caused_by(error);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let (runtime, stop, span) = (
+        runtime.map_err(failed)?,
+        CancellationToken::new(),
+        Span::current(),
+    );
+    let guard = stop.clone().drop_guard();
+    let work = move || runtime.block_on(stop.run_until_cancelled(verifier.run().instrument(span)));
+    std::thread::Builder::new()
+        .name("verify".to_owned())
+        .spawn(work)
+        .map_err(failed)?;
+    Ok(Some(guard))
+}
+
+impl Verifier {
+    async fn run(self) {
+        let mut state = self.state.lock().await;
+        loop {
+            let first = Instant::now() + self.interval.min(FIRST_RUN_WITHIN);
+            sleep_until(*state.due.get_or_insert(first)).await;
+            let outcome = self.verify(&mut state.missing).await;
+            state.due = Some(Instant::now() + self.interval);
+            self.report(&outcome, &mut state);
+        }
+    }
+
+    async fn verify(&self, missing: &mut KnownMissing) -> Result<Report, Failure> {
+        let (mut worker, mut connector) = (Arc::clone(&self.worker), Arc::clone(&self.connector));
+        self.credentials
+            .now()
+            .apply_to_source(&mut worker, &mut connector);
+        let session = Session::connect(&connector.database, "verify").await?;
+        let (inventory, _) = session.inventory(&connector, &self.ownership.all()).await?;
+        let connector = connector.following(inventory.renamed);
+        let mut comparison = Comparison::open(&session, &connector, &self.options, None).await?;
+        let end = session.read_horizon(&connector.publication.name, session.version().await?);
+        let end = end.await?.lsn;
+        wait_for_connector(end, async || Ok(self.horizon.current().0)).await?;
+        let (offset, horizon) = self.horizon.current();
+        let window = WINDOW.max(self.interval.saturating_mul(2));
+        let since_ms =
+            wall_clock_ms().saturating_sub(window.as_millis().try_into().unwrap_or(i64::MAX));
+        let unread = horizon.samples.last().map_or(0, |sample| sample.xmin);
+        let request = VerifyRequest {
+            since_ms: Some(since_ms.min(horizon.missing_since_ms.unwrap_or(i64::MAX))),
+            horizon: &horizon,
+            pending_from: (offset < Some(end)).then_some(unread),
+            repairs: false,
+        };
+        let report = comparison.verify(&request, missing).await?;
+        (self.horizon).update(|horizon| horizon.missing_since_ms = missing.since_ms);
+        Ok(report)
+    }
+
+    /// Reports an outcome, and logs it if it differs from the last one.
+    fn report(&self, outcome: &Result<Report, Failure>, state: &mut VerifierState) {
+        let summary = (outcome.as_ref().map(|report| report.count(State::Missing)))
+            .map_err(ToString::to_string);
+        (self.telemetry).verified(summary.as_ref().copied().map_err(String::as_str));
+        if state.logged.replace(summary.clone()) == Some(summary) {
+            return;
+        }
+        match outcome {
+            Ok(report) => match report.missing_ids.first() {
+                Some(id) => error!(
+                    missing = report.count(State::Missing),
+                    example = id,
+                    "events are missing from Kafka; \"walpost verify --repair\" publishes them"
+                ),
+                None => debug!(
+                    published = report.count(State::Published),
+                    "verified delivery"
+                ),
+            },
+            Err(failure) => warn!(error = %failure, "cannot verify delivery"),
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Replaces the values of placeholders in messages with the placeholders themselves.
+//!
+//! Postgres, librdkafka, OpenSSL and HTTP servers quote a setting whole, truncated or word by word, so
+//! no type can keep it out of their errors. `config` decides what is secret and registers it here.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Write};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use serde_json::{Deserializer, Value};
+
+/// Old values stay registered, because a running connector may still use them.
+static REGISTERED: RwLock<Redactor> = RwLock::new(Redactor::new());
+
+/// Shorter texts occur in every message.
+const MIN_LENGTH: usize = 3;
+/// A text of this length is recognized even inside a longer word.
+const DISTINCTIVE_LENGTH: usize = 12;
+/// The shortest prefix that counts as a truncated value.
+const MIN_PREFIX: usize = 16;
+
+/// Bounds the memory that one value takes.
+const MAX_WORDS: usize = 100_000;
+
+/// `text` with every registered secret replaced by its placeholder.
+pub fn redact(text: &str) -> Cow<'_, str> {
+    let registered = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
+    registered.apply(text)
+}
+
+/// `text` with `secret` and its words replaced by `${env:X}`. For tests and the fuzz target.
+pub fn redact_one(secret: &str, text: &str) -> String {
+    let mut redactor = Redactor::new();
+    redactor.hide_with_words(secret, "${env:X}");
+    redactor.apply(text).into_owned()
+}
+
+/// Holds texts in lower case, since Postgres folds the case of what it quotes.
+#[derive(Default)]
+pub(crate) struct Redactor {
+    secrets: BTreeMap<Vec<u8>, Replacement>,
+    /// Never hidden once registered, whichever connector has a secret that contains them.
+    names: BTreeSet<Vec<u8>>,
+}
+
+struct Replacement {
+    placeholder: Arc<str>,
+    /// The text may be an ordinary word, and is replaced only where a message quotes it.
+    only_quoted: bool,
+}
+
+impl Redactor {
+    pub(crate) const fn new() -> Self {
+        Self {
+            secrets: BTreeMap::new(),
+            names: BTreeSet::new(),
+        }
+    }
+
+    /// Hides `value` as a whole.
+    pub(crate) fn hide(&mut self, value: &str, placeholder: &str) {
+        let (value, placeholder) = (value.trim(), placeholder.into());
+        let escaped = format!("{value:?}");
+        for text in [value, &escaped[1..escaped.len() - 1]] {
+            self.insert(text, &placeholder, text.len() == MIN_LENGTH);
+        }
+    }
+
+    /// Hides `value` and each of its words.
+    pub(crate) fn hide_with_words(&mut self, value: &str, placeholder: &str) {
+        self.hide(value, placeholder);
+        let placeholder = placeholder.into();
+        for word in words(value).take(MAX_WORDS) {
+            self.insert(word, &placeholder, is_ordinary(word));
+        }
+    }
+
+    /// Stops hiding `value` and its words.
+    pub(crate) fn reveal(&mut self, value: &str) {
+        for text in words(value).chain([value.trim()]) {
+            self.secrets.remove(text.to_ascii_lowercase().as_bytes());
+        }
+    }
+
+    /// Keeps the name of a connector or slot visible in all messages of the process.
+    pub(crate) fn keep_name(&mut self, name: &str) {
+        let texts = words(name).chain([name.trim()]);
+        self.names
+            .extend(texts.map(|it| it.to_ascii_lowercase().into_bytes()));
+    }
+
+    /// Hides these secrets in all later errors and log lines of the process.
+    pub(crate) fn register(self) {
+        let mut registered = REGISTERED.write().unwrap_or_else(PoisonError::into_inner);
+        registered.merge(self);
+    }
+
+    fn merge(&mut self, other: Self) {
+        for name in other.names {
+            self.secrets.remove(&name);
+            self.names.insert(name);
+        }
+        for (text, mut replacement) in other.secrets {
+            if !self.names.contains(&text) {
+                replacement.only_quoted &= self.secrets.get(&text).is_none_or(|it| it.only_quoted);
+                self.secrets.insert(text, replacement);
+            }
+        }
+    }
+
+    fn insert(&mut self, text: &str, placeholder: &Arc<str>, only_quoted: bool) {
+        if text.len() >= MIN_LENGTH {
+            let entry = self.secrets.entry(text.to_ascii_lowercase().into_bytes());
+            let replacement = entry.or_insert_with(|| Replacement {
+                placeholder: Arc::clone(placeholder),
+                only_quoted,
+            });
+            replacement.only_quoted &= only_quoted;
+        }
+    }
+
+    /// `text` with these secrets replaced by their placeholders.
+    pub(crate) fn apply<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        if self.secrets.is_empty() {
+            return Cow::Borrowed(text);
+        }
+        let lower = text.to_ascii_lowercase();
+        let (mut redacted, mut copied, mut at) = (String::new(), 0, 0);
+        while let Some(next) = text[at..].chars().next() {
+            if let Some(length) = module_path_length(&text[at..]) {
+                at += length;
+                continue;
+            }
+            match self.longest_match(lower.as_bytes(), at) {
+                Some((length, placeholder)) => {
+                    redacted.extend([&text[copied..at], placeholder]);
+                    at = text.ceil_char_boundary(at + length);
+                    copied = at;
+                }
+                // A message may pass through here twice.
+                None => at += placeholder_length(&text[at..]).unwrap_or(next.len_utf8()),
+            }
+        }
+        match copied {
+            0 => Cow::Borrowed(text),
+            _ => Cow::Owned(redacted + &text[copied..]),
+        }
+    }
+
+    fn longest_match(&self, text: &[u8], at: usize) -> Option<(usize, &str)> {
+        let (before, rest) = text.split_at(at);
+        let start = rest.get(..MIN_LENGTH)?;
+        let starts_word = !before.last().is_some_and(is_word_byte) || before.ends_with(b"\\n");
+        let is_quoted = before.last().is_some_and(|byte| b"\"'`:{".contains(byte));
+        let candidates = self.secrets.range(start.to_vec()..);
+        candidates
+            .take_while(|(secret, _)| secret.starts_with(start))
+            .filter_map(|(secret, replacement)| {
+                let length = secret.iter().zip(rest).take_while(|(a, b)| a == b).count();
+                let ends_word = !rest.get(length).is_some_and(is_word_byte);
+                let matches = if length < secret.len() {
+                    length >= MIN_PREFIX && ends_word
+                } else if replacement.only_quoted {
+                    // Our own messages put whole commands in backticks.
+                    let starts_command = before.ends_with(b"`") && rest.get(length) == Some(&b' ');
+                    is_quoted && ends_word && !starts_command
+                } else {
+                    length >= DISTINCTIVE_LENGTH || (starts_word && ends_word)
+                };
+                matches.then_some((length, &*replacement.placeholder))
+            })
+            .max_by_key(|(length, _)| *length)
+    }
+}
+
+fn is_word_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_-".contains(byte)
+}
+
+/// The elements of lists and statements, and the words within each.
+fn words(value: &str) -> impl Iterator<Item = &str> {
+    let elements = value.split(|c: char| c.is_whitespace() || ",;:=&@()\"'".contains(c));
+    elements.chain(value.split(|c: char| !c.is_alphanumeric() && c != '_'))
+}
+
+/// Whether `word` could be part of any message.
+pub(crate) fn is_ordinary(word: &str) -> bool {
+    let all = |case: fn(char) -> bool| word.chars().all(|c| case(c) || "_.".contains(c));
+    word.len() < 6 || (word.len() <= 12 && (all(char::is_lowercase) || all(char::is_uppercase)))
+}
+
+/// The target of a log line, whose parts are common words.
+fn module_path_length(text: &str) -> Option<usize> {
+    let rest = text.strip_prefix("walpost::")?;
+    let after = rest.trim_start_matches(|c: char| c.is_ascii_lowercase() || "_:".contains(c));
+    Some(text.len() - after.len())
+}
+
+fn placeholder_length(text: &str) -> Option<usize> {
+    let (inner, _) = text.strip_prefix("${")?.split_once('}')?;
+    (inner.contains(':') && !inner.contains(char::is_whitespace)).then_some(inner.len() + 3)
+}
+
+/// Redacts log lines, each of which arrives in one write.
+pub(crate) struct RedactedLines<W>(pub(crate) W);
+
+impl<W: Write> Write for RedactedLines<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let line = String::from_utf8_lossy(bytes);
+        let redacted = match line.starts_with('{') {
+            true => Cow::Owned(redact_json(&line)),
+            false => redact(&line),
+        };
+        self.0.write_all(redacted.as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Redacts each string value on its own, so that the line stays valid JSON. A parsed line would lose
+/// the connector's `name`, which is repeated as the name of its span.
+fn redact_json(line: &str) -> String {
+    const FIXED: [&str; 3] = ["\"timestamp\":", "\"level\":", "\"target\":"];
+    let (mut redacted, mut rest) = (String::new(), line);
+    while let Some(start) = rest.find('"') {
+        let mut strings = Deserializer::from_str(&rest[start..]).into_iter::<String>();
+        let Some(Ok(text)) = strings.next() else {
+            break;
+        };
+        let (encoded, after) = rest[start..].split_at(strings.byte_offset());
+        redacted.push_str(&rest[..start]);
+        let is_kept = after.starts_with(':') || FIXED.iter().any(|key| redacted.ends_with(key));
+        match redact(&text) {
+            Cow::Owned(text) if !is_kept => redacted.push_str(&Value::String(text).to_string()),
+            _ => redacted.push_str(encoded),
+        }
+        rest = after;
+    }
+    redacted + redact(rest).as_ref()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_value_is_replaced_whole_escaped_truncated_and_by_word() {
+        let secret = "select Tok3nTok3n\nfrom the slot";
+        for (text, expected) in [
+            (format!("a {secret}: b"), "a ${env:X}: b"),
+            (format!("{secret:?}"), "\"${env:X}\""),
+            (format!("user \"{}\"", &secret[..20]), "user \"${env:X}\""),
+            ("column tok3ntok3n".to_owned(), "column ${env:X}"),
+            ("near \"from\"".to_owned(), "near \"${env:X}\""),
+            ("read from the log".to_owned(), "read from the log"),
+            ("run `select 1`".to_owned(), "run `select 1`"),
+        ] {
+            assert_eq!(redact_one(secret, &text), expected);
+        }
+    }
+
+    #[test]
+    fn other_paths_and_placeholders_are_kept() {
+        let text = "/run/secrets/tls/ca.pem ${dir:/run/secrets/tls:key}";
+        assert_eq!(redact_one("/run/secrets/tls/key.pem", text), text);
+    }
+
+    #[test]
+    fn a_json_log_line_stays_valid() {
+        let mut redactor = Redactor::new();
+        redactor.hide("json\"log\nsecret", "${env:\"X}");
+        redactor.register();
+        let line = serde_json::json!({"spans": [{"error": "read json\"log\nsecret"}]});
+        let mut lines = RedactedLines(Vec::new());
+        lines.write_all(line.to_string().as_bytes()).unwrap();
+        let written: Value = serde_json::from_slice(&lines.0).unwrap();
+        assert_eq!(written["spans"][0]["error"], "read ${env:\"X}");
+    }
+
+    proptest! {
+        #[test]
+        fn any_value_is_replaced(secret in "[a-z]\\PC{12,40}[a-z]", cut in 0..40usize) {
+            let prefix: String = secret.chars().take(cut).collect();
+            let text = redact_one(&secret, &format!("{secret} {prefix}é"));
+            prop_assert!(text.starts_with("${env:X}"), "{}", text);
+        }
+    }
+}

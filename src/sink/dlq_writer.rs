@@ -1,0 +1,190 @@
+//! Writes events that the read model's database rejects to the dead-letter topic.
+
+use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Header, Message as _, OwnedHeaders};
+use rdkafka::producer::BaseRecord;
+
+use super::event::Event;
+use crate::config::{DeadLetters, SinkConnector};
+use crate::deadletter::{Audit, Log};
+use crate::error::Failure;
+use crate::kafka::{LoggingContext, PolledProducer, RECORD_BYTES, Role, Settings, failed_with};
+use crate::record::wall_clock_ms;
+
+/// A producer for a sink's dead-letter topic and its audit topic.
+pub(super) struct DlqWriter {
+    connector: String,
+    topics: DeadLetters,
+    producer: PolledProducer<LoggingContext>,
+}
+
+/// A rejected event to write to the dead-letter topic.
+pub(super) struct RejectedEvent<'r> {
+    pub(super) content: LetterContent<'r>,
+    /// The record that carried the event, or that released it from `inbox_waiting`.
+    pub(super) origin: Origin<'r>,
+    /// The event id.
+    pub(super) id: &'r str,
+    /// Why it was rejected. Contains no data from the event.
+    pub(super) reason: &'r str,
+}
+
+/// The content of a dead-letter record.
+pub(super) enum LetterContent<'r> {
+    /// The original record, and its decoded key if that is Avro.
+    Record(&'r BorrowedMessage<'r>, Option<&'r str>),
+    /// An event from `inbox_waiting`, whose original record is not available.
+    WaitingEvent(&'r Event<'r>),
+}
+
+/// The topic, partition, offset and timestamp of a record.
+pub(super) struct Origin<'r> {
+    pub(super) topic: &'r str,
+    pub(super) partition: i32,
+    pub(super) offset: i64,
+    pub(super) time_ms: Option<i64>,
+}
+
+impl<'r> Origin<'r> {
+    pub(super) fn of(record: &'r BorrowedMessage<'_>) -> Self {
+        Self {
+            topic: record.topic(),
+            partition: record.partition(),
+            offset: record.offset(),
+            time_ms: record.timestamp().to_millis(),
+        }
+    }
+}
+
+impl DlqWriter {
+    /// Creates the dead-letter and audit topics if they are missing, and starts the producer.
+    pub(super) async fn open(sink: &SinkConnector, topics: &DeadLetters) -> Result<Self, Failure> {
+        let log = Log::new(&sink.name, topics, &sink.producer);
+        log.create(true).await?;
+        let client_id = format!("walpost-dead-letters-{}", sink.name);
+        let mut settings = Settings::translate(&sink.producer, Role::Producer, &client_id)?;
+        for (name, value) in [
+            ("enable.idempotence", "true"),
+            ("acks", "all"),
+            ("linger.ms", "0"),
+            ("partitioner", "murmur2_random"),
+            ("message.timeout.ms", "60000"),
+        ] {
+            settings.force(name, value);
+        }
+        settings.default("message.max.bytes", &RECORD_BYTES.to_string());
+        Ok(Self {
+            connector: sink.name.clone(),
+            topics: topics.clone(),
+            producer: PolledProducer::start(&settings, LoggingContext::default())?,
+        })
+    }
+
+    /// Writes a dead-letter record and waits for Kafka's acknowledgement.
+    pub(super) async fn write(&self, rejected: &RejectedEvent<'_>) -> Result<(), Failure> {
+        let headers = self.headers(rejected);
+        let (key, value) = match rejected.content {
+            LetterContent::Record(record, _) => (record.key(), record.payload()),
+            LetterContent::WaitingEvent(event) => (
+                event.key.as_deref().map(str::as_bytes),
+                event.payload.as_deref().map(str::as_bytes),
+            ),
+        };
+        let topic = &self.topics.topic;
+        let sent = self.producer.deliver(|sender| {
+            let mut letter =
+                BaseRecord::<[u8], [u8], _>::with_opaque_to(topic, sender).headers(headers);
+            letter.key = key;
+            letter.payload = value;
+            letter.timestamp = rejected.origin.time_ms;
+            letter
+        });
+        sent.await
+            .map(drop)
+            .map_err(|code| failed_with(&format!("write to dead-letter topic {topic:?}"), code))
+    }
+
+    /// Writes audit records, and waits once for all of them.
+    pub(super) async fn write_audits(&self, audits: &[Audit]) -> Result<(), Failure> {
+        let topic = self.topics.audit_topic();
+        let mut deliveries = Vec::new();
+        for audit in audits {
+            let record = audit.record(&topic);
+            deliveries.push(self.producer.enqueue(|sender| {
+                let mut message = BaseRecord::<[u8], [u8], _>::with_opaque_to(&topic, sender);
+                message.key = record.key.as_deref();
+                message.payload = record.value.as_deref();
+                message
+            }));
+        }
+        for delivery in deliveries {
+            let delivered = delivery.wait().await;
+            delivered
+                .map_err(|code| failed_with(&format!("write to audit topic {topic:?}"), code))?;
+        }
+        Ok(())
+    }
+
+    /// The original record's headers, followed by those that describe the error.
+    fn headers(&self, rejected: &RejectedEvent<'_>) -> OwnedHeaders {
+        let mut headers = match rejected.content {
+            LetterContent::Record(record, key) => {
+                let own = record
+                    .headers()
+                    .map_or_else(OwnedHeaders::new, BorrowedHeaders::detach);
+                key.map(|key| ("__walpost.errors.aggregate", key))
+                    .into_iter()
+                    .fold(own, add_header)
+            }
+            LetterContent::WaitingEvent(event) => {
+                [("id", "id"), ("eventType", "type"), ("version", "version")]
+                    .into_iter()
+                    .filter_map(|(header, parameter)| Some((header, event.get(parameter)?)))
+                    .chain([(super::event::DECODED, "true")])
+                    .fold(OwnedHeaders::new(), add_header)
+            }
+        };
+        let origin = &rejected.origin;
+        let (partition, offset) = (origin.partition.to_string(), origin.offset.to_string());
+        if self.topics.context_headers {
+            let exception = "org.apache.kafka.connect.errors.ConnectException";
+            headers = [
+                ("__connect.errors.topic", origin.topic),
+                ("__connect.errors.partition", &partition),
+                ("__connect.errors.offset", &offset),
+                ("__connect.errors.connector.name", &self.connector),
+                ("__connect.errors.task.id", "0"),
+                ("__connect.errors.stage", "TASK_PUT"),
+                (
+                    "__connect.errors.class.name",
+                    "org.apache.kafka.connect.sink.SinkTask",
+                ),
+                ("__connect.errors.exception.class.name", exception),
+                ("__connect.errors.exception.message", rejected.reason),
+                (
+                    "__connect.errors.exception.stacktrace",
+                    &format!("{exception}: {}", rejected.reason),
+                ),
+            ]
+            .into_iter()
+            .fold(headers, add_header);
+        }
+        let now = wall_clock_ms().to_string();
+        [
+            ("__walpost.errors.cause", "poison"),
+            ("__walpost.errors.time", &now),
+            ("__walpost.errors.reason", rejected.reason),
+            ("__walpost.errors.connector", &self.connector),
+            ("__walpost.errors.event.id", rejected.id),
+            ("__walpost.errors.topic", origin.topic),
+            ("__walpost.errors.partition", &partition),
+            ("__walpost.errors.offset", &offset),
+        ]
+        .into_iter()
+        .fold(headers, add_header)
+    }
+}
+
+fn add_header(headers: OwnedHeaders, (key, value): (&str, &str)) -> OwnedHeaders {
+    let value = Some(value);
+    headers.insert(Header { key, value })
+}

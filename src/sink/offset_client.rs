@@ -1,0 +1,261 @@
+//! Looks up topics, log offsets and the consumer group's commits, without joining the group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rdkafka::consumer::{CommitMode, Consumer as _};
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+
+use super::group::settings;
+use super::membership::topic_partition_of;
+use super::position::{Commit, PartitionLog, TopicId, TopicPartition};
+use super::topics;
+use crate::config::SinkConnector;
+use crate::error::Failure;
+use crate::foreign::{TopicDescription, describe_topics};
+use crate::kafka::{
+    Consumer, LoggingContext, Settings, code_of, failed, failed_with, list_offsets, partition_list,
+    rebootstrap_if_lost,
+};
+
+/// Timeout of one request.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A poll without a timeout ends at the first log line, before any error behind it.
+const EVENT_WAIT: Duration = Duration::from_millis(20);
+
+/// A Kafka client that looks up topics, log offsets and committed offsets. Its methods block.
+pub(super) struct OffsetClient {
+    consumer: Arc<Consumer>,
+    group: String,
+    /// librdkafka reports a missing group ACL once, as an event, and lets requests time out.
+    group_denied: AtomicBool,
+}
+
+impl OffsetClient {
+    /// A client whose end offsets are high watermarks, regardless of open transactions.
+    pub(super) fn new(sink: &SinkConnector) -> Result<Self, Failure> {
+        let mut settings = settings(sink, "survey")?;
+        settings.force("isolation.level", "read_uncommitted");
+        Self::create(sink, &settings)
+    }
+
+    /// A client whose end offsets follow the sink's `isolation.level`.
+    pub(super) fn with_isolation(sink: &SinkConnector) -> Result<Self, Failure> {
+        Self::create(sink, &settings(sink, "survey")?)
+    }
+
+    fn create(sink: &SinkConnector, settings: &Settings) -> Result<Self, Failure> {
+        Ok(Self {
+            consumer: settings.create(LoggingContext::default())?,
+            group: sink.group().to_owned(),
+            group_denied: AtomicBool::new(false),
+        })
+    }
+
+    /// Runs one lookup on the blocking pool, then drops the client.
+    pub(super) async fn run_once<T: Send + 'static>(
+        self,
+        sink: &SinkConnector,
+        lookup: impl FnOnce(&Self, &SinkConnector) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let sink = sink.clone();
+        blocking(move || lookup(&self, &sink)).await
+    }
+
+    /// Drains the client's events, which would otherwise accumulate, and rebootstraps it if
+    /// necessary.
+    fn drain_events(&self, wait: Duration) {
+        let until = Instant::now() + wait;
+        while let Some(event) = self
+            .consumer
+            .poll(until.saturating_duration_since(Instant::now()))
+        {
+            if event.is_err_and(|error| code_of(&error) == Code::GroupAuthorizationFailed) {
+                self.group_denied.store(true, Ordering::Relaxed);
+            }
+        }
+        rebootstrap_if_lost(self.consumer.client());
+    }
+
+    /// Every existing partition of the sink's topics.
+    pub(super) fn partitions(&self, sink: &SinkConnector) -> Result<Vec<TopicPartition>, Failure> {
+        self.drain_events(Duration::ZERO);
+        let topics = topics::existing(&sink.topics, self.consumer.client());
+        let topics = topics.map_err(|error| failed("look up the topics", &error))?;
+        let topic_partitions = topics
+            .iter()
+            .flat_map(|(topic, count)| (0..).take(*count).map(|n| (topic.clone(), n)));
+        Ok(topic_partitions.collect())
+    }
+
+    /// Describes those of `topics` that exist and that the client is authorized to describe.
+    pub(super) fn describe(
+        &self,
+        topics: &BTreeSet<&str>,
+    ) -> Result<BTreeMap<String, TopicDescription>, Failure> {
+        const ATTEMPT: &str = "describe the topics";
+        let mut existing = BTreeMap::new();
+        if topics.is_empty() {
+            return Ok(existing);
+        }
+        self.drain_events(Duration::ZERO);
+        let described = describe_topics(
+            self.consumer.client(),
+            topics.iter().copied(),
+            None,
+            TIMEOUT,
+        );
+        for topic in described.map_err(|code| failed_with(ATTEMPT, code))? {
+            match topic.error {
+                Code::NoError => drop(existing.insert(topic.name.clone(), topic)),
+                Code::UnknownTopicOrPartition | Code::TopicAuthorizationFailed => {}
+                code => return Err(failed_with(ATTEMPT, code)),
+            }
+        }
+        Ok(existing)
+    }
+
+    /// ListOffsets: `at` is the beginning, the end, or a timestamp. A partition without a record from that
+    /// time on is omitted.
+    pub(super) fn offsets(
+        &self,
+        topic_partitions: &[TopicPartition],
+        at: Offset,
+    ) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
+        list_offsets(&self.consumer, topic_partitions, at, TIMEOUT)
+            .map_err(|code| failed_with("list the partitions' offsets", code))
+    }
+
+    fn committed_offsets(
+        &self,
+        topic_partitions: &[TopicPartition],
+    ) -> Result<BTreeMap<TopicPartition, Commit>, Failure> {
+        let found = self
+            .consumer
+            .committed_offsets(partition_list(topic_partitions, Offset::Invalid), TIMEOUT)
+            .and_then(check_partition_errors);
+        let found = found.map_err(|error| {
+            self.drain_events(EVENT_WAIT);
+            let attempt = format!("fetch the offsets of consumer group {:?}", self.group);
+            match self.group_denied.load(Ordering::Relaxed) {
+                true => failed_with(&attempt, Code::GroupAuthorizationFailed),
+                false => failed(&attempt, &error),
+            }
+        })?;
+        self.group_denied.store(false, Ordering::Relaxed);
+        let commits = found
+            .elements()
+            .into_iter()
+            .filter_map(|at| match at.offset() {
+                Offset::Offset(offset) => Some((
+                    topic_partition_of(&at),
+                    Commit::parse(offset, at.metadata()),
+                )),
+                _ => None,
+            });
+        Ok(commits.collect())
+    }
+
+    /// The log offsets and committed offset of each given partition that exists and has a leader.
+    pub(super) fn logs(
+        &self,
+        mut topic_partitions: Vec<TopicPartition>,
+    ) -> Result<BTreeMap<TopicPartition, PartitionLog>, Failure> {
+        let topics = self.describe(
+            &topic_partitions
+                .iter()
+                .map(|topic_partition| topic_partition.0.as_str())
+                .collect(),
+        )?;
+        topic_partitions.retain(|(topic, partition)| {
+            topics.get(topic).is_some_and(|it| it.is_online(*partition))
+        });
+        if topic_partitions.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        // Fetch commits before end offsets, so that no commit is past the end.
+        let mut commits = self.committed_offsets(&topic_partitions)?;
+        let first = self.offsets(&topic_partitions, Offset::Beginning)?;
+        let end = self.offsets(&topic_partitions, Offset::End)?;
+        let logs = topic_partitions.into_iter().filter_map(|topic_partition| {
+            let log = PartitionLog {
+                topic_id: TopicId(topics.get(&topic_partition.0)?.id),
+                partitions: topics.get(&topic_partition.0)?.leaders.len(),
+                first: *first.get(&topic_partition)?,
+                end: *end.get(&topic_partition)?,
+                commit: commits.remove(&topic_partition),
+            };
+            Some((topic_partition, log))
+        });
+        Ok(logs.collect())
+    }
+
+    /// The log offsets and committed offset of every partition of the sink's topics. Fails if a
+    /// partition has no leader.
+    pub(super) fn all_logs(
+        &self,
+        sink: &SinkConnector,
+    ) -> Result<BTreeMap<TopicPartition, PartitionLog>, Failure> {
+        let topic_partitions = self.partitions(sink)?;
+        let logs = self.logs(topic_partitions.clone())?;
+        match topic_partitions
+            .iter()
+            .find(|topic_partition| !logs.contains_key(topic_partition))
+        {
+            Some((topic, partition)) => Err(Failure::retriable(format!(
+                "topic {topic:?}, partition {partition} has no leader"
+            ))),
+            None => Ok(logs),
+        }
+    }
+
+    /// Sets offsets of the consumer group, which must have no members.
+    pub(super) fn commit(&self, offsets: &TopicPartitionList) -> Result<(), Failure> {
+        let committed = self.consumer.commit(offsets, CommitMode::Sync);
+        committed.map_err(|error| failed("set the consumer group's offsets", &error))
+    }
+}
+
+/// Returns the list, or the first error among its partitions.
+pub(super) fn check_partition_errors(
+    list: TopicPartitionList,
+) -> rdkafka::error::KafkaResult<TopicPartitionList> {
+    list.elements().iter().try_for_each(|at| at.error())?;
+    Ok(list)
+}
+
+/// Runs a lookup on the blocking pool.
+pub(super) async fn blocking<T: Send + 'static>(
+    lookup: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let done = tokio::task::spawn_blocking(lookup).await;
+    done.map_err(|error| Failure::internal("look up the consumer group").caused_by(error))?
+}
+
+/// One [`OffsetClient`] for all tasks of a sink. A task's own connections are busy with long-polling fetches.
+#[derive(Clone, Default)]
+pub(super) struct SharedOffsetClient(Arc<Mutex<Option<Arc<OffsetClient>>>>);
+
+impl SharedOffsetClient {
+    /// Runs a lookup. After a failure the next one gets a new client, with current credentials and metadata.
+    pub(super) fn with<T>(
+        &self,
+        sink: &SinkConnector,
+        lookup: impl FnOnce(&OffsetClient) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let offset_client = match &mut *self.current() {
+            Some(offset_client) => Arc::clone(offset_client),
+            none => Arc::clone(none.insert(Arc::new(OffsetClient::new(sink)?))),
+        };
+        lookup(&offset_client)
+            .inspect_err(|_| drop(self.current().take_if(|it| Arc::ptr_eq(it, &offset_client))))
+    }
+
+    fn current(&self) -> MutexGuard<'_, Option<Arc<OffsetClient>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

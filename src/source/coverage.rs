@@ -1,0 +1,167 @@
+//! Where the publication and the outbox tables differ, and the statements that bring them together.
+
+use tracing::info;
+
+use super::preflight::SCHEMAS_SINCE;
+use crate::error::Failure;
+use crate::postgres::{Session, is_refusal, sqlstate};
+
+/// Longer than the default `deadlock_timeout`, after which autovacuum yields its lock.
+const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '2s'";
+
+/// Short, because the application's statements queue behind a request for an exclusive lock.
+pub(super) const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
+
+/// The SQLSTATE for a table that the publication already contains.
+const DUPLICATE_OBJECT: &str = "42710";
+
+/// The result of comparing the publication with the outbox tables.
+#[derive(Debug, Default)]
+pub(crate) struct Coverage {
+    /// Why events are missing or cannot be published. Other tables may be unaffected.
+    pub(super) problems: Vec<String>,
+    /// Probable mistakes that do not fail readiness.
+    pub(super) warnings: Vec<String>,
+    pub(super) changes: Vec<PublicationChange>,
+    /// OIDs of the outbox tables that the publication lacked.
+    pub(super) unpublished: Vec<u32>,
+    pub(super) slot_exists: bool,
+    /// The tables that were added although the slot already existed.
+    pub(super) added_late: Vec<String>,
+}
+
+/// An `ALTER PUBLICATION` for one table, which mode and role allow.
+#[derive(Debug)]
+pub(super) struct PublicationChange {
+    pub(super) statement: String,
+    /// `None` if the table's events arrive without the change.
+    pub(super) missing: Option<MissingTable>,
+}
+
+/// An outbox table that the publication lacks.
+#[derive(Debug)]
+pub(super) struct MissingTable {
+    pub(super) label: String,
+    /// What to report until it is added.
+    pub(super) problem: String,
+    /// Gives it a replica identity, in the transaction that adds it.
+    pub(super) identity: Option<String>,
+}
+
+impl Coverage {
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
+    /// The problems, including tables that are not added yet.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let missing = self.changes.iter().flat_map(|change| &change.missing);
+        let missing = missing.map(|table| &table.problem);
+        self.problems.iter().chain(missing).cloned().collect()
+    }
+
+    pub(crate) fn unpublished(&self) -> &[u32] {
+        &self.unpublished
+    }
+
+    pub(crate) fn added_late(&self) -> &[String] {
+        &self.added_late
+    }
+
+    pub(crate) fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+}
+
+impl Session {
+    /// A value that changes with every table, schema and publication, and with the columns of `tables`.
+    /// It costs the server far less than a [`Coverage`].
+    pub(crate) async fn catalog_version(
+        &self,
+        tables: impl Iterator<Item = u32>,
+    ) -> Result<String, Failure> {
+        let tables: Vec<String> = tables.map(|oid| oid.to_string()).collect();
+        let columns = format!(
+            "pg_attribute WHERE attrelid = ANY ('{{{}}}'::oid[]) AND attnum > 0",
+            tables.join(",")
+        );
+        let mut catalogs = vec![
+            "pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't'",
+            "pg_namespace",
+            "pg_inherits",
+            "pg_publication",
+            "pg_publication_rel",
+            &columns,
+        ];
+        if self.version().await? / 10_000 >= SCHEMAS_SINCE {
+            catalogs.push("pg_publication_namespace");
+        }
+        // DDL writes a new row version with a new `xmin`, or deletes one.
+        let sum = |rows: &&str| {
+            format!("(SELECT count(*) || ':' || sum(hashtext(xmin::text)) FROM {rows})")
+        };
+        let sums: Vec<String> = catalogs.iter().map(sum).collect();
+        let sql = format!("SET LOCAL jit = off; SELECT ARRAY[{}]", sums.join(", "));
+        let row = self.row("look for changes in the catalog", &sql).await?;
+        Ok(row.get(0).unwrap_or_default().to_owned())
+    }
+
+    /// Runs the changes of `coverage`, and returns the statements that succeeded. Once there is a slot,
+    /// a rejected or blocked statement becomes a problem of its table, and the other tables continue.
+    ///
+    /// # Errors
+    /// The connection broke, or there is no slot yet and a statement failed.
+    pub(crate) async fn alter_publication(
+        &self,
+        coverage: &mut Coverage,
+    ) -> Result<Vec<String>, Failure> {
+        let mut done = Vec::new();
+        // Each change stays listed until its outcome is known, so that an error hides no table.
+        while let Some(PublicationChange { statement, missing }) = coverage.changes.first() {
+            let mut sql = match coverage.slot_exists {
+                true => format!("{LOCK_TIMEOUT}; {statement}"),
+                false => statement.clone(),
+            };
+            let mut attempt = format!("run: {statement}");
+            let identity = missing.as_ref().and_then(|table| table.identity.as_deref());
+            if let Some(identity) = identity {
+                // Second, because the first statement's weaker lock has displaced autovacuum by then.
+                sql = format!("{sql}; {EXCLUSIVE_LOCK_TIMEOUT}; {identity}");
+                attempt = format!("{attempt}; {identity}");
+            }
+            match self.run(&attempt, &sql).await {
+                Ok(()) => {
+                    if let Some(identity) = identity {
+                        log_identity(identity);
+                    }
+                    match missing {
+                        Some(table) if coverage.slot_exists => {
+                            coverage.added_late.push(table.label.clone())
+                        }
+                        _ => info!(statement, "updated the publication"),
+                    }
+                    done.push(statement.clone());
+                }
+                Err(failure) if sqlstate(&failure) == Some(DUPLICATE_OBJECT) => {}
+                Err(failure) if coverage.slot_exists && is_refusal(&failure) => match missing {
+                    Some(table) => coverage.problems.push(format!(
+                        "events of {} are missing until it is in the publication: {failure}",
+                        table.label
+                    )),
+                    None => coverage.warnings.push(failure.to_string()),
+                },
+                Err(failure) => return Err(failure),
+            }
+            coverage.changes.remove(0);
+        }
+        Ok(done)
+    }
+}
+
+pub(super) fn log_identity(statement: &str) {
+    info!(
+        statement,
+        "set the replica identity of a table without a primary key, so that Postgres accepts its \
+         updates and deletes while it is published"
+    );
+}

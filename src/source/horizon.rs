@@ -1,0 +1,248 @@
+//! Reads the server's oldest open transaction together with its WAL position.
+
+use std::collections::{HashMap, VecDeque};
+
+use super::preflight::SCHEMAS_SINCE;
+use crate::error::Failure;
+use crate::lsn::Lsn;
+use crate::offset::Sample;
+use crate::postgres::{Doing, Session, literal, number};
+
+const ATTEMPT: &str = "read the oldest open transaction";
+
+/// The LSN is evaluated last, so every transaction that is not reported as open has ended before it. A
+/// standby's replay LSN trails a commit that has just become visible, but its receive LSN does not.
+const READING: &str = "SELECT txid_snapshot_xmin(s), txid_snapshot_xmax(s), xids, \
+    pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size'), \
+    floor(extract(epoch FROM now()) * 1000), floor(extract(epoch FROM least(oldest, now())) * 1000), \
+    CASE WHEN hidden IS NOT NULL THEN (SELECT string_agg(virtualxid, ' ') FROM pg_locks \
+    WHERE locktype = 'virtualxid' AND mode = 'ExclusiveLock' AND pid = ANY (hidden)) END, \
+    pg_is_in_recovery() OR EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database()), \
+    {members}, \
+    CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn()) \
+    ELSE pg_current_wal_insert_lsn() END \
+    FROM txid_current_snapshot() s, (SELECT min(xact_start) AS oldest, \
+    string_agg(backend_xid::text, ' ') AS xids, \
+    array_agg(pid) FILTER (WHERE coalesce(state, 'disabled') = 'disabled') AS hidden \
+    FROM pg_stat_activity WHERE usesysid IS NOT NULL AND datname = current_database()) a";
+
+/// Sizes of the headers of a WAL segment's first page, and of any other page.
+const LONG_PAGE_HEADER: u64 = 40;
+const SHORT_PAGE_HEADER: u64 = 24;
+
+/// Bounds the memory that a transaction costs which stays open for days.
+const READINGS_KEPT: usize = 100_000;
+
+/// The server's state at one moment.
+#[derive(Debug, Clone)]
+pub(crate) struct Reading {
+    pub(crate) lsn: Lsn,
+    /// Every earlier transaction of this database has ended.
+    xmin: u64,
+    /// No transaction from this one on has ended.
+    pub(crate) xmax: u64,
+    pub(crate) time_ms: i64,
+    /// The start of the oldest transaction that `pg_stat_activity` shows to our role.
+    oldest_visible_ms: i64,
+    /// The virtual ids of the transactions whose start it hides.
+    hidden: Vec<String>,
+    /// Transactions may be open without a session: prepared ones, or those of a standby's primary.
+    has_sessionless: bool,
+    /// See [`Session::publication_checksum`].
+    pub(crate) members: u64,
+}
+
+/// Turns readings into samples. A transaction with an unknown start is dated by the last reading
+/// without it.
+#[derive(Debug, Default)]
+pub(crate) struct OpenTransactions {
+    /// No open transaction got its id before this time.
+    earliest_ms: i64,
+    last_reading_ms: Option<i64>,
+    hidden_since_ms: HashMap<String, i64>,
+    /// `xmax` and time of earlier readings, oldest first.
+    history: VecDeque<(u64, i64)>,
+}
+
+impl OpenTransactions {
+    /// `previous` is the newest sample of an earlier attempt.
+    pub(crate) fn after(previous: Option<Sample>) -> Self {
+        Self {
+            earliest_ms: previous.map_or(0, |sample| sample.began_ms),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn sample(&mut self, reading: &Reading) -> Sample {
+        let last_ms = (self.last_reading_ms.replace(reading.time_ms)).unwrap_or(self.earliest_ms);
+        let since = |id: &String| {
+            (
+                id.clone(),
+                *self.hidden_since_ms.get(id).unwrap_or(&last_ms),
+            )
+        };
+        self.hidden_since_ms = reading.hidden.iter().map(since).collect();
+        if self.history.len() == READINGS_KEPT {
+            self.history.pop_back();
+        }
+        self.history.push_back((reading.xmax, reading.time_ms));
+        while let Some((_, ms)) = self.history.pop_front_if(|(xmax, _)| *xmax <= reading.xmin) {
+            self.earliest_ms = ms;
+        }
+        let sessionless = reading.has_sessionless.then_some(self.earliest_ms);
+        let starts = self.hidden_since_ms.values().copied().chain(sessionless);
+        Sample {
+            lsn: reading.lsn,
+            xmin: reading.xmin,
+            time_ms: reading.time_ms,
+            began_ms: starts.fold(reading.oldest_visible_ms, i64::min),
+        }
+    }
+}
+
+impl Session {
+    /// `version` is the server's `server_version_num`.
+    pub(crate) async fn read_horizon(
+        &self,
+        publication: &str,
+        version: u32,
+    ) -> Result<Reading, Failure> {
+        let sql = READING.replace("{members}", &members_checksum(publication, version));
+        let rows = self.rows_while(ATTEMPT, Doing::ReadingWal, &sql).await?;
+        let text = |index| rows.first().and_then(|row| row.get(index));
+        let text = |index| text(index).unwrap_or_default();
+        let sizes = (number(ATTEMPT, text(3))?, number(ATTEMPT, text(4))?);
+        let (xmax, has_sessionless) = (number(ATTEMPT, text(1))?, text(8) == "t");
+        let xids = text(2).split_whitespace().map(|xid| number(ATTEMPT, xid));
+        Ok(Reading {
+            // Transactions of other databases write no events.
+            xmin: match has_sessionless {
+                true => number(ATTEMPT, text(0))?,
+                false => oldest_xid(&xids.collect::<Result<Vec<_>, _>>()?, xmax),
+            },
+            xmax,
+            lsn: end_of_last_record(number(ATTEMPT, text(10))?, sizes),
+            time_ms: number(ATTEMPT, text(5))?,
+            oldest_visible_ms: number(ATTEMPT, text(6))?,
+            hidden: text(7).split_whitespace().map(str::to_owned).collect(),
+            has_sessionless,
+            members: number(ATTEMPT, text(9))?,
+        })
+    }
+
+    /// Makes the WAL writer flush up to `lsn` if it has not, by committing an empty transaction. Records
+    /// without a commit, such as those of page pruning, otherwise stay unsent for up to 15 s.
+    pub(crate) async fn request_wal_flush(&self, lsn: Lsn) -> Result<(), Failure> {
+        let sql = format!(
+            "SELECT CASE WHEN pg_is_in_recovery() THEN NULL \
+             WHEN pg_current_wal_flush_lsn() < '{lsn}' THEN txid_current() END"
+        );
+        self.run("request a WAL flush", &sql).await
+    }
+
+    /// Changes when a table or schema is added to the publication, or removed from it.
+    pub(crate) async fn publication_checksum(
+        &self,
+        publication: &str,
+        version: u32,
+    ) -> Result<u64, Failure> {
+        const ATTEMPT: &str = "read the publication's members";
+        let sql = format!("SELECT {}", members_checksum(publication, version));
+        number(
+            ATTEMPT,
+            self.row(ATTEMPT, &sql).await?.get(0).unwrap_or_default(),
+        )
+    }
+}
+
+fn members_checksum(publication: &str, version: u32) -> String {
+    let schemas = match version / 10_000 >= SCHEMAS_SINCE {
+        true => " UNION ALL SELECT oid, pnpubid FROM pg_publication_namespace",
+        false => "",
+    };
+    format!(
+        "(SELECT coalesce(sum(m.oid::bigint), 0) FROM (SELECT oid, prpubid FROM pg_publication_rel\
+         {schemas}) m JOIN pg_publication p ON p.oid = m.prpubid WHERE p.pubname = {})",
+        literal(publication)
+    )
+}
+
+/// The oldest of `xids` and `xmax`, in 64 bits.
+fn oldest_xid(xids: &[u32], xmax: u64) -> u64 {
+    let ages = xids
+        .iter()
+        .map(|xid| (xmax as u32).wrapping_sub(*xid) as i32);
+    xmax.saturating_sub(ages.fold(0, i32::max).unsigned_abs().into())
+}
+
+/// The insert LSN skips the header of an empty page. An idle stream would never reach it.
+fn end_of_last_record(insert: Lsn, (segment_size, page_size): (u64, u64)) -> Lsn {
+    let raw = insert.as_u64();
+    let header = match (raw.checked_rem(segment_size), raw.checked_rem(page_size)) {
+        (Some(LONG_PAGE_HEADER), _) => LONG_PAGE_HEADER,
+        (_, Some(SHORT_PAGE_HEADER)) => SHORT_PAGE_HEADER,
+        _ => 0,
+    };
+    Lsn::new(raw - header).unwrap_or(insert)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading(time_ms: i64, (xmin, xmax): (u64, u64), hidden: &[&str]) -> Reading {
+        Reading {
+            lsn: Lsn::MIN,
+            xmin,
+            xmax,
+            time_ms,
+            oldest_visible_ms: time_ms,
+            hidden: hidden.iter().map(|id| (*id).to_owned()).collect(),
+            has_sessionless: false,
+            members: 0,
+        }
+    }
+
+    #[test]
+    fn a_hidden_transaction_is_dated_by_the_last_reading_without_it() {
+        let mut open = OpenTransactions::default();
+        let mut began = |ms, hidden| open.sample(&reading(ms, (1, 1), hidden)).began_ms;
+        assert_eq!(began(100, &["3/1"]), 0);
+        assert_eq!(began(200, &["4/1"]), 100);
+        assert_eq!(began(300, &["4/1", "5/1"]), 100);
+        assert_eq!(began(400, &["5/1"]), 200);
+        assert_eq!(began(500, &[]), 500);
+        assert_eq!(began(600, &["6/1"]), 500);
+    }
+
+    #[test]
+    fn on_a_standby_a_transaction_is_dated_by_its_id() {
+        let mut open = OpenTransactions::default();
+        let mut began = |ms, xids| {
+            let reading = Reading {
+                has_sessionless: true,
+                ..reading(ms, xids, &[])
+            };
+            open.sample(&reading).began_ms
+        };
+        assert_eq!(began(100, (5, 5)), 100);
+        assert_eq!(began(200, (7, 9)), 100);
+        assert_eq!(began(300, (7, 20)), 100);
+        assert_eq!(began(400, (15, 30)), 200);
+    }
+
+    #[test]
+    fn open_transactions_are_compared_across_a_wraparound() {
+        let xmax = (1 << 32) + 5;
+        assert_eq!(oldest_xid(&[4, u32::MAX, 9], xmax), (1 << 32) - 1);
+        assert_eq!(oldest_xid(&[9], xmax), xmax);
+    }
+
+    #[test]
+    fn the_header_of_an_empty_page_is_not_awaited() {
+        let end = |raw| end_of_last_record(Lsn::new(raw).unwrap(), (1 << 24, 8_192)).as_u64();
+        assert_eq!(end((1 << 24) + 40), 1 << 24);
+        assert_eq!(end(8_192 + 24), 8_192);
+        assert_eq!(end(8_192 + 40), 8_192 + 40);
+    }
+}

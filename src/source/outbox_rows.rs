@@ -1,0 +1,271 @@
+//! Reads selected rows of the outbox tables under one snapshot, as often as needed, and presents them
+//! as the stream would: with its columns, its table names and the publication's row filters.
+
+mod columns;
+mod query;
+mod table;
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashSet, VecDeque};
+use std::hash::BuildHasher as _;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::SnapshotProgress;
+use super::row::{Change, Event, Operation, Relation};
+use super::snapshot::{SnapshotReader, Step};
+use crate::config::Database;
+use crate::error::Failure;
+use crate::lsn::{Lsn, ResumePoint};
+use crate::postgres::number;
+use crate::postgres::row::{Cell, Tuple};
+use crate::record::FastMap;
+pub(crate) use columns::RowColumns;
+pub(crate) use query::Condition;
+use query::{EXTRA_COLUMNS, Extra};
+pub(crate) use table::{ComparedTable, FoundRow, TableActivity};
+
+/// Identifies a row within one snapshot.
+pub(crate) type RowId = u64;
+
+/// The rows of one table that meet any of the conditions.
+#[derive(Debug, Clone)]
+pub(crate) struct Selection {
+    pub(crate) table: Arc<ComparedTable>,
+    pub(crate) conditions: Vec<Condition>,
+}
+
+/// What Postgres knows about a row, besides its published columns.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RowDetails<'a> {
+    /// The index of its [`Selection`].
+    pub(crate) selection: usize,
+    pub(crate) id: RowId,
+    /// The 64-bit id of the transaction that wrote it.
+    pub(crate) xid: u64,
+    /// `cmin`, and the block and item of `ctid`.
+    pub(crate) place: (u32, u32, u16),
+    pub(crate) time: Option<&'a [u8]>,
+    pub(crate) commit_time: Option<&'a [u8]>,
+    pub(crate) version: Option<i64>,
+    pub(crate) sequence: Option<i64>,
+}
+
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would be an allocation per row"
+)]
+pub(crate) enum RowEvent<'a> {
+    Relation(Arc<Relation>),
+    Row(Change<'a>, RowDetails<'a>),
+}
+
+pub(crate) struct OutboxReader {
+    snapshot: SnapshotReader,
+    lsn: Lsn,
+    /// No transaction from this one on is visible.
+    xmax: u64,
+    /// When the snapshot was opened, by the server's clock.
+    pub(crate) time_ms: i64,
+    /// `track_commit_timestamp` is on.
+    pub(crate) has_commit_times: bool,
+    /// The selections whose statements have not been described yet, with their indexes.
+    waiting: VecDeque<(usize, Arc<ComparedTable>)>,
+    /// The selection being read, with the columns of its statement.
+    current: Option<(usize, Arc<ComparedTable>, Arc<Relation>)>,
+    /// By `tableoid`.
+    relations: FastMap<u32, Arc<Relation>>,
+    /// A row that follows the description of its table.
+    deferred: Option<Range<usize>>,
+    wanted: Option<HashSet<RowId>>,
+    /// Rows of [`OutboxReader::select_in_order`] that neither a version nor a commit time has ordered.
+    pub(crate) rows_in_uncertain_order: u64,
+}
+
+impl OutboxReader {
+    /// Imports `snapshot_name`, which ends at `at`, or takes a new snapshot.
+    pub(crate) async fn open(
+        db: &Database,
+        snapshot_name: Option<&str>,
+        at: ResumePoint,
+    ) -> Result<Self, Failure> {
+        const ATTEMPT: &str = "take a snapshot";
+        let mut snapshot = SnapshotReader::begin(db, snapshot_name, at).await?;
+        let sql = "SET LOCAL jit = off; SELECT txid_snapshot_xmax(txid_current_snapshot()), \
+                   floor(extract(epoch FROM now()) * 1000), current_setting('track_commit_timestamp')";
+        let rows = snapshot.query(ATTEMPT, sql).await?;
+        let text = |index| super::replication::first(&rows, index).unwrap_or_default();
+        Ok(Self {
+            lsn: at.lsn(),
+            xmax: number(ATTEMPT, text(0))?,
+            time_ms: number(ATTEMPT, text(1))?,
+            has_commit_times: text(2) == "on",
+            snapshot,
+            waiting: VecDeque::new(),
+            current: None,
+            relations: FastMap::default(),
+            deferred: None,
+            wanted: None,
+            rows_in_uncertain_order: 0,
+        })
+    }
+
+    /// The 64-bit id of a visible transaction.
+    pub(crate) fn widen_xid(&self, xid: u32) -> u64 {
+        widen_xid(xid, self.xmax)
+    }
+
+    /// Whether `xmin` columns can still be compared with this transaction id.
+    pub(crate) fn is_recent_xid(&self, xid: u64) -> bool {
+        self.xmax.saturating_sub(xid) < 1 << 30
+    }
+
+    /// Whether the server has not even ended the transaction before this one.
+    pub(crate) fn is_future_xid(&self, xid: u64) -> bool {
+        xid > self.xmax
+    }
+
+    /// Starts reading `selections`, in no particular order. The previous ones must be read to their end.
+    pub(crate) fn select(&mut self, selections: &[Selection]) {
+        self.start(selections, None);
+    }
+
+    /// As [`OutboxReader::select`], but only the `wanted` rows, and each key's in the order of its events.
+    pub(crate) fn select_in_order(&mut self, selections: &[Selection], wanted: HashSet<RowId>) {
+        let selections = if wanted.is_empty() { &[] } else { selections };
+        self.start(selections, Some(wanted));
+    }
+
+    fn start(&mut self, selections: &[Selection], wanted: Option<HashSet<RowId>>) {
+        let statements = selections.iter().map(|selection| {
+            let sql = query::select(selection, self.has_commit_times, wanted.is_some());
+            (selection.table.state.clone(), sql)
+        });
+        self.snapshot.queue(statements.collect());
+        let tables = selections.iter().map(|one| Arc::clone(&one.table));
+        self.waiting = tables.enumerate().collect();
+        self.wanted = wanted;
+    }
+
+    /// See [`SnapshotReader::ask`].
+    pub(crate) async fn ask(&mut self) -> Result<bool, Failure> {
+        self.snapshot.ask().await
+    }
+
+    /// See [`SnapshotReader::fill`].
+    pub(crate) async fn fill(&mut self) -> Result<(), Failure> {
+        match self.deferred {
+            Some(_) => Ok(()),
+            None => self.snapshot.fill().await,
+        }
+    }
+
+    pub(crate) fn progress(&self) -> SnapshotProgress {
+        self.snapshot.progress()
+    }
+
+    /// As [`OutboxReader::next_row`], without the details.
+    pub(crate) fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
+        Ok(self.next_row()?.map(|event| match event {
+            RowEvent::Relation(relation) => Event::Relation(relation),
+            RowEvent::Row(change, _) => Event::Change(change),
+        }))
+    }
+
+    /// The next row among the bytes received; `None` asks for [`OutboxReader::fill`].
+    pub(crate) fn next_row(&mut self) -> Result<Option<RowEvent<'_>>, Failure> {
+        let Some(range) = self.next_wanted()? else {
+            return Ok(None);
+        };
+        let undescribed = || Failure::internal("read a row of an unexpected table");
+        let (selection, table, statement) = self.current.as_ref().ok_or_else(undescribed)?;
+        let (new, extras) = self.snapshot.tuple(range.clone()).split_last(EXTRA_COLUMNS);
+        let tableoid = parse(extras, Extra::TableOid).ok_or_else(undescribed)?;
+        if let Entry::Vacant(entry) = self.relations.entry(tableoid) {
+            let relation = table
+                .relation(tableoid, statement)
+                .ok_or_else(undescribed)?;
+            let relation = Arc::new(relation);
+            entry.insert(Arc::clone(&relation));
+            self.deferred = Some(range);
+            return Ok(Some(RowEvent::Relation(relation)));
+        }
+        let details = RowDetails {
+            selection: *selection,
+            id: row_id(extras),
+            xid: widen_xid(parse(extras, Extra::Xmin).unwrap_or(0), self.xmax),
+            place: place(extras).unwrap_or_default(),
+            time: text(extras, Extra::Time),
+            commit_time: text(extras, Extra::CommitTime),
+            version: parse(extras, Extra::Version),
+            sequence: parse(extras, Extra::Sequence),
+        };
+        self.rows_in_uncertain_order += u64::from(text(extras, Extra::Uncertain) == Some(b"t"));
+        let change = Change {
+            relation: self.relations.get(&tableoid).ok_or_else(undescribed)?,
+            operation: Operation::Read { new },
+            lsn: self.lsn,
+            commit: None,
+        };
+        Ok(Some(RowEvent::Row(change, details)))
+    }
+
+    fn next_wanted(&mut self) -> Result<Option<Range<usize>>, Failure> {
+        if let Some(range) = self.deferred.take() {
+            return Ok(Some(range));
+        }
+        while let Some(step) = self.snapshot.step()? {
+            match step {
+                Step::Relation(statement) => {
+                    let next = self.waiting.pop_front();
+                    self.current = next.map(|(index, table)| (index, table, statement));
+                    self.relations.clear();
+                }
+                Step::Row(range) => {
+                    let (_, extras) = self.snapshot.tuple(range.clone()).split_last(EXTRA_COLUMNS);
+                    if (self.wanted.as_ref()).is_none_or(|ids| ids.contains(&row_id(extras))) {
+                        return Ok(Some(range));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn widen_xid(xid: u32, xmax: u64) -> u64 {
+    const FIRST_NORMAL_XID: u32 = 3;
+    match xid < FIRST_NORMAL_XID {
+        true => 0,
+        false => xmax.saturating_sub((xmax as u32).wrapping_sub(xid).into()),
+    }
+}
+
+fn text(extras: Tuple<'_>, column: Extra) -> Option<&[u8]> {
+    match extras.cell(column as usize) {
+        Cell::Text(bytes) => Some(bytes),
+        Cell::Null | Cell::Unchanged => None,
+    }
+}
+
+fn parse<T: std::str::FromStr>(extras: Tuple<'_>, column: Extra) -> Option<T> {
+    std::str::from_utf8(text(extras, column)?)
+        .ok()?
+        .parse()
+        .ok()
+}
+
+fn place(extras: Tuple<'_>) -> Option<(u32, u32, u16)> {
+    let ctid = std::str::from_utf8(text(extras, Extra::Ctid)?).ok()?;
+    let (block, item) = ctid.strip_prefix('(')?.strip_suffix(')')?.split_once(',')?;
+    Some((
+        parse(extras, Extra::Cmin)?,
+        block.parse().ok()?,
+        item.parse().ok()?,
+    ))
+}
+
+fn row_id(extras: Tuple<'_>) -> RowId {
+    let place = (text(extras, Extra::TableOid), text(extras, Extra::Ctid));
+    foldhash::quality::FixedState::default().hash_one(place)
+}

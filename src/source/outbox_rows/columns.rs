@@ -1,0 +1,125 @@
+//! Which columns of an outbox table identify, date and order its events.
+
+use crate::config::{RecoveryOptions, Router};
+
+pub(super) const UUID: u32 = 2950;
+pub(super) const INTEGERS: [u32; 3] = [20, 21, 23];
+const TIMESTAMP: u32 = 1114;
+const TIMESTAMPS: [u32; 2] = [TIMESTAMP, 1184];
+
+/// Usual names in lower case and without `_`, the most certain first.
+const VERSION_NAMES: &[&str] = &[
+    "aggregateversion",
+    "entityversion",
+    "streamversion",
+    "version",
+];
+const SEQUENCE_NAMES: &[&str] = &[
+    "seq",
+    "sequence",
+    "sequencenumber",
+    "sequenceid",
+    "position",
+];
+const TIME_NAMES: &[&str] = &[
+    "createdat",
+    "insertedat",
+    "createdon",
+    "created",
+    "createddate",
+    "createtime",
+    "creationtime",
+    "creationdate",
+    "occurredat",
+    "occurredon",
+    "timestamp",
+];
+
+/// A column's name and type OID.
+type Column<'a> = (&'a str, u32);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RowColumns {
+    pub(crate) id: Option<String>,
+    pub(super) id_type: u32,
+    pub(crate) key: Option<String>,
+    pub(super) route: Option<String>,
+    /// Increases with each event of a key.
+    pub(crate) version: Option<String>,
+    /// Increases with each insert.
+    pub(crate) sequence: Option<String>,
+    /// When the row was inserted.
+    pub(crate) time: Option<String>,
+    /// `time` is a `timestamp`, which may be in any time zone.
+    pub(crate) time_is_local: bool,
+}
+
+impl RowColumns {
+    pub(crate) fn find(columns: &[Column<'_>], router: &Router, options: &RecoveryOptions) -> Self {
+        let named = |name: &str| columns.iter().copied().find(|column| column.0 == name);
+        let typed = |name: &str, types: &[u32]| named(name).filter(|c| types.contains(&c.1));
+        let usual = |names: &[&str], types: &[u32]| {
+            let plain = |column: &Column<'_>| column.0.to_lowercase().replace('_', "");
+            let fitting = columns.iter().filter(|column| types.contains(&column.1));
+            let find = |name: &&str| fitting.clone().find(|column| plain(column) == *name);
+            names.iter().find_map(find).copied()
+        };
+        let version = match &options.version_column {
+            Some(name) => named(name),
+            None => (router.placements.iter())
+                .find(|placement| placement.alias == "version")
+                .and_then(|placement| typed(&placement.column, &INTEGERS))
+                .or_else(|| usual(VERSION_NAMES, &INTEGERS))
+                .filter(|(name, _)| router.schema_version.as_deref() != Some(name)),
+        };
+        let sequence = match &options.sequence_column {
+            Some(name) => named(name),
+            None => (typed(&router.id, &INTEGERS).or_else(|| typed("id", &INTEGERS)))
+                .or_else(|| usual(SEQUENCE_NAMES, &INTEGERS)),
+        };
+        let time = match &options.time_column {
+            Some(name) => typed(name, &TIMESTAMPS),
+            None => usual(TIME_NAMES, &TIMESTAMPS),
+        };
+        let name = |column: Option<Column<'_>>| column.map(|(name, _)| name.to_owned());
+        Self {
+            id: name(named(&router.id)),
+            id_type: named(&router.id).map_or(0, |(_, type_oid)| type_oid),
+            key: name(named(&router.key)),
+            route: name(named(&router.route_by)),
+            version: name(version),
+            sequence: name(sequence),
+            time: name(time),
+            time_is_local: time.is_some_and(|(_, type_oid)| type_oid == TIMESTAMP),
+        }
+    }
+
+    /// A property that names a column which the table lacks.
+    pub(super) fn unmatched_property(&self, options: &RecoveryOptions) -> Option<&'static str> {
+        [
+            (
+                "outbox.version.column",
+                &options.version_column,
+                &self.version,
+            ),
+            (
+                "outbox.sequence.column",
+                &options.sequence_column,
+                &self.sequence,
+            ),
+            ("outbox.time.column", &options.time_column, &self.time),
+        ]
+        .into_iter()
+        .find(|(_, wanted, found)| wanted.is_some() && found.is_none())
+        .map(|(property, ..)| property)
+    }
+
+    /// Whether comparing `text` with the id column is valid SQL.
+    pub(super) fn accepts_id(&self, text: &str) -> bool {
+        match self.id_type {
+            UUID => uuid::Uuid::try_parse(text).is_ok() && !text.starts_with("urn:"),
+            other if INTEGERS.contains(&other) => text.parse::<i64>().is_ok(),
+            _ => !text.contains('\0'),
+        }
+    }
+}

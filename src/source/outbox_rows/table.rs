@@ -1,0 +1,289 @@
+//! An outbox table together with its partitions or children. One statement reads all of them, because a
+//! key's events may be spread over several.
+
+use std::collections::BTreeMap;
+
+use super::OutboxReader;
+use super::columns::RowColumns;
+use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables};
+use crate::config::{RecoveryOptions, Router, SourceConnector};
+use crate::error::Failure;
+use crate::postgres::{Session, literal, number, qualified};
+use crate::source::relation::TableName;
+use crate::source::replication::first;
+use crate::source::row::Relation;
+use crate::source::snapshot::{published_columns, reject_row_security};
+use crate::source::tables::{Published, TableState};
+
+#[derive(Debug, Clone)]
+pub(crate) struct ComparedTable {
+    /// `schema.table` as the configuration knows it.
+    pub(crate) label: String,
+    pub(crate) columns: RowColumns,
+    pub(super) state: TableState,
+    /// The names of the columns that the stream has.
+    pub(super) published: Vec<String>,
+    /// The value of the time column in rows that existed when it was added.
+    pub(super) time_of_older_rows: Option<String>,
+    /// The tables that hold its rows, by OID.
+    members: BTreeMap<u32, Member>,
+}
+
+#[derive(Debug, Clone)]
+struct Member {
+    /// The OID and name under which the stream sends its rows.
+    sent_as: (u32, TableName),
+    is_published: bool,
+    row_filter: Option<String>,
+}
+
+/// A row that was looked up by its id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FoundRow {
+    pub(crate) xid: u64,
+    pub(crate) time_us: Option<i64>,
+}
+
+/// What has happened to a table. A crash or failover resets the server's statistics.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TableActivity {
+    pub(crate) has_deletes: bool,
+    pub(crate) has_updates: bool,
+    /// The last transaction that may have truncated or rewritten it.
+    pub(crate) replaced_by: Option<u64>,
+}
+
+impl Session {
+    /// The connector's outbox tables. `router_of` finds a table's router by schema and name.
+    pub(crate) async fn compared_tables<'c>(
+        &self,
+        connector: &SourceConnector,
+        options: &RecoveryOptions,
+        router_of: impl Fn(&str, &str) -> Option<&'c Router>,
+    ) -> Result<Vec<ComparedTable>, Failure> {
+        let publication = self.publication(&connector.publication.name).await?;
+        let via_root = publication.map_or(connector.publication.via_partition_root, |p| p.via_root);
+        let published = self.published(&connector.publication.name).await?;
+        let server_major = self.version().await? / 10_000;
+        let (_, tables) = self.own_tables(&connector.tables).await?;
+        let (roots, children): (Vec<_>, Vec<_>) =
+            tables.into_iter().partition(|table| table.parent.is_none());
+        let mut compared = Vec::new();
+        for state in roots {
+            let members = members(connector, &state, &children, &published, via_root);
+            let (schema, table) = state.configured_name(&connector.tables);
+            let mut names = members.values().map(|member| &member.sent_as.1);
+            let Some(router) = names.find_map(|(schema, table)| router_of(schema, table)) else {
+                continue;
+            };
+            let typed: Vec<_> = (state.columns.iter())
+                .map(|column| (column.name.as_str(), column.type_oid))
+                .collect();
+            let names = state.published_as(via_root);
+            let entry = names.iter().find_map(|name| published.get(name));
+            let columns = RowColumns::find(&typed, router, options);
+            let time = state
+                .columns
+                .iter()
+                .find(|column| Some(&column.name) == columns.time.as_ref());
+            compared.push(ComparedTable {
+                time_of_older_rows: time.and_then(|column| column.missing_value.clone()),
+                label: format!("{schema}.{table}"),
+                columns,
+                published: published_columns(&state, entry, server_major),
+                members,
+                state,
+            });
+        }
+        Ok(compared)
+    }
+}
+
+fn members(
+    connector: &SourceConnector,
+    root: &TableState,
+    children: &[TableState],
+    published: &Published,
+    via_root: bool,
+) -> BTreeMap<u32, Member> {
+    let member = |published_as: &TableName, sent_as| {
+        let entry = published.get(published_as);
+        Member {
+            sent_as,
+            is_published: entry.is_some(),
+            row_filter: entry.and_then(|entry| entry.rowfilter.clone()),
+        }
+    };
+    let (filter, root_name) = (&connector.tables, root.configured_name(&connector.tables));
+    if !root.partitioned {
+        let children = children
+            .iter()
+            .filter(|child| child.parent == Some(root.name()));
+        let tables = std::iter::once(root).chain(children);
+        return tables
+            .map(|table| {
+                (
+                    table.oid,
+                    member(&table.name(), (table.oid, root_name.clone())),
+                )
+            })
+            .collect();
+    }
+    (root.leaves.iter().flatten())
+        .filter(|(_, (schema, leaf))| via_root || filter.takes_leaf(schema, leaf))
+        .map(|(oid, name)| match via_root {
+            true => (*oid, member(&root.name(), (root.oid, root_name.clone()))),
+            false => (*oid, member(name, (*oid, name.clone()))),
+        })
+        .collect()
+}
+
+impl ComparedTable {
+    /// Fails unless the role sees every row, and the configured columns exist.
+    pub(crate) fn check(&self, user: &str, options: &RecoveryOptions) -> Result<(), Failure> {
+        if !self.state.may_select {
+            return Err(Failure::config(format!(
+                "comparing table {} with Kafka needs SELECT on it for role {user:?}",
+                self.label
+            )));
+        }
+        if let Some(property) = self.columns.unmatched_property(options) {
+            return Err(Failure::config(format!(
+                "{property}: table {} has no such column, or its type does not fit",
+                self.label
+            )));
+        }
+        reject_row_security(std::slice::from_ref(&self.state), user)
+    }
+
+    /// Leaves out the partitions and children that the publication lacks. Returns whether any is left.
+    pub(crate) fn keep_published(&mut self) -> bool {
+        self.members.retain(|_, member| member.is_published);
+        !self.members.is_empty()
+    }
+
+    /// The tables that hold the rows of `oid`, which is this table or one of its partitions or children.
+    pub(crate) fn members_of(&self, oid: u32) -> Vec<u32> {
+        let members = self.members.keys().copied();
+        let is_root = self.state.partitioned && oid == self.state.oid;
+        members.filter(|member| is_root || *member == oid).collect()
+    }
+
+    pub(crate) fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
+    /// The stream's description of a member, from that of the statement that reads it.
+    pub(super) fn relation(&self, tableoid: u32, statement: &Relation) -> Option<Relation> {
+        let (oid, (schema, table)) = self.members.get(&tableoid)?.sent_as.clone();
+        let count = statement.columns.len().checked_sub(EXTRA_COLUMNS)?;
+        Some(Relation {
+            oid,
+            schema,
+            table,
+            replica_identity: statement.replica_identity,
+            columns: statement.columns[..count].to_vec(),
+        })
+    }
+
+    /// What follows FROM, with a WHERE clause for the members and their row filters.
+    pub(super) fn source(&self) -> String {
+        let name = qualified(&self.state.schema, &self.state.table);
+        let mut by_filter: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+        for (oid, member) in &self.members {
+            let filter = member.row_filter.as_deref().unwrap_or("true");
+            by_filter.entry(filter).or_default().push(*oid);
+        }
+        let groups =
+            (by_filter.iter()).map(|(filter, oids)| format!("{} AND ({filter})", in_tables(oids)));
+        format!("{name} WHERE ({})", groups.collect::<Vec<_>>().join(" OR "))
+    }
+}
+
+/// Evidence about deletes, under the reader's snapshot.
+impl OutboxReader {
+    pub(crate) async fn find_row(
+        &mut self,
+        table: &ComparedTable,
+        id: &str,
+    ) -> Result<Option<FoundRow>, Failure> {
+        let attempt = format!("look up a row of table {}", table.label);
+        let sql = format!(
+            "SELECT xmin, {} FROM {} AND {} LIMIT 1",
+            microseconds(&column_or_null(&table.columns.time, "timestamptz")),
+            table.source(),
+            Condition::IdIn(vec![id.to_owned()]).sql(table)
+        );
+        let rows = self.snapshot.query(&attempt, &sql).await?;
+        let Some(xmin) = first(&rows, 0) else {
+            return Ok(None);
+        };
+        Ok(Some(FoundRow {
+            xid: self.widen_xid(number(&attempt, xmin)?),
+            time_us: first(&rows, 1).and_then(|text| text.parse().ok()),
+        }))
+    }
+
+    pub(crate) async fn has_row(
+        &mut self,
+        table: &ComparedTable,
+        condition: &Condition,
+    ) -> Result<bool, Failure> {
+        let attempt = format!("read table {}", table.label);
+        let sql = format!(
+            "SELECT 1 FROM {} AND ({}) LIMIT 1",
+            table.source(),
+            condition.sql(table)
+        );
+        Ok(!self.snapshot.query(&attempt, &sql).await?.is_empty())
+    }
+
+    /// Of these members, or of all.
+    pub(crate) async fn activity(
+        &mut self,
+        table: &ComparedTable,
+        members: Option<&[u32]>,
+    ) -> Result<TableActivity, Failure> {
+        let all: Vec<u32> = table.members.keys().copied().collect();
+        let sql = format!(
+            "SELECT bool_or(pg_stat_get_tuples_deleted(tableoid) > 0), \
+             bool_or(pg_stat_get_tuples_updated(tableoid) > 0), \
+             (array_agg(xid::text ORDER BY age(xid)) FILTER (WHERE is_replaced))[1] \
+             FROM (SELECT oid, xmin, relfilenode <> oid FROM pg_class) c (tableoid, xid, is_replaced) WHERE {}",
+            in_tables(members.unwrap_or(&all))
+        );
+        let rows = self.snapshot.query("read table statistics", &sql).await?;
+        let xid = first(&rows, 2).and_then(|text| text.parse().ok());
+        Ok(TableActivity {
+            has_deletes: first(&rows, 0) == Some("t"),
+            has_updates: first(&rows, 1) == Some("t"),
+            replaced_by: xid.map(|xid| self.widen_xid(xid)),
+        })
+    }
+
+    /// The cutoff that `sql/cleanup.sql` has recorded in the table's schema, in microseconds.
+    pub(crate) async fn cleanup_cutoff(
+        &mut self,
+        table: &ComparedTable,
+    ) -> Result<Option<i64>, Failure> {
+        const ATTEMPT: &str = "read the outbox cleanup's cutoff";
+        let name = qualified(&table.state.schema, "walpost_cleanup");
+        let exists = format!("SELECT to_regclass({})", literal(&name));
+        if first(&self.snapshot.query(ATTEMPT, &exists).await?, 0).is_none() {
+            return Ok(None);
+        }
+        // A policy that would hide the cutoff is then an error.
+        let sql = format!(
+            "SET LOCAL row_security = off; SELECT {} FROM {name}; SET LOCAL row_security = on",
+            microseconds("max(cutoff)")
+        );
+        let rows = self.snapshot.query(ATTEMPT, &sql).await?;
+        first(&rows, 0)
+            .map(|text| number(ATTEMPT, text))
+            .transpose()
+    }
+}
+
+fn microseconds(timestamp: &str) -> String {
+    format!("round(extract(epoch FROM {timestamp}) * 1000000)")
+}

@@ -1,0 +1,142 @@
+//! A log whose pipe is not read.
+
+use std::io::{BufRead as _, BufReader, Lines, PipeReader, Read as _};
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde_json::Value;
+use walpost::observability::{flush_log, queue_logs, write_log};
+
+use crate::support::cleanup::{Service, Signal};
+use crate::support::command::binary;
+use crate::support::connector::write_files;
+use crate::support::http::{self, Metrics};
+use crate::support::plain::plain;
+use crate::support::{Scene, wait};
+
+const DROPPED: &str = "walpost_dropped_log_lines_total";
+
+/// A `walpost run` that logs one line for each poison event.
+struct Piped {
+    process: Service,
+    log: Lines<BufReader<PipeReader>>,
+    port: u16,
+}
+
+impl Piped {
+    fn start(scene: &mut Scene) -> Self {
+        scene.create_slot();
+        // Each line has the name twice, so that fewer lines fill the queue.
+        let connector = scene
+            .connector()
+            .named(&"n".repeat(240))
+            .set("errors.tolerance", "all");
+        let (reader, writer) = std::io::pipe().unwrap();
+        let process = Service::start(
+            plain(binary())
+                .args(["run", "--log-format", "json"])
+                .env("WALPOST_LOG", "info,librdkafka=trace")
+                .args(write_files(&scene.worker(), &[&connector]))
+                .stderr(writer),
+            "KILL",
+        );
+        let mut log = BufReader::new(reader).lines();
+        let port = log.by_ref().find_map(|line| {
+            let line: Value = serde_json::from_str(&line.unwrap()).ok()?;
+            line["address"].as_str()?.rsplit_once(':')?.1.parse().ok()
+        });
+        let port = port.expect("a line names the HTTP port");
+        Self { process, log, port }
+    }
+
+    /// Writes `poison` events and then a valid one, which has to be delivered.
+    fn deliver_after(&self, scene: &mut Scene, poison: u64) -> Metrics {
+        scene.events("invalid topic", "k", 1, poison.cast_signed());
+        scene.event("k", 0);
+        scene.tail("order").at_least(1);
+        assert_eq!(http::get(self.port, "/health/live").unwrap().status, 200);
+        Metrics::scrape(self.port).unwrap()
+    }
+
+    /// Stops the process, and returns how many poison events the rest of the log names and reports as dropped.
+    /// The reader takes `pause` for each line.
+    fn stop_and_read(mut self, pause: Duration) -> (u64, u64) {
+        self.process.signal(Signal::TERM);
+        let lines: Vec<String> = self
+            .log
+            .map(Result::unwrap)
+            .inspect(|_| std::thread::sleep(pause))
+            .collect();
+        let lines: Vec<Value> = lines
+            .iter()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect();
+        assert!(self.process.wait("the exit", wait::SOON).success());
+        assert!(lines.iter().any(|line| line["message"] == "stopped"));
+        let errors = lines.iter().filter(|line| line["level"] == "ERROR");
+        let dropped = lines.iter().filter_map(|line| line["lines"].as_u64());
+        (errors.count() as u64, dropped.sum())
+    }
+}
+
+#[test]
+fn a_reader_that_pauses_loses_no_line() {
+    let mut scene = Scene::new("log");
+    let walpost = Piped::start(&mut scene);
+    let metrics = walpost.deliver_after(&mut scene, 300);
+    assert_eq!(metrics.get(DROPPED, &[]), Some(0.0));
+    assert_eq!(walpost.stop_and_read(Duration::ZERO), (300, 0));
+}
+
+#[test]
+fn lines_beyond_the_queue_are_counted_and_reported() {
+    const POISON: u64 = 7_000;
+    let mut scene = Scene::new("log");
+    let walpost = Piped::start(&mut scene);
+    let counted = walpost.deliver_after(&mut scene, POISON).sum(DROPPED, &[]);
+    // Too slow to read the whole queue before the exit.
+    let (logged, dropped) = walpost.stop_and_read(Duration::from_millis(2));
+    assert!(counted > 0.0 && dropped as f64 >= counted);
+    assert!(
+        logged < POISON && logged + dropped >= POISON,
+        "{logged} {dropped}"
+    );
+}
+
+#[test]
+fn a_blocked_log_does_not_block_shutdown() {
+    let mut scene = Scene::new("log");
+    let mut walpost = Piped::start(&mut scene);
+    walpost.deliver_after(&mut scene, 300);
+    walpost.process.signal(Signal::TERM);
+    assert!(walpost.process.wait("the exit", wait::SOON).success());
+}
+
+#[test]
+#[ignore = "the child process of the next test"]
+fn panics_behind_a_long_line() {
+    queue_logs().unwrap();
+    write_log(&[b'\n'; 1 << 20]);
+    assert!(std::thread::spawn(|| panic!("planted")).join().is_err());
+    flush_log(Duration::from_secs(5));
+}
+
+#[test]
+fn a_panic_is_logged_and_does_not_wait_for_a_blocked_log() {
+    for is_read in [true, false] {
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        let mut child = Service::start(
+            plain(std::env::current_exe().unwrap())
+                .args(["--ignored", "--nocapture", "logging::panics_behind"])
+                .stdout(Stdio::null())
+                .stderr(writer),
+            "KILL",
+        );
+        if is_read {
+            let mut log = String::new();
+            reader.read_to_string(&mut log).unwrap();
+            assert!(log.contains("panicked at") && log.contains("planted"));
+        }
+        assert!(child.wait("the exit", wait::SOON).success());
+    }
+}

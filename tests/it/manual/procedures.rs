@@ -1,0 +1,116 @@
+//! The manual's procedures, run from their pages with the least privileged role. Each must leave every
+//! event in Kafka once, and each key in order.
+
+mod failover;
+mod steps;
+mod upgrades;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::support::outbox::{Outbox, insert};
+use crate::support::postgres::{DEBIAN_BIN, PASSWORD};
+use crate::support::{Postgres, Walpost, scene, wait};
+use steps::Procedure;
+
+fn create_role(server: &Postgres) {
+    let create = format!("create role walpost login replication password '{PASSWORD}'");
+    server.connect("postgres").batch_execute(&create).unwrap();
+}
+
+/// The set-up of `docs/postgres.md` on a running server.
+fn shop_on(server: &Arc<Postgres>) -> Outbox {
+    create_role(server);
+    let mut outbox = Outbox::on("manual", Arc::clone(server), "outbox.sql");
+    outbox.scene.sql(&scene::file("publication.sql"));
+    outbox.scene.sql(&scene::file("role.sql"));
+    outbox.connector = (outbox.connector.set("database.user", "walpost"))
+        .without("publication.name")
+        .without("publication.autocreate.mode")
+        .without("offset.gap.strategy");
+    outbox
+}
+
+fn shop() -> Outbox {
+    let server = Postgres::stopped(Path::new(DEBIAN_BIN));
+    server.start();
+    shop_on(&server)
+}
+
+/// Makes `server` the one that the test writes to. Patroni reports a leader before its promotion has ended.
+fn write_to(outbox: &mut Outbox, server: &Arc<Postgres>) {
+    wait::until("the server is a primary", wait::SOON, || {
+        let client = server.try_connect("postgres");
+        let row = client.and_then(|mut client| client.query_one("select pg_is_in_recovery()", &[]));
+        row.is_ok_and(|row| !row.get::<_, bool>(0))
+    });
+    outbox.scene.postgres = Arc::clone(server);
+    outbox.scene.reconnect();
+}
+
+#[track_caller]
+fn expect_recovery(walpost: &mut Walpost, cause: &str) -> String {
+    let line = walpost.wait_log("\"message\":\"recovered\"");
+    assert!(line.contains(cause), "{line}");
+    line
+}
+
+#[test]
+fn a_lost_slot() {
+    let mut page = Procedure::open("docs/recovery.md", "Recover from a lost slot");
+    let mut outbox = shop();
+    outbox.deliver(1..=6);
+    outbox.insert(7..=9);
+    outbox.scene.drop_slot();
+    outbox.spawn().expect_exit(3, &["is gone"]);
+    page.run(2, &outbox);
+    page.run(3, &outbox);
+    let _walpost = page.start(4, &outbox);
+    page.run(5, &outbox);
+    outbox.assert_exactly(1..=9);
+}
+
+#[test]
+fn an_event_did_not_arrive() {
+    let mut page = Procedure::open("docs/recovery.md", "An event did not arrive");
+    let mut outbox = shop();
+    outbox.deliver(1..=8);
+    outbox.lose(9..=9);
+    let lost = "select id::text from outbox where version = 9";
+    let id: String = outbox.scene.client().query_one(lost, &[]).unwrap().get(0);
+    page.replace("0c8fd0f3-51c3-447a-884a-26f0b672abd5", id);
+    page.replace("'4711'", "'k0'");
+    let _walpost = outbox.start();
+    outbox.catch_up();
+    page.run(1, &outbox);
+    page.run_with_exit_code(2, &outbox, 3);
+    page.run(3, &outbox);
+    page.run(4, &outbox);
+    outbox.assert_exactly(1..=9);
+}
+
+#[test]
+fn one_schema_per_tenant() {
+    let mut page = Procedure::open("docs/postgres.md", "One schema per tenant");
+    let mut outbox = shop()
+        .set("table.include.list", r"public\.outbox,t\d+\.outbox")
+        .set("offset.gap.strategy", "recover");
+    page.replace("'4711'", "'k1'");
+    let mut walpost = page.start(1, &outbox);
+    for step in 2..=4 {
+        page.run(step, &outbox);
+    }
+    assert!(!walpost.log().contains("recovered"), "{}", walpost.log());
+
+    // A migration that publishes its table too late.
+    outbox.scene.sql(
+        "create schema t2; create table t2.outbox (like public.outbox including all);
+         grant usage on schema t2 to walpost; grant select on t2.outbox to walpost",
+    );
+    outbox.scene.sql(&insert("t2.outbox", [3, 6]));
+    (outbox.scene).sql("alter publication dbz_publication add table t2.outbox");
+    expect_recovery(&mut walpost, "late_table");
+    outbox.scene.sql(&insert("t2.outbox", [9]));
+    outbox.catch_up();
+    outbox.assert_exactly([1, 3, 6, 9]);
+}

@@ -1,0 +1,124 @@
+//! `docs/upgrades.md`.
+
+use std::path::Path;
+
+use rdkafka::ClientConfig;
+use rdkafka::message::{Header, OwnedHeaders};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+
+use super::{Procedure, create_role, shop, shop_on, write_to};
+use crate::support::kafka::Options;
+use crate::support::postgres::{DEBIAN_BIN, upgrade_bin};
+use crate::support::{Kafka, Postgres, consumer, wait};
+
+const PAGE: &str = "docs/upgrades.md";
+
+fn upgrade_from(old_bin: &Path) {
+    let mut page = Procedure::open(PAGE, "Major Postgres upgrades");
+    let old = Postgres::stopped(old_bin);
+    let new = Postgres::new_cluster(upgrade_bin());
+    for (age, server) in [("OLD", &old), ("NEW", &new)] {
+        server.hand_over();
+        page.replace(&format!("${age}_BIN"), server.bin().display());
+        page.replace(&format!("${age}_DATA"), server.folder().display());
+    }
+    old.start();
+    let mut outbox = shop_on(&old);
+    let mut walpost = outbox.start();
+    outbox.insert(1..=6);
+    outbox.catch_up();
+    // Changes of the catalog that the slot has yet to decode.
+    outbox.scene.sql("analyze");
+    page.run(1, &outbox);
+    walpost.stop();
+    page.run(3, &outbox);
+    page.run(4, &outbox);
+    write_to(&mut outbox, &new);
+    outbox = outbox.set("database.port", &new.port().to_string());
+    outbox.insert(7..=9);
+    page.run(5, &outbox);
+    let _walpost = page.start(6, &outbox);
+    page.run(7, &outbox);
+    outbox.insert([10]);
+    outbox.catch_up();
+    outbox.assert_exactly(1..=10);
+}
+
+#[test]
+fn pg_upgrade_loses_the_slot() {
+    upgrade_from(Path::new(DEBIAN_BIN));
+}
+
+/// From Postgres 17 on, `pg_upgrade` checks and copies slots, also into the same version.
+#[test]
+fn pg_upgrade_keeps_the_slot() {
+    upgrade_from(upgrade_bin());
+}
+
+#[test]
+fn another_postgres_server() {
+    let mut page = Procedure::open(PAGE, "Move to another Postgres server");
+    let mut outbox = shop();
+    let old = outbox.scene.postgres.clone();
+    let new = Postgres::new_cluster(old.bin());
+    new.start();
+    create_role(&new);
+    new.create_database(&outbox.scene.name);
+    page.name_server("$OLD", &old, &outbox);
+    page.name_server("$NEW", &new, &outbox);
+    page.replace("pg_dump", old.bin().join("pg_dump").display());
+    page.replace("pg_restore", old.bin().join("pg_restore").display());
+    outbox.deliver(1..=6);
+    outbox.insert([7]);
+    page.run(2, &outbox);
+    write_to(&mut outbox, &new);
+    outbox = outbox.set("database.port", &new.port().to_string());
+    outbox.insert(8..=9);
+    page.run(4, &outbox);
+    let _walpost = page.start(5, &outbox);
+    page.run(6, &outbox);
+    page.run(7, &outbox);
+    outbox.assert_exactly(1..=9);
+}
+
+/// Imitates MirrorMaker 2: copies a topic's records with their partitions, headers and timestamps.
+fn mirror(from: &Kafka, to: &Kafka, topic: &str, settings: &[(&str, &str)]) {
+    to.create_topic(topic, from.topics()[topic] as i32, settings);
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", to.bootstrap())
+        .set("max.in.flight", "1")
+        .create()
+        .unwrap();
+    for record in consumer::read(&from.bootstrap(), &[topic]) {
+        let mut headers = OwnedHeaders::new();
+        for (key, value) in &record.headers {
+            let value = value.as_ref();
+            headers = headers.insert(Header { key, value });
+        }
+        let mut copy = BaseRecord::<[u8], [u8]>::to(topic).headers(headers);
+        (copy.key, copy.payload) = (record.key.as_deref(), record.value.as_deref());
+        (copy.partition, copy.timestamp) = (Some(record.partition), record.timestamp);
+        producer.send(copy).map_err(|(error, _)| error).unwrap();
+    }
+    producer.flush(wait::SOON).unwrap();
+}
+
+#[test]
+fn another_kafka_cluster() {
+    let mut page = Procedure::open(PAGE, "Move to another Kafka cluster");
+    let mut outbox = shop();
+    let (old, new) = (Kafka::shared(), Kafka::start(&Options::default()));
+    // Both copies lag, and that of the events lags further.
+    outbox.deliver(1..=6);
+    mirror(&old, &new, &outbox.topic(), &[]);
+    outbox.deliver(7..=8);
+    let compacted = [("cleanup.policy", "compact")];
+    mirror(&old, &new, &outbox.scene.offset_topic(), &compacted);
+    outbox.deliver(9..=9);
+    outbox.scene.kafka = new;
+    outbox.worker = outbox.scene.worker();
+    page.run(4, &outbox);
+    let _walpost = page.start(5, &outbox);
+    page.run(6, &outbox);
+    outbox.assert_exactly(1..=9);
+}

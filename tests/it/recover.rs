@@ -1,0 +1,653 @@
+//! Gaps are closed from the outbox table: no loss, no duplicate, each key in order.
+
+use std::sync::Arc;
+
+use crate::support::outbox::{Outbox, counts, insert};
+use crate::support::postgres::Shutdown;
+use crate::support::{Postgres, Walpost, scene, wait};
+
+/// Starts the connector, which must recover for `cause`, and delivers one more event.
+#[track_caller]
+fn recover_and_stream(outbox: &mut Outbox, cause: &str, next: i64) -> String {
+    let mut walpost = outbox.start();
+    let line = walpost.wait_log("\"message\":\"recovered\"");
+    assert!(line.contains(cause), "{line}");
+    assert_reported(&mut walpost, cause, &line);
+    outbox.insert([next]);
+    outbox.catch_up();
+    walpost.stop();
+    walpost.log()
+}
+
+/// Metrics, status and web UI agree with the recovery's log line.
+fn assert_reported(walpost: &mut Walpost, cause: &str, line: &str) {
+    let (metrics, status) = (walpost.metrics(), walpost.get("/status").json());
+    let last = &status["connectors"][0]["recoveries"]["last"];
+    assert_eq!(last["cause"], cause);
+    assert_eq!(
+        metrics.get("walpost_recoveries_total", &[("cause", cause)]),
+        Some(1.0)
+    );
+    for (logged, member, metric) in [
+        (
+            "published",
+            "published_rows",
+            "walpost_recovered_rows_total",
+        ),
+        (
+            "removed_rows",
+            "removed_rows",
+            "walpost_recovery_removed_rows_total",
+        ),
+    ] {
+        assert!(
+            line.contains(&format!("\"{logged}\":{},", last[member])),
+            "{line}"
+        );
+        assert_eq!(metrics.get(metric, &[]), last[member].as_f64());
+    }
+    assert!(!metrics.text().contains("walpost_missing_events"));
+    assert!(walpost.get("/page/fleet").body.contains(cause));
+}
+
+fn recreate_slot(outbox: &mut Outbox) {
+    let name = outbox.scene.name.clone();
+    outbox.scene.drop_slot();
+    (outbox.scene).sql(&format!(
+        "select pg_create_logical_replication_slot('{name}', 'pgoutput')"
+    ));
+}
+
+#[test]
+fn a_missing_or_recreated_slot_is_recovered_in_version_order_in_both_modes() {
+    for exactly_once in [false, true] {
+        let mut outbox = Outbox::new("recover");
+        outbox.worker = outbox.scene.worker_for(exactly_once);
+        outbox.deliver(1..=10);
+        outbox.scene.drop_slot();
+        outbox.insert((11..=30).rev());
+        let log = recover_and_stream(&mut outbox, "slot_missing", 31);
+        assert!(!log.contains("not guaranteed"), "{log}");
+        outbox.insert([34, 32, 33, 37, 36, 35]);
+        recreate_slot(&mut outbox);
+        outbox.insert([38]);
+        recover_and_stream(&mut outbox, "slot_ahead", 39);
+        outbox.assert_exactly(1..=39);
+    }
+}
+
+#[test]
+fn a_transaction_that_was_open_at_the_horizon_is_recovered() {
+    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    let mut walpost = outbox.start();
+    let mut slow = outbox.scene.connect();
+    (slow.batch_execute(&format!(
+        "begin; savepoint s; {}; release s",
+        insert("outbox", [3])
+    )))
+    .unwrap();
+    outbox.insert([1, 2]);
+    outbox.catch_up();
+    walpost.stop();
+    outbox.scene.drop_slot();
+    slow.batch_execute("commit").unwrap();
+    recover_and_stream(&mut outbox, "slot_missing", 4);
+    outbox.assert_exactly(1..=4);
+}
+
+#[test]
+fn an_invalidated_slot_is_replaced() {
+    let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1MB")]);
+    let mut outbox = Outbox::on("recover", postgres, "outbox_partitioned.sql");
+    outbox.deliver(1..=3);
+    for n in 4..=7 {
+        outbox.insert([n]);
+        outbox.scene.sql("select pg_switch_wal(); checkpoint");
+    }
+    recover_and_stream(&mut outbox, "slot_invalidated", 8);
+    outbox.assert_exactly(1..=8);
+}
+
+#[test]
+fn a_slot_that_is_invalidated_just_before_the_stream_starts_is_recovered() {
+    let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1MB")]);
+    let mut outbox = Outbox::on("recover", postgres, "outbox.sql");
+    outbox.deliver(1..=1);
+    // Startup has made its decision when it waits for this lock to complete the publication.
+    outbox
+        .scene
+        .sql("create table outbox2 (like outbox including all)");
+    outbox = outbox.set("table.include.list", "public.outbox.*");
+    let mut holder = outbox.scene.connect();
+    holder
+        .batch_execute("begin; lock outbox2 in share mode")
+        .unwrap();
+    let mut walpost = outbox.spawn();
+    outbox.scene.wait_blocked(1);
+    walpost.signal(rustix::process::Signal::STOP);
+    holder.batch_execute("rollback").unwrap();
+    for n in 2..=5 {
+        outbox.insert([n]);
+        outbox.scene.sql("select pg_switch_wal(); checkpoint");
+    }
+    walpost.signal(rustix::process::Signal::CONT);
+    walpost.wait_log("SQLSTATE 55000");
+    walpost.wait_log("\"message\":\"recovered\"");
+    outbox.assert_exactly(1..=5);
+}
+
+#[test]
+fn offsets_from_an_older_copy_publish_only_what_kafka_lacks() {
+    let mut outbox = Outbox::new("recover");
+    let file = crate::support::cleanup::folder("offsets").join("offsets");
+    outbox.worker = outbox.scene.worker().positions_in(&file);
+    outbox.deliver(1..=3);
+    let copy = std::fs::read(&file).unwrap();
+    outbox.deliver(4..=9);
+    outbox.insert(10..=12);
+    std::fs::write(&file, &copy).unwrap();
+    recover_and_stream(&mut outbox, "slot_ahead", 13);
+    outbox.assert_exactly(1..=13);
+
+    // Now nothing proves that these rows were not delivered.
+    std::fs::write(&file, &copy).unwrap();
+    outbox.expire();
+    outbox
+        .spawn()
+        .expect_exit(3, &["Kafka lacks 10 rows", "--force"]);
+    assert_eq!(std::fs::read(&file).unwrap(), copy);
+    assert_eq!(
+        counts(&outbox.json(&["recover", "--force"], 0)),
+        "missing 10"
+    );
+    outbox.assert_exactly(4..=13);
+}
+
+#[test]
+fn a_killed_recovery_continues_without_duplicates_in_both_modes() {
+    const LAST: i64 = 3_000;
+    for exactly_once in [false, true] {
+        let mut outbox = Outbox::new("recover")
+            .set("in.flight.max.records", "100")
+            .set("transaction.max.records", "200");
+        outbox.worker = outbox.scene.worker_for(exactly_once);
+        outbox.deliver(1..=3);
+        outbox.expire();
+        outbox.scene.drop_slot();
+        outbox.insert((4..=LAST).rev());
+        let mut tail = outbox.scene.tail("order");
+        let mut walpost = outbox.spawn();
+        tail.at_least(1);
+        walpost.kill();
+        recover_and_stream(&mut outbox, "slot_missing", LAST + 1);
+        outbox.assert_exactly(4..=LAST + 1);
+    }
+}
+
+#[test]
+fn expired_rows_are_not_published_again_after_the_table_was_rewritten() {
+    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    outbox.deliver(1..=6);
+    outbox.expire();
+    outbox.scene.drop_slot();
+    outbox.insert(7..=9);
+    (outbox.scene).sql("alter table outbox add column noise float default random()");
+    outbox.insert(10..=12);
+    recover_and_stream(&mut outbox, "slot_missing", 13);
+    outbox.assert_exactly(7..=13);
+}
+
+#[test]
+fn a_promoted_lagging_standby_is_recovered_and_its_lost_commits_are_reported() {
+    let primary = Postgres::primary(15, &[]);
+    let mut outbox = Outbox::on("recover", Arc::clone(&primary), "outbox.sql");
+    (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
+    outbox.deliver(1..=6);
+    let standby = primary.standby(&[]);
+    wait::until("the standby has the rows", wait::SOON, || {
+        let client = standby.try_connect(&outbox.scene.name);
+        let row = client.and_then(|mut client| client.query_opt("select from outbox limit 1", &[]));
+        row.is_ok_and(|row| row.is_some())
+    });
+    standby.stop(Shutdown::Fast);
+    outbox.deliver(101..=104);
+    primary.stop(Shutdown::Immediate);
+    standby.start();
+    standby.promote();
+    outbox = outbox.set("database.port", &standby.port().to_string());
+    outbox.scene.postgres = standby;
+    outbox.scene.reconnect();
+    // The same ids as the lost rows.
+    outbox.scene.sql("select setval('outbox_id_seq', 6)");
+    outbox.insert(7..=12);
+    let log = recover_and_stream(&mut outbox, "timeline_fork", 13);
+    assert!(log.contains("\"removed_rows\":4"), "{log}");
+    outbox.assert_exactly((1..=6).chain(101..=104).chain(7..=13));
+}
+
+#[test]
+fn a_restored_backup_is_recovered_also_when_it_has_written_past_the_offset() {
+    for filler_rows in [0, 20_000] {
+        let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+        let postgres = Arc::clone(&outbox.scene.postgres);
+        outbox.deliver(1..=6);
+        postgres.stop(Shutdown::Fast);
+        let backup = postgres.backup();
+        postgres.start();
+        outbox.scene.reconnect();
+        outbox.deliver(101..=400);
+        postgres.stop(Shutdown::Fast);
+        postgres.restore(&backup);
+        postgres.start();
+        outbox.scene.reconnect();
+        outbox.insert(7..=9);
+        outbox.scene.sql(&format!(
+            "create table filler as select generate_series(1, {filler_rows})"
+        ));
+        let log = recover_and_stream(&mut outbox, "restore", 10);
+        assert!(log.contains("\"removed_rows\":300"), "{log}");
+        outbox.assert_exactly((1..=6).chain(101..=400).chain(7..=10));
+    }
+}
+
+#[test]
+fn only_the_command_crosses_to_another_cluster() {
+    let mut outbox = Outbox::new("recover");
+    let name = outbox.scene.name.clone();
+    outbox.deliver(1..=6);
+    outbox.expire();
+    outbox.insert(7..=9);
+    let dump = outbox.scene.postgres.dump(&name);
+    outbox.scene.drop_slot();
+    let other = Postgres::stranger();
+    other.create_database(&name);
+    other.restore_dump(&name, &dump);
+    outbox = outbox.set("database.port", &other.port().to_string());
+    outbox.scene.postgres = other;
+    outbox.scene.reconnect();
+    outbox.insert(10..=12);
+    outbox
+        .spawn()
+        .expect_exit(3, &["system identifier", "only \\\"walpost recover"]);
+
+    let planned = outbox.json(&["recover", "--dry-run"], 0);
+    assert_eq!(
+        (counts(&planned), &planned["cause"]),
+        ("unknown 6, missing 6".to_owned(), &"other_cluster".into())
+    );
+    assert_eq!(outbox.scene.confirmed(), None);
+    outbox
+        .run(&["recover"])
+        .expect(0)
+        .says(&["published 6 rows"]);
+    outbox
+        .run(&["recover"])
+        .expect(0)
+        .says(&["published 0 rows"]);
+    let _running = outbox.start();
+    outbox.insert([13]);
+    outbox.catch_up();
+    outbox.assert_exactly(7..=13);
+    outbox
+        .run(&["recover"])
+        .expect(2)
+        .says(&["stop the connector"]);
+    outbox.run(&["recover", "--dry-run"]).expect(2);
+}
+
+#[test]
+fn recovery_needs_evidence_that_no_row_of_the_gap_was_deleted() {
+    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    outbox.deliver(1..=3);
+    outbox.scene.drop_slot();
+    outbox.insert(4..=6);
+    outbox.scene.sql("delete from outbox where version <= 3");
+    outbox
+        .spawn()
+        .expect_exit(3, &["last delivered event", "--force"]);
+    assert_eq!(outbox.scene.confirmed(), None, "no slot is left behind");
+    outbox
+        .run(&["check"])
+        .expect(3)
+        .says(&["last delivered event"]);
+    outbox.run(&["recover", "--dry-run"]).expect(3);
+    assert_eq!(
+        counts(&outbox.json(&["recover", "--force"], 0)),
+        "missing 3"
+    );
+
+    // A cutoff between the witness and the horizon explains the absence.
+    outbox.scene.sql(&scene::file("cleanup.sql"));
+    let mut walpost = outbox.start();
+    outbox
+        .scene
+        .sql("call outbox_delete_older_than(interval '0')");
+    walpost.stop();
+    outbox.scene.drop_slot();
+    outbox.insert([7]);
+    outbox
+        .run(&["check"])
+        .expect(0)
+        .says(&["would recover 1 rows"]);
+    recover_and_stream(&mut outbox, "slot_missing", 8);
+    outbox.assert_exactly(1..=8);
+
+    // A later cutoff may have reached the gap, even though the witness exists.
+    outbox.scene.drop_slot();
+    outbox
+        .scene
+        .sql("select pg_sleep(0.01); select outbox_record_cutoff(clock_timestamp())");
+    outbox.spawn().expect_exit(3, &["cutoff"]);
+}
+
+#[test]
+fn deletes_without_any_delivered_event_and_logical_messages_stop_recovery() {
+    let mut outbox = Outbox::new("recover");
+    outbox.start().stop();
+    outbox.scene.drop_slot();
+    outbox.insert([1]);
+    assert_eq!(
+        counts(&outbox.json(&["recover", "--dry-run"], 0)),
+        "missing 1"
+    );
+    let decoder = "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
+    let connector = outbox.connector.clone();
+    outbox = outbox
+        .set("transforms", "decode,outbox")
+        .set("transforms.decode.type", decoder);
+    outbox.spawn().expect_exit(3, &["logical messages"]);
+    outbox.connector = connector;
+    outbox.scene.sql("delete from outbox");
+    wait_for_statistics(&mut outbox, "deleted");
+    outbox.spawn().expect_exit(3, &["rows were deleted"]);
+}
+
+#[test]
+fn an_offset_without_a_horizon_needs_the_command() {
+    let mut outbox = Outbox::new("recover").set("snapshot.mode", "no_data");
+    outbox.insert([100]);
+    outbox.deliver(1..=3);
+    outbox.lose(4..=5);
+    outbox.scene.drop_slot();
+    outbox.insert([6]);
+    outbox.spawn().expect_exit(3, &["without a horizon"]);
+    let result = outbox.json(&["recover"], 0);
+    assert_eq!(counts(&result), "published 3, unknown 1, missing 3");
+    outbox.deliver(7..=7);
+    outbox.assert_exactly(1..=7);
+}
+
+#[test]
+fn without_versions_commit_timestamps_give_the_order_or_a_warning_says_that_nothing_does() {
+    for tracked in ["on", "off"] {
+        let postgres = Postgres::private(&[("track_commit_timestamp", tracked)]);
+        let mut outbox = Outbox::on("recover", postgres, "outbox.sql");
+        outbox.deliver(1..=1);
+        outbox.scene.drop_slot();
+        let unversioned = |n| insert("outbox", [n]).replace("n), n", "n), 1");
+        let mut late = outbox.scene.connect();
+        late.batch_execute(&format!("begin; {}", unversioned(6)))
+            .unwrap();
+        outbox.scene.sql(&unversioned(3));
+        late.batch_execute("commit").unwrap();
+        let log = recover_and_stream(&mut outbox, "slot_missing", 9);
+        assert_eq!(log.contains("not guaranteed"), tracked == "off", "{log}");
+        outbox.assert_exactly(if tracked == "on" {
+            [1, 3, 6, 9]
+        } else {
+            [1, 6, 3, 9]
+        });
+    }
+}
+
+#[test]
+fn on_a_compacted_topic_no_row_overwrites_a_later_event() {
+    let mut outbox = Outbox::new("recover");
+    (outbox.scene.kafka).create_topic(&outbox.topic(), 1, &[("cleanup.policy", "compact")]);
+    outbox.deliver(1..=1);
+    outbox.lose(2..=3);
+    outbox.deliver(6..=6);
+    let result = outbox.json(&["recover", "--since", "1h"], 0);
+    assert_eq!(counts(&result), "published 2, unknown 1, missing 1");
+    assert_eq!(result["left_out"], 1);
+    outbox.assert_exactly([1, 2, 6]);
+}
+
+#[test]
+fn a_table_that_is_published_late_is_recovered_before_its_new_rows() {
+    for exactly_once in [false, true] {
+        let mut outbox = Outbox::new("recover").set("table.include.list", "public.outbox.*");
+        outbox.worker = outbox.scene.worker_for(exactly_once);
+        let name = outbox.scene.name.clone();
+        let mut walpost = outbox.start();
+        outbox.insert([1]);
+        outbox
+            .scene
+            .sql("create table outbox2 (like outbox including all)");
+        outbox.scene.sql(&insert("outbox2", [6, 3]));
+        outbox
+            .scene
+            .sql(&format!("alter publication {name} add table outbox2"));
+        outbox.scene.sql(&insert("outbox2", [9]));
+        // The slot keeps the other table's events, also those without a row.
+        outbox
+            .scene
+            .sql(&format!("{}; delete from outbox", insert("outbox", [4])));
+        assert!(
+            walpost
+                .wait_log("\"message\":\"recovered\"")
+                .contains("late_table")
+        );
+        outbox.scene.sql(&insert("outbox2", [12]));
+        outbox.catch_up();
+        walpost.stop();
+
+        outbox
+            .scene
+            .sql(&format!("alter publication {name} drop table outbox2"));
+        outbox.scene.sql(&insert("outbox2", [15]));
+        let log = recover_and_stream(&mut outbox, "late_table", 7);
+        assert!(log.contains("earlier rows are recovered"), "{log}");
+        assert!(!log.contains("earlier events are missing"), "{log}");
+        outbox.assert_exactly([1, 4, 7, 3, 6, 9, 12, 15]);
+    }
+}
+
+/// A connector that has delivered events 1 to 3, and whose slot is gone.
+fn with_gap(prepare: &str) -> Outbox {
+    let mut outbox = Outbox::new("recover");
+    outbox.scene.sql(prepare);
+    outbox.deliver(1..=3);
+    outbox.scene.drop_slot();
+    outbox
+}
+
+const REWRITE: &str = "alter table outbox add column noise float default random()";
+
+fn wait_for_statistics(outbox: &mut Outbox, counter: &str) {
+    outbox.scene.reconnect();
+    let sql = format!("select pg_stat_get_tuples_{counter}('outbox'::regclass)");
+    wait::until("the statistics count it", wait::SOON, || {
+        outbox.scene.number(&sql) > Some(0)
+    });
+}
+
+#[test]
+fn a_backdated_row_of_the_gap_survives_a_rewrite() {
+    let mut outbox = with_gap("");
+    outbox.insert([4]);
+    (outbox.scene)
+        .sql("update outbox set created_at = now() - interval '10 min' where version = 4");
+    outbox.scene.sql(REWRITE);
+    assert_eq!(
+        counts(&outbox.json(&["recover"], 0)),
+        "published 3, missing 1"
+    );
+    outbox.assert_exactly(1..=4);
+}
+
+#[test]
+fn a_backfill_of_expired_rows_is_no_gap() {
+    let mut outbox = with_gap("");
+    outbox.expire();
+    (outbox.scene)
+        .sql("update outbox set created_at = now() - interval '30 days' where version < 3");
+    wait_for_statistics(&mut outbox, "updated");
+    outbox.insert([4]);
+    assert_eq!(
+        counts(&outbox.json(&["recover"], 0)),
+        "unknown 3, missing 1"
+    );
+    outbox.assert_exactly([4]);
+}
+
+#[test]
+fn without_a_time_column_sequence_ids_separate_the_gap_from_expired_rows() {
+    let mut outbox =
+        with_gap("alter table outbox drop id, drop created_at, add id bigserial primary key");
+    outbox.expire();
+    outbox.insert(4..=5);
+    outbox.scene.sql(REWRITE);
+    assert_eq!(
+        counts(&outbox.json(&["recover"], 0)),
+        "unknown 3, missing 2"
+    );
+    outbox.assert_exactly(4..=5);
+}
+
+#[test]
+fn before_the_first_event_a_rewrite_publishes_no_older_row_and_a_truncate_stops_recovery() {
+    let mut outbox = Outbox::new("recover").set("snapshot.mode", "no_data");
+    outbox.insert(1..=3);
+    outbox.start().stop();
+    outbox.scene.drop_slot();
+    outbox.insert([4]);
+    outbox.scene.sql(REWRITE);
+    assert_eq!(
+        counts(&outbox.json(&["recover", "--dry-run"], 0)),
+        "unknown 3, missing 1"
+    );
+    outbox.scene.sql("truncate outbox");
+    outbox.insert([5]);
+    outbox
+        .run(&["recover"])
+        .expect(3)
+        .says(&["rows were deleted"]);
+}
+
+#[test]
+fn a_cleanup_that_has_passed_an_offset_without_a_horizon_needs_force() {
+    let mut outbox = Outbox::new("recover");
+    outbox.deliver(1..=2);
+    outbox.lose(3..=4);
+    outbox.scene.drop_slot();
+    outbox.scene.sql(&scene::file("cleanup.sql"));
+    outbox
+        .scene
+        .sql("call outbox_delete_older_than(interval '0')");
+    outbox.run(&["recover"]).expect(3).says(&["cutoff"]);
+}
+
+#[test]
+fn a_table_keeps_its_horizon_while_it_is_not_published() {
+    let mut outbox = Outbox::new("recover");
+    let name = outbox.scene.name.clone();
+    outbox.deliver(1..=1);
+    outbox.deliver(2..=2);
+    outbox.expire();
+    outbox
+        .scene
+        .sql(&format!("alter publication {name} drop table outbox"));
+    outbox.insert([3]);
+    outbox
+        .scene
+        .sql(&format!("alter publication {name} add table outbox"));
+    outbox.insert([6]);
+    recover_and_stream(&mut outbox, "late_table", 9);
+    outbox.assert_exactly([3, 6, 9]);
+}
+
+#[test]
+fn a_key_in_two_tables_is_recovered_with_a_warning() {
+    let mut outbox = Outbox::new("recover").set("table.include.list", "public.outbox.*");
+    outbox
+        .scene
+        .sql("create table outbox2 (like outbox including all)");
+    outbox.deliver(1..=1);
+    outbox.scene.drop_slot();
+    outbox.insert([3]);
+    outbox.scene.sql(&insert("outbox2", [6]));
+    outbox
+        .run(&["recover"])
+        .expect(0)
+        .says(&["published 2 rows", "several outbox tables"]);
+}
+
+#[test]
+fn a_restore_that_has_lost_no_event_is_recognized_by_its_transaction_ids() {
+    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    let postgres = Arc::clone(&outbox.scene.postgres);
+    let use_xids = |count| {
+        format!(
+            "do $$ begin for i in 1..{count} loop perform txid_current(); commit; end loop; end $$"
+        )
+    };
+    outbox.deliver(1..=3);
+    postgres.stop(Shutdown::Fast);
+    let backup = postgres.backup();
+    postgres.start();
+    outbox.scene.reconnect();
+    outbox.scene.sql(&use_xids(30));
+    outbox.scene.sql("create table flushed ()");
+    let mut walpost = outbox.start();
+    outbox.catch_up();
+    walpost.stop();
+    postgres.stop(Shutdown::Fast);
+    postgres.restore(&backup);
+    postgres.start();
+    outbox.scene.reconnect();
+    outbox.insert(4..=6);
+    outbox
+        .scene
+        .sql("select pg_switch_wal(); create table filler ()");
+    assert_eq!(
+        outbox.json(&["recover", "--dry-run"], 0)["cause"],
+        "restore"
+    );
+    outbox.scene.sql(&use_xids(60));
+    outbox.scene.drop_slot();
+    recover_and_stream(&mut outbox, "restore", 7);
+    outbox.assert_exactly(1..=7);
+}
+
+#[test]
+fn a_restart_of_postgres_is_no_restore_even_if_the_last_row_was_deleted() {
+    let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");
+    let write_and_delete = |n| {
+        format!(
+            "{}; delete from outbox where version = {n}",
+            insert("outbox", [n])
+        )
+    };
+    outbox.deliver(1..=1);
+    outbox.scene.sql(&write_and_delete(2));
+    let mut walpost = outbox.start();
+    outbox.catch_up();
+    walpost.stop();
+    outbox.scene.postgres.restart(Shutdown::Fast);
+    outbox.scene.reconnect();
+    outbox.scene.sql(&write_and_delete(3));
+    outbox.deliver(4..=4);
+    outbox.assert_exactly(1..=4);
+}
+
+#[test]
+fn a_backdated_row_of_the_gap_is_recovered_although_the_table_has_updates() {
+    let mut outbox = with_gap("");
+    outbox.insert([4]);
+    (outbox.scene)
+        .sql("update outbox set created_at = now() - interval '10 min' where version = 4");
+    wait_for_statistics(&mut outbox, "updated");
+    outbox.run(&["recover"]).expect(0);
+    outbox.assert_exactly(1..=4);
+}

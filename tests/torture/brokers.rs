@@ -1,0 +1,101 @@
+//! The Kafka cluster, and the gateways through which walpost reaches it.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::support::gateway::produce::{NOT_LEADER_OR_FOLLOWER, Outcome, ProduceFault, Selection};
+use crate::support::gateway::{Action, Gateway};
+use crate::support::kafka::Options;
+use crate::support::{Kafka, Relay, ports};
+
+pub(crate) const EXPIRATION: &str = "producer.id.expiration.ms";
+
+const PROPERTIES: &[(&str, &str)] = &[
+    // A broker that was frozen for long is not admitted at first.
+    ("broker.session.timeout.ms", "1000"),
+    ("broker.heartbeat.interval.ms", "250"),
+    // Partitions of a process that was killed are soon given to another.
+    ("group.min.session.timeout.ms", "500"),
+    ("producer.id.expiration.check.interval.ms", "100"),
+    // A quota applies after one second, instead of ten.
+    ("quota.window.num", "2"),
+    // A reassignment is not delayed by a first fetch that comes too early.
+    ("replica.fetch.backoff.ms", "50"),
+    ("replica.fetch.wait.max.ms", "100"),
+];
+
+/// One gateway per broker. All have the same faults.
+pub(crate) struct Gateways {
+    gateways: Vec<Gateway>,
+    faults: Arc<Mutex<Faults>>,
+}
+
+#[derive(Default)]
+struct Faults {
+    first_requests: Vec<ProduceFault>,
+    random: Option<ProduceFault>,
+}
+
+/// Starts `count` brokers, each behind a port of the returned relay and then behind its gateway.
+pub(crate) fn start(count: usize) -> (Arc<Kafka>, Relay, Gateways) {
+    let ports: Vec<u16> = (0..count).map(|_| ports::free()).collect();
+    let gateways: Vec<Gateway> = ports.iter().copied().map(Gateway::to_port).collect();
+    let faults: Arc<Mutex<Faults>> = Arc::default();
+    for gateway in &gateways {
+        let faults = Arc::clone(&faults);
+        gateway.set(move |request| {
+            let Faults {
+                first_requests,
+                random,
+            } = &mut *faults.lock().unwrap();
+            let mut all = first_requests.iter_mut().chain(random);
+            all.find_map(|fault| fault.action(request))
+                .unwrap_or(Action::Forward)
+        });
+    }
+    let relay = Relay::to(gateways[0].front.port());
+    let more_brokers: Vec<(u16, u16)> = (1..count)
+        .map(|index| (ports[index], relay.also_to(gateways[index].front.port())))
+        .collect();
+    let kafka = Kafka::start(&Options {
+        behind: Some((ports[0], relay.port())),
+        more_brokers: &more_brokers,
+        properties: PROPERTIES,
+        ..Options::default()
+    });
+    (kafka, relay, Gateways { gateways, faults })
+}
+
+impl Gateways {
+    pub(crate) fn brokers(&self) -> usize {
+        self.gateways.len()
+    }
+
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        for gateway in &self.gateways {
+            gateway.front.set_round_trip(round_trip);
+        }
+    }
+
+    /// Runs `work` while no broker has a request from walpost that writes to a topic or creates one.
+    pub(crate) fn without_writes<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _held: Vec<_> = self.gateways.iter().map(Gateway::hold_writes).collect();
+        work()
+    }
+
+    /// Rejects the next request to each partition of `topic`, after `delay`.
+    pub(crate) fn reject_first_requests(&self, topic: &str, delay: Duration) {
+        let outcome = Outcome::Reject(NOT_LEADER_OR_FOLLOWER);
+        let fault = ProduceFault::new(topic, Selection::FirstOfEachPartition, outcome);
+        let mut faults = self.faults.lock().unwrap();
+        faults.first_requests.push(fault.delayed(delay));
+    }
+
+    pub(crate) fn set_random_fault(&self, fault: Option<ProduceFault>) {
+        self.faults.lock().unwrap().random = fault;
+    }
+
+    pub(crate) fn clear_faults(&self) {
+        *self.faults.lock().unwrap() = Faults::default();
+    }
+}
