@@ -116,6 +116,21 @@ groups:
           summary: Events of {{ $labels.connector }} went to the dead-letter topic ({{ $labels.cause }})
           runbook_url: docs/alerts.md#walpostdeadletters
 
+      - alert: WalpostEventsMissing
+        expr: max by (connector) (walpost_missing_events) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} events of {{ $labels.connector }} are missing from Kafka"
+          runbook_url: docs/alerts.md#walposteventsmissing
+
+      - alert: WalpostVerificationFails
+        expr: max by (connector) (walpost_verify_failing) == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: The delivery of {{ $labels.connector }} cannot be verified
+          runbook_url: docs/alerts.md#walpostverificationfails
+
       - alert: WalpostSinkStands
         expr: |
           sum by (connector) (walpost_lag_records) > 0

@@ -19,6 +19,37 @@ tests:
               summary: Postgres counts shop as a synchronous standby; list only replicas in synchronous_standby_names
               runbook_url: docs/alerts.md#walpostsynchronousstandby
 
+  - name: verification finds missing events, or keeps failing
+    interval: 1m
+    input_series:
+      - { series: 'walpost_missing_events{instance="a", connector="shop"}', values: "0x5 3x5 0x50" }
+      - { series: 'walpost_verify_failing{instance="a", connector="shop"}', values: "1x20 0x40" }
+      - { series: 'walpost_verify_failing{instance="a", connector="loans"}', values: "1x60" }
+    alert_rule_test:
+      - alertname: WalpostEventsMissing
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: WalpostEventsMissing
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, connector: shop }
+            exp_annotations:
+              summary: 3 events of shop are missing from Kafka
+              runbook_url: docs/alerts.md#walposteventsmissing
+      - alertname: WalpostEventsMissing
+        eval_time: 13m
+        exp_alerts: []
+      - alertname: WalpostVerificationFails
+        eval_time: 20m
+        exp_alerts: []
+      - alertname: WalpostVerificationFails
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: { severity: warning, connector: loans }
+            exp_annotations:
+              summary: The delivery of loans cannot be verified
+              runbook_url: docs/alerts.md#walpostverificationfails
+
   - name: a source, a sink and a reconciliation that do well say nothing
     interval: 1m
     input_series:
