@@ -97,6 +97,8 @@ pub(super) struct SlotMonitor {
     kept_until: Option<Instant>,
     /// The kind of the last warning, so that a persistent condition is logged once.
     last_warning: Option<&'static str>,
+    /// The walsender that was streaming when the last sample failed.
+    failed_beside: Option<i32>,
     /// At the last sample, walpost counted as a synchronous standby.
     synchronous: bool,
 }
@@ -130,6 +132,7 @@ impl SlotMonitor {
             session: None,
             kept_until: None,
             last_warning: None,
+            failed_beside: None,
             synchronous: false,
         };
         let handle = MonitorHandle {
@@ -161,6 +164,7 @@ impl SlotMonitor {
             };
             match self.sample(&connector).await {
                 Ok(sample) => {
+                    self.failed_beside = None;
                     let assessment = self.assess(&connector, &attempt, sample);
                     let kept = self.kept_until.is_some_and(|end| Instant::now() < end);
                     if let Some(reason) = assessment.drop_reason
@@ -307,10 +311,14 @@ impl SlotMonitor {
         if failure.is_server_stopping() {
             self.stopping.notify_waiters();
         }
-        // Without a stream, the attempt reports the error itself.
-        match attempt.walsender_pid {
-            Some(_) => self.warn_if_new("blind", &failure.to_string()),
-            None => debug!(error = %failure, "cannot query the slot"),
+        // The attempt reports an outage itself, but may notice it later than the monitor. So the
+        // monitor warns only if the same stream outlasts two failed samples.
+        let stream = attempt.walsender_pid;
+        let is_repeated = std::mem::replace(&mut self.failed_beside, stream) == stream;
+        if stream.is_some() && is_repeated && !failure.is_server_stopping() {
+            self.warn_if_new("blind", &failure.to_string());
+        } else {
+            debug!(error = %failure, "cannot query the slot");
         }
     }
 
