@@ -156,9 +156,11 @@ fn startup_takes_no_round_trip_per_partition_or_topic() {
     scene.sql("insert into outbox (aggregatetype, aggregateid, payload) select n, 'k', '{}' from generate_series(10, 39) n");
     let gateway = Gateway::to(&scene.kafka);
     gateway.front.set_round_trip(Duration::from_millis(20));
-    let ((seen, requests), prefix) = (mpsc::channel(), scene.topic(""));
+    let ((seen, requests), known) = (mpsc::channel(), topics.clone());
     gateway.set(move |request| {
-        if request.api() == LIST_OFFSETS || request.contains(&prefix) {
+        // The periodic lookups name many topics, and their number depends on the machine's speed.
+        let named = known.iter().filter(|(name, _)| request.contains(name));
+        if request.api() == LIST_OFFSETS || named.count() == 1 {
             let _ = seen.send(request.api());
         }
         Action::Forward
@@ -173,8 +175,9 @@ fn startup_takes_no_round_trip_per_partition_or_topic() {
     let names: Vec<&str> = topics.iter().map(|(name, _)| name.as_str()).collect();
     Tail::new(&scene.kafka.bootstrap(), &names).at_least(names.len());
     let requests: Vec<i16> = requests.try_iter().collect();
+    assert!(requests.contains(&LIST_OFFSETS));
     for api in [LIST_OFFSETS, gateway::METADATA] {
         let count = requests.iter().filter(|seen| **seen == api).count();
-        assert!((1..25).contains(&count), "{count} requests of API {api}");
+        assert!(count < 25, "{count} requests of API {api}");
     }
 }

@@ -150,7 +150,7 @@ fn a_stalled_live_connector_costs_neither_memory_nor_wal_and_a_kill_leaves_no_sl
         scene.number("select count(*) from pg_replication_slots") == Some(1)
     });
     let mut run = shadow(&scene, &scene.connector(), "--grace 0s");
-    let untouched = scene.confirmed();
+    let (untouched, idle) = (scene.confirmed(), usage::peak_memory(run.process.pid()));
     scene.events("order", "k", 1, EVENTS);
     let written = scene.position();
     run.wait_log(&format!("events={EVENTS}"));
@@ -159,8 +159,10 @@ fn a_stalled_live_connector_costs_neither_memory_nor_wal_and_a_kill_leaves_no_sl
     wait::until("the WAL is released", wait::SOON, || {
         scene.number(confirmed) >= Some(written)
     });
-    let peak = usage::peak_memory(run.process.pid());
-    assert!(peak < 100_000_000, "{peak}");
+    // The pages of a debug binary count as resident too.
+    let growth = usage::peak_memory(run.process.pid()) - idle;
+    println!("idle {idle} bytes, growth {growth} bytes");
+    assert!(growth < 80_000_000, "{growth}");
     run.process.signal(Signal::INT);
     let report = run.report(3);
     let skipped = report["not_compared"].as_i64().unwrap();

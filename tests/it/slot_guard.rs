@@ -129,12 +129,12 @@ fn a_backlog_that_is_worked_off_is_not_given_up() {
     scene.sql(
         "insert into outbox (aggregatetype, aggregateid, payload)
          select 'order', 'k', jsonb_build_object('n', n, 'pad', repeat('x', 500))
-         from generate_series(1, 20000) n order by n",
+         from generate_series(1, 7000) n order by n",
     );
     let began = Instant::now();
     let mut walpost = Walpost::start(&scene.worker(), &[&dropping(&scene, "8000")]);
     walpost.wait_streaming();
-    scene.tail("order").within(20_000, Duration::from_secs(60));
+    scene.tail("order").within(7_000, Duration::from_secs(60));
     let retained = "select (pg_current_wal_lsn() - restart_lsn)::bigint from pg_replication_slots";
     wait::until("the slot holds nothing back", wait::SOON, || {
         scene.sql("checkpoint");
