@@ -28,7 +28,10 @@ pub(crate) fn single(config: &Config) -> Result<&Connector, Failure> {
 }
 
 /// The connector of a configuration that must contain exactly one source.
-fn single_source<'c>(config: &'c Config, command: &str) -> Result<&'c SourceConnector, Failure> {
+pub(crate) fn single_source<'c>(
+    config: &'c Config,
+    command: &str,
+) -> Result<&'c SourceConnector, Failure> {
     match single(config)? {
         Connector::Source(source) => Ok(source),
         other => Err(Failure::config(format!(

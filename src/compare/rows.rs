@@ -13,7 +13,7 @@ use crate::error::Failure;
 use crate::event_id::decode_event_id;
 use crate::outbox::{Conversion, Item, Outbox, timestamp_micros};
 use crate::postgres::Session;
-use crate::producer::murmur2;
+use crate::producer::key_hash;
 use crate::record::{FastMap, Record, wall_clock_ms};
 use crate::registry::{NOT_REGISTERED_YET, Resolver};
 use crate::source::row::{Change, Operation};
@@ -314,7 +314,7 @@ impl RecordDigester {
             topic: self.topic_index(topic),
             key: key.map(|key| FixedState::default().hash_one((topic, key))),
             partition: (record.partition.map(i32::unsigned_abs))
-                .or_else(|| by_key.map(|key| murmur2(key) & 0x7fff_ffff)),
+                .or_else(|| by_key.map(key_hash)),
             size: record.size(),
             is_tombstone: record.value.is_none(),
             is_poison,

@@ -20,6 +20,7 @@ const DEAD_LETTER_HEADERS: [&str; 2] = ["__walpost.errors.", "__connect.errors."
 
 /// What `walpost locate` looks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Target {
     /// The event with this id.
     Id(String),

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use super::display;
 use crate::event_id::decode_event_id;
-use crate::producer::murmur2;
+use crate::producer::key_hash;
 use crate::record::{Origin, Record, wall_clock_ms};
 
 /// Layouts come from data, so their cache is bounded.
@@ -176,7 +176,7 @@ impl Fingerprinter {
             layout: self.layout(record),
             placement: match (record.partition, &record.key) {
                 (Some(partition), _) => Placement::Partition(partition),
-                (None, Some(key)) => Placement::KeyHash(murmur2(key) & 0x7fff_ffff),
+                (None, Some(key)) => Placement::KeyHash(key_hash(key)),
                 (None, None) => Placement::Any,
             },
             time: record.timestamp_ms.map_or(Time::Unknown, Time::Exact),

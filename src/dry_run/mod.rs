@@ -20,7 +20,7 @@ pub use shadow::{ShadowRequest, shadow};
 
 use std::time::Duration;
 
-use crate::config::{Config, Connector, SourceConnector};
+use crate::config::SourceConnector;
 use crate::error::Failure;
 use crate::outbox::{Conversion, Dropped, Item, Outbox, Outcome, Poison};
 use crate::postgres::Session;
@@ -129,15 +129,6 @@ impl Router {
             self.metadata_topic = Some(record.topic.into_owned());
         }
         Ok(())
-    }
-}
-
-fn only_source<'a>(config: &'a Config, command: &str) -> Result<&'a SourceConnector, Failure> {
-    match &config.connectors[..] {
-        [Connector::Source(source)] => Ok(source),
-        _ => Err(Failure::config(format!(
-            "{command} needs exactly one source connector"
-        ))),
     }
 }
 

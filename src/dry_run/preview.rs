@@ -5,7 +5,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::display::{self, line, text};
-use super::{Router, Verdict, only_source, poison_reason};
+use super::{Router, Verdict, poison_reason};
+use crate::admin::single_source;
 use crate::config::{Config, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
@@ -33,7 +34,7 @@ pub async fn preview(
     request: &PreviewRequest,
     output: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let connector = only_source(config, "preview")?;
+    let connector = single_source(config, "preview")?;
     let mut router = Router::connect(connector, "preview", std::time::Duration::ZERO).await?;
     let connector = connector.at(router.session.host());
     let default = if request.follow {

@@ -12,8 +12,9 @@ use super::live;
 use super::omitted::OmittedTables;
 use super::pairing::Pairing;
 use super::topics::Topics;
-use super::{Router, Verdict, only_source};
+use super::{Router, Verdict};
 use crate::admin::check_broker::topic_creation_warning;
+use crate::admin::single_source;
 use crate::config::{Config, SourceConnector, Worker};
 use crate::error::Failure;
 use crate::lsn::Lsn;
@@ -65,7 +66,7 @@ pub async fn shadow(
     stop: &CancellationToken,
     output: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
-    let connector = only_source(config, "shadow")?;
+    let connector = single_source(config, "shadow")?;
     let router = Router::connect(connector, "shadow", Duration::from_secs(10)).await?;
     let mut run = Run {
         // Before the slot exists, so that no record of the window precedes the start offsets.

@@ -479,3 +479,15 @@ impl Drop for Admin {
         std::thread::spawn(move || drop(clients));
     }
 }
+
+/// A value of a topic's or broker's configuration, if it may be described.
+pub(crate) fn config_text<'s>(settings: &'s ConfigResource, name: &str) -> Option<&'s str> {
+    settings.get(name)?.value.as_deref()
+}
+
+pub(crate) fn config_number<N: std::str::FromStr>(
+    settings: &ConfigResource,
+    name: &str,
+) -> Option<N> {
+    config_text(settings, name)?.parse().ok()
+}

@@ -26,8 +26,8 @@ use rdkafka::error::KafkaError;
 
 use cluster::ANY_TOPIC;
 pub(crate) use cluster::{
-    Admin, Leaders, fetch_topic_state, find_topic, leaders_of, list_topics, ping, spawn_detached,
-    wait_for_broker,
+    Admin, Leaders, config_number, config_text, fetch_topic_state, find_topic, leaders_of,
+    list_topics, ping, spawn_detached, wait_for_broker,
 };
 pub(crate) use compacted_topic::{
     CompactedTopic, Materialized, Record, SharedCredentials, TopicContent,

@@ -47,7 +47,7 @@ pub use batch_size::BatchSize;
 use batch_size::Suspects;
 use client::Client;
 use dispatcher::{Dispatcher, Urgency};
-pub(crate) use partitioner::murmur2;
+pub(crate) use partitioner::key_hash;
 pub(crate) use preparing::Lateness;
 use rules::Rules;
 use topics::Topics;

@@ -37,7 +37,7 @@ impl Partitioner {
     pub(super) fn placement(&self, record: &Record<'_>) -> Placement {
         match (record.partition, &record.key) {
             (Some(partition), _) => Placement::Explicit(partition.unsigned_abs()),
-            (None, Some(key)) if !self.ignores_keys => Placement::Hash(murmur2(key) & 0x7fff_ffff),
+            (None, Some(key)) if !self.ignores_keys => Placement::Hash(key_hash(key)),
             _ => Placement::Any,
         }
     }
@@ -58,8 +58,12 @@ impl Partitioner {
     }
 }
 
-/// The hash with which Java's producer, and this one, maps a key to a partition.
-pub(crate) fn murmur2(data: &[u8]) -> u32 {
+/// A key's partition is this number modulo the partition count, as with Java's producer.
+pub(crate) fn key_hash(key: &[u8]) -> u32 {
+    murmur2(key) & 0x7fff_ffff
+}
+
+pub(super) fn murmur2(data: &[u8]) -> u32 {
     const M: u32 = 0x5bd1_e995;
     let mut hash = 0x9747_b28c_u32 ^ data.len() as u32;
     let mut chunks = data.chunks_exact(4);

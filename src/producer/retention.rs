@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use rdkafka::admin::ConfigResource;
 use tokio::task::JoinHandle;
 
-use super::rules::{config_number, config_text, uses_record_timestamps};
+use super::rules::uses_record_timestamps;
 use crate::kafka::Admin;
+use crate::kafka::{config_number, config_text};
 use crate::record::{FastMap, Record, wall_clock_ms};
 
 /// A record of up to this age is never late, so the normal case needs no lookup.

@@ -14,7 +14,9 @@ use rdkafka::admin::ConfigResource;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::topics::Freshness;
-use crate::kafka::{Admin, BATCH_BYTES, REQUEST_OVERHEAD, Settings, describe};
+use crate::kafka::{
+    Admin, BATCH_BYTES, REQUEST_OVERHEAD, Settings, config_number, config_text, describe,
+};
 use crate::record::{Record, wall_clock_ms};
 
 /// The minimum overhead of a batch with one record.
@@ -153,17 +155,6 @@ impl TopicRules {
                 .to_owned()
         })
     }
-}
-
-pub(super) fn config_text<'s>(settings: &'s ConfigResource, name: &str) -> Option<&'s str> {
-    settings.get(name)?.value.as_deref()
-}
-
-pub(super) fn config_number<N: std::str::FromStr>(
-    settings: &ConfigResource,
-    name: &str,
-) -> Option<N> {
-    config_text(settings, name)?.parse().ok()
 }
 
 /// Whether the topic keeps the records' timestamps instead of using `LogAppendTime`.
