@@ -144,3 +144,12 @@ where
         .then_some(nearest)
         .ok_or(INEXACT)
 }
+
+/// Whether a consumer of `nearest` sees another number than `text`: another integer, or another
+/// shortest form of a fraction.
+pub(super) fn is_rounded(text: &str, nearest: impl Copy + LowerExp + Into<f64>) -> bool {
+    Digits::parse(text).is_some_and(|digits| match digits.exponent {
+        0.. => !digits.equals(&format!("{:.0}", nearest.into())),
+        _ => !digits.equals(&format!("{nearest:e}")),
+    })
+}

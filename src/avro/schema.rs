@@ -37,6 +37,8 @@ pub(crate) enum Type {
         size: Option<usize>,
         scale: Option<i16>,
         precision: Option<u64>,
+        /// The scale of Connect's decimal without Avro's logical type. It is decoded as bytes.
+        connect_scale: Option<i16>,
     },
     Enum(Vec<String>),
     Array(TypeId),
@@ -196,6 +198,7 @@ impl Parser {
                 size: None,
                 scale: scale(json),
                 precision: precision(json),
+                connect_scale: connect_scale(json),
             },
             "array" if json.is_object() => Type::Array(self.parse(&json["items"], namespace)?),
             "map" if json.is_object() => Type::Map(self.parse(&json["values"], namespace)?),
@@ -220,6 +223,7 @@ impl Parser {
                     size: Some(size.ok_or(INVALID)?),
                     scale: scale(json),
                     precision: precision(json),
+                    connect_scale: connect_scale(json),
                 }
             }
             _ => {
@@ -298,6 +302,12 @@ fn strings(json: &Value) -> Option<Vec<String>> {
 fn scale(json: &Value) -> Option<i16> {
     let scale = json["scale"].as_i64().unwrap_or(0).try_into().ok();
     scale.filter(|_| json["logicalType"] == "decimal")
+}
+
+fn connect_scale(json: &Value) -> Option<i16> {
+    let scale = json["connect.parameters"]["scale"].as_str()?.parse().ok();
+    let is_decimal = json["connect.name"] == "org.apache.kafka.connect.data.Decimal";
+    scale.filter(|_| is_decimal && json["logicalType"] != "decimal")
 }
 
 /// A precision below the scale is invalid, and sets no limit.

@@ -46,8 +46,8 @@ pub(crate) enum Shape<'d> {
     Double(f64),
     /// Any other JSON number, as it was written.
     Number(&'d str),
-    /// The text and scale of a `numeric` column.
-    Decimal(String, i32),
+    /// The text of a `numeric` column.
+    Decimal(String),
     Time(TimeUnit, i64),
     Text(&'d str),
     Bytes(&'d [u8]),
@@ -80,20 +80,29 @@ impl Schema {
             schema: self,
             options,
             out,
-            omitted: 0,
+            losses: Losses::default(),
             depth: 0,
             trials: union::Trials::default(),
         };
         encoder.value(self.root(), datum)?;
-        Ok(encoder.omitted)
+        Ok(encoder.losses.omitted)
     }
+}
+
+/// What the output lacks of the value so far.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Losses {
+    /// Members without a field.
+    omitted: u64,
+    /// Counted only where a union offers a choice, because the test is slow.
+    rounded: u64,
 }
 
 struct Encoder<'e> {
     schema: &'e Schema,
     options: EncodeOptions,
     out: &'e mut Vec<u8>,
-    omitted: u64,
+    losses: Losses,
     depth: usize,
     trials: union::Trials,
 }
@@ -164,7 +173,7 @@ impl Encoder<'_> {
             }
             .map_err(|mismatch| mismatch.in_field(&field.name))?;
         }
-        self.omitted += matcher.unmatched() as u64;
+        self.losses.omitted += matcher.unmatched() as u64;
         Ok(())
     }
 

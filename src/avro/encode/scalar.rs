@@ -1,6 +1,7 @@
 //! Encodes values that contain no others.
 
 use std::borrow::Cow;
+use std::fmt::LowerExp;
 
 use super::{Encoded, Encoder, Mismatch, Shape};
 use crate::avro::number::{self, INEXACT, OUT_OF_RANGE};
@@ -36,7 +37,7 @@ impl Shape<'_> {
             Shape::Float(number) => format!("{number:?}").into(),
             Shape::Double(number) => format!("{number:?}").into(),
             Shape::Number(text) => Cow::Borrowed(*text),
-            Shape::Decimal(text, _) => text.into(),
+            Shape::Decimal(text) => text.into(),
             _ => return None,
         })
     }
@@ -52,8 +53,16 @@ impl Encoder<'_> {
                 self.long(number.map_err(|_| OUT_OF_RANGE)?.into());
             }
             (Type::Long(unit), _) => self.long(integer(kind, *unit, shape)?),
-            (Type::Float, _) => self.out.extend(float(shape)?.to_le_bytes()),
-            (Type::Double, _) => self.out.extend(double(shape)?.to_le_bytes()),
+            (Type::Float, _) => {
+                let nearest = float(shape)?;
+                self.count_rounding(shape, nearest);
+                self.out.extend(nearest.to_le_bytes());
+            }
+            (Type::Double, _) => {
+                let nearest = double(shape)?;
+                self.count_rounding(shape, nearest);
+                self.out.extend(nearest.to_le_bytes());
+            }
             (Type::Uuid, Shape::Text(text)) if uuid::Uuid::try_parse(text).is_err() => {
                 return Err("the string is not a UUID".into());
             }
@@ -67,13 +76,16 @@ impl Encoder<'_> {
                     size,
                     scale,
                     precision,
+                    connect_scale,
                 },
                 _,
             ) => match (scale, shape) {
                 (_, Shape::Bytes(bytes)) => self.bytes(size, bytes)?,
                 (None, Shape::Text(text)) => self.bytes(size, text.as_bytes())?,
-                // Connect's own form of a decimal.
-                (None, Shape::Decimal(text, scale)) => self.decimal(size, text, *scale, None)?,
+                (None, Shape::Decimal(text)) => {
+                    let scale = connect_scale.ok_or_else(|| wrong_type(kind, shape))?;
+                    self.decimal(size, text, scale.into(), None)?;
+                }
                 (None, _) => return Err(wrong_type(kind, shape)),
                 (Some(scale), Shape::Text(text)) => {
                     self.decimal(size, text, scale.into(), precision)?;
@@ -85,6 +97,18 @@ impl Encoder<'_> {
             _ => return Err(wrong_type(kind, shape)),
         }
         Ok(())
+    }
+
+    fn count_rounding(&mut self, shape: &Shape<'_>, nearest: impl Copy + LowerExp + Into<f64>) {
+        if !self.trials.is_active() {
+            return;
+        }
+        let is_rounded = match shape {
+            Shape::Float(_) => false,
+            Shape::Double(number) => number.is_finite() && *number != nearest.into(),
+            _ => (shape.number_text()).is_some_and(|text| number::is_rounded(&text, nearest)),
+        };
+        self.losses.rounded += u64::from(is_rounded);
     }
 
     fn decimal(
@@ -122,6 +146,9 @@ fn integer(kind: &Type, unit: Option<TimeUnit>, shape: &Shape<'_>) -> Result<i64
         (Some(unit), Shape::Text(text), _) => return Ok(unit.parse(text)?),
         (Some(unit), Shape::Time(own, count), _) => return Ok(unit.convert(*own, *count)?),
         (.., Some(number)) => number,
+        // The shortest text of a large float is another integer.
+        (_, Shape::Float(own), _) if own.fract() == 0.0 => number::integer(&format!("{own:.0}"))?,
+        (_, Shape::Double(own), _) if own.fract() == 0.0 => number::integer(&format!("{own:.0}"))?,
         (.., None) => number::integer(&number_text(kind, shape)?)?,
     };
     Ok(unit.map_or(Ok(number), |unit| unit.count(number))?)

@@ -2,10 +2,9 @@
 
 use smallvec::SmallVec;
 
-use super::{Datum, Encoded, Encoder, Matcher, Mismatch, Shape};
+use super::{Datum, Encoded, Encoder, Losses, Matcher, Mismatch, Shape};
 use crate::avro::{Record, Type, TypeId};
 
-const RANKS: u8 = 4;
 /// Trials within trials take exponential time with a recursive schema. Values below this many
 /// levels of them are counted, and limited.
 const FREE_LEVELS: usize = 4;
@@ -13,7 +12,7 @@ const MAX_COUNTED_VALUES: usize = 1 << 20;
 const AMBIGUOUS: &str =
     "the object fits several records of the union; give each a field that the others lack";
 
-/// Bounds the work of trying several records for one object.
+/// Tracks and bounds the trying of several branches for one value.
 #[derive(Default)]
 pub(super) struct Trials {
     level: usize,
@@ -21,6 +20,11 @@ pub(super) struct Trials {
 }
 
 impl Trials {
+    /// Whether the value at hand could also take another branch.
+    pub(super) fn is_active(&self) -> bool {
+        self.level > 0
+    }
+
     pub(super) fn count_value(&mut self) -> Encoded {
         self.values += usize::from(self.level > FREE_LEVELS);
         self.check()
@@ -38,17 +42,26 @@ impl Trials {
 pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
     use {Shape as S, Type as T};
     Some(match (shape, kind) {
-        // Any type that holds the integer exactly comes first.
-        (S::Int(n), T::Float) if *n as f32 as i64 != i64::from(*n) => 3,
-        (S::Long(n), T::Float) if *n as f32 as i128 != i128::from(*n) => 3,
-        (S::Long(n), T::Double) if *n as f64 as i128 != i128::from(*n) => 3,
+        // A logical type would turn the number into a time.
+        (
+            S::Int(_) | S::Long(_) | S::Float(_) | S::Double(_) | S::Number(_) | S::Decimal(..),
+            T::Int(Some(_)) | T::Long(Some(_)),
+        ) => 3,
         (S::Null, T::Null)
         | (S::Boolean(_), T::Boolean)
         | (S::Int(_), T::Int(_))
         | (S::Long(_), T::Long(_))
         | (S::Float(_), T::Float)
         | (S::Double(_) | S::Number(_), T::Double)
-        | (S::Decimal(..) | S::Bytes(_), T::Bytes { .. })
+        | (S::Bytes(_), T::Bytes { .. })
+        | (
+            S::Decimal(..),
+            T::Bytes { scale: Some(_), .. }
+            | T::Bytes {
+                connect_scale: Some(_),
+                ..
+            },
+        )
         | (S::Time(..), T::Int(Some(_)) | T::Long(Some(_)))
         | (S::Text(_), T::String | T::Uuid)
         | (S::Array(_), T::Array(_))
@@ -72,7 +85,7 @@ pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
 /// A branch that holds an object.
 struct Fit {
     index: usize,
-    omitted: u64,
+    losses: Losses,
     /// `None` for a map; otherwise whether the record is named like the object.
     named: Option<bool>,
     /// Its bytes in the output.
@@ -95,31 +108,58 @@ impl Encoder<'_> {
     ) -> Encoded {
         let schema = self.schema;
         let kinds = || branches.iter().map(|id| schema.get(*id));
-        let mut suited = kinds().filter(|kind| rank(kind, shape).is_some());
-        if let (Shape::Object(members), Some(_)) = (shape, suited.nth(1)) {
-            return self.object_branch(branches, datum, *members);
-        }
-        let (start, omitted) = (self.out.len(), self.omitted);
-        let mut first_mismatch = None;
-        for wanted in 0..RANKS {
-            for (index, kind) in kinds().enumerate() {
-                if rank(kind, shape) != Some(wanted) {
-                    continue;
-                }
-                self.length(index);
-                let Err(mismatch) = self.shaped(kind, datum, shape) else {
-                    return Ok(());
-                };
-                first_mismatch.get_or_insert(mismatch);
-                self.out.truncate(start);
-                self.omitted = omitted;
-                // Only an invalid union has a second array, and trying it could take exponential time.
-                if matches!(shape, Shape::Array(_)) {
-                    break;
-                }
+        let mut suited: SmallVec<[(u8, usize); 4]> = (kinds().enumerate())
+            .filter_map(|(index, kind)| Some((rank(kind, shape)?, index)))
+            .collect();
+        suited.sort_unstable();
+        match (shape, &suited[..]) {
+            (_, []) => Err(Mismatch::wrong_type(kinds(), shape)),
+            // Only an invalid union has a second array, and trying it could take exponential time.
+            (_, [(_, index)]) | (Shape::Array(_), [(_, index), ..]) => {
+                self.branch(branches, *index, datum, shape)
+            }
+            (Shape::Object(members), _) => self.object_branch(branches, datum, *members),
+            _ => {
+                self.trials.level += 1;
+                let indexes = suited.iter().map(|(_, index)| *index);
+                let encoded = self.scalar_branch(branches, indexes, datum, shape);
+                self.trials.level -= 1;
+                encoded
             }
         }
-        Err(first_mismatch.unwrap_or_else(|| Mismatch::wrong_type(kinds(), shape)))
+    }
+
+    fn branch<'d>(
+        &mut self,
+        branches: &[TypeId],
+        index: usize,
+        datum: impl Datum<'d>,
+        shape: &Shape<'_>,
+    ) -> Encoded {
+        self.length(index);
+        self.shaped(self.schema.get(branches[index]), datum, shape)
+    }
+
+    /// Encodes a scalar with the first branch that holds it exactly, or else the first that rounds it.
+    fn scalar_branch<'d>(
+        &mut self,
+        branches: &[TypeId],
+        indexes: impl Iterator<Item = usize>,
+        datum: impl Datum<'d>,
+        shape: &Shape<'_>,
+    ) -> Encoded {
+        let (start, before) = (self.out.len(), self.losses);
+        let (mut first_rounding, mut outcome) = (None, Ok(()));
+        for index in indexes {
+            match self.branch(branches, index, datum, shape) {
+                Ok(()) if self.losses == before => return Ok(()),
+                Ok(()) => first_rounding = first_rounding.or(Some(index)),
+                mismatch => outcome = outcome.and(mismatch),
+            }
+            self.out.truncate(start);
+            self.losses = before;
+        }
+        first_rounding.map_or(outcome, |index| self.branch(branches, index, datum, shape))
     }
 
     /// Encodes an object with each candidate, and keeps the bytes of the best one.
@@ -130,19 +170,18 @@ impl Encoder<'_> {
         members: usize,
     ) -> Encoded {
         let candidates = self.candidates(branches, datum, members);
-        let (start, omitted) = (self.out.len(), self.omitted);
+        let (start, before) = (self.out.len(), self.losses);
         let mut fits = SmallVec::<[Fit; 4]>::new();
         let mut first_mismatch = None;
         let is_trial = usize::from(candidates.len() > 1);
         self.trials.level += is_trial;
         for index in candidates {
             let (kind, from) = (self.schema.get(branches[index]), self.out.len());
-            self.omitted = 0;
-            self.length(index);
-            match self.shaped(kind, datum, &Shape::Object(members)) {
+            self.losses = before;
+            match self.branch(branches, index, datum, &Shape::Object(members)) {
                 Ok(()) => fits.push(Fit {
                     index,
-                    omitted: self.omitted,
+                    losses: self.losses,
                     named: record_of(kind).map(|record| datum.has_name(record)),
                     bytes: from..self.out.len(),
                 }),
@@ -160,7 +199,7 @@ impl Encoder<'_> {
         };
         self.out.copy_within(best.bytes.clone(), start);
         self.out.truncate(start + best.bytes.len());
-        self.omitted = omitted + best.omitted;
+        self.losses = best.losses;
         Ok(())
     }
 
@@ -231,10 +270,10 @@ fn record_of(kind: &Type) -> Option<&Record> {
     }
 }
 
-/// The first of the branches that omit least. Choosing among records would guess the event's type.
+/// The first of the branches that omit and then round least. Choosing among records would guess the event's type.
 fn best(fits: &mut SmallVec<[Fit; 4]>) -> Result<Option<&Fit>, Mismatch> {
-    let least = fits.iter().map(|fit| fit.omitted).min();
-    fits.retain(|fit| Some(fit.omitted) == least);
+    let least = fits.iter().map(|fit| fit.losses.omitted).min();
+    fits.retain(|fit| Some(fit.losses.omitted) == least);
     if fits.iter().any(|fit| fit.named == Some(true)) {
         fits.retain(|fit| fit.named == Some(true));
     }
@@ -244,5 +283,7 @@ fn best(fits: &mut SmallVec<[Fit; 4]>) -> Result<Option<&Fit>, Mismatch> {
             return Err(AMBIGUOUS.into());
         }
     }
-    Ok(fits.iter().min_by_key(|fit| fit.index))
+    Ok(fits
+        .iter()
+        .min_by_key(|fit| (fit.losses.rounded, fit.index)))
 }

@@ -190,7 +190,7 @@ impl<'d> Datum<'d> for Source<'d> {
         };
         match (schema.name.as_deref(), members.values.as_slice()) {
             (Some(VARIABLE_SCALE_DECIMAL), [Value::Int32(scale), Value::Bytes(unscaled)]) => Some(
-                Shape::Decimal(Decimal::from_bytes(unscaled, *scale).plain(), *scale),
+                Shape::Decimal(Decimal::from_bytes(unscaled, *scale).plain()),
             ),
             _ => None,
         }
@@ -214,7 +214,7 @@ fn connect_shape<'d>(schema: &Schema, value: &'d Value<'d>) -> Shape<'d> {
         Value::String(text) => Shape::Text(text),
         Value::Buffer(bytes) => Shape::Bytes(bytes),
         Value::Bytes(bytes) => Shape::Bytes(bytes),
-        Value::Decimal(number) => Shape::Decimal(number.plain(), number.scale()),
+        Value::Decimal(number) => Shape::Decimal(number.plain()),
         Value::List(items) => Shape::Array(items.len()),
         Value::Map(entries) => Shape::Object(entries.len()),
         Value::Struct(members) => Shape::Object(members.values.len()),
