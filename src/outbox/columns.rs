@@ -309,9 +309,17 @@ impl BoundColumn {
 
     /// The value as it is stored; a NULL stays one.
     pub(super) fn read<'a>(&'a self, row: &Row<'a>) -> Result<Value<'a>, RowProblem> {
+        self.read_as(row, row.origin)
+    }
+
+    pub(super) fn read_as<'a>(
+        &'a self,
+        row: &Row<'a>,
+        origin: ValueSource,
+    ) -> Result<Value<'a>, RowProblem> {
         let value = match &self.mapping {
             Mapping::Mask(mask) => return Ok(Value::String(Cow::Borrowed(mask))),
-            Mapping::None | Mapping::Truncate(_) => self.convert(row),
+            Mapping::None | Mapping::Truncate(_) => self.convert(row, origin),
         };
         let value = match value {
             Ok((value, false)) => value,
@@ -333,7 +341,11 @@ impl BoundColumn {
         })
     }
 
-    fn convert<'a>(&'a self, row: &Row<'a>) -> Result<(Value<'a>, bool), Unconvertible> {
+    fn convert<'a>(
+        &'a self,
+        row: &Row<'a>,
+        origin: ValueSource,
+    ) -> Result<(Value<'a>, bool), Unconvertible> {
         let cell = match row.new.cell(self.index) {
             Cell::Unchanged => match row.old.map(|old| old.cell(self.index)) {
                 Some(Cell::Text(text)) => Cell::Text(text),
@@ -353,7 +365,7 @@ impl BoundColumn {
             }
             Cell::Text(bytes) => {
                 let text = std::str::from_utf8(bytes).map_err(|_| Unconvertible)?;
-                let decoded = self.codec.decode(&self.schema, text, row.origin)?;
+                let decoded = self.codec.decode(&self.schema, text, origin)?;
                 match (decoded.value, &self.codec) {
                     // Debezium hands the empty text on for a value it cannot read.
                     (Value::Null, Codec::Void) if !self.schema.optional => {

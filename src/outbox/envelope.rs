@@ -25,7 +25,8 @@ pub(super) type Members<'n> = SmallVec<[(&'n str, Arc<Schema>); 8]>;
 pub(super) struct Envelopes {
     by_payload: HashMap<Box<str>, Arc<Schema>>,
     by_version: HashMap<Option<i32>, Arc<Schema>>,
-    by_route: FastMap<Box<str>, Arc<Schema>>,
+    /// Each envelope with the schemas that it was built from.
+    by_route: FastMap<Box<str>, (Arc<Schema>, Vec<Arc<Schema>>)>,
     /// The payload schema of the event before, and its envelope: mostly the one wanted again.
     last: Option<(Arc<Schema>, Arc<Schema>)>,
 }
@@ -54,6 +55,7 @@ impl Envelopes {
     }
 
     /// An envelope with exactly these members. A remembered one could have a column's former unit.
+    /// The members have no defaults, which transforms would put in place of NULL.
     pub(super) fn exact(
         &mut self,
         route: &str,
@@ -61,19 +63,26 @@ impl Envelopes {
         members: Members<'_>,
         name: impl FnOnce() -> String,
     ) -> Result<Arc<Schema>, RowProblem> {
-        if let Some(known) = self.by_route.get(route)
+        if let Some((known, sources)) = self.by_route.get(route)
             && known.version == version
-            && known.fields().len() == members.len()
-            && (known.fields().iter().zip(&members))
-                .all(|(field, (_, schema))| Arc::ptr_eq(&field.schema, schema))
+            && sources.len() == members.len()
+            && (sources.iter().zip(&members)).all(|(source, (_, own))| Arc::ptr_eq(source, own))
         {
             return Ok(Arc::clone(known));
         }
-        let schema = build((name(), members.into_vec()), version)?;
+        let (mut fields, mut sources) = (Vec::new(), Vec::new());
+        for (alias, source) in members {
+            let mut schema = source.relabeled(None, None);
+            schema.default = None;
+            fields.push((alias, Arc::new(schema)));
+            sources.push(source);
+        }
+        let schema = build((name(), fields), version)?;
         if self.by_route.len() >= REMEMBERED_MAX {
             self.by_route.clear();
         }
-        self.by_route.insert(route.into(), Arc::clone(&schema));
+        self.by_route
+            .insert(route.into(), (Arc::clone(&schema), sources));
         Ok(schema)
     }
 

@@ -4,22 +4,25 @@
 use super::columns::{BoundColumn, Row};
 use super::document;
 use super::problem::RowProblem;
-use super::types::{Codec, Numeric};
+use super::types::{Codec, Numeric, ValueSource};
 use super::value::Value;
 use crate::avro::Digits;
 use crate::config::{DecimalMode, TimeMode};
 use crate::postgres::row::Cell;
+
+/// Below this, a `double` holds every integer.
+const EXACT_INTEGERS: f64 = (1_u64 << 53) as f64;
 
 const TRUNCATED: &str = "the time has more fractional digits than time.precision.mode=connect \
                          keeps; use another mode, or declare the column with precision 3";
 
 /// The column's value. A number keeps all its digits, and a truncated time is an error.
 pub(super) fn read<'a>(column: &'a BoundColumn, row: &Row<'a>) -> Result<Value<'a>, RowProblem> {
-    let mut value = column.read(row)?;
+    let mut value = column.read_as(row, ValueSource::Exact)?;
     if let Some(codec) = lossless(&column.codec)
         && let Cell::Text(bytes) = row.new.cell(column.index)
         && let Ok(text) = std::str::from_utf8(bytes)
-        && let Ok(exact) = codec.decode(&column.schema, text, row.origin)
+        && let Ok(exact) = codec.decode(&column.schema, text, ValueSource::Exact)
     {
         restore(&mut value, &exact.value)
             .map_err(|reason| RowProblem::column(&column.name, reason))?;
@@ -53,8 +56,9 @@ fn lossless(codec: &Codec) -> Option<Codec> {
 fn restore(value: &mut Value<'_>, exact: &Value<'_>) -> Result<(), &'static str> {
     match (&mut *value, exact) {
         (Value::Float64(rounded), Value::String(text)) => {
+            let is_large = rounded.abs() >= EXACT_INTEGERS;
             let rounded = format!("{rounded:e}");
-            if Digits::parse(text).is_some_and(|digits| !digits.equals(&rounded)) {
+            if Digits::parse(text).is_some_and(|digits| is_large || !digits.equals(&rounded)) {
                 *value = document::number(text);
             }
             Ok(())

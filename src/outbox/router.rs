@@ -101,18 +101,15 @@ impl<'a> Content<'_, 'a> {
         }
     }
 
-    /// [`Self::get`], without rounding if the column is written with a `registered` Avro schema.
+    /// [`Self::get`], or [`Self::exact`] if the column is written with a `registered` Avro schema.
     fn part(self, at: usize, registered: bool) -> Result<Part<'a>, RowProblem> {
         if !registered {
             return self.get(at);
         }
-        let schema = self.schema(at);
-        let default = schema.as_ref().and_then(|schema| schema.default.as_ref());
-        let value = match (self.exact(at)?, default) {
-            (Value::Null, Some(default)) => default.clone(),
-            (value, _) => value,
-        };
-        Ok(Part { schema, value })
+        Ok(Part {
+            schema: self.schema(at),
+            value: self.exact(at)?,
+        })
     }
 
     /// The moment in a `timestamptz` or `date` column, in milliseconds; inside, `None` for NULL.

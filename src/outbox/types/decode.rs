@@ -33,18 +33,44 @@ impl Codec {
         origin: ValueSource,
     ) -> Result<Decoded<'a>, Unconvertible> {
         let value = match self {
-            Codec::Array(item) => return decode_array(item, schema, text),
+            Codec::Array(item) if origin == ValueSource::Exact => {
+                return decode_array(item, schema, text, origin);
+            }
+            Codec::Array(item) => return decode_array(item, schema, text, ValueSource::Element),
             // A snapshot reads it by another path, which knows the type.
-            Codec::Void if origin == ValueSource::Snapshot => Value::String(Cow::Borrowed(text)),
+            Codec::Void if matches!(origin, ValueSource::Snapshot | ValueSource::Exact) => {
+                Value::String(Cow::Borrowed(text))
+            }
             Codec::Void => {
                 return Ok(Decoded {
                     value: Value::Null,
                     lost: true,
                 });
             }
+            codec if origin == ValueSource::Exact && codec.alters(text) => {
+                return Err(Unconvertible);
+            }
             codec => codec.scalar(schema, text, origin).ok_or(Unconvertible)?,
         };
         Ok(Decoded { value, lost: false })
+    }
+
+    /// Whether Debezium publishes this value as another one, because its Connect type lacks it.
+    fn alters(&self, text: &str) -> bool {
+        let is_infinite = text.ends_with("infinity");
+        match self {
+            Codec::Date(_) | Codec::Interval(_) => is_infinite,
+            Codec::Timestamp(..) => {
+                let overflows = |at: Moment| at.seconds >= i64::MAX / 1_000_000;
+                is_infinite || calendar::parse_timestamp(text).is_some_and(overflows)
+            }
+            Codec::Time(..) => text.starts_with("24"),
+            Codec::Money {
+                mode: DecimalMode::Precise,
+                digits,
+            } => literal::parse_money(text).is_some_and(|it| it.with_scale(*digits).is_none()),
+            _ => false,
+        }
     }
 
     fn scalar<'a>(
@@ -86,14 +112,16 @@ impl Codec {
                 // java.sql.Time has milliseconds, and no 24:00.
                 let micros = match origin {
                     ValueSource::Element => micros / 1000 * 1000 % 86_400_000_000,
-                    ValueSource::Stream | ValueSource::Snapshot => micros,
+                    ValueSource::Stream | ValueSource::Snapshot | ValueSource::Exact => micros,
                 };
                 time(*mode, *precision, micros)?
             }
             Codec::Timestamp(mode, precision) => {
                 let moment = match origin {
                     ValueSource::Element => calendar::legacy_timestamp(text)?,
-                    ValueSource::Stream | ValueSource::Snapshot => calendar::parse_timestamp(text)?,
+                    ValueSource::Stream | ValueSource::Snapshot | ValueSource::Exact => {
+                        calendar::parse_timestamp(text)?
+                    }
                 };
                 timestamp(*mode, *precision, moment)?
             }
@@ -102,11 +130,14 @@ impl Codec {
                 // Inside an array java.sql.Time gives whole seconds only.
                 let micros = match origin {
                     ValueSource::Element => micros / 1_000_000 * 1_000_000,
-                    ValueSource::Stream | ValueSource::Snapshot => micros,
+                    ValueSource::Stream | ValueSource::Snapshot | ValueSource::Exact => micros,
                 };
                 Value::String(calendar::iso_time(micros).into())
             }
             Codec::TimestampZoned { digits } => zoned(text, *digits, origin)?,
+            Codec::Interval(IntervalMode::Numeric) if origin == ValueSource::Exact => {
+                Value::Int64(interval_micros(literal::parse_interval(text)?)?)
+            }
             Codec::Interval(mode) => interval(*mode, literal::parse_interval(text)?),
             Codec::Hstore(mode) => hstore(*mode, literal::parse_hstore(text)?),
             Codec::Point => {
@@ -123,6 +154,7 @@ fn decode_array<'a>(
     item: &Codec,
     schema: &Arc<Schema>,
     text: &str,
+    origin: ValueSource,
 ) -> Result<Decoded<'a>, Unconvertible> {
     let item_schema = match &schema.kind {
         Kind::Array(item_schema) => item_schema,
@@ -146,7 +178,7 @@ fn decode_array<'a>(
                 Value::Null
             }
             Element::Text(text) => {
-                match item.decode(item_schema, &text, ValueSource::Element) {
+                match item.decode(item_schema, &text, origin) {
                     Ok(decoded) => {
                         lost |= decoded.lost;
                         decoded.value.into_owned()
@@ -221,7 +253,7 @@ pub(super) fn money<'a>(mode: DecimalMode, digits: i32, value: &Decimal) -> Valu
 
 fn day(text: &str, origin: ValueSource) -> Option<i64> {
     match origin {
-        ValueSource::Stream => calendar::parse_days(text),
+        ValueSource::Stream | ValueSource::Exact => calendar::parse_days(text),
         ValueSource::Snapshot | ValueSource::Element => calendar::legacy_days(text),
     }
 }
@@ -277,7 +309,9 @@ fn zoned<'a>(text: &'a str, digits: usize, origin: ValueSource) -> Option<Value<
     }
     let moment = match origin {
         ValueSource::Element => calendar::legacy_zoned(text)?,
-        ValueSource::Stream | ValueSource::Snapshot => calendar::parse_zoned(text)?,
+        ValueSource::Stream | ValueSource::Snapshot | ValueSource::Exact => {
+            calendar::parse_zoned(text)?
+        }
     };
     let width = (1..=9).contains(&digits).then_some(digits);
     Some(Value::String(moment.iso(width).into()))
@@ -310,6 +344,16 @@ pub(super) fn interval<'a>(mode: IntervalMode, interval: literal::Interval) -> V
             Value::Int64(((minutes * 60.0 + seconds) * 1e6) as i64)
         }
     }
+}
+
+/// [`IntervalMode::Numeric`] without the errors of floating-point arithmetic.
+fn interval_micros(interval: literal::Interval) -> Option<i64> {
+    let months = i64::from(interval.years) * 12 + i64::from(interval.months);
+    let hours = i64::from(interval.days) * 24 + i64::from(interval.hours);
+    let minutes = hours * 60 + i64::from(interval.minutes);
+    let seconds = months * (DAYS_PER_MONTH * 86_400.0) as i64 + minutes * 60;
+    let micros = (interval.seconds * 1e6).round() as i64;
+    seconds.checked_mul(1_000_000)?.checked_add(micros)
 }
 
 pub(super) fn hstore<'a>(

@@ -82,6 +82,8 @@ pub(super) enum ValueSource {
     Snapshot,
     /// An element of an array.
     Element,
+    /// None of them: a value for a registered Avro schema, which is exact or unconvertible.
+    Exact,
 }
 
 /// The text is no value of the column's type that its schema could hold.
