@@ -41,28 +41,42 @@ struct Message<'t> {
     walpost_tombstone: Option<bool>,
 }
 
-/// Whether the connector needs the payload's text: to publish it, or to encode it with a
-/// registered schema. Other converters work on the struct, as do transforms before `StringConverter`.
-pub(super) fn needs_payload_text(connector: &SourceConnector) -> bool {
+/// How the payload of an emitted message enters the chain of transforms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PayloadForm {
+    /// With an inferred schema, as in Debezium.
+    Struct,
+    Text,
+    /// As text, unless a transform then fails because it needs the payload's members.
+    TextIfPossible,
+}
+
+/// The form for messages with this raw topic. `StringConverter` and a registered Avro schema need the
+/// payload's text; other converters work on the struct.
+pub(super) fn payload_form(connector: &SourceConnector, topic: &str) -> PayloadForm {
     let chain = &connector.routing.transforms;
-    let Some(router) = transform::routers(chain).next() else {
-        return false;
+    let router = transform::router_for(chain, Cow::Borrowed(topic), Vec::new());
+    let Some(router) = router.ok().filter(|it| it.options.payload == PAYLOAD) else {
+        return PayloadForm::Struct;
     };
     let converter = match &connector.routing.converters.value {
         Converter::BinaryData(Some(delegate)) => delegate,
         converter => converter,
     };
-    let takes_text = match converter {
-        Converter::String => !chain
-            .iter()
-            .any(|it| matches!(&it.kind, TransformKind::Fields(fields) if !fields.of_key)),
-        Converter::Avro(avro) => {
-            use SchemaSelection::{Lookup, Register};
-            router.expand.is_some() && !matches!(avro.selection, Register | Lookup)
+    let transforms_value = chain
+        .iter()
+        .any(|it| matches!(&it.kind, TransformKind::Fields(fields) if !fields.of_key));
+    use SchemaSelection::{Lookup, Register};
+    match converter {
+        Converter::String if transforms_value => PayloadForm::TextIfPossible,
+        Converter::String => PayloadForm::Text,
+        Converter::Avro(avro)
+            if router.options.expand.is_some() && !matches!(avro.selection, Register | Lookup) =>
+        {
+            PayloadForm::Text
         }
-        _ => false,
-    };
-    takes_text && router.payload == PAYLOAD
+        _ => PayloadForm::Struct,
+    }
 }
 
 /// The members of a message, with the payload as text. `None` if `walpost_emit` did not write it.

@@ -382,15 +382,19 @@ impl Outbox {
         {
             return Ok(Conversion::Dropped(Dropped::Prefix));
         }
-        let raw = Raw {
-            topic: Cow::Owned(message_topic(&self.connector)),
+        let topic = message_topic(&self.connector);
+        let form = emitted::payload_form(&self.connector, &topic);
+        let registered = self.avro.has_registered_schema(Side::Value);
+        let time_ms = self.record_time(message.commit, now_ms);
+        let raw = |payload_as_text| Raw {
+            topic: Cow::Owned(topic.clone()),
             headers: Vec::new(),
             content: RawContent::Message {
                 bytes: message.content,
-                payload_as_text: emitted::needs_payload_text(&self.connector),
-                registered: self.avro.has_registered_schema(Side::Value),
+                payload_as_text,
+                registered,
             },
-            time_ms: self.record_time(message.commit, now_ms),
+            time_ms,
         };
         let Outbox {
             connector,
@@ -400,7 +404,11 @@ impl Outbox {
             ..
         } = self;
         let connector: &'a SourceConnector = connector;
-        let routed = transform::run(&connector.routing.transforms, routers, raw);
+        let chain = &connector.routing.transforms;
+        let mut routed = transform::run(chain, routers, raw(form != emitted::PayloadForm::Struct));
+        if routed.is_err() && form == emitted::PayloadForm::TextIfPossible {
+            routed = transform::run(chain, routers, raw(false));
+        }
         let poison = |problem: RowProblem| Poison {
             reason: problem.reason,
             event_id: None,

@@ -5,7 +5,7 @@ mod avro;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::{Dropped, Notices, Outbox, Outcome};
+use super::{Dropped, Item, Notices, Outbox, Outcome};
 use crate::config::{self, InvalidOp};
 use crate::error::{Class, Failure};
 use crate::lsn::{CommitInfo, Lsn};
@@ -317,6 +317,64 @@ fn rows_and_facts_that_do_not_belong_together_are_refused() {
             .route(&change(&relation, Operation::Delete), 5)
             .is_err()
     );
+}
+
+#[test]
+fn an_emitted_payload_stays_text_unless_a_transform_needs_its_members() {
+    const DECODE: &str =
+        "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
+    const PAYLOAD: &str = r#"{"id": 4711, "state": "paid"}"#;
+    let extract = "org.apache.kafka.connect.transforms.ExtractField$Value";
+    let elsewhere = [
+        ("predicates", "p"),
+        (
+            "predicates.p.type",
+            "org.apache.kafka.connect.transforms.predicates.TopicNameMatches",
+        ),
+        ("predicates.p.pattern", "legacy"),
+        ("transforms.t.predicate", "p"),
+    ];
+    let extracting = |field| {
+        vec![
+            ("transforms", "d,outbox,t"),
+            ("transforms.t.type", extract),
+            ("transforms.t.field", field),
+        ]
+    };
+    let envelope = [(
+        "transforms.outbox.table.fields.additional.placement",
+        "type:envelope",
+    )];
+    let other_router = [
+        ("transforms", "d,t,outbox"),
+        (
+            "transforms.t.type",
+            "io.debezium.transforms.outbox.EventRouter",
+        ),
+        ("transforms.t.table.field.event.payload", "data"),
+    ];
+    for (chain, expected) in [
+        ([&extracting("payload")[..], &envelope].concat(), PAYLOAD),
+        ([&extracting("state")[..], &elsewhere].concat(), PAYLOAD),
+        ([&other_router[..], &elsewhere].concat(), PAYLOAD),
+        (extracting("state"), "paid"),
+    ] {
+        let content = format!(
+            r#"{{"id":"1","type":"T","aggregateid":"k","aggregatetype":"o","payload":{PAYLOAD},"walpost_tombstone":false}}"#
+        );
+        let message = Item::Message(LogicalMessage {
+            transactional: true,
+            prefix: "outbox",
+            content: content.as_bytes(),
+            lsn: Lsn::new(0x10).unwrap(),
+            commit: None,
+        });
+        let mut outbox = outbox(&[&chain[..], &[("transforms.d.type", DECODE)]].concat());
+        let Ok(Outcome::Record(record)) = outbox.record_of(&message, 0) else {
+            panic!("no record with {chain:?}")
+        };
+        assert_eq!(record.value.as_deref(), Some(expected.as_bytes()));
+    }
 }
 
 #[test]

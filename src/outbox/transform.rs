@@ -29,7 +29,7 @@ pub(super) enum RawContent<'r, 'a> {
     /// A logical message whose bytes nobody has looked at.
     Message {
         bytes: &'a [u8],
-        /// See [`emitted::needs_payload_text`].
+        /// See [`emitted::payload_form`].
         payload_as_text: bool,
         /// Values are written with a registered Avro schema, so nothing is inferred.
         registered: bool,

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::*;
 use crate::avro::{Registered, Schema};
-use crate::outbox::{Conversion, Item};
+use crate::outbox::Conversion;
 
 const LATEST: [(&str, &str); 5] = [
     ("value.converter", "io.confluent.connect.avro.AvroConverter"),
@@ -84,17 +84,21 @@ impl Writer {
 
     /// Like [`Self::row`], with the payload `1` and this type and text in column `n`.
     fn column(&mut self, schema: &str, pg_type: &str, text: &str) -> Result<String, String> {
-        let (relation, mut facts) = (relation(), facts());
-        facts.columns[5].pg_type = Arc::new(PgType {
-            oid: 0,
-            schema: "pg_catalog".to_owned(),
-            name: pg_type.to_owned(),
-            kind: PgTypeKind::Base,
-        });
-        self.outbox.bind(&relation, &facts).unwrap();
-        let (bytes, spans) = row(&["1", "o", "k", "1", "7", text]);
+        let mut facts = facts();
+        facts.columns[5].pg_type = type_named(pg_type);
+        self.snapshot_row(schema, &facts, &["1", "o", "k", "1", "7", text])
+    }
+
+    fn snapshot_row(
+        &mut self,
+        schema: &str,
+        facts: &TableFacts,
+        cells: &[&str],
+    ) -> Result<String, String> {
+        let (relation, (bytes, spans)) = (relation(), row(cells));
+        self.outbox.bind(&relation, facts).unwrap();
         let new = Tuple::new(&bytes, &spans);
-        let item = Item::Change(change(&relation, Operation::Insert { new }));
+        let item = Item::Change(change(&relation, Operation::Read { new }));
         self.item(schema, &item)
     }
 
@@ -127,6 +131,17 @@ impl Writer {
             }
         }
     }
+}
+
+/// An array's name is that of its items behind an underscore.
+fn type_named(name: &str) -> Arc<PgType> {
+    let item = name.strip_prefix('_').map(type_named);
+    Arc::new(PgType {
+        oid: 0,
+        schema: "pg_catalog".to_owned(),
+        name: name.to_owned(),
+        kind: item.map_or(PgTypeKind::Base, PgTypeKind::Array),
+    })
 }
 
 fn record(name: &str, fields: &str) -> String {
@@ -290,6 +305,21 @@ fn a_union_takes_the_branch_that_holds_the_value() {
         [CANCELLED,MAP]     | {"x":[]}             | !f.*: expected int or string
         [PAID,MAP]          | {"amount":5,"x":1}   | =
         [MAP,PAID]          | {"amount":5,"x":[]}  | {"amount":5}
+        "#,
+    );
+}
+
+#[test]
+fn a_union_rounds_a_number_or_gives_it_a_unit_only_if_no_branch_holds_it_as_it_is() {
+    Writer::new(&[]).check(
+        r#"
+        ["null",DECIMAL,"float"] | 1234567.89            | =
+        ["float","long"]         | 33554450.0            | 33554450
+        ["double",WIDE]          | 123456789012345670000 | 123456789012345670000.00
+        ["double",DECIMAL]       | 0.10000000000000000001 | 0.1
+        ["double",DECIMAL]       | 12.5                  | =
+        [MILLIS,DECIMAL]         | 12                    | 12.00
+        [{"type":"map","values":"double"},{"type":"record","name":"R","fields":[{"name":"a","type":"long"}]}] | {"a":90071992547409930} | =
         "#,
     );
 }
@@ -591,6 +621,91 @@ fn modes_that_drop_digits_do_not_alter_keys_or_payload_columns() {
         let time = writer.column(schema, "timestamp", "1970-01-01 00:00:00.123456");
         assert!(time.unwrap_err().contains("more fractional digits"));
     }
+}
+
+#[test]
+fn a_column_is_not_altered_as_in_the_jdbc_driver() {
+    const LEGACY_DECIMAL: &str = r#"{"type":"bytes","connect.parameters":{"scale":"2"},
+        "connect.name":"org.apache.kafka.connect.data.Decimal"}"#;
+    const LONGS: &str = r#"{"type":"array","items":"long"}"#;
+    const STRINGS: &str = r#"{"type":"array","items":"string"}"#;
+    let long = r#""long""#;
+    for (pg_type, kind, text, expected) in [
+        ("interval", long, "00:00:02.01", Ok("2010000")),
+        ("_time", LONGS, "{10:00:00.123456}", Ok("[36000123456]")),
+        (
+            "_timetz",
+            STRINGS,
+            "{10:00:00.5+00}",
+            Ok(r#"["10:00:00.5Z"]"#),
+        ),
+        (
+            "_timestamp",
+            LONGS,
+            r#"{"1500-01-01 00:00:00"}"#,
+            Ok("[-14831769600000000]"),
+        ),
+        ("date", "DATE", "1582-10-10", Ok("-141432")),
+        ("date", "DATE", "0001-12-31 BC", Ok("-719163")),
+        (
+            "float8",
+            long,
+            "1.152921504606847e+18",
+            Ok("1152921504606846976"),
+        ),
+        // 150 as base64.
+        ("numeric", LEGACY_DECIMAL, "1.5", Ok(r#""AJY=""#)),
+        ("numeric", r#"["bytes","double"]"#, "1.5", Ok("1.5")),
+        ("numeric", r#""bytes""#, "1.5", Err("expected bytes")),
+        ("date", "DATE", "infinity", Err("cannot be converted")),
+        ("timestamp", long, "-infinity", Err("cannot be converted")),
+        (
+            "timestamp",
+            long,
+            "294276-01-01 00:00:00",
+            Err("cannot be converted"),
+        ),
+        ("time", long, "24:00:00", Err("cannot be converted")),
+        ("money", "DECIMAL", "$1.25", Err("cannot be converted")),
+    ] {
+        let mut writer = Writer::new(&[
+            (
+                "transforms.outbox.table.fields.additional.placement",
+                "n:envelope",
+            ),
+            ("event.converting.failure.handling.mode", "fail"),
+            ("money.fraction.digits", "0"),
+        ]);
+        let field = format!(r#"{{"name":"n","type":{}}}"#, expand_types(kind));
+        let found = writer.column(&record("Value", &field), pg_type, text);
+        match expected {
+            Ok(json) => assert_eq!(found, Ok(format!(r#"{{"n":{json}}}"#)), "{text}"),
+            Err(error) => assert!(
+                found.as_ref().is_err_and(|it| it.contains(error)),
+                "{text}: {found:?}"
+            ),
+        }
+    }
+}
+
+#[test]
+fn a_null_column_never_takes_its_default() {
+    let mut facts = facts();
+    facts.columns[3].default = Some("'{}'::jsonb".to_owned());
+    facts.columns[4].default = Some("7".to_owned());
+    let schema = record("Value", r#"{"name":"p","type":["null","int"]}"#);
+    let found = Writer::new(&[]).snapshot_row(&schema, &facts, &["1", "o", "k"]);
+    assert_eq!(found.as_deref(), Ok(TOMBSTONE));
+    let properties = [
+        (
+            "transforms.outbox.table.fields.additional.placement",
+            "p:envelope",
+        ),
+        ("transforms.t.schema.name", "Value"),
+    ];
+    let mut writer = transforming("SetSchemaMetadata", &properties);
+    let found = writer.snapshot_row(&schema, &facts, &["1", "o", "k", "1"]);
+    assert_eq!(found.as_deref(), Ok(r#"{"p":null}"#));
 }
 
 #[test]
