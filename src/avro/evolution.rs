@@ -78,7 +78,17 @@ impl Schema {
             (Type::Union(branches), ..) => branches
                 .iter()
                 .any(|branch| self.is_default(self.get(*branch), default, value)),
-            (Type::Float | Type::Double, Value::Number(default), Value::Number(value)) => {
+            (Type::Float, Value::Number(default), Value::Number(value)) => {
+                default.as_f64().map(|wide| wide as f32) == value.as_f64().map(|wide| wide as f32)
+            }
+            (Type::Map(item), Value::Object(defaults), Value::Object(values)) => {
+                let same = |(key, default): (&String, &Value)| {
+                    (values.get(key))
+                        .is_some_and(|it| self.is_default(self.get(*item), default, it))
+                };
+                defaults.len() == values.len() && defaults.iter().all(same)
+            }
+            (Type::Double, Value::Number(default), Value::Number(value)) => {
                 default.as_f64() == value.as_f64()
             }
             (Type::Bytes { scale, .. }, Value::String(default), _) => {
@@ -167,6 +177,18 @@ mod tests {
         for (kind, default, unset, set) in [
             (r#"["null","int"]"#, "null", &b"\0"[..], &b"\x02\0"[..]),
             (r#""float""#, "0", &[0; 4], &[0, 0, 0, 1]),
+            (
+                r#""float""#,
+                "3.14159265359",
+                &std::f32::consts::PI.to_le_bytes(),
+                &[0; 4],
+            ),
+            (
+                r#"{"type":"map","values":"float"}"#,
+                r#"{"k":0}"#,
+                b"\x02\x02k\0\0\0\0\0",
+                b"\0",
+            ),
             (decimal, r#""\u00ff""#, b"\x02\xff", b"\x02\x01"),
             (
                 r#"{"type":"array","items":"int"}"#,
