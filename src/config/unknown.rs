@@ -93,8 +93,10 @@ impl Unknown {
             Unknown::RefuseTypos => objection(file, name),
         };
         let unsafe_to_ignore = || {
-            (secures_database(setting) || secures_registry(file, setting))
-                .then(|| format!("cannot be enforced: {text}"))
+            (secures_database(setting)
+                || secures_registry(file, setting)
+                || restricts_apicurio(file, setting))
+            .then(|| format!("cannot be enforced: {text}"))
         };
         match error.or_else(unsafe_to_ignore) {
             Some(text) => findings.problem_of_name(origin, name, text),
@@ -152,6 +154,17 @@ fn secures_registry(file: &Settings, setting: &Setting) -> bool {
             .any(|(name, it)| is_store(it) && known.find(name).is_some())
     };
     is_store(setting) && of_side().any(is_https) && of_side().any(lacks_store)
+}
+
+/// Whether `setting` is a TLS or proxy option of an Apicurio converter that the file uses.
+fn restricts_apicurio(file: &Settings, setting: &Setting) -> bool {
+    let Some((converter, option)) = setting.name.split_once(".apicurio.registry.") else {
+        return false;
+    };
+    let is_used = file
+        .get(converter)
+        .is_some_and(|class| class.trim() == APICURIO);
+    is_used && !is_lenient(setting) && (option.starts_with("tls.") || option.starts_with("proxy."))
 }
 
 /// Old worker properties that look like Debezium's `internal.*` switches.

@@ -115,7 +115,8 @@ impl Stores {
 
     /// Whether the properties name a trust store.
     pub(crate) fn has_trust(&self) -> bool {
-        TRUST_SOURCES.iter().any(|name| self.get(name).is_some())
+        let mut names = TRUST_SOURCES.iter().chain(&["certificates"]);
+        names.any(|name| self.get(name).is_some())
     }
 
     /// The CA certificates, if a trust store is configured.

@@ -198,6 +198,22 @@ fn a_restriction_that_cannot_be_enforced_is_rejected() {
     validate(lenient, &prefixed)
         .expect(2)
         .says(&["cannot be enforced"]);
+    let apicurio = |url: &str, option: &str| {
+        let prefix = "value.converter.apicurio.registry";
+        let file = format!(
+            "value.converter=io.apicurio.registry.utils.converter.AvroConverter\n\
+             {prefix}.url={url}://127.0.0.1:1\n{prefix}.{option}"
+        );
+        validate(lenient, &file)
+    };
+    for (url, option, code, text) in [
+        ("https", "tls.certificate=ca.pem", 2, "cannot be enforced"),
+        ("https", "proxy.username=u", 2, "cannot be enforced"),
+        ("https", "proxy.host=127.0.0.1", 2, "required with"),
+        ("http", "tls.certificates=ca.pem", 0, "is not encrypted"),
+    ] {
+        apicurio(url, option).expect(code).says(&[text]);
+    }
     let leftover = store.replace(
         "io.confluent.connect.avro.Avro",
         "org.apache.kafka.connect.json.Json",

@@ -18,6 +18,10 @@ const HEADERS: &str = "apicurio.registry.headers.enabled";
 const URL_VERSION: &str = "apicurio.registry.url.version";
 const TLS: &str = "apicurio.registry.tls.";
 const TRUST_ALL: &str = "apicurio.registry.tls.trust-all";
+const PROXY: [&str; 2] = [
+    "apicurio.registry.proxy.host",
+    "apicurio.registry.proxy.port",
+];
 const TIMEOUT: Duration = Duration::from_secs(30);
 const STRATEGIES: [(&str, SubjectStrategy); 4] = [
     ("TopicIdStrategy", SubjectStrategy::TopicAndSide),
@@ -36,6 +40,7 @@ pub(super) fn read(settings: &Settings, prefix: &str, findings: &mut Findings) -
     let view = settings.view(prefix, &APICURIO_AVRO);
     let text = |name| view.optional(name).map(|text| text.trim().to_owned());
     let registry = access(settings, &view, findings);
+    registry::warn_if_unencrypted(settings, &registry, findings);
     let v3 = match view.choice(URL_VERSION) {
         "" => registry.urls.iter().any(|url| url.ends_with("/v3")),
         version => version == "3",
@@ -145,7 +150,7 @@ fn access(settings: &Settings, view: &View<'_>, findings: &mut Findings) -> Regi
         stores: vec![of_version_2, of_version_3],
         verify_certificate: !trusts_all,
         verify_hostname: view.flag("apicurio.registry.tls.verify-host"),
-        proxy: None,
+        proxy: registry::proxy(view, PROXY, findings),
         connect_timeout: TIMEOUT,
         read_timeout: TIMEOUT,
         retries: view.number("apicurio.registry.retry-count"),

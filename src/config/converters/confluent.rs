@@ -24,9 +24,11 @@ pub(super) fn read(settings: &Settings, prefix: &str, findings: &mut Findings) -
     let strategy = format!("{side}.subject.name.strategy");
     let subject = registry::class(&view, &strategy, "io.confluent.", &STRATEGIES, findings);
     let selection = selection(&view, findings);
+    let registry = access(settings, &view, findings);
+    registry::warn_if_unencrypted(settings, &registry, findings);
     AvroConverter {
         api: RegistryApi::Confluent,
-        registry: access(settings, &view, findings),
+        registry,
         framing: Framing {
             headers: false,
             id_bytes: 4,
@@ -89,13 +91,8 @@ fn access(settings: &Settings, view: &View<'_>, findings: &mut Findings) -> Regi
                 .map(|value| (header.to_owned(), Secret::new(value.trim()))),
         );
     }
-    let proxy = view.optional(&spelling(view, "proxy.host")).map(|host| {
-        let port: u16 = view.number(&spelling(view, "proxy.port"));
-        if port == 0 {
-            view.problem("proxy.port", "is required with proxy.host", findings);
-        }
-        format!("http://{}:{port}", host.trim())
-    });
+    let (host, port) = (spelling(view, "proxy.host"), spelling(view, "proxy.port"));
+    let proxy = registry::proxy(view, [&host, &port], findings);
     RegistryAccess {
         property: view.full(URL),
         urls,

@@ -6,7 +6,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::config::problem::Findings;
 use crate::config::settings::{Settings, View};
-use crate::config::{RegistryAuth, Secret};
+use crate::config::{RegistryAccess, RegistryAuth, Secret};
 use crate::keystore::Stores;
 
 /// The URLs of a required property, and the first credentials in them.
@@ -55,6 +55,37 @@ pub(super) fn stores(view: &View<'_>, prefix: &str) -> Stores {
     Stores::new(&view.full(prefix), |name| {
         view.configured(&format!("{prefix}{name}"))
     })
+}
+
+/// The URL of the HTTP proxy, given the names of the properties for its host and port.
+pub(super) fn proxy(
+    view: &View<'_>,
+    [host, port]: [&str; 2],
+    findings: &mut Findings,
+) -> Option<String> {
+    let (address, number): (_, u16) = (view.optional(host)?, view.number(port));
+    if number == 0 {
+        view.problem(port, "is required with proxy.host", findings);
+    }
+    Some(format!("http://{}:{number}", address.trim()))
+}
+
+/// Warns about CA certificates that no connection uses.
+pub(super) fn warn_if_unencrypted(
+    settings: &Settings,
+    access: &RegistryAccess,
+    findings: &mut Findings,
+) {
+    let is_https = |url: &String| url.starts_with("https:");
+    let has_https_token =
+        matches!(&access.auth, RegistryAuth::OAuth { endpoint, .. } if is_https(endpoint));
+    if access.stores.iter().any(Stores::has_trust)
+        && !access.urls.iter().all(is_https)
+        && !has_https_token
+    {
+        let text = "uses http, so the connection is not encrypted and the trust store has no effect; use https";
+        findings.warn(settings.origin(), &access.property, text);
+    }
 }
 
 pub(super) fn headers(
