@@ -43,6 +43,8 @@ pub(super) enum Unpublishable {
 pub(super) enum ReadFrom {
     /// Every existing row.
     Snapshot(Lsn),
+    /// The rows that have neither a record nor a dead letter, then every commit after this LSN.
+    Recovery(Lsn),
     /// Every commit after this LSN, except the delivered part of the first.
     Stream(Lsn, Option<Partial>),
 }
@@ -50,7 +52,7 @@ pub(super) enum ReadFrom {
 impl ReadFrom {
     fn at(self) -> Lsn {
         match self {
-            ReadFrom::Snapshot(at) | ReadFrom::Stream(at, _) => at,
+            ReadFrom::Snapshot(at) | ReadFrom::Recovery(at) | ReadFrom::Stream(at, _) => at,
         }
     }
 
@@ -59,6 +61,7 @@ impl ReadFrom {
     fn reread_after(self, letter: &Letter) -> Option<Lsn> {
         let is_reread = match self {
             ReadFrom::Snapshot(_) => letter.is_of_snapshot(),
+            ReadFrom::Recovery(_) => false,
             ReadFrom::Stream(at, partial) => {
                 let xid = letter.commit.map(|commit| commit.xid);
                 let delivered = partial.is_some_and(|part| {

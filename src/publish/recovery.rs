@@ -67,7 +67,10 @@ impl<'c> Attempt<'c> {
         let (at, partial) = recovery.resume.unwrap_or((consistent_point, None));
         let horizon = recovery.next_horizon(consistent_point.lsn(), witnesses);
         context.horizon.replace_keeping_new_samples(horizon);
-        let read_from = ReadFrom::Snapshot(at.lsn());
+        let read_from = match recovery.resume {
+            Some(_) => ReadFrom::Stream(at.lsn(), partial),
+            None => ReadFrom::Recovery(at.lsn()),
+        };
         ready.transfer.open_dead_letters(context, read_from).await?;
         let mut rows = comparison.into_rows_to_publish();
         let Some(stored) = snapshot::publish(context, &mut ready, &mut rows, (at, partial)).await?
