@@ -8,6 +8,8 @@ use crate::compare::Comparison;
 use crate::error::Failure;
 use crate::source::{ComparedTable, Condition};
 
+const ON_STANDBY: &str = " (or the server is a standby, which does not count deletes)";
+
 impl Comparison {
     /// Why rows of the gap may have been deleted; `None` if there is evidence that they were not.
     pub(super) async fn find_deletes(
@@ -35,9 +37,9 @@ impl Comparison {
                 .await?
                 .has_deletes
         {
-            return Ok(Some(
-                "rows were deleted from a partition that was published late".to_owned(),
-            ));
+            return Ok(Some(format!(
+                "rows were deleted from a partition that was published late{ON_STANDBY}"
+            )));
         }
         if let Some(witness) = bound.witness {
             let inserted_us = witness
@@ -66,8 +68,9 @@ impl Comparison {
         let has_deletes = was_truncated
             || (bound.activity.has_deletes && !is_explained)
             || (had_events && !reader.has_row(table, &Condition::All).await?);
-        Ok(has_deletes
-            .then(|| "rows were deleted from it, and no delivered event shows how far".to_owned()))
+        Ok(has_deletes.then(|| {
+            format!("rows were deleted from it{ON_STANDBY}, and no delivered event shows how far")
+        }))
     }
 
     /// For an offset without a horizon, whose tables have no published row left to serve as a witness.

@@ -238,7 +238,7 @@ impl OutboxReader {
         Ok(!self.snapshot.query(&attempt, &sql).await?.is_empty())
     }
 
-    /// Of these members, or of all.
+    /// Of these members, or of all. A standby does not count replayed changes, so it must assume them.
     pub(crate) async fn activity(
         &mut self,
         table: &ComparedTable,
@@ -246,8 +246,8 @@ impl OutboxReader {
     ) -> Result<TableActivity, Failure> {
         let all: Vec<u32> = table.members.keys().copied().collect();
         let sql = format!(
-            "SELECT bool_or(pg_stat_get_tuples_deleted(tableoid) > 0), \
-             bool_or(pg_stat_get_tuples_updated(tableoid) > 0), \
+            "SELECT bool_or(pg_stat_get_tuples_deleted(tableoid) > 0) OR pg_is_in_recovery(), \
+             bool_or(pg_stat_get_tuples_updated(tableoid) > 0) OR pg_is_in_recovery(), \
              (array_agg(xid::text ORDER BY age(xid)) FILTER (WHERE is_replaced))[1] \
              FROM (SELECT oid, xmin, relfilenode <> oid FROM pg_class) c (tableoid, xid, is_replaced) WHERE {}",
             in_tables(members.unwrap_or(&all))
