@@ -78,7 +78,9 @@ pub(super) async fn await_snapshot(
     wait_for_connector(end, confirmed).await?;
     let mut facts = Facts::read(worker, connector, session).await?;
     let (gap, _) = facts.gap(&Policy::of(connector))?;
-    let is_recovering = facts.horizon.recovering.is_some();
+    // An interrupted recovery leaves its mark in the offset, but nothing delivers its rows.
+    let is_recovering =
+        facts.horizon.recovering.is_some() && session.is_setup_locked(&connector.slot.name).await?;
     let pending_from = match &facts.stored {
         Some(stored) if stored.snapshot == SnapshotState::Unfinished => Some(0),
         None if facts.slot.is_none() && connector.snapshot.mode == SnapshotMode::NoData => {

@@ -54,6 +54,18 @@ impl Session {
             _beats: AbortOnDropHandle::new(beats),
         }))
     }
+
+    /// Whether a process is setting up the slot, which includes a snapshot or a recovery.
+    pub(crate) async fn is_setup_locked(&self, slot: &str) -> Result<bool, Failure> {
+        let sql = format!(
+            "SELECT 1 FROM pg_locks l JOIN pg_database d ON d.oid = l.database \
+             WHERE d.datname = current_database() AND l.locktype = 'advisory' AND l.objsubid = 2 \
+             AND (l.classid::int, l.objid::int) = ({})",
+            key(slot)
+        );
+        let holders = self.rows("look for the slot setup lock", &sql).await?;
+        Ok(!holders.is_empty())
+    }
 }
 
 impl SetupLock {
