@@ -23,6 +23,7 @@ Exit codes:
   1  internal error: please report it
   2  configuration error, or a missing privilege or ACL
   3  events are missing
+  4  Kafka has rejected an event that --repair sent
   5  Postgres or Kafka is unreachable";
 
 pub(super) const LOCATE_CODES: &str = "\

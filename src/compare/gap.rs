@@ -109,6 +109,7 @@ impl Comparison {
             publishes: true,
             is_recovery: true,
             force: request.force,
+            ids_are_stable: request.history == History::Same,
             unmatched_from_ms: has_lost_commits.then_some(from_ms),
             ..Rules::default()
         };

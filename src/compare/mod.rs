@@ -4,6 +4,7 @@
 //! Rows are routed with the connector's configuration and reduced to fingerprints, which one scan of
 //! the topics ticks off. Only if some remain are the rows read again, to explain each absence.
 
+mod edited;
 mod fingerprints;
 mod gap;
 mod letters;
@@ -140,11 +141,13 @@ impl Comparison {
             report.add_count(State::Dropped, rows.dropped);
             return Ok(report);
         }
+        let edited = self.find_edited(&absent, &table_rules, rules).await?;
         let evidence = self.gather_evidence(&absent, &table_rules, rules).await?;
         let (mut to_publish, mut key_tables) = (HashSet::new(), HashMap::new());
         self.for_each_row(|row, id| {
             let verdict = match row.is_published(&absent) {
                 true => State::Published.into(),
+                false if edited.contains(&row.id) => State::Published.into(),
                 false => evidence.explain(row, &table_rules[row.table], rules),
             };
             report.add(row, id, verdict);
@@ -212,18 +215,7 @@ impl Comparison {
         rules: &Rules,
     ) -> Result<Evidence, Failure> {
         let topics = self.topics.describe(self.router.topic_names()).await?;
-        let letters = letters::read(&self.connector)
-            .await?
-            .into_iter()
-            .map(|event| {
-                let key = letters::letter_key(
-                    &event.id,
-                    event.table.as_deref(),
-                    event.aggregate.as_deref(),
-                );
-                (key, event.state)
-            });
-        let letters = letters.collect();
+        let letters = letters::read(&self.connector).await?;
         let mut evidence = Evidence::new(&self.connector, topics, letters, table_rules.len());
         self.for_each_row(|row, _| match row.is_published(absent) {
             true => evidence.add_published(row),

@@ -98,6 +98,11 @@ impl Order {
     }
 }
 
+/// See [`RoutedRecord::key`].
+pub(super) fn topic_and_key(topic: &str, key: &[u8]) -> u64 {
+    FixedState::default().hash_one((topic, key))
+}
+
 fn compare(one: Option<i64>, other: Option<i64>) -> Ordering {
     one.zip(other)
         .map_or(Ordering::Equal, |(one, other)| one.cmp(&other))
@@ -185,10 +190,12 @@ impl RowRouter {
         reader: OutboxReader,
     ) -> Self {
         let ignores_keys = connector.delivery.producer.get("partitioner.ignore.keys");
+        let mut outbox = Outbox::new(connector, "");
+        outbox.avro().defer_rejections();
         Self {
             reader,
             session: session.clone(),
-            outbox: Outbox::new(connector, ""),
+            outbox,
             resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
             publishes_inserts: connector.routing.insert_events,
             has_letters: connector.errors.dead_letters.is_some(),
@@ -312,9 +319,8 @@ impl RecordDigester {
         let routed = RoutedRecord {
             fingerprint: Fingerprint::of(topic, &id, key, record.value.as_deref()),
             topic: self.topic_index(topic),
-            key: key.map(|key| FixedState::default().hash_one((topic, key))),
-            partition: (record.partition.map(i32::unsigned_abs))
-                .or_else(|| by_key.map(key_hash)),
+            key: key.map(|key| topic_and_key(topic, key)),
+            partition: (record.partition.map(i32::unsigned_abs)).or_else(|| by_key.map(key_hash)),
             size: record.size(),
             is_tombstone: record.value.is_none(),
             is_poison,

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::fingerprints::Fingerprint;
+use super::letters::LetteredEvent;
 use super::rows::{Order, Routed, RoutedRecord, Row};
 use super::topics::TopicState;
 use crate::config::{SnapshotMode, SourceConnector};
@@ -58,6 +59,8 @@ pub(super) struct Verdict {
     pub(super) needs_force: bool,
     /// It is unknown because it may be older than the connector.
     pub(super) may_predate: bool,
+    /// It belongs to a gap and looks poison. The connector decides that, and logs and counts it.
+    is_retried: bool,
 }
 
 impl From<State> for Verdict {
@@ -68,13 +71,14 @@ impl From<State> for Verdict {
             is_superseded: false,
             needs_force: false,
             may_predate: false,
+            is_retried: false,
         }
     }
 }
 
 impl Verdict {
     pub(super) fn is_to_be_published(self) -> bool {
-        self.state == State::Missing && !self.is_superseded
+        (self.state == State::Missing && !self.is_superseded) || self.is_retried
     }
 }
 
@@ -88,6 +92,8 @@ pub(super) struct Rules {
     /// Unknown rows of a gap count as missing.
     pub(super) force: bool,
     pub(super) reads_from_start: bool,
+    /// No restore or failover has given the ids of delivered events to other rows.
+    pub(super) ids_are_stable: bool,
     /// Collect the records from this time on that match no selected row.
     pub(super) unmatched_from_ms: Option<i64>,
     /// These stay missing when their topic's retention passes them.
@@ -154,6 +160,14 @@ impl TableRules {
         })
     }
 
+    /// Whether the row is no newer than the witness.
+    pub(super) fn precedes_witness(&self, row: &Row) -> bool {
+        match row.order.time_us.zip(self.witness_time_us) {
+            Some((own, witness)) => own <= witness,
+            None => (row.order.sequence).is_some_and(|own| Some(own) <= self.delivered_sequence),
+        }
+    }
+
     fn is_old(&self, row: &Row) -> bool {
         (row.order.time_us).is_some_and(|us| Some(us) < self.old_below_us)
     }
@@ -182,10 +196,13 @@ struct LaterEvents {
 
 pub(super) struct Evidence {
     topics: Vec<TopicState>,
-    letters: HashMap<u64, State>,
+    /// By [`super::letters::letter_key`].
+    letters: HashMap<u64, Vec<LetteredEvent>>,
     /// `errors.tolerance=all` without a dead-letter queue.
     skips_poison: bool,
     max_request_bytes: Option<usize>,
+    /// Brokers check sizes after compression.
+    compresses: bool,
     takes_snapshot: bool,
     published: Vec<Option<PublishedRange>>,
     /// For the keys of absent rows.
@@ -196,15 +213,21 @@ impl Evidence {
     pub(super) fn new(
         connector: &SourceConnector,
         topics: Vec<TopicState>,
-        letters: HashMap<u64, State>,
+        events: Vec<LetteredEvent>,
         tables: usize,
     ) -> Self {
+        let mut letters: HashMap<u64, Vec<_>> = HashMap::new();
+        for event in events {
+            letters.entry(event.key()).or_default().push(event);
+        }
+        let compression = connector.delivery.producer.get("compression.type");
         let max_request = connector.delivery.producer.get("max.request.size");
         Self {
             topics,
             letters,
             skips_poison: connector.errors.tolerate && connector.errors.dead_letters.is_none(),
             max_request_bytes: max_request.and_then(|text| text.trim().parse().ok()),
+            compresses: compression.is_some_and(|codec| codec.trim() != "none"),
             takes_snapshot: connector.snapshot.mode != SnapshotMode::NoData,
             published: vec![None; tables],
             later: HashMap::new(),
@@ -265,15 +288,33 @@ impl Evidence {
         if matches!(row.routed, Routed::Dropped) {
             return State::Dropped.into();
         }
-        if let Some(state) = self.letters.get(&row.letter_key) {
-            return (*state).into();
+        let letters = self.letters.get(&row.letter_key).into_iter().flatten();
+        let mut letters = letters.filter(|it| it.may_be_of(row.order.xid, table.inserted_ms(row)));
+        if let Some(letter) = letters.next_back() {
+            return letter.state.into();
         }
         if table.is_pending(row) {
             return State::Pending.into();
         }
-        if self.skips_poison && row.record().is_none_or(|record| self.is_rejected(record)) {
-            return State::Dropped.into();
+        let verdict = self.explain_absence(row, table, rules);
+        if !self.skips_poison {
+            return verdict;
         }
+        match row.record().filter(|record| !self.is_rejected(record)) {
+            None => Verdict {
+                is_retried: rules.is_recovery && verdict.is_to_be_published(),
+                ..State::Dropped.into()
+            },
+            // Only the broker knows whether it was small enough after compression.
+            Some(record) if !rules.is_recovery && self.exceeds_topic_limit(record) => {
+                State::Unknown.into()
+            }
+            Some(_) => verdict,
+        }
+    }
+
+    /// Whether an event that the connector has passed is missing or unknown.
+    fn explain_absence(&self, row: &Row, table: &TableRules, rules: &Rules) -> Verdict {
         let topic = row.record().map(|record| &self.topics[record.topic]);
         let is_compacted = topic.map_or(Some(false), |topic| topic.is_compacted);
         let later = row.record().and_then(|record| self.later.get(&record.key?));
@@ -307,6 +348,7 @@ impl Evidence {
             is_superseded,
             needs_force: in_gap && !is_missing,
             may_predate: !is_missing && self.predates_connector(row, table, rules),
+            is_retried: false,
         }
     }
 
@@ -325,15 +367,16 @@ impl Evidence {
     }
 
     fn is_rejected(&self, record: &RoutedRecord) -> bool {
-        let limits = [
-            self.topics[record.topic].max_record_bytes,
-            self.max_request_bytes,
-        ];
         record.is_poison
-            || limits
-                .into_iter()
-                .flatten()
-                .any(|limit| record.size > limit)
+            || self
+                .max_request_bytes
+                .is_some_and(|limit| record.size > limit)
+            || (self.exceeds_topic_limit(record) && !self.compresses)
+            || (record.key.is_none() && self.topics[record.topic].is_compacted == Some(true))
+    }
+
+    fn exceeds_topic_limit(&self, record: &RoutedRecord) -> bool {
+        (self.topics[record.topic].max_record_bytes).is_some_and(|limit| record.size > limit)
     }
 
     fn is_retained(

@@ -12,7 +12,10 @@ use super::fingerprints::{Fingerprint, Fingerprints};
 use crate::config::{KafkaProperties, SourceConnector, TransformKind};
 use crate::error::Failure;
 use crate::event_id::decode_event_id;
-use crate::kafka::{Admin, ScanStart, ScannedPartition, TopicReader, failed_with, spawn_detached};
+use crate::kafka::{
+    Admin, ScanStart, ScannedPartition, TopicReader, config_number, config_text, failed_with,
+    spawn_detached,
+};
 use crate::record::wall_clock_ms;
 
 /// Bounds the memory for records that belong to no selected row.
@@ -29,6 +32,8 @@ pub(super) struct Topics {
     server_time_ms: i64,
     clock_lag_ms: i64,
     scanned: Vec<ScannedPartition>,
+    /// The time from which the last scan has read; `None` is the start of the topics.
+    pub(super) last_start_ms: Option<i64>,
     /// The last scan has found a record at every offset, so nothing in its range was compacted.
     is_contiguous: bool,
     unmatched: HashMap<Fingerprint, String>,
@@ -69,6 +74,7 @@ impl Topics {
             server_time_ms,
             clock_lag_ms: (server_time_ms - wall_clock_ms()).max(0),
             scanned: Vec::new(),
+            last_start_ms: None,
             is_contiguous: true,
             unmatched: HashMap::new(),
         })
@@ -144,7 +150,7 @@ impl Topics {
         });
         let (state, scanned, records) = scan.await?;
         self.is_contiguous = records == scanned.iter().map(|one| one.end - one.from).sum::<i64>();
-        self.scanned = scanned;
+        (self.scanned, self.last_start_ms) = (scanned, from_ms);
         Ok(state)
     }
 
@@ -204,10 +210,10 @@ impl Topics {
     }
 
     fn apply_config(&self, topic: &str, config: &ConfigResource, state: &mut TopicState) {
-        let text = |name| config.get(name).and_then(|entry| entry.value.as_deref());
-        let number = |name| text(name).and_then(|text| text.parse::<i64>().ok());
+        let number = |name| config_number::<i64>(config, name);
         let ago = |ms: i64| self.server_time_ms.saturating_sub(ms);
-        state.is_compacted = text("cleanup.policy").map(|policy| policy.contains("compact"));
+        state.is_compacted =
+            config_text(config, "cleanup.policy").map(|policy| policy.contains("compact"));
         if state.is_compacted.is_none() && self.is_contiguous {
             state.is_compacted = Some(false);
         } else if state.is_compacted.is_none() {
@@ -217,7 +223,7 @@ impl Topics {
             );
         }
         state.tombstones_after_ms = number("delete.retention.ms").map_or(i64::MAX, ago);
-        state.max_record_bytes = number("max.message.bytes").and_then(|n| n.try_into().ok());
+        state.max_record_bytes = config_number(config, "max.message.bytes");
         state.retained_after_ms = number("retention.ms")
             .filter(|_| number("retention.bytes") == Some(-1) && !self.has_column_timestamps)
             .map(|ms| if ms < 0 { i64::MIN } else { ago(ms) });

@@ -184,6 +184,107 @@ fn a_killed_recovery_continues_without_duplicates_in_both_modes() {
     }
 }
 
+/// With a dead-letter queue that blocks aggregates. An event without a type has no topic.
+fn with_letters() -> Outbox {
+    let mut outbox = Outbox::new("recover");
+    let letters = outbox.scene.topic("dead");
+    (outbox.scene).sql("alter table outbox alter aggregatetype drop not null");
+    (outbox.set("errors.tolerance", "all"))
+        .set("errors.deadletterqueue.topic.name", &letters)
+        .set("errors.deadletterqueue.order", "aggregate")
+        .set("errors.deadletterqueue.topic.replication.factor", "1")
+}
+
+const POISON: &str = r#"insert into outbox (aggregateid, type, payload, version)
+                        values ('k0', 'T', '{"n": 3}', 3)"#;
+
+#[test]
+fn a_letter_of_the_snapshot_blocks_its_aggregate_in_a_recovery() {
+    let mut outbox = with_letters();
+    outbox.scene.sql(POISON);
+    outbox.deliver(4..=5);
+    outbox.scene.drop_slot();
+    outbox.insert(6..=7);
+    recover_and_stream(&mut outbox, "slot_missing", 8);
+    outbox.assert_exactly([4, 5, 7, 8]);
+}
+
+#[test]
+fn an_event_that_was_discarded_and_resent_is_recovered() {
+    let mut outbox = with_letters();
+    let mut walpost = outbox.start();
+    outbox.scene.sql(POISON);
+    outbox.insert([4]);
+    outbox.catch_up();
+    walpost.stop();
+    outbox.scene.drop_slot();
+    outbox.scene.sql(
+        "update outbox set aggregatetype = 'order' where version = 3;
+         select outbox_resend(id) from outbox where version = 3",
+    );
+    outbox.run(&["dlq", "discard", "--all"]).expect(0);
+    recover_and_stream(&mut outbox, "slot_missing", 5);
+    outbox.assert_exactly(3..=5);
+}
+
+#[test]
+fn only_the_connector_decides_that_an_event_of_a_gap_is_poison() {
+    let mut outbox = Outbox::new("recover")
+        .set("errors.tolerance", "all")
+        .set("producer.override.max.request.size", "4000000")
+        .set("producer.override.compression.type", "zstd");
+    (outbox.scene).sql("alter table outbox alter aggregatetype drop not null");
+    outbox.deliver(1..=1);
+    outbox.scene.drop_slot();
+    outbox.insert([2]);
+    outbox.scene.sql(POISON);
+    outbox.scene.sql(
+        "update outbox set payload = payload || jsonb_build_object('pad', repeat('x', 2000000))
+         where version = 2",
+    );
+    let verified = outbox.json(&["verify"], 0);
+    assert_eq!(counts(&verified), "published 1, dropped 1, unknown 1");
+    let log = recover_and_stream(&mut outbox, "slot_missing", 4);
+    assert!(log.contains("errors.tolerance=all"), "{log}");
+    outbox.assert_exactly([1, 2, 4]);
+}
+
+#[test]
+fn a_delivered_row_with_a_sequence_id_is_not_published_again_after_an_update() {
+    let mut outbox = Outbox::new("recover");
+    (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
+    outbox.deliver(1..=3);
+    outbox.scene.drop_slot();
+    outbox.insert(4..=5);
+    (outbox.scene).sql(r#"update outbox set payload = '{"n": 99}' where version = 2"#);
+    recover_and_stream(&mut outbox, "slot_missing", 6);
+    outbox.assert_exactly(1..=6);
+}
+
+#[test]
+fn the_statistics_of_a_standby_are_no_evidence() {
+    let primary = Postgres::primary(17, &[]);
+    let mut outbox = Outbox::on("recover", Arc::clone(&primary), "outbox.sql");
+    outbox.start().stop();
+    outbox.insert(1..=3);
+    outbox.scene.sql("delete from outbox where version < 3");
+    let (standby, name) = (primary.standby(&[]), outbox.scene.name.clone());
+    std::thread::scope(|scope| {
+        let sql = format!("select pg_create_logical_replication_slot('{name}', 'pgoutput')");
+        let mut client = wait::value("the standby accepts", wait::SOON, || {
+            standby.try_connect(&name).ok()
+        });
+        let creating = scope.spawn(move || client.batch_execute(&sql).unwrap());
+        wait::until("the standby has a slot", wait::SOON, || {
+            outbox.scene.sql("select pg_log_standby_snapshot()");
+            creating.is_finished()
+        });
+    });
+    outbox = outbox.set("database.port", &standby.port().to_string());
+    let dry_run = outbox.run(&["recover", "--dry-run"]);
+    dry_run.expect(3).says(&["does not count deletes"]);
+}
+
 #[test]
 fn expired_rows_are_not_published_again_after_the_table_was_rewritten() {
     let mut outbox = Outbox::on("recover", Postgres::private(&[]), "outbox.sql");

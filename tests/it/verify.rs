@@ -60,6 +60,42 @@ fn rows_that_a_stopped_connector_will_read_are_pending_unless_its_slot_is_gone()
 }
 
 #[test]
+fn rows_of_an_interrupted_recovery_are_pending_only_while_a_process_recovers() {
+    let mut outbox = Outbox::new("verify");
+    outbox.deliver(1..=3);
+    outbox.scene.drop_slot();
+    outbox.scene.sql(
+        "insert into outbox (aggregatetype, aggregateid, type, payload)
+         values ('order', 'large', 't', to_jsonb(repeat('x', 2000000)))",
+    );
+    outbox.run(&["recover"]).expect(4);
+    outbox
+        .scene
+        .sql("delete from outbox where aggregateid = 'large'");
+    outbox.insert(4..=5);
+    assert_eq!(verified(&outbox, 3), "published 3, missing 2");
+
+    let mut recovering = outbox.scene.connect();
+    let lock = "select pg_advisory_lock(hashtext('walpost'), hashtext(slot_name))
+                from pg_replication_slots where database = current_database()";
+    assert_eq!(recovering.execute(lock, &[]).unwrap(), 1);
+    assert_eq!(verified(&outbox, 0), "published 3, pending 2");
+}
+
+#[test]
+fn a_tolerated_event_without_a_key_is_dropped_from_a_compacted_topic() {
+    let mut outbox = Outbox::new("verify").set("errors.tolerance", "all");
+    let compacted = [("cleanup.policy", "compact")];
+    (outbox.scene.kafka).create_topic(&outbox.topic(), 1, &compacted);
+    outbox.scene.sql(
+        "alter table outbox alter aggregateid drop not null;
+         insert into outbox (aggregatetype, type, payload) values ('order', 'T', '{}')",
+    );
+    outbox.deliver(1..=1);
+    assert_eq!(verified(&outbox, 0), "published 1, dropped 1");
+}
+
+#[test]
 fn nothing_is_missing_under_load() {
     let outbox = Outbox::new("verify");
     let _walpost = outbox.start();

@@ -68,6 +68,8 @@ pub(crate) struct AvroWriters {
     /// The commit time of the last event; 0 in a snapshot.
     committed_ms: i64,
     pub(in crate::outbox) omitted: Losses,
+    /// See [`AvroWriters::defer_rejections`].
+    defers_rejections: bool,
 }
 
 struct Writer {
@@ -96,7 +98,14 @@ impl AvroWriters {
             value: writer(Side::Value, &converters.value),
             committed_ms: 0,
             omitted: Losses::omitted_fields(),
+            defers_rejections: false,
         }
+    }
+
+    /// Makes only [`AvroWriters::advance`] report a rejection, so that the caller has the rest of the
+    /// record whether or not the registry's response was cached.
+    pub(crate) fn defer_rejections(&mut self) {
+        self.defers_rejections = true;
     }
 
     /// Whether values are written with a latest or fixed schema, and need no inferred one.
@@ -142,7 +151,12 @@ impl AvroWriters {
             return Err(reason.to_owned());
         }
         // The value waits behind the key, which keeps Apicurio's headers in order.
-        if pending.is_some() || !self.write_cached(side, &schema, &part.value, record, now_ms)? {
+        let is_written = pending.is_none()
+            && match self.write_cached(side, &schema, &part.value, record, now_ms) {
+                Err(_) if self.defers_rejections => false,
+                written => written?,
+            };
+        if !is_written {
             pending.get_or_insert_default().parts.push_back((
                 side,
                 schema,
