@@ -151,14 +151,16 @@ impl PartitionQueue {
         self.acknowledged_at.truncate(first);
     }
 
-    /// Passes the next batch to a client and returns its size. In a transaction the first record
-    /// need not be sent alone, because a rejection aborts the later records too.
+    /// Passes the next batch to a client and returns its size.
     pub(super) fn send(&mut self, index: usize, client: &Client, transactional: bool) -> usize {
+        // A transaction keeps its order anyway, because it is aborted if a record overtakes another.
+        // That is worth avoiding only for the first request, which a new topic often rejects.
+        let avoids_overtaking = !transactional || self.last_offset.is_none();
         let mut batch = Batch {
             client: index,
             bytes: 0,
             records: 0,
-            alone: !transactional && self.may_be_unknown_producer(index),
+            alone: avoids_overtaking && self.may_be_unknown_producer(index),
             largest: (0, 0),
             disconnects: client.disconnects(),
             queued_at: self

@@ -101,8 +101,12 @@ impl Stage {
 #[test]
 fn a_rejected_first_request_of_a_transaction_loses_nothing() {
     let mut stage = Stage::start(Scene::new("acks"), true);
+    // The first event of an attempt is always sent alone.
+    stage.scene.events("earlier", "k", 1, 1);
+    stage.scene.tail("earlier").at_least(1);
     stage.deliver_two_with(NOT_LEADER);
     assert_eq!(stage.numbers(), [1, 2]);
+    assert!(!stage.has_warned(UNCONFIRMED), "nothing was aborted");
 }
 
 #[test]
