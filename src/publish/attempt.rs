@@ -11,13 +11,13 @@ use super::stream::RunningStream;
 use super::supervisor::Context;
 use super::transfer::EventSource as _;
 use super::{publication, slot_creation, snapshot, verifier};
-use crate::config::{Slot, SnapshotMode, SourceConnector, Worker};
+use crate::config::{OffsetMismatch, Slot, SnapshotMode, SourceConnector, Worker};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{Decision, Horizon, Partial, Scope, SlotFate, Stored};
-use crate::postgres::{ServerIdentity, Session};
+use crate::postgres::ServerIdentity;
 use crate::producer::{BatchSize, Producer, ProducerOptions};
-use crate::source::{CreatedSlot, Foreign, Replication, StartOptions};
+use crate::source::{CreatedSlot, Foreign, Replication, SlotState, StartOptions};
 
 pub(super) struct Attempt<'c> {
     pub(super) context: &'c mut Context,
@@ -328,6 +328,8 @@ impl<'c> Attempt<'c> {
             ready.transfer.enable_prechecks();
         }
         let mut source = replication.start(options).await?;
+        let slot = ready.session.slot(&connector.slot.name).await?;
+        verify_slot_has_not_moved(&connector, slot.as_ref(), at.lsn())?;
         source.skip_recovered(self.context.horizon.current().1.recovered);
         if let Some(lock) = ready.lock {
             // From here on the active slot excludes other instances, and only while this process is
@@ -336,7 +338,7 @@ impl<'c> Attempt<'c> {
         }
         let served = (source.backend_pid(), &ready.session);
         self.context.monitor.set_stream(Some(served));
-        log_stream_start(&connector.slot, at.lsn(), &ready.session).await?;
+        log_stream_start(&connector.slot, at.lsn(), slot);
         if std::mem::replace(&mut self.context.has_streamed, true) {
             self.context.telemetry.reconnected();
         }
@@ -360,10 +362,26 @@ impl<'c> Attempt<'c> {
     }
 }
 
+/// Fails if the slot was recreated or advanced between startup's decision and the stream's start.
+/// Postgres silently starts at the slot's LSN then. The next attempt handles the gap.
+fn verify_slot_has_not_moved(
+    connector: &SourceConnector,
+    slot: Option<&SlotState>,
+    at: Lsn,
+) -> Result<(), Failure> {
+    let validates = connector.offset_mismatch != OffsetMismatch::NoValidation;
+    match slot.and_then(|slot| slot.confirmed) {
+        Some(confirmed) if validates && confirmed > at => Err(Failure::retriable(format!(
+            "start streaming at {at}: slot {:?} has moved to {confirmed} meanwhile",
+            connector.slot.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Logs that streaming has started, how much WAL the slot retains and how to drop it: a forgotten
 /// slot fills the disk.
-async fn log_stream_start(slot: &Slot, at: Lsn, session: &Session) -> Result<(), Failure> {
-    let state = session.slot(&slot.name).await?;
+fn log_stream_start(slot: &Slot, at: Lsn, state: Option<SlotState>) {
     info!(
         slot = slot.name,
         lsn = %at,
@@ -379,7 +397,6 @@ async fn log_stream_start(slot: &Slot, at: Lsn, session: &Session) -> Result<(),
              until the next start are lost"
         );
     }
-    Ok(())
 }
 
 pub(crate) fn producer_options(
