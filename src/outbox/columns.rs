@@ -357,6 +357,8 @@ impl BoundColumn {
             cell => cell,
         };
         match cell {
+            // The column may have become NOT NULL since.
+            Cell::Null if origin == ValueSource::Exact => Ok((Value::Null, false)),
             Cell::Null | Cell::Unchanged if self.schema.optional => Ok((Value::Null, false)),
             Cell::Null | Cell::Unchanged => {
                 let default = self.schema.default.clone();

@@ -55,7 +55,7 @@ impl Envelopes {
     }
 
     /// An envelope with exactly these members. A remembered one could have a column's former unit.
-    /// The members have no defaults, which transforms would put in place of NULL.
+    /// The members are optional and have no defaults, which transforms would put in place of NULL.
     pub(super) fn exact(
         &mut self,
         route: &str,
@@ -72,7 +72,7 @@ impl Envelopes {
         }
         let (mut fields, mut sources) = (Vec::new(), Vec::new());
         for (alias, source) in members {
-            let mut schema = source.relabeled(None, None);
+            let mut schema = source.relabeled(None, None).or_null();
             schema.default = None;
             fields.push((alias, Arc::new(schema)));
             sources.push(source);

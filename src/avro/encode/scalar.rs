@@ -91,7 +91,7 @@ impl Encoder<'_> {
                     self.decimal(size, text, scale.into(), precision)?;
                 }
                 (Some(scale), _) => {
-                    self.decimal(size, &number_text(kind, shape)?, scale.into(), precision)?;
+                    self.decimal(size, &exact_text(kind, shape)?, scale.into(), precision)?;
                 }
             },
             _ => return Err(wrong_type(kind, shape)),
@@ -141,15 +141,21 @@ fn number_text<'s>(kind: &Type, shape: &'s Shape<'_>) -> Result<Cow<'s, str>, Mi
     shape.number_text().ok_or_else(|| wrong_type(kind, shape))
 }
 
+/// For a type that holds integers exactly. The shortest text of a large float is another integer.
+fn exact_text<'s>(kind: &Type, shape: &'s Shape<'_>) -> Result<Cow<'s, str>, Mismatch> {
+    match shape {
+        Shape::Float(number) if number.fract() == 0.0 => Ok(format!("{number:.0}").into()),
+        Shape::Double(number) if number.fract() == 0.0 => Ok(format!("{number:.0}").into()),
+        _ => number_text(kind, shape),
+    }
+}
+
 fn integer(kind: &Type, unit: Option<TimeUnit>, shape: &Shape<'_>) -> Result<i64, Mismatch> {
     let number = match (unit, shape, shape.integer()) {
         (Some(unit), Shape::Text(text), _) => return Ok(unit.parse(text)?),
         (Some(unit), Shape::Time(own, count), _) => return Ok(unit.convert(*own, *count)?),
         (.., Some(number)) => number,
-        // The shortest text of a large float is another integer.
-        (_, Shape::Float(own), _) if own.fract() == 0.0 => number::integer(&format!("{own:.0}"))?,
-        (_, Shape::Double(own), _) if own.fract() == 0.0 => number::integer(&format!("{own:.0}"))?,
-        (.., None) => number::integer(&number_text(kind, shape)?)?,
+        (.., None) => number::integer(&exact_text(kind, shape)?)?,
     };
     Ok(unit.map_or(Ok(number), |unit| unit.count(number))?)
 }

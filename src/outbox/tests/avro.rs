@@ -653,6 +653,18 @@ fn a_column_is_not_altered_as_in_the_jdbc_driver() {
             "1.152921504606847e+18",
             Ok("1152921504606846976"),
         ),
+        (
+            "float8",
+            "WIDE",
+            "1.152921504606847e+18",
+            Ok("1152921504606846976.00"),
+        ),
+        (
+            "timetz",
+            r#""string""#,
+            "24:00:00+00",
+            Err("cannot be converted"),
+        ),
         // 150 as base64.
         ("numeric", LEGACY_DECIMAL, "1.5", Ok(r#""AJY=""#)),
         ("numeric", r#"["bytes","double"]"#, "1.5", Ok("1.5")),
@@ -690,7 +702,14 @@ fn a_column_is_not_altered_as_in_the_jdbc_driver() {
 
 #[test]
 fn a_null_column_never_takes_its_default() {
+    null_stays_null(false);
+    // The row was written before the constraint.
+    null_stays_null(true);
+}
+
+fn null_stays_null(not_null: bool) {
     let mut facts = facts();
+    (facts.columns[3].not_null, facts.columns[4].not_null) = (not_null, not_null);
     facts.columns[3].default = Some("'{}'::jsonb".to_owned());
     facts.columns[4].default = Some("7".to_owned());
     let schema = record("Value", r#"{"name":"p","type":["null","int"]}"#);

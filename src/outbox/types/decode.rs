@@ -64,7 +64,7 @@ impl Codec {
                 let overflows = |at: Moment| at.seconds >= i64::MAX / 1_000_000;
                 is_infinite || calendar::parse_timestamp(text).is_some_and(overflows)
             }
-            Codec::Time(..) => text.starts_with("24"),
+            Codec::Time(..) | Codec::TimeZoned => text.starts_with("24"),
             Codec::Money {
                 mode: DecimalMode::Precise,
                 digits,
