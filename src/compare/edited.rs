@@ -1,58 +1,82 @@
 //! Finds delivered rows whose payload an update or a migration has changed since.
 //!
-//! Unless an id is a UUID, its record must also have the row's value, so such rows look absent.
+//! Unless an id is a UUID, its record must also have the row's value, so such rows look absent. But a
+//! record with the same id and key may also be another table's, or be from before a sequence restarted.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::hash::BuildHasher as _;
 
+use foldhash::quality::FixedState;
 use rdkafka::Message as _;
 
 use super::Comparison;
 use super::fingerprints::{Fingerprints, is_uuid};
-use super::rows::topic_and_key;
-use super::state::{Rules, TableRules};
+use super::rows::{Row, topic_and_key};
+use super::state::{Rules, State, TableRules, Verdict};
 use crate::error::Failure;
 use crate::source::RowId;
 
 impl Comparison {
-    /// The absent rows up to the witness whose topic has a record with their id and key.
+    /// The verdicts of the absent rows that a record with their id and key may stand for.
     pub(super) async fn find_edited(
         &mut self,
         absent: &Fingerprints,
         table_rules: &[TableRules],
         rules: &Rules,
-    ) -> Result<HashSet<RowId>, Failure> {
+    ) -> Result<HashMap<RowId, Verdict>, Failure> {
+        let mut verdicts = HashMap::new();
         if !rules.ids_are_stable {
-            return Ok(HashSet::new());
-        }
-        let mut candidates: HashMap<String, Vec<_>> = HashMap::new();
-        self.for_each_row(|row, id| {
-            if let Some(record) = row.record()
-                && !row.is_published(absent)
-                && !is_uuid(id)
-                && table_rules[row.table].precedes_witness(row)
-            {
-                let rows = candidates.entry(id.to_owned()).or_default();
-                rows.push((record.topic, record.key, row.id));
-            }
-        })
-        .await?;
-        if candidates.is_empty() {
-            return Ok(HashSet::new());
+            return Ok(verdicts);
         }
         let names = self.router.topic_names().to_vec();
+        let identity_of = |row: &Row, id: &str| {
+            let record = row
+                .record()
+                .filter(|_| !row.is_published(absent) && !is_uuid(id))?;
+            Some(identity(&names[record.topic], id, record.key))
+        };
+        // By identity, the timestamp of the newest record.
+        let mut newest_ms: HashMap<u64, Option<i64>> = HashMap::new();
+        self.for_each_row(|row, id| newest_ms.extend(identity_of(row, id).map(|it| (it, None))))
+            .await?;
+        if newest_ms.is_empty() {
+            return Ok(verdicts);
+        }
         let (topics, from_ms) = (names.clone(), self.topics.last_start_ms);
-        let reading = self.topics.read(
-            topics,
-            from_ms,
-            HashSet::new(),
-            move |edited, record, id, _| {
+        let reading = self
+            .topics
+            .read(topics, from_ms, newest_ms, |newest_ms, record, id, _| {
                 let key = record.key().map(|key| topic_and_key(record.topic(), key));
-                let rows = candidates.get(id).into_iter().flatten();
-                let rows =
-                    rows.filter(|(topic, own, _)| names[*topic] == record.topic() && *own == key);
-                edited.extend(rows.map(|(_, _, row)| *row));
-            },
-        );
-        reading.await
+                if let Some(ms) = newest_ms.get_mut(&identity(record.topic(), id, key)) {
+                    *ms = (*ms).max(record.timestamp().to_millis().or(Some(i64::MAX)));
+                }
+            });
+        let newest_ms = reading.await?;
+        let (is_only_table, has_dates) = (self.tables.len() == 1, self.topics.dates_records());
+        self.for_each_row(|row, id| {
+            let table = &table_rules[row.table];
+            let Some(record_ms) = identity_of(row, id).and_then(|it| *newest_ms.get(&it)?) else {
+                return;
+            };
+            // Whether the row existed when the record was written, if that can be told.
+            let existed = match row.order.time_us {
+                Some(us) if Some(us) <= table.witness_time_us => Some(true),
+                Some(us) if has_dates && !table.time_is_local => Some(us / 1_000 <= record_ms),
+                _ => None,
+            };
+            let verdict = match existed {
+                Some(false) => return,
+                Some(true) if is_only_table => State::Published.into(),
+                _ if rules.force => return,
+                _ => Verdict::needing_force(),
+            };
+            verdicts.insert(row.id, verdict);
+        })
+        .await?;
+        Ok(verdicts)
     }
+}
+
+fn identity(topic: &str, id: &str, key: Option<u64>) -> u64 {
+    FixedState::default().hash_one((topic, id, key))
 }

@@ -237,7 +237,7 @@ impl Comparison {
         target: &Target,
         known: [&Vec<LocatedEvent>; 2],
     ) -> Result<Vec<LocatedEvent>, Failure> {
-        let mut letters = letters::read(&self.connector).await?;
+        let mut letters = letters::read(&self.connector, &[]).await?;
         letters.retain(|letter| match target {
             Target::Id(_) => target.matches(&letter.id),
             Target::Key(_) => {

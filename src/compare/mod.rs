@@ -147,8 +147,11 @@ impl Comparison {
         self.for_each_row(|row, id| {
             let verdict = match row.is_published(&absent) {
                 true => State::Published.into(),
-                false if edited.contains(&row.id) => State::Published.into(),
-                false => evidence.explain(row, &table_rules[row.table], rules),
+                false => {
+                    let verdict = evidence.explain(row, &table_rules[row.table], rules);
+                    let is_open = verdict.state == State::Missing || verdict.needs_force;
+                    *edited.get(&row.id).filter(|_| is_open).unwrap_or(&verdict)
+                }
             };
             report.add(row, id, verdict);
             if rules.publishes && verdict.is_to_be_published() {
@@ -215,7 +218,7 @@ impl Comparison {
         rules: &Rules,
     ) -> Result<Evidence, Failure> {
         let topics = self.topics.describe(self.router.topic_names()).await?;
-        let letters = letters::read(&self.connector).await?;
+        let letters = letters::read(&self.connector, &self.tables).await?;
         let mut evidence = Evidence::new(&self.connector, topics, letters, table_rules.len());
         self.for_each_row(|row, _| match row.is_published(absent) {
             true => evidence.add_published(row),

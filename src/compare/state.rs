@@ -77,6 +77,13 @@ impl From<State> for Verdict {
 }
 
 impl Verdict {
+    pub(super) fn needing_force() -> Self {
+        Self {
+            needs_force: true,
+            ..State::Unknown.into()
+        }
+    }
+
     pub(super) fn is_to_be_published(self) -> bool {
         (self.state == State::Missing && !self.is_superseded) || self.is_retried
     }
@@ -158,14 +165,6 @@ impl TableRules {
                     .zip(last.sequence)
                     .is_some_and(|(own, last)| own > last)
         })
-    }
-
-    /// Whether the row is no newer than the witness.
-    pub(super) fn precedes_witness(&self, row: &Row) -> bool {
-        match row.order.time_us.zip(self.witness_time_us) {
-            Some((own, witness)) => own <= witness,
-            None => (row.order.sequence).is_some_and(|own| Some(own) <= self.delivered_sequence),
-        }
     }
 
     fn is_old(&self, row: &Row) -> bool {
@@ -289,7 +288,7 @@ impl Evidence {
             return State::Dropped.into();
         }
         let letters = self.letters.get(&row.letter_key).into_iter().flatten();
-        let mut letters = letters.filter(|it| it.may_be_of(row.order.xid, table.inserted_ms(row)));
+        let mut letters = letters.filter(|it| it.may_be_of(&row.order, table.inserted_ms(row)));
         if let Some(letter) = letters.next_back() {
             return letter.state.into();
         }

@@ -154,6 +154,11 @@ impl Topics {
         Ok(state)
     }
 
+    /// Whether a record's timestamp is its commit time or later.
+    pub(super) fn dates_records(&self) -> bool {
+        !self.has_column_timestamps
+    }
+
     /// All topics that the principal may describe.
     pub(super) async fn list(&self) -> Result<Vec<String>, Failure> {
         self.blocking(|reader, _| reader.topic_names()).await

@@ -108,24 +108,51 @@ fn an_invalidated_slot_is_replaced() {
     outbox.assert_exactly(1..=8);
 }
 
+/// Starts the connector, and freezes it between its startup decision and its stream.
+fn freeze_before_streaming(outbox: &mut Outbox) -> Walpost {
+    // Startup has made its decision when it waits for this lock to complete the publication.
+    outbox
+        .scene
+        .sql("create table outbox2 (like outbox including all)");
+    outbox.connector = (outbox.connector.clone()).set("table.include.list", "public.outbox.*");
+    let mut holder = outbox.scene.connect();
+    holder
+        .batch_execute("begin; lock outbox2 in share mode")
+        .unwrap();
+    let walpost = outbox.spawn();
+    outbox.scene.wait_blocked(1);
+    walpost.signal(rustix::process::Signal::STOP);
+    holder.batch_execute("rollback").unwrap();
+    walpost
+}
+
+#[test]
+fn a_slot_that_advances_just_before_the_stream_starts_is_a_gap() {
+    for strategy in ["stop", "recover"] {
+        let mut outbox = Outbox::new("recover").set("offset.gap.strategy", strategy);
+        outbox.deliver(1..=1);
+        let mut walpost = freeze_before_streaming(&mut outbox);
+        outbox.insert(2..=3);
+        outbox.scene.sql(
+            "select pg_replication_slot_advance(slot_name, pg_current_wal_lsn())
+             from pg_replication_slots where database = current_database()",
+        );
+        walpost.signal(rustix::process::Signal::CONT);
+        if strategy == "stop" {
+            walpost.expect_exit(3, &["walpost recover"]);
+        } else {
+            walpost.wait_log("\"message\":\"recovered\"");
+            outbox.assert_exactly(1..=3);
+        }
+    }
+}
+
 #[test]
 fn a_slot_that_is_invalidated_just_before_the_stream_starts_is_recovered() {
     let postgres = Postgres::private(&[("max_slot_wal_keep_size", "1MB")]);
     let mut outbox = Outbox::on("recover", postgres, "outbox.sql");
     outbox.deliver(1..=1);
-    // Startup has made its decision when it waits for this lock to complete the publication.
-    outbox
-        .scene
-        .sql("create table outbox2 (like outbox including all)");
-    outbox = outbox.set("table.include.list", "public.outbox.*");
-    let mut holder = outbox.scene.connect();
-    holder
-        .batch_execute("begin; lock outbox2 in share mode")
-        .unwrap();
-    let mut walpost = outbox.spawn();
-    outbox.scene.wait_blocked(1);
-    walpost.signal(rustix::process::Signal::STOP);
-    holder.batch_execute("rollback").unwrap();
+    let mut walpost = freeze_before_streaming(&mut outbox);
     for n in 2..=5 {
         outbox.insert([n]);
         outbox.scene.sql("select pg_switch_wal(); checkpoint");
@@ -212,6 +239,7 @@ fn a_letter_of_the_snapshot_blocks_its_aggregate_in_a_recovery() {
 #[test]
 fn an_event_that_was_discarded_and_resent_is_recovered() {
     let mut outbox = with_letters();
+    (outbox.scene).sql("alter table outbox alter created_at type timestamp");
     let mut walpost = outbox.start();
     outbox.scene.sql(POISON);
     outbox.insert([4]);
@@ -225,6 +253,20 @@ fn an_event_that_was_discarded_and_resent_is_recovered() {
     outbox.run(&["dlq", "discard", "--all"]).expect(0);
     recover_and_stream(&mut outbox, "slot_missing", 5);
     outbox.assert_exactly(3..=5);
+}
+
+#[test]
+fn a_discarded_event_of_a_subtransaction_with_a_fast_clock_stays_dropped() {
+    let mut outbox = with_letters();
+    let mut walpost = outbox.start();
+    outbox.scene.sql(&format!(
+        "begin; alter table outbox alter created_at set default now() + '1 minute';
+         savepoint s; {POISON}; commit"
+    ));
+    outbox.catch_up();
+    walpost.stop();
+    outbox.run(&["dlq", "discard", "--all"]).expect(0);
+    assert_eq!(counts(&outbox.json(&["verify"], 0)), "dropped 1");
 }
 
 #[test]
@@ -259,6 +301,43 @@ fn a_delivered_row_with_a_sequence_id_is_not_published_again_after_an_update() {
     (outbox.scene).sql(r#"update outbox set payload = '{"n": 99}' where version = 2"#);
     recover_and_stream(&mut outbox, "slot_missing", 6);
     outbox.assert_exactly(1..=6);
+}
+
+#[test]
+fn an_edited_row_is_recognized_although_the_last_delivered_transaction_began_before_it() {
+    let mut outbox = Outbox::new("recover");
+    (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
+    let (mut walpost, mut long) = (outbox.start(), outbox.scene.connect());
+    let begin = format!("begin; {}", insert("outbox", [1]));
+    long.batch_execute(&begin).unwrap();
+    outbox.insert([2]);
+    long.batch_execute("commit").unwrap();
+    outbox.catch_up();
+    walpost.stop();
+    outbox.scene.drop_slot();
+    (outbox.scene).sql(r#"update outbox set payload = '{"n": 99}' where version = 2"#);
+    recover_and_stream(&mut outbox, "slot_missing", 3);
+    outbox.assert_exactly(1..=3);
+}
+
+#[test]
+fn a_record_with_the_same_sequence_id_and_key_may_belong_to_another_row() {
+    for has_time in [true, false] {
+        let mut outbox = Outbox::new("recover");
+        (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
+        if !has_time {
+            (outbox.scene).sql("alter table outbox drop created_at cascade");
+        }
+        outbox.deliver(1..=2);
+        outbox.scene.drop_slot();
+        outbox.scene.sql("truncate outbox restart identity");
+        outbox.insert(4..=6);
+        if !has_time {
+            outbox.run(&["recover"]).expect(3).says(&["--force"]);
+        }
+        outbox.run(&["recover", "--force"]).expect(0);
+        outbox.assert_exactly([1, 2, 4, 5, 6]);
+    }
 }
 
 #[test]
