@@ -11,7 +11,7 @@ use super::stream::RunningStream;
 use super::supervisor::Context;
 use super::transfer::EventSource as _;
 use super::{publication, slot_creation, snapshot, verifier};
-use crate::config::{OffsetMismatch, Slot, SnapshotMode, SourceConnector, Worker};
+use crate::config::{Slot, SnapshotMode, SourceConnector, Worker};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{Decision, Horizon, Partial, Scope, SlotFate, Stored};
@@ -329,7 +329,10 @@ impl<'c> Attempt<'c> {
         }
         let mut source = replication.start(options).await?;
         let slot = ready.session.slot(&connector.slot.name).await?;
-        verify_slot_has_not_moved(&connector, slot.as_ref(), at.lsn())?;
+        let expected = ready
+            .slot_confirmed
+            .map_or(at.lsn(), |seen| seen.max(at.lsn()));
+        verify_slot_has_not_moved(&connector.slot.name, slot.as_ref(), expected)?;
         source.skip_recovered(self.context.horizon.current().1.recovered);
         if let Some(lock) = ready.lock {
             // From here on the active slot excludes other instances, and only while this process is
@@ -365,15 +368,13 @@ impl<'c> Attempt<'c> {
 /// Fails if the slot was recreated or advanced between startup's decision and the stream's start.
 /// Postgres silently starts at the slot's LSN then. The next attempt handles the gap.
 fn verify_slot_has_not_moved(
-    connector: &SourceConnector,
+    name: &str,
     slot: Option<&SlotState>,
-    at: Lsn,
+    expected: Lsn,
 ) -> Result<(), Failure> {
-    let validates = connector.offset_mismatch != OffsetMismatch::NoValidation;
     match slot.and_then(|slot| slot.confirmed) {
-        Some(confirmed) if validates && confirmed > at => Err(Failure::retriable(format!(
-            "start streaming at {at}: slot {:?} has moved to {confirmed} meanwhile",
-            connector.slot.name
+        Some(confirmed) if confirmed > expected => Err(Failure::retriable(format!(
+            "start streaming: slot {name:?} has moved from {expected} to {confirmed} meanwhile"
         ))),
         _ => Ok(()),
     }

@@ -43,6 +43,8 @@ pub(super) struct Prepared {
     /// How to handle rows of other tables.
     pub(super) foreign: Foreign,
     pub(super) server: ServerIdentity,
+    /// The slot's confirmed LSN on which the decision is based.
+    pub(super) slot_confirmed: Option<Lsn>,
     /// See [`Claim::permit`].
     pub(super) permit: Option<SlotPermit>,
     pub(super) sampler: Sampler,
@@ -145,6 +147,7 @@ pub(super) async fn prepare(
             )
         }),
         server: observed.server,
+        slot_confirmed: observed.slot_confirmed,
         permit: claim.permit,
     };
     Ok(Some((ready, decision)))
@@ -206,6 +209,7 @@ struct Observed {
     server: ServerIdentity,
     /// The slot's `failover` flag, if the server reports one.
     failover: Option<bool>,
+    slot_confirmed: Option<Lsn>,
     /// A replication connection that was opened while the offset was read.
     replication: Option<Replication>,
     recovery: Option<Recovery>,
@@ -273,6 +277,7 @@ async fn load_and_decide(
         decision = Decision::SnapshotAgain { slot, reason };
     }
     let observed = Observed {
+        slot_confirmed: facts.slot.as_ref().and_then(|slot| slot.confirmed),
         failover: facts.slot.and_then(|slot| slot.failover),
         replication,
         recovery,
