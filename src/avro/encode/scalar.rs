@@ -91,7 +91,12 @@ impl Encoder<'_> {
                     self.decimal(size, text, scale.into(), precision)?;
                 }
                 (Some(scale), _) => {
-                    self.decimal(size, &exact_text(kind, shape)?, scale.into(), precision)?;
+                    self.decimal(
+                        size,
+                        &exact_text(kind, shape, scale)?,
+                        scale.into(),
+                        precision,
+                    )?;
                 }
             },
             _ => return Err(wrong_type(kind, shape)),
@@ -141,12 +146,19 @@ fn number_text<'s>(kind: &Type, shape: &'s Shape<'_>) -> Result<Cow<'s, str>, Mi
     shape.number_text().ok_or_else(|| wrong_type(kind, shape))
 }
 
-/// For a type that holds integers exactly. The shortest text of a large float is another integer.
-fn exact_text<'s>(kind: &Type, shape: &'s Shape<'_>) -> Result<Cow<'s, str>, Mismatch> {
-    match shape {
-        Shape::Float(number) if number.fract() == 0.0 => Ok(format!("{number:.0}").into()),
-        Shape::Double(number) if number.fract() == 0.0 => Ok(format!("{number:.0}").into()),
-        _ => number_text(kind, shape),
+/// For a type with `scale` fractional digits. A float gets all its digits if they fit, because its
+/// shortest text may be another number.
+fn exact_text<'s>(kind: &Type, shape: &'s Shape<'_>, scale: i16) -> Result<Cow<'s, str>, Mismatch> {
+    let number = match shape {
+        Shape::Float(number) => f64::from(*number),
+        Shape::Double(number) => *number,
+        _ => return number_text(kind, shape),
+    };
+    // Each binary place of a fraction takes one decimal place.
+    let places = scale.max(0);
+    match (number.fract() * 2_f64.powi(places.into())).fract() == 0.0 {
+        true => Ok(format!("{number:.0$}", usize::from(places.unsigned_abs())).into()),
+        false => number_text(kind, shape),
     }
 }
 
@@ -155,7 +167,7 @@ fn integer(kind: &Type, unit: Option<TimeUnit>, shape: &Shape<'_>) -> Result<i64
         (Some(unit), Shape::Text(text), _) => return Ok(unit.parse(text)?),
         (Some(unit), Shape::Time(own, count), _) => return Ok(unit.convert(*own, *count)?),
         (.., Some(number)) => number,
-        (.., None) => number::integer(&exact_text(kind, shape)?)?,
+        (.., None) => number::integer(&exact_text(kind, shape, 0)?)?,
     };
     Ok(unit.map_or(Ok(number), |unit| unit.count(number))?)
 }

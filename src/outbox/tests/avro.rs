@@ -665,6 +665,8 @@ fn a_column_is_not_altered_as_in_the_jdbc_driver() {
             "24:00:00+00",
             Err("cannot be converted"),
         ),
+        ("float4", "DECIMAL", "4.1943032e+06", Ok("4194303.25")),
+        ("float4", "DECIMAL", "0.1", Ok("0.10")),
         // 150 as base64.
         ("numeric", LEGACY_DECIMAL, "1.5", Ok(r#""AJY=""#)),
         ("numeric", r#"["bytes","double"]"#, "1.5", Ok("1.5")),
