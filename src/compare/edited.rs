@@ -17,7 +17,8 @@ use crate::error::Failure;
 use crate::source::RowId;
 
 impl Comparison {
-    /// The verdicts of the absent rows that a record with their id and key may stand for.
+    /// The verdicts of the absent rows that a record with their id and key may stand for. A row that
+    /// was inserted after the last delivered commit is not among them.
     pub(super) async fn find_edited(
         &mut self,
         absent: &Fingerprints,
@@ -52,23 +53,23 @@ impl Comparison {
                 }
             });
         let newest_ms = reading.await?;
-        let (is_only_table, has_dates) = (self.tables.len() == 1, self.topics.dates_records());
+        let is_only_table = self.tables.len() == 1;
+        let has_dates = self.topics.dates_records();
         self.for_each_row(|row, id| {
             let table = &table_rules[row.table];
             let Some(record_ms) = identity_of(row, id).and_then(|it| *newest_ms.get(&it)?) else {
                 return;
             };
-            // Whether the row existed when the record was written, if that can be told.
-            let existed = match row.order.time_us {
-                Some(us) if Some(us) <= table.witness_time_us => Some(true),
-                Some(us) if has_dates && !table.time_is_local => Some(us / 1_000 <= record_ms),
-                _ => None,
-            };
-            let verdict = match existed {
-                Some(false) => return,
-                Some(true) if is_only_table => State::Published.into(),
-                _ if rules.force => return,
-                _ => Verdict::needing_force(),
+            let inserted_ms = table.inserted_ms(row);
+            if inserted_ms.is_some() && inserted_ms > table.witness_commit_ms {
+                return;
+            }
+            let is_dated = has_dates && !table.time_is_local;
+            let existed = is_dated && inserted_ms.is_some_and(|ms| ms <= record_ms);
+            let verdict = match existed && is_only_table {
+                true => State::Published.into(),
+                false if rules.force => return,
+                false => Verdict::needing_force(),
             };
             verdicts.insert(row.id, verdict);
         })

@@ -7,7 +7,8 @@ use foldhash::quality::FixedState;
 
 use super::State;
 use super::fingerprints::is_uuid;
-use super::rows::Order;
+use super::rows::Row;
+use super::state::TableRules;
 use super::topics::explain_missing_acl;
 use crate::config::SourceConnector;
 use crate::deadletter::{Action, Body, Letter, Log};
@@ -27,18 +28,15 @@ pub(super) struct LetteredEvent {
 
 /// What tells the insert of a lettered event from a later one with the same id, such as a resend.
 #[derive(Clone, Copy)]
-enum Insert {
-    /// From the letter: its transaction, and the value of its row's time column.
-    Known {
-        xid: Option<u32>,
-        time_us: Option<i64>,
-    },
-    /// The letter has expired, and was discarded at this time.
-    Before(i64),
+struct Insert {
+    xid: Option<u32>,
+    /// The value of the row's time column, if the letter has it.
+    time_us: Option<i64>,
+    committed_by_ms: i64,
 }
 
 impl Insert {
-    fn of(letter: &Letter, tables: &[ComparedTable]) -> Self {
+    fn of(letter: &Letter, written_ms: Option<i64>, tables: &[ComparedTable]) -> Self {
         let time_us = || {
             let Body::Row { relation, new, .. } = &letter.body else {
                 return None;
@@ -52,7 +50,9 @@ impl Insert {
                 Cell::Null | Cell::Unchanged => None,
             }
         };
-        Self::Known {
+        let committed_ms = letter.commit.map(|commit| commit.time_us / 1_000);
+        Self {
+            committed_by_ms: committed_ms.or(written_ms).unwrap_or(i64::MAX),
             xid: letter.commit.map(|commit| commit.xid),
             time_us: time_us(),
         }
@@ -65,13 +65,25 @@ impl LetteredEvent {
     }
 
     /// Whether a row with the event's id may be the one that was dead-lettered.
-    pub(super) fn may_be_of(&self, row: &Order, inserted_ms: Option<i64>) -> bool {
-        match self.insert {
-            Insert::Known { xid, time_us } => {
-                xid == Some(row.xid as u32) || time_us.is_none() || time_us == row.time_us
-            }
-            Insert::Before(ms) => inserted_ms <= Some(ms),
-        }
+    pub(super) fn may_be_of(&self, row: &Row, table: &TableRules) -> bool {
+        let own = self.insert;
+        // A migration may have lowered the column's precision.
+        let has_same_time = own
+            .time_us
+            .zip(row.order.time_us)
+            .is_some_and(|(own, now)| {
+                let mut units = (0..=6).map(|digits| 10_i64.pow(digits));
+                units.any(|unit| {
+                    own.saturating_add(unit / 2)
+                        .div_euclid(unit)
+                        .saturating_mul(unit)
+                        == now
+                })
+            });
+        // A local time is hours off, so it counts only for lack of better evidence.
+        let is_older = table.inserted_ms(row) <= Some(own.committed_by_ms)
+            && (own.time_us.is_none() || !table.time_is_local);
+        own.xid == Some(row.order.xid as u32) || has_same_time || is_older
     }
 }
 
@@ -93,7 +105,7 @@ pub(super) async fn read(
     let tables = tables.to_vec();
     let reading = log.read(move |found| {
         let (table, letter) = (found.letter.table(), found.letter);
-        let insert = Insert::of(&letter, &tables);
+        let insert = Insert::of(&letter, found.time_ms, &tables);
         let id = letter.event_id.filter(|_| found.settled.is_none());
         let pending = id.map(|id| LetteredEvent {
             id,
@@ -114,7 +126,11 @@ pub(super) async fn read(
     let discarded = audits.into_iter().filter_map(|audit| {
         let of_letter = audit.letter.and_then(|letter| inserts.get(&letter));
         Some(LetteredEvent {
-            insert: of_letter.copied().unwrap_or(Insert::Before(audit.time_ms)),
+            insert: of_letter.copied().unwrap_or(Insert {
+                xid: None,
+                time_us: None,
+                committed_by_ms: audit.time_ms,
+            }),
             id: audit.event_id?,
             table: audit.table,
             aggregate: audit.aggregate,

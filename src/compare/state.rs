@@ -116,6 +116,7 @@ pub(super) struct TableRules {
     /// A row with an earlier time may have been delivered long ago, and updated since.
     pub(super) old_below_us: Option<i64>,
     pub(super) witness_time_us: Option<i64>,
+    pub(super) witness_commit_ms: Option<i64>,
     pub(super) time_is_local: bool,
     /// By the stored offset, no row after this one was delivered.
     pub(super) last_delivered: Option<Order>,
@@ -139,7 +140,7 @@ impl TableRules {
     }
 
     /// The row was not inserted before this time.
-    fn inserted_ms(&self, row: &Row) -> Option<i64> {
+    pub(super) fn inserted_ms(&self, row: &Row) -> Option<i64> {
         let offset = if self.time_is_local {
             MAX_ZONE_OFFSET_MS
         } else {
@@ -288,7 +289,7 @@ impl Evidence {
             return State::Dropped.into();
         }
         let letters = self.letters.get(&row.letter_key).into_iter().flatten();
-        let mut letters = letters.filter(|it| it.may_be_of(&row.order, table.inserted_ms(row)));
+        let mut letters = letters.filter(|it| it.may_be_of(row, table));
         if let Some(letter) = letters.next_back() {
             return letter.state.into();
         }

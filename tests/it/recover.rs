@@ -128,8 +128,10 @@ fn freeze_before_streaming(outbox: &mut Outbox) -> Walpost {
 
 #[test]
 fn a_slot_that_advances_just_before_the_stream_starts_is_a_gap() {
-    for strategy in ["stop", "recover"] {
-        let mut outbox = Outbox::new("recover").set("offset.gap.strategy", strategy);
+    for (strategy, mismatch) in [("stop", "stop"), ("recover", "no_validation")] {
+        let mut outbox = Outbox::new("recover")
+            .set("offset.gap.strategy", strategy)
+            .set("offset.mismatch.strategy", mismatch);
         outbox.deliver(1..=1);
         let mut walpost = freeze_before_streaming(&mut outbox);
         outbox.insert(2..=3);
@@ -238,8 +240,13 @@ fn a_letter_of_the_snapshot_blocks_its_aggregate_in_a_recovery() {
 
 #[test]
 fn an_event_that_was_discarded_and_resent_is_recovered() {
-    let mut outbox = with_letters();
-    (outbox.scene).sql("alter table outbox alter created_at type timestamp");
+    let mut local = with_letters();
+    (local.scene).sql("alter table outbox alter created_at type timestamp");
+    discard_and_resend(local);
+    discard_and_resend(with_letters().set("column.exclude.list", "public.outbox.created_at"));
+}
+
+fn discard_and_resend(mut outbox: Outbox) {
     let mut walpost = outbox.start();
     outbox.scene.sql(POISON);
     outbox.insert([4]);
@@ -266,6 +273,7 @@ fn a_discarded_event_of_a_subtransaction_with_a_fast_clock_stays_dropped() {
     outbox.catch_up();
     walpost.stop();
     outbox.run(&["dlq", "discard", "--all"]).expect(0);
+    (outbox.scene).sql("alter table outbox alter created_at type timestamptz(3)");
     assert_eq!(counts(&outbox.json(&["verify"], 0)), "dropped 1");
 }
 
@@ -338,6 +346,21 @@ fn a_record_with_the_same_sequence_id_and_key_may_belong_to_another_row() {
         outbox.run(&["recover", "--force"]).expect(0);
         outbox.assert_exactly([1, 2, 4, 5, 6]);
     }
+}
+
+#[test]
+fn a_later_record_of_another_producer_does_not_stand_for_a_row_of_the_gap() {
+    let (mut ours, mut other) = (Outbox::new("recover"), Outbox::new("recover"));
+    other.connector = (other.connector).router("route.topic.replacement", &ours.topic());
+    for outbox in [&mut ours, &mut other] {
+        (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
+    }
+    ours.deliver(1..=1);
+    ours.scene.drop_slot();
+    ours.insert([2]);
+    other.deliver(4..=5);
+    ours.run(&["recover"]).expect(0);
+    ours.assert_exactly([1, 4, 5, 2]);
 }
 
 #[test]

@@ -152,6 +152,7 @@ impl Bound<'_> {
         TableRules {
             old_below_us,
             witness_time_us: time_us,
+            witness_commit_ms: self.witness.map(|witness| witness.commit_ms),
             time_is_local: table.columns.time_is_local,
             last_delivered: Some(Order {
                 time_us: time_us.or(old_below_us.map(|us| us.saturating_sub(1))),
