@@ -20,13 +20,15 @@ type Layout<'n> = (String, Vec<(&'n str, Arc<Schema>)>);
 /// The members of an envelope.
 pub(super) type Members<'n> = SmallVec<[(&'n str, Arc<Schema>); 8]>;
 
+/// An envelope, and the schemas that its members were made from.
+type ExactEnvelope = (Arc<Schema>, Vec<Arc<Schema>>);
+
 /// The envelopes of one router.
 #[derive(Debug, Default)]
 pub(super) struct Envelopes {
     by_payload: HashMap<Box<str>, Arc<Schema>>,
     by_version: HashMap<Option<i32>, Arc<Schema>>,
-    /// Each envelope with the schemas that it was built from.
-    by_route: FastMap<Box<str>, (Arc<Schema>, Vec<Arc<Schema>>)>,
+    by_route: FastMap<Box<str>, ExactEnvelope>,
     /// The payload schema of the event before, and its envelope: mostly the one wanted again.
     last: Option<(Arc<Schema>, Arc<Schema>)>,
 }

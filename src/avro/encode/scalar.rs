@@ -34,8 +34,9 @@ impl Shape<'_> {
         Some(match self {
             Shape::Int(number) => number.to_string().into(),
             Shape::Long(number) => number.to_string().into(),
-            Shape::Float(number) => format!("{number:?}").into(),
-            Shape::Double(number) => format!("{number:?}").into(),
+            // Of two shortest texts, this takes the even one as Postgres does, and `format!` does not.
+            Shape::Float(number) => serde_json::to_string(number).ok()?.into(),
+            Shape::Double(number) => serde_json::to_string(number).ok()?.into(),
             Shape::Number(text) => Cow::Borrowed(*text),
             Shape::Decimal(text) => text.into(),
             _ => return None,

@@ -667,6 +667,7 @@ fn a_column_is_not_altered_as_in_the_jdbc_driver() {
         ),
         ("float4", "DECIMAL", "4.1943032e+06", Ok("4194303.25")),
         ("float4", "DECIMAL", "0.1", Ok("0.10")),
+        ("float4", "DECIMAL", "131072.62", Ok("131072.62")),
         // 150 as base64.
         ("numeric", LEGACY_DECIMAL, "1.5", Ok(r#""AJY=""#)),
         ("numeric", r#"["bytes","double"]"#, "1.5", Ok("1.5")),
