@@ -16,9 +16,12 @@ use super::state::{Rules, State, TableRules, Verdict};
 use crate::error::Failure;
 use crate::source::RowId;
 
+/// How far a time column may be ahead of the server's clock.
+const CLOCK_SKEW_MS: i64 = 60_000;
+
 impl Comparison {
-    /// The verdicts of the absent rows that a record with their id and key may stand for. A row that
-    /// was inserted after the last delivered commit is not among them.
+    /// The verdicts of the absent rows that a record with their id and key may stand for. A record that
+    /// is much older than a new row cannot.
     pub(super) async fn find_edited(
         &mut self,
         absent: &Fingerprints,
@@ -61,11 +64,13 @@ impl Comparison {
                 return;
             };
             let inserted_ms = table.inserted_ms(row);
-            if inserted_ms.is_some() && inserted_ms > table.witness_commit_ms {
+            let inserted_ms = inserted_ms.filter(|_| has_dates && !table.time_is_local);
+            let witness_ms = table.witness_time_us.map(|us| us.div_euclid(1_000));
+            let is_new = inserted_ms > witness_ms.max(table.witness_commit_ms);
+            if is_new && inserted_ms > Some(record_ms.saturating_add(CLOCK_SKEW_MS)) {
                 return;
             }
-            let is_dated = has_dates && !table.time_is_local;
-            let existed = is_dated && inserted_ms.is_some_and(|ms| ms <= record_ms);
+            let existed = !is_new && inserted_ms.is_some_and(|ms| ms <= record_ms);
             let verdict = match existed && is_only_table {
                 true => State::Published.into(),
                 false if rules.force => return,

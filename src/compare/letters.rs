@@ -80,9 +80,10 @@ impl LetteredEvent {
                         == now
                 })
             });
-        // A local time is hours off, so it counts only for lack of better evidence.
-        let is_older = table.inserted_ms(row) <= Some(own.committed_by_ms)
-            && (own.time_us.is_none() || !table.time_is_local);
+        let is_older = match own.time_us {
+            Some(_) => row.order.time_us <= own.time_us,
+            None => table.inserted_ms(row) <= Some(own.committed_by_ms),
+        };
         own.xid == Some(row.order.xid as u32) || has_same_time || is_older
     }
 }

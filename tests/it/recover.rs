@@ -246,6 +246,24 @@ fn an_event_that_was_discarded_and_resent_is_recovered() {
     discard_and_resend(with_letters().set("column.exclude.list", "public.outbox.created_at"));
 }
 
+#[test]
+fn a_corrected_row_is_recovered_although_it_is_dated_before_the_commit_of_its_letter() {
+    let mut outbox = with_letters();
+    let mut walpost = outbox.start();
+    (outbox.scene).sql(&format!("{POISON}; select pg_sleep(0.01)"));
+    outbox.insert([4]);
+    outbox.catch_up();
+    walpost.stop();
+    outbox.run(&["dlq", "discard", "--all"]).expect(0);
+    outbox.scene.drop_slot();
+    outbox.scene.sql(
+        "update outbox set aggregatetype = 'order', created_at = created_at + '2 ms 1 us'
+         where version = 3",
+    );
+    outbox.run(&["recover"]).expect(0);
+    outbox.assert_exactly(3..=4);
+}
+
 fn discard_and_resend(mut outbox: Outbox) {
     let mut walpost = outbox.start();
     outbox.scene.sql(POISON);
@@ -340,10 +358,13 @@ fn a_record_with_the_same_sequence_id_and_key_may_belong_to_another_row() {
         outbox.scene.drop_slot();
         outbox.scene.sql("truncate outbox restart identity");
         outbox.insert(4..=6);
-        if !has_time {
+        if has_time {
+            (outbox.scene).sql("update outbox set created_at = now() + '2 minutes'");
+            outbox.run(&["recover"]).expect(0);
+        } else {
             outbox.run(&["recover"]).expect(3).says(&["--force"]);
+            outbox.run(&["recover", "--force"]).expect(0);
         }
-        outbox.run(&["recover", "--force"]).expect(0);
         outbox.assert_exactly([1, 2, 4, 5, 6]);
     }
 }
@@ -359,7 +380,8 @@ fn a_later_record_of_another_producer_does_not_stand_for_a_row_of_the_gap() {
     ours.scene.drop_slot();
     ours.insert([2]);
     other.deliver(4..=5);
-    ours.run(&["recover"]).expect(0);
+    ours.run(&["recover"]).expect(3).says(&["--force"]);
+    ours.run(&["recover", "--force"]).expect(0);
     ours.assert_exactly([1, 4, 5, 2]);
 }
 
