@@ -145,11 +145,11 @@ where
         .ok_or(INEXACT)
 }
 
-/// Whether a consumer of `nearest` sees another number than `text`: another integer, or another
-/// shortest form of a fraction.
-pub(super) fn is_rounded(text: &str, nearest: impl Copy + LowerExp + Into<f64>) -> bool {
+/// Whether a consumer that reads `nearest` as a double sees another number than `text`: another
+/// integer, or another shortest form of a fraction.
+pub(super) fn is_rounded(text: &str, nearest: f64) -> bool {
     Digits::parse(text).is_some_and(|digits| match digits.exponent {
-        0.. => !digits.equals(&format!("{:.0}", nearest.into())),
+        0.. => !digits.equals(&format!("{nearest:.0}")),
         _ => !digits.equals(&format!("{nearest:e}")),
     })
 }

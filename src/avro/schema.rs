@@ -304,6 +304,20 @@ fn scale(json: &Value) -> Option<i16> {
     scale.filter(|_| json["logicalType"] == "decimal")
 }
 
+impl Type {
+    /// The scale of Avro's or Connect's decimal.
+    pub(super) fn decimal_scale(&self) -> Option<i16> {
+        match self {
+            Type::Bytes {
+                scale,
+                connect_scale,
+                ..
+            } => scale.or(*connect_scale),
+            _ => None,
+        }
+    }
+}
+
 fn connect_scale(json: &Value) -> Option<i16> {
     let scale = json["connect.parameters"]["scale"].as_str()?.parse().ok();
     let is_decimal = json["connect.name"] == "org.apache.kafka.connect.data.Decimal";

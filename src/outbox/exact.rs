@@ -56,9 +56,9 @@ fn lossless(codec: &Codec) -> Option<Codec> {
 fn restore(value: &mut Value<'_>, exact: &Value<'_>) -> Result<(), &'static str> {
     match (&mut *value, exact) {
         (Value::Float64(rounded), Value::String(text)) => {
-            let is_large = rounded.abs() >= EXACT_INTEGERS;
+            let may_differ = rounded.fract() != 0.0 || rounded.abs() >= EXACT_INTEGERS;
             let rounded = format!("{rounded:e}");
-            if Digits::parse(text).is_some_and(|digits| is_large || !digits.equals(&rounded)) {
+            if Digits::parse(text).is_some_and(|digits| may_differ || !digits.equals(&rounded)) {
                 *value = document::number(text);
             }
             Ok(())

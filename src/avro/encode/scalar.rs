@@ -1,7 +1,6 @@
 //! Encodes values that contain no others.
 
 use std::borrow::Cow;
-use std::fmt::LowerExp;
 
 use super::{Encoded, Encoder, Mismatch, Shape};
 use crate::avro::number::{self, INEXACT, OUT_OF_RANGE};
@@ -14,7 +13,7 @@ const MAX_FIXED_DECIMAL_BYTES: usize = 64 << 10;
 pub(super) fn holds_verbatim(kind: &Type, text: &str) -> bool {
     match kind {
         Type::String => true,
-        Type::Bytes { size, scale, .. } => size.is_none() && scale.is_none(),
+        Type::Bytes { size, .. } => size.is_none() && kind.decimal_scale().is_none(),
         Type::Enum(symbols) => symbols.iter().any(|symbol| symbol == text),
         _ => false,
     }
@@ -56,7 +55,7 @@ impl Encoder<'_> {
             (Type::Long(unit), _) => self.long(integer(kind, *unit, shape)?),
             (Type::Float, _) => {
                 let nearest = float(shape)?;
-                self.count_rounding(shape, nearest);
+                self.count_rounding(shape, nearest.into());
                 self.out.extend(nearest.to_le_bytes());
             }
             (Type::Double, _) => {
@@ -74,19 +73,12 @@ impl Encoder<'_> {
             }
             (
                 &Type::Bytes {
-                    size,
-                    scale,
-                    precision,
-                    connect_scale,
+                    size, precision, ..
                 },
                 _,
-            ) => match (scale, shape) {
+            ) => match (kind.decimal_scale(), shape) {
                 (_, Shape::Bytes(bytes)) => self.bytes(size, bytes)?,
                 (None, Shape::Text(text)) => self.bytes(size, text.as_bytes())?,
-                (None, Shape::Decimal(text)) => {
-                    let scale = connect_scale.ok_or_else(|| wrong_type(kind, shape))?;
-                    self.decimal(size, text, scale.into(), None)?;
-                }
                 (None, _) => return Err(wrong_type(kind, shape)),
                 (Some(scale), Shape::Text(text)) => {
                     self.decimal(size, text, scale.into(), precision)?;
@@ -105,13 +97,13 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn count_rounding(&mut self, shape: &Shape<'_>, nearest: impl Copy + LowerExp + Into<f64>) {
+    fn count_rounding(&mut self, shape: &Shape<'_>, nearest: f64) {
         if !self.trials.is_active() {
             return;
         }
         let is_rounded = match shape {
             Shape::Float(_) => false,
-            Shape::Double(number) => number.is_finite() && *number != nearest.into(),
+            Shape::Double(number) => number.is_finite() && *number != nearest,
             _ => (shape.number_text()).is_some_and(|text| number::is_rounded(&text, nearest)),
         };
         self.losses.rounded += u64::from(is_rounded);

@@ -41,7 +41,12 @@ impl Trials {
 /// How well a type suits a value, from 0 for the value's own type; `None` if it cannot hold it.
 pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
     use {Shape as S, Type as T};
+    let is_decimal = kind.decimal_scale().is_some();
     Some(match (shape, kind) {
+        (S::Decimal(_), _) if is_decimal => 0,
+        (S::Text(_), _) if is_decimal => 1,
+        (S::Int(_) | S::Long(_) | S::Float(_) | S::Double(_) | S::Number(_), _) if is_decimal => 2,
+        (S::Decimal(_), T::Float) => 3,
         // A logical type would turn the number into a time.
         (
             S::Int(_) | S::Long(_) | S::Float(_) | S::Double(_) | S::Number(_) | S::Decimal(..),
@@ -54,14 +59,6 @@ pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
         | (S::Float(_), T::Float)
         | (S::Double(_) | S::Number(_), T::Double)
         | (S::Bytes(_), T::Bytes { .. })
-        | (
-            S::Decimal(..),
-            T::Bytes { scale: Some(_), .. }
-            | T::Bytes {
-                connect_scale: Some(_),
-                ..
-            },
-        )
         | (S::Time(..), T::Int(Some(_)) | T::Long(Some(_)))
         | (S::Text(_), T::String | T::Uuid)
         | (S::Array(_), T::Array(_))
@@ -69,14 +66,9 @@ pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
         (S::Int(_) | S::Long(_) | S::Time(..) | S::Decimal(..), T::Int(_) | T::Long(_))
         | (S::Int(_) | S::Long(_) | S::Float(_), T::Float | T::Double)
         | (S::Double(_) | S::Number(_), T::Float)
-        | (S::Text(_), T::Enum(_) | T::Int(Some(_)) | T::Long(Some(_)))
-        | (S::Text(_), T::Bytes { scale: Some(_), .. }) => 1,
+        | (S::Text(_), T::Enum(_) | T::Int(Some(_)) | T::Long(Some(_))) => 1,
         (S::Float(_) | S::Double(_) | S::Number(_), T::Int(_) | T::Long(_))
         | (S::Time(..) | S::Decimal(..), T::Float | T::Double)
-        | (
-            S::Int(_) | S::Long(_) | S::Float(_) | S::Double(_) | S::Number(_),
-            T::Bytes { scale: Some(_), .. },
-        )
         | (S::Text(_), T::Bytes { .. }) => 2,
         _ => return None,
     })
@@ -270,7 +262,8 @@ fn record_of(kind: &Type) -> Option<&Record> {
     }
 }
 
-/// The first of the branches that omit and then round least. Choosing among records would guess the event's type.
+/// The first of the branches that omit and then round least. Choosing among records would guess the
+/// event's type.
 fn best(fits: &mut SmallVec<[Fit; 4]>) -> Result<Option<&Fit>, Mismatch> {
     let least = fits.iter().map(|fit| fit.losses.omitted).min();
     fits.retain(|fit| Some(fit.losses.omitted) == least);

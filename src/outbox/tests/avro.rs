@@ -314,6 +314,8 @@ fn a_union_rounds_a_number_or_gives_it_a_unit_only_if_no_branch_holds_it_as_it_i
     Writer::new(&[]).check(
         r#"
         ["null",DECIMAL,"float"] | 1234567.89            | =
+        ["float",DECIMAL]        | 0.1                   | 0.10
+        {"type":"bytes","connect.name":"org.apache.kafka.connect.data.Decimal","connect.parameters":{"scale":"2"}} | "1.5" | "AJY="
         ["float","long"]         | 33554450.0            | 33554450
         ["double",WIDE]          | 123456789012345670000 | 123456789012345670000.00
         ["double",DECIMAL]       | 0.10000000000000000001 | 0.1
@@ -581,6 +583,12 @@ fn modes_that_drop_digits_do_not_alter_envelope_columns() {
             "9007199254740993",
         ),
         ("numeric", r#""double""#, "0.10000000000000000001", "0.1"),
+        (
+            "numeric",
+            r#"{"type":"bytes","logicalType":"decimal","precision":30,"scale":4}"#,
+            "365803926740113.7",
+            "365803926740113.7000",
+        ),
         ("timestamp", "LOCAL", "1970-01-01 00:00:00.123", "123000"),
     ] {
         assert_eq!(
