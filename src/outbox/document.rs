@@ -178,6 +178,9 @@ fn to_struct<'a>(inference: Inference, path: Option<&str>, members: Members<'a>)
 /// Replaces a document with its inferred Connect value, for a header or key. Sets `altered` if that
 /// loses something.
 pub(super) fn infer(part: &mut Part<'_>, altered: &mut bool) -> Result<(), &'static str> {
+    if let Value::List(items) = &mut part.value {
+        items.iter_mut().for_each(round_to_double);
+    }
     let Value::Document(document) = &mut part.value else {
         return Ok(());
     };
@@ -194,4 +197,20 @@ pub(super) fn infer(part: &mut Part<'_>, altered: &mut bool) -> Result<(), &'sta
         (None, None) => return Err("a JSON member that fills a key or header cannot be expanded"),
     };
     Ok(())
+}
+
+/// Undoes [`number`] for an item of an array column, whose Connect type is a double.
+fn round_to_double(item: &mut Value<'_>) {
+    let Value::Document(document) = item else {
+        return;
+    };
+    let rounded = match &document.node {
+        Ok(Node::Int(number)) => Some(f64::from(*number)),
+        Ok(Node::Long(number)) => Some(*number as f64),
+        Ok(Node::BigInteger(text) | Node::Double(text)) => text.parse().ok(),
+        _ => None,
+    };
+    if let Some(rounded) = rounded {
+        *item = Value::Float64(rounded);
+    }
 }

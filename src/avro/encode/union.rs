@@ -44,7 +44,7 @@ pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
     let is_decimal = kind.decimal_scale().is_some();
     Some(match (shape, kind) {
         (S::Decimal(_), _) if is_decimal => 0,
-        (S::Text(_), _) if is_decimal => 1,
+        (S::Text(_) | S::Bytes(_), _) if is_decimal => 1,
         (S::Int(_) | S::Long(_) | S::Float(_) | S::Double(_) | S::Number(_), _) if is_decimal => 2,
         (S::Decimal(_), T::Float) => 3,
         // A logical type would turn the number into a time.

@@ -676,6 +676,7 @@ fn a_column_is_not_altered_as_in_the_jdbc_driver() {
         ("float4", "DECIMAL", "4.1943032e+06", Ok("4194303.25")),
         ("float4", "DECIMAL", "0.1", Ok("0.10")),
         ("float4", "DECIMAL", "131072.62", Ok("131072.62")),
+        ("bytea", r#"[FIXED,"bytes"]"#, r"\x313233", Ok(r#""MTIz""#)),
         // 150 as base64.
         ("numeric", LEGACY_DECIMAL, "1.5", Ok(r#""AJY=""#)),
         ("numeric", r#"["bytes","double"]"#, "1.5", Ok("1.5")),
@@ -709,6 +710,24 @@ fn a_column_is_not_altered_as_in_the_jdbc_driver() {
             ),
         }
     }
+}
+
+#[test]
+fn a_header_gets_the_numbers_of_an_array_that_was_read_exactly() {
+    let properties = [
+        (
+            "transforms.outbox.table.fields.additional.placement",
+            "n:envelope",
+        ),
+        ("decimal.handling.mode", "double"),
+        ("transforms.t.fields", "n"),
+        ("transforms.t.headers", "h"),
+        ("transforms.t.operation", "move"),
+    ];
+    let mut writer = transforming("HeaderFrom", &properties);
+    let written = writer.column(&record("Value", ""), "_numeric", "{1.5,2}");
+    assert_eq!(written.as_deref(), Ok("{}"));
+    assert_eq!(writer.headers.last().unwrap(), "[1.5,2.0]");
 }
 
 #[test]
