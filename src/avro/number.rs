@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 pub(super) const OUT_OF_RANGE: &str = "the number is out of range for the schema's type";
 pub(super) const INEXACT: &str = "the schema's floating-point type cannot hold the integer exactly";
+const TOO_PRECISE: &str = "the number has more digits than the decimal's precision";
 /// Any `numeric` has fewer. An exponent must not ask for gigabytes of zeros.
 const MAX_DIGITS: u64 = 150_000;
 const I128_DIGITS: u64 = 38;
@@ -106,7 +107,7 @@ pub(super) fn decimal(
     let zeros = digits.zeros(scale);
     let zeros = zeros.ok_or("the number has more fractional digits than the decimal's scale")?;
     if digits.len() + zeros > precision.unwrap_or(MAX_DIGITS).min(MAX_DIGITS) {
-        return Err("the number has more digits than the decimal's precision");
+        return Err(TOO_PRECISE);
     }
     if let Some(unscaled) = digits.unscaled(zeros) {
         let sign_bits = (unscaled ^ (unscaled >> 127)).leading_zeros() as usize;
@@ -116,6 +117,21 @@ pub(super) fn decimal(
     let number = BigInt::from_str(&[sign, digits.whole, digits.fraction].concat());
     let unscaled = number.map_err(|_| OUT_OF_RANGE)? * BigInt::from(10).pow(zeros as u32);
     Ok(unscaled.to_signed_bytes_be().into())
+}
+
+/// Checks bytes that a consumer will read as a decimal's unscaled integer.
+pub(super) fn check_unscaled(bytes: &[u8], precision: Option<u64>) -> Result<(), &'static str> {
+    if bytes.is_empty() {
+        return Err("a decimal needs at least one byte");
+    }
+    let (unscaled, digits) = (
+        BigInt::from_signed_bytes_be(bytes),
+        precision.unwrap_or(MAX_DIGITS).min(MAX_DIGITS),
+    );
+    // 2³ < 10, so the power is needed only for a number near the limit or beyond it.
+    let fits = unscaled.bits() <= 3 * digits
+        || unscaled.magnitude() < BigInt::from(10).pow(digits as u32).magnitude();
+    fits.then_some(()).ok_or(TOO_PRECISE)
 }
 
 /// The nearest `f32` or `f64`. Only a fraction, or a number with an exponent, may be rounded.

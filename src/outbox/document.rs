@@ -66,9 +66,11 @@ pub(super) fn adjustment(schema: &Schema) -> NameAdjustment {
 
 /// A number with all its digits.
 pub(super) fn number(text: &str) -> Value<'static> {
+    // The parser's limit on digits is meant for payloads.
+    let node = parse(text).unwrap_or(Node::Double(text.into()));
     Value::Document(Box::new(Document {
         text: None,
-        node: parse(text).map(Node::into_owned),
+        node: Ok(node.into_owned()),
         inference: Inference::of_messages(false),
     }))
 }

@@ -55,7 +55,8 @@ impl Encoder<'_> {
             (Type::Long(unit), _) => self.long(integer(kind, *unit, shape)?),
             (Type::Float, _) => {
                 let nearest = float(shape)?;
-                self.count_rounding(shape, nearest.into());
+                let is_rounded = self.count_rounding(shape, nearest.into());
+                self.losses.rounded_to_float += u64::from(is_rounded);
                 self.out.extend(nearest.to_le_bytes());
             }
             (Type::Double, _) => {
@@ -77,7 +78,11 @@ impl Encoder<'_> {
                 },
                 _,
             ) => match (kind.decimal_scale(), shape) {
-                (_, Shape::Bytes(bytes)) => self.bytes(size, bytes)?,
+                (None, Shape::Bytes(bytes)) => self.bytes(size, bytes)?,
+                (Some(_), Shape::Bytes(bytes)) => {
+                    number::check_unscaled(bytes, precision)?;
+                    self.bytes(size, bytes)?;
+                }
                 (None, Shape::Text(text)) => self.bytes(size, text.as_bytes())?,
                 (None, _) => return Err(wrong_type(kind, shape)),
                 (Some(scale), Shape::Text(text)) => {
@@ -97,9 +102,10 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn count_rounding(&mut self, shape: &Shape<'_>, nearest: f64) {
+    /// Returns whether the value was counted as rounded.
+    fn count_rounding(&mut self, shape: &Shape<'_>, nearest: f64) -> bool {
         if !self.trials.is_active() {
-            return;
+            return false;
         }
         let is_rounded = match shape {
             Shape::Float(_) => false,
@@ -107,6 +113,7 @@ impl Encoder<'_> {
             _ => (shape.number_text()).is_some_and(|text| number::is_rounded(&text, nearest)),
         };
         self.losses.rounded += u64::from(is_rounded);
+        is_rounded
     }
 
     fn decimal(

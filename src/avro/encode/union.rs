@@ -278,5 +278,5 @@ fn best(fits: &mut SmallVec<[Fit; 4]>) -> Result<Option<&Fit>, Mismatch> {
     }
     Ok(fits
         .iter()
-        .min_by_key(|fit| (fit.losses.rounded, fit.index)))
+        .min_by_key(|fit| (fit.losses.rounded, fit.losses.rounded_to_float, fit.index)))
 }

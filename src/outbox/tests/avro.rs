@@ -322,6 +322,7 @@ fn a_union_rounds_a_number_or_gives_it_a_unit_only_if_no_branch_holds_it_as_it_i
         ["double",DECIMAL]       | 12.5                  | =
         [MILLIS,DECIMAL]         | 12                    | 12.00
         [{"type":"map","values":"double"},{"type":"record","name":"R","fields":[{"name":"a","type":"long"}]}] | {"a":90071992547409930} | =
+        [{"type":"map","values":"float"},{"type":"record","name":"R","fields":[{"name":"a","type":"double"}]}] | {"a":0.123456789012000000001} | {"a":0.123456789012}
         "#,
     );
 }
@@ -589,6 +590,13 @@ fn modes_that_drop_digits_do_not_alter_envelope_columns() {
             "365803926740113.7",
             "365803926740113.7000",
         ),
+        (
+            "numeric",
+            r#""double""#,
+            &format!("0.5{}1", "0".repeat(1000)),
+            "0.5",
+        ),
+        ("bytea", "DECIMAL", r"\x3b9ac9ff", "9999999.99"),
         ("timestamp", "LOCAL", "1970-01-01 00:00:00.123", "123000"),
     ] {
         assert_eq!(
@@ -603,6 +611,10 @@ fn modes_that_drop_digits_do_not_alter_envelope_columns() {
     ] {
         let error = column(pg_type, kind, text).unwrap_err();
         assert!(error.contains("more fractional digits"), "{error}");
+    }
+    for (bytes, reason) in [(r"\x3b9aca00", "precision"), (r"\x", "at least one byte")] {
+        let error = column("bytea", "DECIMAL", bytes).unwrap_err();
+        assert!(error.contains(reason), "{error}");
     }
 }
 
