@@ -23,6 +23,9 @@ const FIND_COORDINATOR: i16 = 10;
 pub(crate) const CREATE_TOPICS: i16 = 19;
 pub(crate) const DESCRIBE_CONFIGS: i16 = 32;
 
+/// The end of a response, in which a leader's address can be.
+const LEADER_HINT_BYTES: usize = 64;
+
 /// What to do with a request.
 pub(crate) enum Action {
     Forward,
@@ -149,9 +152,13 @@ fn serve(
                 rejection(&request, request.produces_to().unwrap().0, code)
             }
         };
-        if matches!(request.api(), METADATA | FIND_COORDINATOR)
-            && let Some(at) = find(&response, &address(real))
-        {
+        // A broker that rejects Produce or Fetch as a non-leader appends the leader's address
+        // (KIP-951). With the real port, the client would bypass the gateway from then on.
+        let from = match request.api() {
+            METADATA | FIND_COORDINATOR => 0,
+            _ => response.len().saturating_sub(LEADER_HINT_BYTES),
+        };
+        if let Some(at) = find(&response[from..], &address(real)).map(|at| from + at) {
             response.splice(at..at + address(real).len(), address(advertised));
         }
         write_frame(client, &response)?;
