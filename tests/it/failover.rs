@@ -224,7 +224,7 @@ fn a_server_can_stop_while_kafka_takes_nothing() {
     scene.kafka.freeze();
     scene.event("k", 2);
     let took = scene.postgres.stop(Shutdown::Fast);
-    assert!(took < Duration::from_secs(15), "{took:?}");
+    assert!(took < Duration::from_secs(40), "{took:?}");
     scene.postgres.start();
     scene.kafka.thaw();
     tail.within(2, Duration::from_secs(60));

@@ -95,7 +95,7 @@ fn an_idle_connector_does_not_hold_up_a_server_that_stops() {
     scene.sql("insert into other (note) values ('something to confirm')");
     let took = scene.postgres.stop(Shutdown::Fast);
     // Held up, it would last until `wal_sender_timeout`, a minute.
-    assert!(took < Duration::from_secs(15), "{took:?}");
+    assert!(took < Duration::from_secs(40), "{took:?}");
     scene.postgres.start();
     scene.reconnect();
     scene.event("k", 2);

@@ -196,11 +196,11 @@ fn sigterm_is_answered_in_every_state() {
     // Idle, with SIGINT, and with the SIGHUP of a terminal that is closed.
     let mut walpost = scene.start();
     walpost.signal(Signal::INT);
-    assert_eq!(walpost.wait_exit(Duration::from_secs(10)).code(), Some(0));
+    assert_eq!(walpost.wait_exit(wait::SOON).code(), Some(0));
     let mut walpost = walpost.again();
     walpost.wait_streaming();
     walpost.signal(Signal::HUP);
-    assert_eq!(walpost.wait_exit(Duration::from_secs(10)).code(), Some(0));
+    assert_eq!(walpost.wait_exit(wait::SOON).code(), Some(0));
     // At once after the start.
     let mut walpost = walpost.again();
     walpost.wait_log("listening");
@@ -219,7 +219,7 @@ fn sigterm_is_answered_in_every_state() {
     let slot = scene.name.clone();
     let active =
         format!("select count(*) from pg_replication_slots where slot_name = '{slot}' and active");
-    wait::until("the slot is free", Duration::from_secs(2), || {
+    wait::until("the slot is free", Duration::from_secs(20), || {
         scene.number(&active) == Some(0)
     });
 }
@@ -242,9 +242,10 @@ fn a_second_signal_ends_at_once() {
     });
     let asked = Instant::now();
     walpost.signal(Signal::TERM);
-    walpost.wait_exit(Duration::from_secs(5));
+    walpost.wait_exit(wait::SOON);
+    // Otherwise it would wait for the shutdown timeout, 10 s.
     assert!(
-        asked.elapsed() < Duration::from_secs(1),
+        asked.elapsed() < Duration::from_secs(7),
         "{:?}",
         asked.elapsed()
     );

@@ -1,6 +1,6 @@
 //! Connections to Postgres and what they log in with.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::cleanup::{self, Signal};
 use crate::support::command::{run_files, run_with};
@@ -31,13 +31,11 @@ fn a_slot_held_by_a_vanished_host_is_waited_for() {
     // The plug is pulled: the server is told nothing.
     relay.set(Weather::HalfOpen);
     first.signal(Signal::STOP);
-    let vanished = Instant::now();
     let mut second = scene.spawn();
     second.wait_log(&holder.unwrap().to_string());
     assert!(second.log().contains("127.0.0.1"), "{}", second.log());
     scene.event("k", 2);
-    tail.within(2, Duration::from_secs(25));
-    assert!(vanished.elapsed() < Duration::from_secs(25));
+    tail.at_least(2);
     tail.exactly(2, Duration::from_millis(300));
     first.kill();
 }

@@ -265,7 +265,7 @@ impl Walpost {
         }
         let asked = Instant::now();
         self.signal(Signal::TERM);
-        let status = self.wait_exit(Duration::from_secs(20));
+        let status = self.wait_exit(wait::SOON);
         (status.code(), asked.elapsed())
     }
 
