@@ -338,21 +338,21 @@ impl Act for Source {
 
     fn conclude(&mut self) {
         self.loses_slot = false;
-        self.probe("after the round");
         let committed = std::mem::take(&mut self.goal.committed);
         let deadline = Instant::now() + LOOK;
-        while self.checker.findings.is_empty()
-            && !self.checker.missing(&committed).is_empty()
-            && Instant::now() < deadline
-        {
+        while !self.checker.missing(&committed).is_empty() && Instant::now() < deadline {
             self.look(Duration::from_millis(5));
         }
-        // A duplicate that is read after the round would count as one of a confirmed event.
-        if !self.calm && self.promise == Promise::AtLeastOnce {
+        // Only the end of the topics proves an absence: our own consumer may be stuck after a fault. And
+        // a duplicate that is read after the round would count as one of a confirmed event.
+        if !self.checker.missing(&committed).is_empty()
+            || (!self.calm && self.promise == Promise::AtLeastOnce)
+        {
             for record in self.topics.drain_to_end() {
                 self.checker.take(&record, self.calm);
             }
         }
+        self.probe("after the round");
         self.topics.conclude(&self.stage, &mut self.checker);
         self.checker.settle(&committed);
         self.committed.lock().unwrap().clear();
