@@ -10,9 +10,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use walpost::commands::{LetterFilter, ListFormat};
+use walpost::commands::{LetterFilter, ListFormat, OffsetArgument};
 use walpost::config::LoadRequest;
-use walpost::lsn::Lsn;
 use walpost::observability::LogFormat;
 use walpost::reconcile::{ReconcileRequest, Since};
 
@@ -270,21 +269,41 @@ pub(crate) enum Offsets {
     Show(OneFile),
     /// Set the offset from which the next run resumes. Stop the connector first.
     ///
-    /// Events before it are skipped. The slot cannot be rewound: by default, an LSN before its
-    /// confirmed LSN stops the next run with exit code 3.
-    #[command(after_help = "Example:\n  walpost offsets set orders.json 16/B374D848")]
+    /// Events before it are skipped. A source's slot cannot be rewound: by default, an LSN before its
+    /// confirmed LSN stops the next run with exit code 3. A sink keeps its inbox, so a rewind applies
+    /// nothing twice.
+    #[command(
+        after_help = "Examples:\n  walpost offsets set orders.json 16/B374D848\n  \
+        walpost offsets set order-view.json outbox.event.order:0=42"
+    )]
     Set {
         #[command(flatten)]
         file: OneFile,
-        /// End LSN of a commit, as `X/Y`.
-        #[arg(value_name = "LSN")]
-        lsn: Lsn,
+        /// For a source, the end LSN of a commit, as `X/Y`. For a sink, `TOPIC[:PARTITION]=OFFSET`: the
+        /// next record to apply, `earliest` or `latest`.
+        #[arg(value_name = "OFFSET", required = true)]
+        offsets: Vec<OffsetArgument>,
     },
     /// Delete the connector's offsets. Stop the connector first.
     ///
     /// A source resumes from its slot, if there is one. For a sink this also deletes its inbox rows, so
     /// every event still in the topics is applied again.
-    Reset(OneFile),
+    Reset {
+        #[command(flatten)]
+        file: OneFile,
+        /// For a sink: delete nothing, and warn if its topics cannot rebuild the read model.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Give a renamed sink the offsets and inbox rows of its old name. Stop the sink first.
+    #[command(after_help = "Example:\n  walpost offsets adopt order-view.json --from orders")]
+    Adopt {
+        #[command(flatten)]
+        file: OneFile,
+        /// The sink's old name.
+        #[arg(long, value_name = "NAME")]
+        from: String,
+    },
 }
 
 /// What to do with dead letters.
@@ -548,6 +567,7 @@ mod tests {
             "walpost validate a.json",
             "walpost offsets show a.json",
             "walpost offsets set -w w.properties a.json 16/B374D848",
+            "walpost offsets set a.json t:0=5 t:1:earliest u=latest",
             "walpost offsets reset a.json",
             "walpost dlq list -w w.properties a.json --since 2h --format json",
             "walpost dlq show a.json --event 1 --event 2",
@@ -564,6 +584,8 @@ mod tests {
         for line in [
             "walpost",
             "walpost offsets set a.json 12",
+            "walpost offsets set a.json t:0",
+            "walpost offsets set a.json t:x=1",
             "walpost dlq replay a.json",
             "walpost dlq discard a.json --all --event 1",
             "walpost dlq list a.json --since tomorrow",

@@ -2,6 +2,7 @@
 
 mod create_topic;
 mod headers;
+mod leader_epoch;
 mod partial_chains;
 mod topics;
 
@@ -24,6 +25,7 @@ use rdkafka::types::RDKafkaRespErr;
 
 pub(crate) use create_topic::{NewTopic, create_topic};
 pub(crate) use headers::with_utf8_header_names;
+pub(crate) use leader_epoch::leader_epoch;
 pub(crate) use partial_chains::allow_partial_chains;
 pub(crate) use topics::{TopicDescription, describe_topics, describe_topics_with_acls};
 

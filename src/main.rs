@@ -92,11 +92,17 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             Offsets::Show(file) => with(load(&file.request())?, |loaded| {
                 answer(&block_on(commands::show_offset(&loaded.config))?)
             }),
-            Offsets::Set { file, lsn } => with(load(&file.request())?, |loaded| {
-                answer(&block_on(commands::set_offset(&loaded.config, lsn))?)
+            Offsets::Set { file, offsets } => with(load(&file.request())?, |loaded| {
+                answer(&block_on(commands::set_offsets(&loaded.config, offsets))?)
             }),
-            Offsets::Reset(file) => with(load(&file.request())?, |loaded| {
-                answer(&block_on(commands::reset_offset(&loaded.config))?)
+            Offsets::Reset { file, dry_run } => with(load(&file.request())?, |loaded| {
+                answer(&match dry_run {
+                    true => block_on(commands::preview_reset(&loaded.config))?,
+                    false => block_on(commands::reset_offset(&loaded.config))?,
+                })
+            }),
+            Offsets::Adopt { file, from } => with(load(&file.request())?, |loaded| {
+                answer(&block_on(commands::adopt_offsets(&loaded.config, &from))?)
             }),
         },
         Command::Preview(options) => with(load(&options.file.request())?, |loaded| {
@@ -122,7 +128,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             let (text, code) = block_on(commands::verify(&loaded.config, request, format))?;
             answer(&text).map(|()| code)
         }),
-        Command::Locate(options) => with(load(&options.request())?, |loaded| {
+        Command::Locate(options) => with(load_processes(&options.request())?, |loaded| {
             let (target, format) = (options.target(), options.format.into());
             answer(&block_on(commands::locate(
                 &loaded.config,
@@ -312,6 +318,33 @@ fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> 
         return Ok(definition.resolve());
     }
     block_on(credentials::load(request))
+}
+
+/// As [`load`], also for files of separate processes, whose worker properties may differ. The result
+/// has the source's worker.
+fn load_processes(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
+    let problems = match load(request)? {
+        Ok(loaded) => return Ok(Ok(loaded)),
+        Err(problems) => problems,
+    };
+    let mut each = Vec::new();
+    for file in &request.connector_files {
+        let connector_files = vec![file.clone()];
+        match block_on(credentials::load(&LoadRequest {
+            connector_files,
+            ..request.clone()
+        }))? {
+            Ok(loaded) => each.push(loaded),
+            Err(_) => return Ok(Err(problems)),
+        }
+    }
+    each.sort_by_key(|loaded| !matches!(loaded.config.connectors[..], [Connector::Source(_), ..]));
+    let merged = each.into_iter().reduce(|mut merged, loaded| {
+        merged.config.connectors.extend(loaded.config.connectors);
+        merged.notices.extend(loaded.notices);
+        merged
+    });
+    Ok(merged.ok_or(problems))
 }
 
 /// Tells what there is to tell of a configuration, and goes on if it is valid.

@@ -87,6 +87,9 @@ async fn look_at_sink(
         Ok(db) => db,
         Err(failure) => return report("postgres", Err(failure)),
     };
+    if kafka_answers {
+        report("topics", sink::check_topics(&db, sink).await);
+    }
     for (subject, outcome) in sink::check(&db, sink).await {
         report(subject, outcome);
     }

@@ -1,5 +1,6 @@
 //! Reading, setting and deleting a connector's offsets.
 
+use rdkafka::Offset;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -81,7 +82,7 @@ pub(crate) async fn alter(
                      offset {{\"{KAFKA_OFFSET}\": 0}} or null"
                 ))
             })?;
-            sink::set_offsets(sink, places).await
+            sink::set_offsets(sink, places).await.map(drop)
         }
         Connector::Reconciliation(_) => Err(no_offsets(connector)),
     }
@@ -117,7 +118,7 @@ async fn alter_source(
 pub(crate) async fn reset(worker: &Worker, connector: &Connector) -> Result<(), Failure> {
     match connector {
         Connector::Source(source) => reset_source(worker, source, true).await,
-        Connector::Sink(sink) => sink::reset_offsets(sink).await.map(drop),
+        Connector::Sink(sink) => sink::reset_offsets(sink, false).await.map(drop),
         Connector::Reconciliation(_) => Err(no_offsets(connector)),
     }
 }
@@ -236,14 +237,19 @@ impl PartitionOffset {
     }
 
     /// The topic partition and offset, if this is a valid sink offset.
-    fn place(&self) -> Option<((String, i32), Option<i64>)> {
+    fn place(&self) -> Option<sink::NewOffset> {
         let topic = self.partition.get(KAFKA_TOPIC)?.as_str()?.to_owned();
         let partition = number(self.partition.get(KAFKA_PARTITION)?)?;
         let offset = match &self.offset {
-            Some(offset) => Some(number(offset.get(KAFKA_OFFSET)?)?),
-            None => None,
+            Some(offset) => Offset::Offset(number(offset.get(KAFKA_OFFSET)?)?),
+            None => Offset::Beginning,
         };
-        Some(((topic, partition.try_into().ok()?), offset))
+        let partition = Some(partition.try_into().ok()?);
+        Some(sink::NewOffset {
+            topic,
+            partition,
+            offset,
+        })
     }
 }
 

@@ -19,5 +19,7 @@ pub use dlq::{
 pub use init::{InitRequest, init};
 #[doc(hidden)] // public for the binary
 pub use locate::locate;
+#[doc(hidden)] // public for the binary
+pub use offsets::{OffsetArgument, adopt_offsets, preview_reset, set_offsets};
 pub use offsets::{reset_offset, set_offset, show_offset};
 pub use reconcile::reconcile;

@@ -1,10 +1,13 @@
 //! `walpost offsets`: stored position, slot and server side by side; set and reset.
 
 use std::fmt::Write as _;
+use std::str::FromStr;
+
+use rdkafka::Offset;
 
 use crate::admin::offsets::{self, SourceProgress, no_offsets};
 use crate::admin::single;
-use crate::config::{Config, Connector};
+use crate::config::{Config, Connector, SinkConnector};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::postgres::ServerIdentity;
@@ -54,7 +57,7 @@ pub async fn set_offset(config: &Config, at: Lsn) -> Result<String, Failure> {
         Connector::Source(source) => offsets::set_lsn(&config.worker, source, at).await?,
         Connector::Sink(sink) => {
             return Err(Failure::config(format!(
-                "{}: a sink has an offset for each partition, not an LSN",
+                "{}: a sink has an offset for each partition, not an LSN; give TOPIC:PARTITION=OFFSET",
                 sink.origin
             )));
         }
@@ -74,7 +77,7 @@ pub async fn set_offset(config: &Config, at: Lsn) -> Result<String, Failure> {
 pub async fn reset_offset(config: &Config) -> Result<String, Failure> {
     let previous = match single(config)? {
         Connector::Source(source) => offsets::delete_lsn(&config.worker, source).await?,
-        Connector::Sink(sink) => return sink::reset_offsets(sink).await,
+        Connector::Sink(sink) => return sink::reset_offsets(sink, false).await,
         other => return Err(no_offsets(other)),
     };
     Ok(format!(
@@ -83,6 +86,102 @@ pub async fn reset_offset(config: &Config) -> Result<String, Failure> {
         previous.store,
         or_none(previous.lsn)
     ))
+}
+
+/// An argument of `offsets set`: a source's LSN, or a sink's `TOPIC[:PARTITION]=OFFSET`.
+#[derive(Debug, Clone)]
+pub struct OffsetArgument(Argument);
+
+#[derive(Debug, Clone)]
+enum Argument {
+    Lsn(Lsn),
+    Partition(sink::NewOffset),
+}
+
+impl FromStr for OffsetArgument {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let of_sink = || {
+            let (target, offset) = text.rsplit_once(['=', ':'])?;
+            let (topic, partition) = match target.split_once(':') {
+                Some((topic, partition)) => (topic, Some(partition.parse().ok()?)),
+                // `TOPIC:0` names a partition and lacks its offset.
+                None if !text.contains('=') => return None,
+                None => (target, None),
+            };
+            let offset = match offset {
+                "earliest" => Offset::Beginning,
+                "latest" => Offset::End,
+                number => Offset::Offset(number.parse().ok()?),
+            };
+            Some(sink::NewOffset {
+                topic: topic.to_owned(),
+                partition,
+                offset,
+            })
+        };
+        match text.parse() {
+            Ok(lsn) => Ok(Self(Argument::Lsn(lsn))),
+            Err(_) => of_sink().map(|offset| Self(Argument::Partition(offset))).ok_or(
+                "expected an LSN such as 16/B374D848, or TOPIC[:PARTITION]=OFFSET with a number, \
+                 earliest or latest",
+            ),
+        }
+    }
+}
+
+/// Sets a source's LSN, or offsets of a sink.
+///
+/// # Errors
+/// The arguments do not suit the connector, it is running, or a server cannot be reached.
+pub async fn set_offsets(
+    config: &Config,
+    arguments: Vec<OffsetArgument>,
+) -> Result<String, Failure> {
+    if let [OffsetArgument(Argument::Lsn(lsn))] = arguments[..] {
+        return set_offset(config, lsn).await;
+    }
+    let offsets: Option<Vec<_>> = arguments
+        .into_iter()
+        .map(|argument| match argument.0 {
+            Argument::Partition(offset) => Some(offset),
+            Argument::Lsn(_) => None,
+        })
+        .collect();
+    match (single(config)?, offsets) {
+        (Connector::Sink(sink), Some(offsets)) => sink::set_offsets(sink, offsets).await,
+        (connector, _) => Err(Failure::config(format!(
+            "{}: give one LSN for a source, or TOPIC:PARTITION=OFFSET for a sink",
+            connector.origin()
+        ))),
+    }
+}
+
+/// What `offsets reset --dry-run` prints.
+///
+/// # Errors
+/// The connector is not a sink, or a server cannot be reached.
+pub async fn preview_reset(config: &Config) -> Result<String, Failure> {
+    sink::reset_offsets(single_sink(config, "--dry-run")?, true).await
+}
+
+/// Gives a renamed sink the offsets and inbox rows of its old name.
+///
+/// # Errors
+/// The connector is not a sink, one of the two is running, or a server cannot be reached.
+pub async fn adopt_offsets(config: &Config, from: &str) -> Result<String, Failure> {
+    sink::adopt_offsets(single_sink(config, "offsets adopt")?, from).await
+}
+
+fn single_sink<'c>(config: &'c Config, feature: &str) -> Result<&'c SinkConnector, Failure> {
+    match single(config)? {
+        Connector::Sink(sink) => Ok(sink),
+        other => Err(Failure::config(format!(
+            "{}: {feature} is for sinks only",
+            other.origin()
+        ))),
+    }
 }
 
 fn or_none(lsn: Option<Lsn>) -> String {

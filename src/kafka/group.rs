@@ -11,13 +11,14 @@ use rdkafka::error::KafkaError;
 use rdkafka::metadata::Metadata;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
-use super::consumer::{READ_UNCOMMITTED, REQUEST_TIMEOUT, RETRY_INTERVAL};
+use super::consumer::{READ_UNCOMMITTED, REQUEST_TIMEOUT};
 use super::{
     Consumer, Role, Settings, TopicPartition, failed, failed_with, ignore_if_retried, list_offsets,
     partition_list, rebootstrap_if_lost,
 };
 use crate::config::{KafkaProperties, Topics};
 use crate::error::Failure;
+use crate::foreign::describe_topics;
 
 /// Minimum time to poll for unread records, even if the deadline is sooner.
 const MIN_POLL_TIME: Duration = Duration::from_secs(1);
@@ -40,6 +41,22 @@ pub(crate) struct ConsumerGroup {
 /// Per partition, the next offset to read and the end offset.
 type UnreadRanges = BTreeMap<TopicPartition, (i64, i64)>;
 
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PartitionRange {
+    /// 0 if the broker has no topic ids.
+    pub(crate) topic_id: u128,
+    /// The log start offset.
+    pub(crate) first: i64,
+    /// The high watermark.
+    pub(crate) end: i64,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct CommittedOffset {
+    pub(crate) offset: i64,
+    pub(crate) metadata: String,
+}
+
 impl ConsumerGroup {
     /// The group of a consumer with these properties. Connects in the background.
     pub(crate) fn new(java: &KafkaProperties, topics: &Topics) -> Result<Self, Failure> {
@@ -60,47 +77,80 @@ impl ConsumerGroup {
         })
     }
 
-    /// Describes how many partitions the group has read to their end. Blocks.
-    pub(crate) fn describe_progress(&self) -> Result<String, Failure> {
-        let ends = self.watermarks()?;
-        let unread = self.unread_ranges(&ends)?;
-        Ok(format!(
-            "{} of {} partitions read to their ends",
-            ends.len() - unread.len(),
-            ends.len()
-        ))
-    }
-
-    /// Waits until the group has consumed every record that exists now; returns false at
-    /// `deadline`. The committed offsets need not reach the end offsets, because transaction
-    /// markers may follow the last record. Blocks.
-    pub(crate) fn wait_until_caught_up(&self, deadline: Instant) -> Result<bool, Failure> {
-        let ends = self.watermarks()?;
-        loop {
-            let unread = self.unread_ranges(&ends)?;
-            if !self.has_known_unread_record(&unread) && self.has_no_records(&unread, deadline)? {
-                return Ok(true);
-            }
-            if Instant::now() >= deadline {
-                return Ok(false);
-            }
-            std::thread::sleep(RETRY_INTERVAL);
-        }
-    }
-
-    /// The start and end offset of each partition.
-    fn watermarks(&self) -> Result<UnreadRanges, Failure> {
+    /// The partitions of the topics as they are now. Blocks.
+    pub(crate) fn partitions(&self) -> Result<BTreeMap<TopicPartition, PartitionRange>, Failure> {
+        let failed = |code| failed_with(&self.attempt, code);
         let partitions = self.fetch_partitions()?;
-        let list = |at| {
-            list_offsets(&self.end_reader, &partitions, at, REQUEST_TIMEOUT)
-                .map_err(|code| failed_with(&self.attempt, code))
-        };
+        let list =
+            |at| list_offsets(&self.end_reader, &partitions, at, REQUEST_TIMEOUT).map_err(failed);
         let (starts, ends) = (list(Offset::Beginning)?, list(Offset::End)?);
-        let range = |(partition, end)| {
-            let start = starts[&partition];
-            (partition, (start, end))
+        let names: BTreeSet<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
+        let mut ids = BTreeMap::new();
+        if !names.is_empty() {
+            let topics = describe_topics(
+                self.end_reader.client(),
+                names.into_iter(),
+                None,
+                REQUEST_TIMEOUT,
+            );
+            ids.extend(
+                topics
+                    .map_err(failed)?
+                    .into_iter()
+                    .map(|topic| (topic.name, topic.id)),
+            );
+        }
+        let range = |(partition, end): (TopicPartition, i64)| {
+            let (topic_id, first) = (
+                ids.get(&partition.0).copied().unwrap_or(0),
+                starts[&partition],
+            );
+            (
+                partition,
+                PartitionRange {
+                    topic_id,
+                    first,
+                    end,
+                },
+            )
         };
         Ok(ends.into_iter().map(range).collect())
+    }
+
+    /// The group's offsets in those of `partitions` that have one. Blocks.
+    pub(crate) fn committed(
+        &self,
+        partitions: &[TopicPartition],
+    ) -> Result<BTreeMap<TopicPartition, CommittedOffset>, Failure> {
+        if partitions.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        rebootstrap_if_lost(self.reader.client());
+        let found = self
+            .reader
+            .committed_offsets(partition_list(partitions, Offset::Invalid), REQUEST_TIMEOUT);
+        let found = found.map_err(|error| failed(&self.attempt, &error))?;
+        let commits = found.elements().into_iter().filter_map(|at| {
+            let Offset::Offset(offset) = at.offset() else {
+                return None;
+            };
+            let metadata = at.metadata().to_owned();
+            Some((
+                (at.topic().to_owned(), at.partition()),
+                CommittedOffset { offset, metadata },
+            ))
+        });
+        Ok(commits.collect())
+    }
+
+    /// Whether the `unread` ranges hold no record for the group. They need not be empty for that,
+    /// because transaction markers may follow the last record. Blocks, until about `deadline`.
+    pub(crate) fn is_caught_up(
+        &self,
+        unread: &UnreadRanges,
+        deadline: Instant,
+    ) -> Result<bool, Failure> {
+        Ok(!self.has_known_unread_record(unread) && self.has_no_records(unread, deadline)?)
     }
 
     fn fetch_partitions(&self) -> Result<Vec<TopicPartition>, Failure> {
@@ -134,27 +184,6 @@ impl ConsumerGroup {
             }
         }
         Ok(partitions_found)
-    }
-
-    /// The range from the committed offset to the end, for each partition where it is not empty.
-    fn unread_ranges(&self, ends: &UnreadRanges) -> Result<UnreadRanges, Failure> {
-        let failed = |error: KafkaError| failed(&self.attempt, &error);
-        let request = partition_list(ends.keys(), Offset::Invalid);
-        rebootstrap_if_lost(self.reader.client());
-        let stored = self
-            .reader
-            .committed_offsets(request, REQUEST_TIMEOUT)
-            .map_err(failed)?;
-        let unread = ends
-            .iter()
-            .filter_map(|((topic, partition), (first, end))| {
-                let at = match stored.find_partition(topic, *partition)?.offset() {
-                    Offset::Offset(at) => at.max(*first),
-                    _ => *first,
-                };
-                (at < *end).then(|| ((topic.clone(), *partition), (at, *end)))
-            });
-        Ok(unread.collect())
     }
 
     /// Whether the group has yet to consume a record that an earlier check fetched.

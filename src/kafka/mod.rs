@@ -34,10 +34,10 @@ pub(crate) use compacted_topic::{
 };
 pub(crate) use consumer::{
     Consumer, EndOffsets, Follower, IfMissing, Offsets, ReadEnd, Tailer, TopicPartition,
-    ignore_if_retried, list_offsets, partition_list, read_topic, read_topic_to,
+    ignore_if_retried, list_offsets, list_offsets_at, partition_list, read_topic, read_topic_to,
     retry_on_stale_metadata,
 };
-pub(crate) use consumer::{ScanStart, ScannedPartition, TopicReader};
+pub(crate) use consumer::{ScanStart, ScannedPartition, TopicReader, scan_ranges};
 pub(crate) use context::{
     ClientErrors, LoggingContext, THROTTLED, delivery_outcome, log, record_client_error,
 };
@@ -47,7 +47,7 @@ pub(crate) use errors::{
     UNCONFIRMED, classify, code_of, describe, failed, failed_with, failure_for_code,
     mark_missing_acl, offset_write_failure,
 };
-pub(crate) use group::ConsumerGroup;
+pub(crate) use group::{CommittedOffset, ConsumerGroup, PartitionRange};
 use polled::Acknowledged;
 pub(crate) use polled::PolledProducer;
 pub(crate) use properties::{BATCH_BYTES, RECORD_BYTES, REQUEST_OVERHEAD};

@@ -9,11 +9,13 @@ use super::clock::Now;
 /// Stalls that readiness and the web UI list one by one.
 pub(super) const SHOWN: usize = 10;
 
-/// A partition whose records are not being applied, or a task outside its consumer group.
+/// A topic or partition whose records are not being applied, or a task outside its consumer group.
 #[derive(Debug, Clone)]
 pub(crate) struct Stall {
-    /// Topic and partition; `None` for a task.
-    pub(crate) partition: Option<(String, i32)>,
+    /// `None` for a task.
+    pub(crate) topic: Option<String>,
+    /// `None` for a task or a whole topic.
+    pub(crate) partition: Option<i32>,
     pub(crate) since: Instant,
     pub(crate) cause: String,
     /// Waiting will not end it, so readiness fails at once.
@@ -30,18 +32,34 @@ pub(super) struct StallStatus {
 }
 
 impl Stall {
+    pub(crate) fn of_partition(
+        (topic, partition): &(String, i32),
+        since: Instant,
+        cause: String,
+    ) -> Self {
+        Self {
+            topic: Some(topic.clone()),
+            partition: Some(*partition),
+            since,
+            cause,
+            is_certain: false,
+        }
+    }
+
     pub(super) fn subject(&self) -> String {
-        match &self.partition {
-            Some((topic, partition)) => format!("topic {topic}, partition {partition} is stalled"),
-            None => "a task has not joined the consumer group".to_owned(),
+        match (&self.topic, self.partition) {
+            (Some(topic), Some(partition)) => {
+                format!("topic {topic}, partition {partition} is stalled")
+            }
+            (Some(topic), None) => format!("topic {topic} is stalled"),
+            (None, _) => "a task has not joined the consumer group".to_owned(),
         }
     }
 
     pub(super) fn status(&self, now: Now) -> StallStatus {
-        let (topic, partition) = self.partition.clone().unzip();
         StallStatus {
-            topic,
-            partition,
+            topic: self.topic.clone(),
+            partition: self.partition,
             seconds: now.since(self.since).as_secs(),
             cause: self.cause.clone(),
         }

@@ -53,6 +53,7 @@ async fn source(reconciliation: &Reconciliation) -> Result<String, Failure> {
         &reconciliation.database,
         reconciliation.at_source(),
         reconciliation.row_security,
+        "",
     )
     .await?;
     Cutoff::find(reconciliation, &server).await?;
@@ -60,11 +61,13 @@ async fn source(reconciliation: &Reconciliation) -> Result<String, Failure> {
 }
 
 async fn read_model(read: &ReadModel, row_security: bool) -> Result<String, Failure> {
-    let server = ComparedDatabase::open(&read.database, vec![&read.query], row_security).await?;
+    let server =
+        ComparedDatabase::open(&read.database, vec![&read.query], row_security, "").await?;
     Ok(format!("{} can be compared", server.session().host()))
 }
 
 async fn events(reconciliation: &Reconciliation, read: &ReadModel) -> Result<String, Failure> {
-    let pipeline = Pipeline::open(&reconciliation.database, read, reconciliation.wait).await?;
+    let mut pipeline =
+        Pipeline::open(&reconciliation.database, read, reconciliation.wait, false).await?;
     pipeline.describe().await
 }

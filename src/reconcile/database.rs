@@ -25,6 +25,7 @@ pub(super) type QueryStates = [Option<VersionedState>; 2];
 pub(super) struct ComparedDatabase {
     database: Database,
     row_security: bool,
+    formats: String,
     session: Session,
     queries: Vec<DescribedQuery>,
     look: UnionStatement,
@@ -34,12 +35,14 @@ pub(super) struct ComparedDatabase {
 
 impl ComparedDatabase {
     /// Connects and has the server plan the queries. `row_security` accepts policies that may hide rows.
+    /// `formats` are those of the source, for the read model.
     pub(super) async fn open(
         database: &Database,
         queries: Vec<&Query>,
         row_security: bool,
+        formats: &str,
     ) -> Result<Self, Failure> {
-        let session = reading(database, true).await?;
+        let session = reading(database, true, formats).await?;
         refuse_standby(&session).await?;
         let order = key_order(&session).await?;
         let mut described = Vec::new();
@@ -50,6 +53,7 @@ impl ComparedDatabase {
             database: database.clone(),
             look: UnionStatement::prepare(&session, &described, &union(&described, None)).await?,
             order,
+            formats: formats.to_owned(),
             row_security,
             session,
             queries: described,
@@ -64,6 +68,15 @@ impl ComparedDatabase {
             opened.plan().await?;
         }
         Ok(opened)
+    }
+
+    /// The statements that make another session print values as this one does. States are compared as
+    /// text, and `connection.url` may set a time zone for the sink.
+    pub(super) async fn formats(&self) -> Result<String, Failure> {
+        const FORMATS: &str = "SELECT string_agg(format('SET %I = %L', name, current_setting(name)), '; ') \
+            FROM unnest('{TimeZone,DateStyle,IntervalStyle,extra_float_digits,bytea_output}'::text[]) AS name";
+        let row = self.session.row("read the output formats", FORMATS).await?;
+        Ok(row.get(0).unwrap_or_default().to_owned())
     }
 
     /// A session that only reads.
@@ -89,7 +102,7 @@ impl ComparedDatabase {
     /// All keys that changed since `since`, in the order of their bytes. They come on a session of their
     /// own, so that this one can be asked meanwhile.
     pub(super) async fn scan(&self, since: &str) -> Result<KeyScan, Failure> {
-        let session = reading(&self.database, self.row_security).await?;
+        let session = reading(&self.database, self.row_security, &self.formats).await?;
         let sql = union(&self.queries, Some(self.order));
         let statement = UnionStatement::prepare(&session, &self.queries, &sql).await?;
         let mut scan = KeyScan {
@@ -141,12 +154,16 @@ async fn key_order(session: &Session) -> Result<&'static str, Failure> {
     })
 }
 
-async fn reading(database: &Database, row_security: bool) -> Result<Session, Failure> {
+async fn reading(
+    database: &Database,
+    row_security: bool,
+    formats: &str,
+) -> Result<Session, Failure> {
     let session = Session::connect(database, "reconcile").await?;
     session
         .run(
             "make the session read-only",
-            &format!("{SETTINGS}; SET row_security = {row_security}"),
+            &format!("{SETTINGS}; SET row_security = {row_security}; {formats}"),
         )
         .await?;
     Ok(session)

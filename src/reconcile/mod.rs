@@ -7,6 +7,7 @@
 
 mod check;
 mod compare;
+mod consumer;
 mod cutoff;
 mod database;
 mod finding;
@@ -110,7 +111,7 @@ impl Run {
         Ok(Self {
             report: RunReport::begin(reconciliation, request.since, request.patient).await?,
             repairs: Repairs::prepare(reconciliation, request).await?,
-            judge: judge(reconciliation).await?,
+            judge: judge(reconciliation, request).await?,
         })
     }
 
@@ -164,7 +165,10 @@ fn pooler_rejected(database: &Database, host: &Host) -> Failure {
     .in_words(database.words())
 }
 
-async fn judge(reconciliation: &Reconciliation) -> Result<Judge, Failure> {
+async fn judge(
+    reconciliation: &Reconciliation,
+    request: &ReconcileRequest,
+) -> Result<Judge, Failure> {
     let Reconciliation {
         database,
         log,
@@ -173,7 +177,8 @@ async fn judge(reconciliation: &Reconciliation) -> Result<Judge, Failure> {
         ..
     } = reconciliation;
     let source =
-        ComparedDatabase::open(database, reconciliation.at_source(), *row_security).await?;
+        ComparedDatabase::open(database, reconciliation.at_source(), *row_security, "").await?;
+    let formats = source.formats().await?;
     Ok(Judge {
         scope: ComparedSides {
             log: log.is_some(),
@@ -184,8 +189,9 @@ async fn judge(reconciliation: &Reconciliation) -> Result<Judge, Failure> {
         source,
         read: match read {
             Some(read) => Some((
-                ComparedDatabase::open(&read.database, vec![&read.query], *row_security).await?,
-                Pipeline::open(database, read, reconciliation.wait).await?,
+                ComparedDatabase::open(&read.database, vec![&read.query], *row_security, &formats)
+                    .await?,
+                Pipeline::open(database, read, reconciliation.wait, request.repair_read).await?,
             )),
             None => None,
         },

@@ -1,15 +1,13 @@
 //! The way of an event to the read model, by positions: whether something can still arrive.
 
-use std::cell::OnceCell;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use super::consumer::Consumer;
 use super::verdict::Arrival;
 use crate::config::{Database, ReadModel};
 use crate::error::Failure;
-use crate::kafka::ConsumerGroup;
 use crate::lsn::Lsn;
 use crate::postgres::{Session, number};
 use crate::source::MARKER_PREFIX;
@@ -30,9 +28,8 @@ pub(super) struct Pipeline {
     backend: i32,
     /// How a mark is committed.
     commit: &'static str,
-    /// How to ask for the consumer group; Kafka hears of us only when there is something to ask.
-    read: ReadModel,
-    group: OnceCell<Arc<ConsumerGroup>>,
+    slot: String,
+    consumer: Consumer,
     wait: Duration,
     /// How long to wait next time: half as long after a wait in vain, so that a connector that stands still does
     /// not hold up a run again and again.
@@ -53,11 +50,12 @@ const ABOUT: &str = "SELECT pg_backend_pid(), EXISTS (SELECT FROM pg_stat_replic
     WHERE sync_state IN ('sync', 'quorum') AND replay_lsn IS NULL)";
 
 impl Pipeline {
-    /// Connects.
+    /// Connects. With `repairs`, the consumer's progress must be certain.
     pub(super) async fn open(
         source: &Database,
         read: &ReadModel,
         wait: Duration,
+        repairs: bool,
     ) -> Result<Self, Failure> {
         let session = Session::connect(source, "reconcile").await?;
         let attempt = "query the backend PID";
@@ -69,8 +67,8 @@ impl Pipeline {
                 _ => "remote_apply",
             },
             session,
-            read: read.clone(),
-            group: OnceCell::new(),
+            slot: read.slot.clone(),
+            consumer: Consumer::new(read, repairs),
             wait,
             next_wait: wait,
         })
@@ -83,7 +81,8 @@ impl Pipeline {
         let arrival = match self.mark(other).await? {
             None => Arrival::Uncommitted,
             Some(mark)
-                if self.confirmed(mark, deadline).await? && self.consumed(deadline).await? =>
+                if self.confirmed(mark, deadline).await?
+                    && self.consumer.await_end(deadline).await? =>
             {
                 Arrival::Arrived
             }
@@ -115,7 +114,7 @@ impl Pipeline {
 
     /// Up to where events have reached Kafka.
     async fn published(&self) -> Result<Option<Lsn>, Failure> {
-        let name = &self.read.slot;
+        let name = &self.slot;
         // Its connector makes either slot anew when it starts.
         match self.session.slot(name).await? {
             None => Err(Failure::retriable(format!(
@@ -131,14 +130,13 @@ impl Pipeline {
     }
 
     /// How far each part of the way is.
-    pub(super) async fn describe(&self) -> Result<String, Failure> {
+    pub(super) async fn describe(&mut self) -> Result<String, Failure> {
         let published = self.published().await?;
         let published = published.map_or_else(|| "nothing".to_owned(), |lsn| lsn.to_string());
-        let group = self.group()?;
-        let read = blocking(move || group.describe_progress()).await?;
+        let read = self.consumer.describe().await?;
         Ok(format!(
             "slot {:?} has confirmed {published}; {read}",
-            self.read.slot
+            self.slot
         ))
     }
 
@@ -154,25 +152,4 @@ impl Pipeline {
             sleep(PAUSE).await;
         }
     }
-
-    fn group(&self) -> Result<Arc<ConsumerGroup>, Failure> {
-        if let Some(group) = self.group.get() {
-            return Ok(Arc::clone(group));
-        }
-        let group = Arc::new(ConsumerGroup::new(&self.read.consumer, &self.read.topics)?);
-        Ok(Arc::clone(self.group.get_or_init(|| group)))
-    }
-
-    async fn consumed(&self, deadline: Instant) -> Result<bool, Failure> {
-        let (group, deadline) = (self.group()?, deadline.into_std());
-        blocking(move || group.wait_until_caught_up(deadline)).await
-    }
-}
-
-async fn blocking<T: Send + 'static>(
-    question: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(question)
-        .await
-        .map_err(|error| Failure::internal("follow the consumer group").caused_by(error))?
 }

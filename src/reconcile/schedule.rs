@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
+use super::consumer::UnknownGroup;
 use super::{FindingClass, ReconcileRequest, Run, Since, with_remedy};
 use crate::config::{Connector, Definition, Reconciliation};
 use crate::control::Control;
@@ -68,10 +69,13 @@ pub(crate) async fn run(
                 reconciliation.interval
             }
             Err(failure) => {
-                let failure = if has_worked {
-                    failure.once_worked()
-                } else {
-                    failure
+                let failure = match has_worked {
+                    // The consumer may start later, and other connectors may share this process.
+                    _ if failure.is_caused_by::<UnknownGroup>() => {
+                        Failure::retriable(failure.to_string())
+                    }
+                    true => failure.once_worked(),
+                    false => failure,
                 };
                 let wait = PAUSE
                     .saturating_mul(1 << failed.min(8))

@@ -3,15 +3,19 @@
 //! A partition is either unresolved (paused, without an offset) or active. Every interruption makes all
 //! partitions unresolved, so there is one way to resume: from the database.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::message::{BorrowedMessage, Message as _};
 
 use super::event::{Decoder, Event, UndecodableRecord};
+use super::foreign_keys::Blocked;
 use super::group::Group;
+use super::history::{Fingerprint, History};
 use super::position::{Checkpoint, Position, TopicId, TopicPartition};
 use super::progress::PartitionReport;
+use super::resume::{Resumption, Resumptions};
 use crate::config::SinkConnector;
 use crate::error::Failure;
 
@@ -47,24 +51,27 @@ pub(super) struct PartitionBatch<'g> {
     pub(super) topic_partition: TopicPartition,
     /// The stored position before the first of them.
     pub(super) from: Position,
+    /// The history at that position.
+    pub(super) history: History,
     pub(super) records: Vec<Record<'g>>,
     /// Set if the first record has violated a foreign key.
     pub(super) blocked: Option<Blocked>,
 }
 
-/// The state of a record that violates a foreign key and waits for its parent row, which may arrive
-/// in another partition.
-pub(super) struct Blocked {
-    pub(super) since: Instant,
-    pub(super) retry_at: Instant,
-    /// Records before this offset were fetched when the wait began, and have waited as long.
-    pub(super) end_offset: i64,
-    pub(super) cause: String,
+impl PartitionBatch<'_> {
+    /// The offset after its first `count` records.
+    pub(super) fn offset_after(&self, count: usize) -> i64 {
+        let last = self.records[..count].last();
+        last.map_or(self.from.next, |record| record.message.offset() + 1)
+    }
 }
 
 /// A partition that is being fetched.
 struct ActivePartition<'g> {
     checkpoint: Checkpoint,
+    history: History,
+    /// The last applied record, until the consumer has read it again.
+    unverified: Option<Fingerprint>,
     /// The offset after the last fetched record.
     fetched: i64,
     records: Vec<Record<'g>>,
@@ -72,13 +79,33 @@ struct ActivePartition<'g> {
     is_paused: bool,
 }
 
+impl ActivePartition<'_> {
+    /// Whether a record before the stored offset shows that the log is not the one that was applied.
+    fn is_contradicted_by(&mut self, message: &BorrowedMessage<'_>, sink: &SinkConnector) -> bool {
+        let offset = message.offset();
+        if let Some(expected) = self.unverified.take_if(|last| offset >= last.offset) {
+            return Fingerprint::of(message, sink) != expected;
+        }
+        // Only transaction markers and aborted records were between the two.
+        offset < self.checkpoint.position.next
+            && self
+                .history
+                .records
+                .last()
+                .is_some_and(|last| offset > last.offset)
+    }
+}
+
 /// The partitions assigned to a task, with their buffered records.
 pub(super) struct Assignment<'g> {
     pub(super) group: &'g Group,
+    sink: Arc<SinkConnector>,
     decoder: Decoder,
     /// A fetched record that waits for its Avro schema. Nothing is polled meanwhile.
     awaiting_schema: Option<BorrowedMessage<'g>>,
     partitions: BTreeMap<TopicPartition, Option<ActivePartition<'g>>>,
+    /// Unresolved partitions whose log contradicts their history.
+    pub(super) suspects: BTreeSet<TopicPartition>,
     /// The topics that this consumer has read, and when their ids were last verified.
     pub(super) topic_ids: BTreeMap<String, TopicId>,
     pub(super) verified_at: Option<Instant>,
@@ -89,10 +116,12 @@ pub(super) struct Assignment<'g> {
 }
 
 impl<'g> Assignment<'g> {
-    pub(super) fn new(group: &'g Group, decoder: Decoder) -> Self {
+    pub(super) fn new(group: &'g Group, sink: &Arc<SinkConnector>) -> Self {
         Self {
             group,
-            decoder,
+            sink: Arc::clone(sink),
+            decoder: Decoder::new(sink),
+            suspects: BTreeSet::new(),
             awaiting_schema: None,
             partitions: BTreeMap::new(),
             topic_ids: BTreeMap::new(),
@@ -125,13 +154,23 @@ impl<'g> Assignment<'g> {
     }
 
     /// Seeks partitions to their checkpoints and resumes fetching them.
-    pub(super) fn activate(
-        &mut self,
-        checkpoints: BTreeMap<TopicPartition, Checkpoint>,
-    ) -> Result<(), Failure> {
-        self.group.seek(&checkpoints)?;
-        self.group.resume(checkpoints.keys())?;
-        for (topic_partition, checkpoint) in checkpoints {
+    pub(super) fn activate(&mut self, resumptions: Resumptions) -> Result<(), Failure> {
+        let last_applied =
+            |it: &Resumption| it.history.records.last().copied().filter(|_| it.rereads);
+        let offsets = resumptions.iter().map(|(topic_partition, it)| {
+            let offset = last_applied(it).map_or(it.checkpoint.position.next, |last| last.offset);
+            (topic_partition.clone(), offset)
+        });
+        self.group.seek(&offsets.collect())?;
+        self.group.resume(resumptions.keys())?;
+        for (topic_partition, resumption) in resumptions {
+            let unverified = last_applied(&resumption);
+            let Resumption {
+                checkpoint,
+                history,
+                ..
+            } = resumption;
+            self.suspects.remove(&topic_partition);
             self.group.record_stored(&topic_partition, &checkpoint);
             self.topic_ids
                 .entry(topic_partition.0.clone())
@@ -139,6 +178,8 @@ impl<'g> Assignment<'g> {
             let active = ActivePartition {
                 fetched: checkpoint.position.next,
                 checkpoint,
+                history,
+                unverified,
                 records: Vec::new(),
                 blocked: None,
                 is_paused: false,
@@ -157,6 +198,14 @@ impl<'g> Assignment<'g> {
             .values_mut()
             .for_each(|active| *active = None);
         self.buffered = (0, 0);
+        Ok(())
+    }
+
+    /// Makes a partition unresolved, so that its position is searched for.
+    fn suspect(&mut self, topic_partition: TopicPartition) -> Result<(), Failure> {
+        self.group.pause([&topic_partition])?;
+        self.partitions.insert(topic_partition.clone(), None);
+        self.suspects.insert(topic_partition);
         Ok(())
     }
 
@@ -233,17 +282,22 @@ impl<'g> Assignment<'g> {
         message.topic().clone_into(&mut self.key.0);
         self.key.1 = message.partition();
         let active = self.partitions.get_mut(&self.key).and_then(Option::as_mut);
-        let Some(active) = active.filter(|active| message.offset() >= active.fetched) else {
+        let Some(active) = active else { return Ok(()) };
+        if active.is_contradicted_by(&message, &self.sink) {
+            return self.suspect(self.key.clone());
+        }
+        if message.offset() < active.fetched {
             return Ok(());
-        };
+        }
         if lacks_schema {
             self.awaiting_schema = Some(message);
             return Ok(());
         }
         active.fetched = message.offset() + 1;
-        let event = self
-            .decoder
-            .read(&message, active.checkpoint.recreated_as());
+        let suffix = active
+            .history
+            .id_suffix(&message, active.checkpoint.recreated_as());
+        let event = self.decoder.read(&message, suffix);
         let record = Record {
             event: event.map(Event::into_owned),
             message,
@@ -275,6 +329,7 @@ impl<'g> Assignment<'g> {
                 batches.push(PartitionBatch {
                     topic_partition: topic_partition.clone(),
                     from: active.checkpoint.position,
+                    history: active.history.clone(),
                     records: std::mem::take(&mut active.records),
                     blocked: active.blocked.take(),
                 });
@@ -293,42 +348,45 @@ impl<'g> Assignment<'g> {
 
     /// Records that the database has committed the offset `next`. Does nothing if the partition was
     /// revoked meanwhile.
-    pub(super) fn record_advance(&mut self, topic_partition: &TopicPartition, next: i64) {
+    pub(super) fn record_advance(
+        &mut self,
+        topic_partition: &TopicPartition,
+        next: i64,
+        history: &History,
+    ) {
         if let Some(Some(active)) = self.partitions.get_mut(topic_partition) {
+            active.history.clone_from(history);
             active.checkpoint.position.next = next;
             self.group
                 .record_stored(topic_partition, &active.checkpoint);
         }
     }
 
-    /// Restarts the foreign key timeout of blocked records newer than `time_ms`, the timestamp of a
-    /// record just applied. Their parent rows may still be in that backlog.
-    pub(super) fn restart_foreign_key_waits(&mut self, time_ms: i64) {
-        for active in self.partitions.values_mut().flatten() {
-            if let Some(blocked) = &mut active.blocked
-                && active.records.first().and_then(Record::time_ms) > Some(time_ms)
-            {
-                blocked.since = Instant::now();
-            }
-        }
-    }
-
-    /// Partitions whose consumer position has passed transaction markers or aborted records, with that
-    /// position. Unless it is stored, their deletion would look like a gap.
-    pub(super) fn skipped_offsets(&self) -> Vec<(TopicPartition, Position, i64)> {
+    /// Partitions whose consumer position has passed transaction markers or aborted records, with their
+    /// stored position and history, and the consumer's. Unless it is stored, the deletion of those
+    /// offsets would look like a gap.
+    pub(super) fn skipped_offsets(
+        &mut self,
+    ) -> Result<Vec<(TopicPartition, Position, History, i64)>, Failure> {
         // The consumer position has also passed the record that waits for its schema.
         if self.awaiting_schema.is_some() {
-            return Vec::new();
+            return Ok(Vec::new());
         }
-        let positions = self.group.positions();
-        let idle = self
-            .active()
-            .filter(|(_, active)| active.fetched <= active.checkpoint.position.next);
-        let skipped = idle.filter_map(|(topic_partition, active)| {
-            let (from, next) = (active.checkpoint.position, *positions.get(topic_partition)?);
-            (next > from.next).then(|| (topic_partition.clone(), from, next))
-        });
-        skipped.collect()
+        let mut skipped = Vec::new();
+        for (topic_partition, next) in self.group.positions() {
+            let Some(Some(active)) = self.partitions.get(&topic_partition) else {
+                continue;
+            };
+            let from = active.checkpoint.position;
+            match active.unverified {
+                Some(last) if next > last.offset => self.suspect(topic_partition)?,
+                None if active.fetched <= from.next && next > from.next => {
+                    skipped.push((topic_partition, from, active.history.clone(), next));
+                }
+                _ => {}
+            }
+        }
+        Ok(skipped)
     }
 
     pub(super) fn report(&self) -> BTreeMap<TopicPartition, PartitionReport> {

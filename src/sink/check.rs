@@ -1,6 +1,9 @@
-//! What `walpost check` verifies in a sink's database.
+//! What `walpost check` verifies in a sink's database and topics.
 
 use super::inbox;
+use super::offset_client::OffsetClient;
+use super::rename::reject_if_renamed;
+use super::store::StoredOffsets;
 use crate::config::{SinkConnector, Statement, Versions};
 use crate::error::Failure;
 use crate::postgres::Transactional;
@@ -20,6 +23,34 @@ pub(crate) async fn check(
         ("inbox", check_inbox(db, sink).await),
         ("time zone", check_time_zone(db).await),
     ]
+}
+
+/// Fails if the sink may not read one of its topics, or has a predecessor under another name.
+pub(crate) async fn check_topics(
+    db: &Transactional,
+    sink: &SinkConnector,
+) -> Result<String, Failure> {
+    // A missing inbox has its own finding.
+    let stored = StoredOffsets::read(db, sink).await;
+    let (has_inbox, stored) = (stored.is_ok(), stored.unwrap_or_default());
+    let lookup = move |offset_client: &OffsetClient, sink: &SinkConnector| {
+        let access = offset_client.access(sink, &stored)?;
+        Ok((
+            access.denied,
+            offset_client.logs(access.partitions)?,
+            stored,
+        ))
+    };
+    let (denied, logs, stored) = OffsetClient::new(sink)?.run_once(sink, lookup).await?;
+    if !denied.is_empty() {
+        return Err(Failure::config(format!(
+            "read topics {denied:?}: not authorized; grant the Read ACL to the sink's principal"
+        )));
+    }
+    if has_inbox {
+        reject_if_renamed(sink, db, &stored, &logs).await?;
+    }
+    Ok("readable".to_owned())
 }
 
 /// Reports the server's host, version and database, and fails on a standby. Calls no WAL function,

@@ -1,18 +1,21 @@
 //! Lists, replays and discards a sink's dead-letter records for `walpost dlq`.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use rdkafka::message::{BorrowedMessage, Headers as _, Message, OwnedMessage};
+use tracing::warn;
 
 use super::dlq_writer::{DlqWriter, LetterContent, Origin, RejectedEvent};
 use super::event::{Decoder, Event};
+use super::history::IdSuffix;
+use super::inbox;
 use super::read_model::ReadModel;
-use super::store::OffsetChanges;
+use super::store::{self, OffsetChanges};
 use crate::config::{DeadLetters, SinkConnector};
 use crate::deadletter::{Action, Audit, FoundLetter, LetterId, Log, Unlike};
 use crate::error::{Class, Failure};
-use crate::postgres::is_refusal;
+use crate::postgres::{Transactional, is_refusal};
 
 /// Records per transaction and per wait for Kafka. After a crash the inbox discards those applied already.
 const BATCH_RECORDS: usize = 200;
@@ -53,7 +56,7 @@ impl SinkLetter {
     }
 
     fn event(&self, decoder: &Decoder) -> Result<Event<'_>, Failure> {
-        let event = decoder.read(&self.record, None);
+        let event = decoder.read(&self.record, IdSuffix::default());
         let event = event.map_err(|unreadable| Failure::poison(unreadable.to_string()))?;
         Ok(Event {
             // A fallback id comes from the record's original offset, not from its offset in the DLQ.
@@ -70,23 +73,68 @@ impl SinkLetter {
     }
 }
 
-/// Reads the sink's dead-letter records that `wanted` accepts, in topic order.
+/// Reads the sink's dead-letter records that `wanted` accepts, in topic order. A replayed record is
+/// pending again if the database has lost its event.
 pub(crate) async fn letters(
     sink: &SinkConnector,
     log: &Log,
-    wanted: impl Fn(&FoundLetter<SinkLetter>) -> bool + Send + 'static,
+    wanted: impl Fn(&FoundLetter<SinkLetter>) -> bool + Clone + Send + 'static,
 ) -> Result<Vec<FoundLetter<SinkLetter>>, Failure> {
+    let replays = log.audits(Action::Replayed).await?;
+    let mut lost = lost_replays(sink, replays).await.unwrap_or_else(|failure| {
+        warn!("replayed records were not compared with the inbox: {failure}");
+        HashSet::new()
+    });
     let (sender, found) = std::sync::mpsc::channel();
-    let connector = sink.name.clone();
+    let (connector, is_wanted, lost_ids) = (sink.name.clone(), wanted.clone(), lost.clone());
     let decode = move |record: &BorrowedMessage<'_>| decode(record, &connector);
-    let take = move |letter| {
-        if wanted(&letter) {
+    let take = move |found: FoundLetter<SinkLetter>| {
+        if is_wanted(&found)
+            || found
+                .letter
+                .get("event.id")
+                .is_some_and(|id| lost_ids.contains(id))
+        {
             // The receiver outlives the read, so sending cannot fail.
-            drop(sender.send(letter));
+            drop(sender.send(found));
         }
     };
     log.read_as(decode, take).await?;
-    Ok(found.into_iter().collect())
+    let mut letters: Vec<_> = found.into_iter().collect();
+    // If the event was rejected again after its replay, only that later record counts.
+    for found in letters.iter_mut().rev() {
+        if found
+            .letter
+            .get("event.id")
+            .is_some_and(|id| lost.remove(id))
+        {
+            found.settled.take_if(|action| *action == Action::Replayed);
+        }
+    }
+    letters.retain(wanted);
+    Ok(letters)
+}
+
+/// The ids of replayed events that the inbox lacks, although cleanup cannot have deleted them.
+async fn lost_replays(
+    sink: &SinkConnector,
+    replays: Vec<Audit>,
+) -> Result<HashSet<String>, Failure> {
+    if replays.is_empty() {
+        return Ok(HashSet::new());
+    }
+    // The first replay counts: a later one may have found that inbox row, which cleanup deletes by its age.
+    let replays = replays.into_iter().rev();
+    let times: HashMap<String, i64> = replays
+        .filter_map(|audit| Some((audit.event_id?, audit.time_ms)))
+        .collect();
+    let db = Transactional::connect(&sink.database, "dlq").await?;
+    let received = inbox::received(&db, sink, times.keys().map(String::as_str).collect()).await?;
+    let cleaned_before_ms = store::cleaned_before_us(&db, sink).await? / 1000;
+    let lost = times
+        .into_iter()
+        .filter(|(id, time_ms)| *time_ms > cleaned_before_ms && !received.contains_key(id));
+    Ok(lost.map(|(id, _)| id).collect())
 }
 
 /// Parses a record of the dead-letter topic. Fails if it is not a dead-letter record of

@@ -7,7 +7,7 @@ use rdkafka::message::Headers as _;
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
-use super::position::TopicId;
+use super::history::IdSuffix;
 use super::resent::AvroValue;
 use crate::avro::Side;
 use crate::config::{Converter, Converters, JsonConverter, SinkConnector, Versions};
@@ -161,16 +161,15 @@ impl Decoder {
         Ok((text.map(|text| text.into_owned().into()), avro))
     }
 
-    /// Decodes a record into an event. `recreated` is the id of the record's topic, if an earlier
-    /// topic has used its name and offsets.
+    /// Decodes a record into an event. `suffix` ends the id of a record that has none of its own.
     pub(super) fn read<'r>(
         &self,
         record: &'r impl Message,
-        recreated: Option<TopicId>,
+        suffix: IdSuffix,
     ) -> Result<Event<'r>, UndecodableRecord> {
-        self.decode(record, recreated)
+        self.decode(record, suffix)
             .map_err(|reason| UndecodableRecord {
-                id: self.event_ids(record, recreated).0.into_owned(),
+                id: self.event_ids(record, suffix).0.into_owned(),
                 reason,
             })
     }
@@ -178,7 +177,7 @@ impl Decoder {
     fn decode<'r>(
         &self,
         record: &'r impl Message,
-        recreated: Option<TopicId>,
+        suffix: IdSuffix,
     ) -> Result<Event<'r>, DecodeError> {
         let converters = &self.converters;
         let version = match self.uses_version {
@@ -200,7 +199,7 @@ impl Decoder {
         let key_hash = hashed
             .map(Sha256::digest)
             .map(|it| i32::from_be_bytes([it[0], it[1], it[2], it[3]]));
-        let (id, legacy_id) = self.event_ids(record, recreated);
+        let (id, legacy_id) = self.event_ids(record, suffix);
         let key = if self.uses_key { key? } else { None };
         let event_type = header(record, "eventType", &converters.header)?;
         let (payload, avro) = self.decode_part(Side::Value, record, decode_json)?;
@@ -227,20 +226,12 @@ impl Decoder {
     pub(super) fn event_ids<'r>(
         &self,
         record: &'r impl Message,
-        recreated: Option<TopicId>,
+        suffix: IdSuffix,
     ) -> (Cow<'r, str>, Option<String>) {
-        let wrapping = wrapping_of(&self.converters.header);
-        let read = |name| EventId::decode(raw_header(record, name)?, wrapping);
-        let id = match read("id") {
+        let id = match id_from_headers(record, &self.converters.header) {
             Some(EventId::Text(id)) => return (id, None),
             Some(EventId::Binary(id)) => Some(id),
-            None => {
-                let text = |name| read(name).map(EventId::into_text);
-                // A source is a URI reference, and so has no space.
-                text("ce_source")
-                    .zip(text("ce_id"))
-                    .map(|(source, id)| format!("{source} {id}"))
-            }
+            None => None,
         };
         let coordinates = format!(
             "{}-{}-{}",
@@ -248,12 +239,32 @@ impl Decoder {
             record.partition(),
             record.offset()
         );
-        match (id, recreated) {
-            (Some(id), _) => (id.into(), recreated.is_none().then_some(coordinates)),
-            (None, Some(topic_id)) => (format!("{coordinates}@{topic_id}").into(), None),
-            (None, None) => (coordinates.into(), None),
+        match id {
+            Some(id) => (
+                id.into(),
+                (suffix == IdSuffix::default()).then_some(coordinates),
+            ),
+            None => (format!("{coordinates}{suffix}").into(), None),
         }
     }
+}
+
+/// The id that a record carries. Older versions understood only [`EventId::Text`], so a CloudEvents id
+/// counts as binary.
+pub(super) fn id_from_headers<'r>(
+    record: &'r impl Message,
+    converter: &Converter,
+) -> Option<EventId<'r>> {
+    let read = |name| EventId::decode(raw_header(record, name)?, wrapping_of(converter));
+    read("id").or_else(|| {
+        let text = |name| read(name).map(EventId::into_text);
+        // A source is a URI reference, and so has no space.
+        Some(EventId::Binary(format!(
+            "{} {}",
+            text("ce_source")?,
+            text("ce_id")?
+        )))
+    })
 }
 
 impl Event<'_> {

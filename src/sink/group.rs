@@ -153,14 +153,6 @@ impl Group {
         }
     }
 
-    /// The fetch position at which the client detected a log truncation, and the offset at which the logs
-    /// diverge. rdkafka passes them on only as text.
-    pub(super) fn truncation(&self) -> Option<(i64, i64)> {
-        let error = self.recent_error()?;
-        let number = |label| error.split_once(label)?.1.split(' ').next()?.parse().ok();
-        number("log truncation detected at offset ").zip(number("broker end offset is "))
-    }
-
     /// The consumer's latest error, unless it is older than the default session timeout and the
     /// consumer is in the group.
     pub(super) fn recent_error(&self) -> Option<String> {
@@ -170,14 +162,11 @@ impl Group {
     }
 
     /// Sets the fetch positions of paused partitions.
-    pub(super) fn seek(
-        &self,
-        checkpoints: &BTreeMap<TopicPartition, Checkpoint>,
-    ) -> Result<(), Failure> {
+    pub(super) fn seek(&self, offsets: &BTreeMap<TopicPartition, i64>) -> Result<(), Failure> {
         let began = Instant::now();
         loop {
-            let offsets = checkpoints.iter().map(|(topic_partition, it)| {
-                (topic_partition.clone(), Offset::Offset(it.position.next))
+            let offsets = offsets.iter().map(|(topic_partition, offset)| {
+                (topic_partition.clone(), Offset::Offset(*offset))
             });
             match self
                 .consumer
@@ -231,8 +220,7 @@ impl Group {
         state.uncommitted.insert(topic_partition.clone());
     }
 
-    /// Asynchronously commits to the consumer group the checkpoints that are new or whose commit
-    /// has failed.
+    /// Asynchronously commits to the consumer group the checkpoints that are new.
     pub(super) fn commit(&self) {
         self.membership().flush(&self.consumer);
     }

@@ -2,6 +2,7 @@
 //! released `inbox.sql`.
 
 use std::borrow::Cow;
+use std::collections::{BTreeSet, HashMap};
 use std::io::Write as _;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use serde_json::value::RawValue;
 use super::event::Event;
 use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
 use crate::error::Failure;
-use crate::postgres::literal;
+use crate::postgres::{Transactional, literal};
 
 /// The operation named in the errors of these statements.
 pub(super) const ATTEMPT: &str = "query the inbox (sql/inbox.sql)";
@@ -203,6 +204,48 @@ pub(super) fn remove_waiting(sink: &SinkConnector, event: &Event<'_>) -> String 
         literal(&event.id),
         literal(event.key.as_deref().unwrap_or_default()),
     )
+}
+
+/// Those of `ids` that the sink has received, and whether each still waits for an earlier version.
+pub(super) async fn received(
+    db: &Transactional,
+    sink: &SinkConnector,
+    ids: BTreeSet<&str>,
+) -> Result<HashMap<String, bool>, Failure> {
+    // Postgres cannot store a NUL, so no such event was accepted.
+    let ids: Vec<String> = ids
+        .into_iter()
+        .filter(|id| !id.contains('\0'))
+        .map(literal)
+        .collect();
+    let filter = format!(
+        "WHERE consumer = {} AND event_id = ANY (ARRAY[{}]::text[])",
+        literal(&sink.name),
+        ids.join(", ")
+    );
+    let mut sql = format!("SELECT event_id, false FROM inbox {filter}");
+    if sink.versions == Versions::Delta {
+        sql += &format!(" UNION ALL SELECT event_id, true FROM inbox_waiting {filter}");
+    }
+    let rows = db.rows(ATTEMPT, &sql).await?;
+    let entries = rows.iter().map(|row| {
+        (
+            row.get(0).unwrap_or_default().to_owned(),
+            row.get(1) == Some("t"),
+        )
+    });
+    Ok(entries.collect())
+}
+
+/// The statement that returns the positions of a batch's events whose id was received with another key.
+pub(super) fn differing_keys(sink: &SinkConnector) -> Statement {
+    // An older inbox lacks the column.
+    with_json_parameter(format!(
+        "SELECT place FROM jsonb_array_elements($1) WITH ORDINALITY AS batch (item, place), \
+         LATERAL (SELECT to_jsonb(inbox) AS known FROM inbox WHERE consumer = {} \
+         AND event_id = item ->> 'id' OFFSET 0) AS known WHERE known ->> 'key_hash' <> item ->> 'key_hash'",
+        literal(&sink.name)
+    ))
 }
 
 fn with_json_parameter(sql: String) -> Statement {

@@ -9,12 +9,13 @@ use rdkafka::topic_partition_list::Offset;
 use tracing::debug;
 
 use super::Context;
+use super::group_monitor::GroupMonitor;
 use super::offset_client::{OffsetClient, blocking};
 use super::position::{PartitionLog, TopicPartition};
 use super::progress::{Progress, StallClocks, TaskReport, unjoined_stall};
 use crate::config::Versions;
 use crate::error::Failure;
-use crate::observability::Backlog;
+use crate::observability::{Backlog, Stall};
 use crate::postgres::{Transactional, literal, number};
 
 /// Between two measurements.
@@ -25,6 +26,9 @@ pub(super) struct LagMonitor {
     context: Context,
     tasks: Vec<Progress>,
     clocks: StallClocks,
+    group: GroupMonitor,
+    /// The topics that the sink may not read, and since when.
+    denied: BTreeMap<String, Instant>,
     /// Sees last stable offsets; exists only while a partition is stalled.
     stable_offset_client: Option<OffsetClient>,
     db: Option<Transactional>,
@@ -36,6 +40,8 @@ impl LagMonitor {
             context,
             tasks,
             clocks: StallClocks::default(),
+            group: GroupMonitor::default(),
+            denied: BTreeMap::new(),
             stable_offset_client: None,
             db: None,
         }
@@ -57,25 +63,52 @@ impl LagMonitor {
 
     async fn measure(&mut self) -> Result<Backlog, Failure> {
         let tasks: Vec<TaskReport> = self.tasks.iter().map(|task| task.get().clone()).collect();
-        let topic_partitions: Vec<TopicPartition> = tasks
+        let owned: BTreeSet<&TopicPartition> = tasks
             .iter()
-            .flat_map(|task| task.partitions.keys().cloned())
+            .flat_map(|task| task.partitions.keys())
             .collect();
+        let stored = tasks
+            .iter()
+            .filter_map(|task| task.stored.clone())
+            .max_by_key(|(read_at, _)| *read_at);
+        let known = stored.clone().map(|(_, stored)| stored).unwrap_or_default();
         let (offset_client, sink) = (
             self.context.offset_client.clone(),
             Arc::clone(&self.context.sink),
         );
-        let (topics_exist, logs) = blocking(move || {
+        let (access, logs) = blocking(move || {
             offset_client.with(&sink, |offset_client| {
-                let exist =
-                    !topic_partitions.is_empty() || !offset_client.partitions(&sink)?.is_empty();
-                Ok((exist, offset_client.logs(topic_partitions)?))
+                let access = offset_client.access(&sink, &known)?;
+                let logs = offset_client.logs(access.partitions.clone())?;
+                Ok((access, logs))
             })
         })
         .await?;
+        let topics_exist = !owned.is_empty() || !access.partitions.is_empty();
+        let mut stalls = self.denied_stalls(access.denied);
         let mut records = BTreeMap::new();
+        if let Some((read_at, stored)) = &stored {
+            let others = logs
+                .iter()
+                .filter(|(topic_partition, _)| !owned.contains(topic_partition));
+            for (stall, lag) in
+                self.group
+                    .diverted(self.context.sink.group(), others, (*read_at, stored))
+            {
+                *records
+                    .entry(stall.topic.clone().unwrap_or_default())
+                    .or_default() += lag;
+                stalls.push(stall);
+            }
+        }
+        let lost_commits = self.group.lost_commits(&tasks, &logs);
         for (task, progress) in tasks.iter().zip(&self.tasks) {
             let mut progress = progress.get();
+            progress.must_commit = lost_commits
+                .iter()
+                .filter(|it| task.partitions.contains_key(*it))
+                .cloned()
+                .collect();
             for (topic_partition, partition) in &task.partitions {
                 let log = logs.get(topic_partition);
                 if let Some(log) = log {
@@ -91,11 +124,13 @@ impl LagMonitor {
             }
         }
         let working = if self.context.control.is_paused() {
+            stalls.clear();
             &[]
         } else {
             &tasks[..]
         };
-        self.report_stalls(working, &logs, topics_exist).await;
+        stalls.extend(self.stalls_of_tasks(working, &logs, topics_exist).await);
+        self.context.telemetry.stalls(stalls);
         let (events, oldest) = match self.context.sink.versions {
             Versions::Delta => self.count_waiting_events().await?,
             Versions::None | Versions::Snapshot => (0, Duration::ZERO),
@@ -107,12 +142,30 @@ impl LagMonitor {
         })
     }
 
-    async fn report_stalls(
+    /// The consumer group assigns no partition of such a topic, so no task notices it.
+    fn denied_stalls(&mut self, topics: Vec<String>) -> Vec<Stall> {
+        let before = std::mem::take(&mut self.denied);
+        let stalls = topics.into_iter().map(|topic| {
+            let since = before.get(&topic).copied().unwrap_or_else(Instant::now);
+            self.denied.insert(topic.clone(), since);
+            Stall {
+                topic: Some(topic),
+                partition: None,
+                since,
+                cause: "not authorized; grant the Read ACL on the topic to the sink's principal"
+                    .to_owned(),
+                is_certain: true,
+            }
+        });
+        stalls.collect()
+    }
+
+    async fn stalls_of_tasks(
         &mut self,
         tasks: &[TaskReport],
         logs: &BTreeMap<TopicPartition, PartitionLog>,
         topics_exist: bool,
-    ) {
+    ) -> Vec<Stall> {
         self.clocks.observe(tasks, logs);
         // This only refines the reported cause, so a failure is ignored.
         let unstable = self.behind_open_transactions().await.unwrap_or_default();
@@ -121,7 +174,7 @@ impl LagMonitor {
                 .into_iter()
                 .chain(self.clocks.stalls(task, &unstable))
         });
-        self.context.telemetry.stalls(stalls.collect());
+        stalls.collect()
     }
 
     /// The stalled partitions that are applied up to their last stable offset.

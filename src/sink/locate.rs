@@ -6,14 +6,17 @@ use rdkafka::Message as _;
 use rdkafka::message::OwnedMessage;
 
 use super::dlq::{SinkLetter, letters};
-use super::event::Decoder;
-use super::inbox::ATTEMPT;
+use super::event::{Decoder, Event};
+use super::history::IdSuffix;
+use super::inbox::{self, ATTEMPT};
 use super::offsets::{PartitionLag, partition_lags};
+use super::resent;
 use crate::compare::{LocatedEvent, State};
-use crate::config::{SinkConnector, Versions};
+use crate::config::SinkConnector;
 use crate::deadletter::{Action, FoundLetter, Log};
-use crate::error::Failure;
-use crate::postgres::{Transactional, literal};
+use crate::error::{Class, Failure};
+use crate::event_id::decode_event_id;
+use crate::postgres::Transactional;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SinkState {
@@ -32,6 +35,8 @@ pub(crate) enum SinkState {
     Passed,
     /// The sink does not read its topic, or the source has dropped it.
     NotForSink,
+    /// Neither Kafka nor the inbox has it, but both delete old events.
+    Unknown,
 }
 
 impl SinkState {
@@ -42,6 +47,7 @@ impl SinkState {
             Self::Pending | Self::NotReceived => "pending",
             Self::DeadLettered => "dead_lettered",
             Self::Discarded | Self::Passed | Self::NotForSink => "skipped",
+            Self::Unknown => "unknown",
         }
     }
 }
@@ -51,15 +57,27 @@ pub(crate) async fn locate(
     sink: &SinkConnector,
     events: &[LocatedEvent],
 ) -> Result<Vec<SinkState>, Failure> {
-    let decoder = Decoder::new(sink);
+    let mut decoder = Decoder::new(sink);
     let ids: Vec<Vec<String>> = (events.iter().map(|event| inbox_ids(&decoder, event))).collect();
     let all: HashSet<String> = ids.iter().flatten().cloned().collect();
     let db = Transactional::connect(&sink.database, "locate").await?;
     // Offsets first: by the time an offset passes an event, the inbox or the queue has it.
+    let offsets = partition_lags(sink).await?;
+    let inbox = inbox::received(&db, sink, all.iter().map(String::as_str).collect()).await?;
+    let letters = read_letters(sink, all).await?;
+    // Decoding may need the schema registry, so it is left out where the id is proof enough.
+    let doubtful = events.iter().zip(&ids).filter(|(event, ids)| {
+        ids.iter().any(|id| {
+            inbox.contains_key(id) && (!event.has_unique_id() || letters.contains_key(id))
+        })
+    });
+    let doubtful = doubtful.flat_map(|(event, _)| &event.records).collect();
+    let consistent = consistent_records(&db, sink, &mut decoder, doubtful).await?;
     let evidence = Evidence {
-        offsets: partition_lags(sink).await?,
-        inbox: read_inbox(&db, sink, &all).await?,
-        letters: read_letters(sink, all).await?,
+        offsets,
+        inbox,
+        consistent,
+        letters,
     };
     let state = |(event, ids): (_, &Vec<String>)| evidence.state(sink, event, ids);
     Ok(events.iter().zip(&ids).map(state).collect())
@@ -68,7 +86,7 @@ pub(crate) async fn locate(
 /// The ids under which the sink may have stored the event.
 fn inbox_ids(decoder: &Decoder, event: &LocatedEvent) -> Vec<String> {
     let of_records = event.records.iter().flat_map(|record| {
-        let (id, legacy_id) = decoder.event_ids(record, None);
+        let (id, legacy_id) = decoder.event_ids(record, IdSuffix::default());
         std::iter::once(id.into_owned()).chain(legacy_id)
     });
     // The inbox may have an earlier event with the same sequence id.
@@ -76,30 +94,56 @@ fn inbox_ids(decoder: &Decoder, event: &LocatedEvent) -> Vec<String> {
     (of_records.chain(is_usable.then(|| event.id.clone()))).collect()
 }
 
-async fn read_inbox(
+/// A record's topic, partition and offset.
+type Coordinates<'r> = (&'r str, i32, i64);
+
+fn coordinates(record: &OwnedMessage) -> Coordinates<'_> {
+    (record.topic(), record.partition(), record.offset())
+}
+
+/// The records that the sink can decode, and whose id the inbox does not have with other content.
+async fn consistent_records<'r>(
     db: &Transactional,
     sink: &SinkConnector,
-    ids: &HashSet<String>,
-) -> Result<HashMap<String, SinkState>, Failure> {
-    let ids: Vec<String> = ids.iter().map(|id| literal(id)).collect();
-    let filter = format!(
-        "WHERE consumer = {} AND event_id = ANY (ARRAY[{}]::text[])",
-        literal(&sink.name),
-        ids.join(", ")
-    );
-    let mut sql = format!("SELECT event_id, false FROM inbox {filter}");
-    if sink.versions == Versions::Delta {
-        sql += &format!(" UNION ALL SELECT event_id, true FROM inbox_waiting {filter}");
-    }
-    let rows = db.rows(ATTEMPT, &sql).await?;
-    let states = rows.iter().map(|row| {
-        let state = match row.get(1) {
-            Some("t") => SinkState::Waiting,
-            _ => SinkState::Applied,
+    decoder: &mut Decoder,
+    records: Vec<&'r OwnedMessage>,
+) -> Result<HashSet<Coordinates<'r>>, Failure> {
+    let mut consistent = HashSet::new();
+    // One at a time, because Postgres rejects a whole batch for one payload that `jsonb` cannot hold.
+    for record in records
+        .into_iter()
+        .filter(|record| sink.topics.includes(record.topic()))
+    {
+        decoder.fetch_schemas(sink, record).await?;
+        let Ok(event) = decoder.read(record, IdSuffix::default()) else {
+            continue;
         };
-        (row.get(0).unwrap_or_default().to_owned(), state)
-    });
-    Ok(states.collect())
+        match contradicts_inbox(db, sink, &event).await {
+            Ok(false) => drop(consistent.insert(coordinates(record))),
+            Err(failure) if failure.class() != Class::Poison => return Err(failure),
+            _ => {}
+        }
+    }
+    Ok(consistent)
+}
+
+async fn contradicts_inbox(
+    db: &Transactional,
+    sink: &SinkConnector,
+    event: &Event<'_>,
+) -> Result<bool, Failure> {
+    let resent = resent::as_first_received(db, sink, &[event]).await?;
+    let batch = inbox::encode_batch(sink, &[resent.as_ref().map_or(event, |events| &events[0])])?;
+    for statement in [inbox::differing_digests(sink), inbox::differing_keys(sink)] {
+        if !db
+            .transact(db.unnamed(ATTEMPT, statement).rows(&[Some(&batch)]))
+            .await?
+            .is_empty()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 type Letters = HashMap<String, Vec<FoundLetter<SinkLetter>>>;
@@ -120,13 +164,15 @@ async fn read_letters(sink: &SinkConnector, ids: HashSet<String>) -> Result<Lett
     Ok(by_id)
 }
 
-struct Evidence {
+struct Evidence<'r> {
     offsets: Vec<PartitionLag>,
-    inbox: HashMap<String, SinkState>,
+    /// The received ids, and whether each waits for an earlier version.
+    inbox: HashMap<String, bool>,
+    consistent: HashSet<Coordinates<'r>>,
     letters: Letters,
 }
 
-impl Evidence {
+impl Evidence<'_> {
     fn state(&self, sink: &SinkConnector, event: &LocatedEvent, ids: &[String]) -> SinkState {
         let records = event.records.iter();
         let records: Vec<_> = (records.filter(|one| sink.topics.includes(one.topic()))).collect();
@@ -136,25 +182,41 @@ impl Evidence {
             return SinkState::NotForSink;
         }
         let letters = ids.iter().filter_map(|id| self.letters.get(id)).flatten();
-        let letters: Vec<_> = letters.collect();
+        let mut letters: Vec<_> = letters.collect();
+        if !event.has_unique_id() && !records.is_empty() {
+            letters.retain(|found| {
+                records
+                    .iter()
+                    .any(|record| may_be_of(sink, &found.letter, record))
+            });
+        }
         let has_letter = |settled| letters.iter().any(|found| found.settled == settled);
         let is_replayed = has_letter(Some(Action::Replayed));
-        // An inbox row belongs to another event with the same id if no record of this one led to it.
+        // An inbox row with other content belongs to another event with the same id. A UUID is not
+        // reused, so there the sink's settings may have changed the digest, unless it rejected the record.
         let may_be_accepted = |record: &&OwnedMessage| {
-            (event.has_unique_id() || self.has_passed(record))
-                && !letters
+            let is_rejected = || {
+                letters
                     .iter()
                     .any(|found| is_copy_of(&found.letter, record))
+            };
+            self.consistent.contains(&coordinates(record))
+                || (event.has_unique_id() && !is_rejected())
         };
-        let is_ours = records.is_empty() || is_replayed || records.iter().any(may_be_accepted);
+        let is_ours = match records[..] {
+            [] => event.has_unique_id() || !has_letter(None),
+            _ => records.iter().any(may_be_accepted) || (is_replayed && !has_letter(None)),
+        };
         match ids.iter().find_map(|id| self.inbox.get(id)) {
-            Some(state) if is_ours => *state,
+            Some(true) if is_ours => SinkState::Waiting,
+            Some(false) if is_ours => SinkState::Applied,
             _ if has_letter(None) => SinkState::DeadLettered,
             _ if !records.iter().all(|record| self.has_passed(record)) => SinkState::Pending,
             _ if is_replayed => SinkState::Applied,
             _ if has_letter(Some(Action::Discarded)) => SinkState::Discarded,
             _ if !records.is_empty() => SinkState::Passed,
             _ if event.state == State::Dropped => SinkState::NotForSink,
+            _ if event.state == State::Unknown => SinkState::Unknown,
             _ => SinkState::NotReceived,
         }
     }
@@ -171,4 +233,20 @@ fn is_copy_of(letter: &SinkLetter, record: &OwnedMessage) -> bool {
     letter.get("topic") == Some(record.topic())
         && letter.get("partition") == Some(&record.partition().to_string())
         && letter.get("offset") == Some(&record.offset().to_string())
+}
+
+/// Whether `letter` may hold the event of `record`, rather than another one with the same sequence id.
+fn may_be_of(sink: &SinkConnector, letter: &SinkLetter, record: &OwnedMessage) -> bool {
+    if letter.get("decoded").is_none() {
+        return (letter.record.key(), letter.record.payload()) == (record.key(), record.payload());
+    }
+    // An event that had waited for an earlier version has lost its original bytes, but not its key.
+    let key = record
+        .key()
+        .filter(|_| sink.converters.key.avro().is_none());
+    key.is_none_or(|key| {
+        [key, decode_event_id(key).as_bytes()]
+            .map(Some)
+            .contains(&letter.record.key())
+    })
 }

@@ -19,7 +19,7 @@ use super::credentials::AuthenticatedOnce;
 use super::position::{Checkpoint, TopicPartition};
 use crate::kafka::{LoggingContext, Rebootstrap, RebootstrapContext, THROTTLED, code_of};
 
-/// The consumer's rdkafka context, which handles rebalances, commit results and errors.
+/// The consumer's rdkafka context, which handles rebalances and errors.
 #[derive(Default)]
 pub(super) struct Membership {
     /// Set by the first assignment.
@@ -197,18 +197,6 @@ impl ConsumerContext for Membership {
         if let Err(error) = done {
             info!("rebalance failed; rejoining the consumer group: {error}");
             state.needs_replacement = true;
-        }
-    }
-
-    fn commit_callback(&self, result: KafkaResult<()>, offsets: &TopicPartitionList) {
-        let offsets = offsets.elements();
-        match result.and_then(|()| offsets.iter().try_for_each(|at| at.error())) {
-            Ok(()) => self.log.errors().clear(),
-            Err(error) => {
-                info!("offset commit failed and will be retried: {error}");
-                let state = &mut *self.state();
-                state.uncommitted.extend(state.checkpoints.keys().cloned());
-            }
         }
     }
 }

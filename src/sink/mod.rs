@@ -3,10 +3,11 @@
 //! Offsets, inbox rows and effects are written in one transaction. The consumer group has only a
 //! copy of the offsets, and the inbox recognises events that were published twice.
 //!
-//! `task` is the main loop. `position` decides where a partition resumes, `assignment` buffers its
-//! records, `event` decodes them, `read_model` applies them, and `dlq_writer` writes the rejected
-//! ones to the dead-letter topic.
+//! `task` is the main loop. `position` decides where a partition resumes, with what `search` finds in a
+//! log that has changed. `assignment` buffers records, `event` decodes them, `read_model` applies them,
+//! and `dlq_writer` writes the rejected ones to the dead-letter topic.
 
+mod applied;
 mod assignment;
 mod bisector;
 mod check;
@@ -14,7 +15,10 @@ mod credentials;
 mod dlq;
 mod dlq_writer;
 mod event;
+mod foreign_keys;
 mod group;
+mod group_monitor;
+mod history;
 mod inbox;
 mod lag_monitor;
 mod legacy_metadata;
@@ -25,9 +29,12 @@ mod offsets;
 mod position;
 mod progress;
 mod read_model;
+mod rebuild;
+mod rename;
 mod resent;
 mod resume;
 mod retention;
+mod search;
 mod store;
 mod task;
 mod topics;
@@ -43,16 +50,19 @@ use crate::config::{Definition, SinkConnector, Worker};
 use crate::control::Control;
 use crate::error::Failure;
 use crate::observability::{About, Direction, State, Telemetry};
-pub(crate) use check::check;
+pub(crate) use applied::{AppliedOffsets, is_sink_commit};
+pub(crate) use check::{check, check_topics};
 use credentials::SinkCredentials;
 pub(crate) use dlq::{SinkLetter, discard, letters, replay};
 use lag_monitor::LagMonitor;
 pub(crate) use locate::{SinkState, locate};
 use offset_client::SharedOffsetClient;
 pub(crate) use offsets::{
-    PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets, show as show_offsets,
+    NewOffset, PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets,
+    show as show_offsets,
 };
 use progress::Progress;
+pub(crate) use rename::adopt as adopt_offsets;
 pub(crate) use retention::describe_inbox_retention;
 use task::Task;
 

@@ -12,13 +12,14 @@ use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 use super::group::settings;
 use super::membership::topic_partition_of;
 use super::position::{Commit, PartitionLog, TopicId, TopicPartition};
+use super::store::StoredOffsets;
 use super::topics;
-use crate::config::SinkConnector;
+use crate::config::{SinkConnector, Topics};
 use crate::error::Failure;
-use crate::foreign::{TopicDescription, describe_topics};
+use crate::foreign::{TopicDescription, describe_topics, describe_topics_with_acls};
 use crate::kafka::{
-    Consumer, LoggingContext, Settings, code_of, failed, failed_with, list_offsets, partition_list,
-    rebootstrap_if_lost,
+    Consumer, LoggingContext, Settings, code_of, failed, failed_with, list_offsets,
+    list_offsets_at, partition_list, rebootstrap_if_lost,
 };
 
 /// Timeout of one request.
@@ -33,6 +34,13 @@ pub(super) struct OffsetClient {
     group: String,
     /// librdkafka reports a missing group ACL once, as an event, and lets requests time out.
     group_denied: AtomicBool,
+}
+
+/// What exists of a sink's topics, and what it may not read.
+pub(super) struct TopicAccess {
+    pub(super) partitions: Vec<TopicPartition>,
+    /// Topics without the `Read` or `Describe` ACL.
+    pub(super) denied: Vec<String>,
 }
 
 impl OffsetClient {
@@ -92,6 +100,55 @@ impl OffsetClient {
         Ok(topic_partitions.collect())
     }
 
+    /// Asks for each of the sink's topics by name, because Kafka omits the denied ones from a list.
+    /// With `topics.regex`, only `stored` still knows them.
+    pub(super) fn access(
+        &self,
+        sink: &SinkConnector,
+        stored: &StoredOffsets,
+    ) -> Result<TopicAccess, Failure> {
+        const ATTEMPT: &str = "describe the topics";
+        let mut names: BTreeSet<String> = match &sink.topics {
+            Topics::Named(names) => names.iter().cloned().collect(),
+            Topics::Matching(_) => self
+                .partitions(sink)?
+                .into_iter()
+                .map(|(topic, _)| topic)
+                .collect(),
+        };
+        let known = stored
+            .topics()
+            .into_iter()
+            .filter(|topic| sink.topics.includes(topic));
+        names.extend(known.map(str::to_owned));
+        let mut access = TopicAccess {
+            partitions: Vec::new(),
+            denied: Vec::new(),
+        };
+        if names.is_empty() {
+            return Ok(access);
+        }
+        self.drain_events(Duration::ZERO);
+        let described = describe_topics_with_acls(
+            self.consumer.client(),
+            names.iter().map(String::as_str),
+            TIMEOUT,
+        );
+        for topic in described.map_err(|code| failed_with(ATTEMPT, code))? {
+            let numbers = (0..).take(topic.leaders.len());
+            access
+                .partitions
+                .extend(numbers.map(|number| (topic.name.clone(), number)));
+            match topic.error {
+                Code::TopicAuthorizationFailed => access.denied.push(topic.name),
+                Code::NoError if topic.is_read_denied => access.denied.push(topic.name),
+                Code::NoError | Code::UnknownTopicOrPartition => {}
+                code => return Err(failed_with(ATTEMPT, code)),
+            }
+        }
+        Ok(access)
+    }
+
     /// Describes those of `topics` that exist and that the client is authorized to describe.
     pub(super) fn describe(
         &self,
@@ -127,6 +184,15 @@ impl OffsetClient {
         at: Offset,
     ) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
         list_offsets(&self.consumer, topic_partitions, at, TIMEOUT)
+            .map_err(|code| failed_with("list the partitions' offsets", code))
+    }
+
+    /// As [`OffsetClient::offsets`], with a timestamp for each partition.
+    pub(super) fn offsets_at<'p>(
+        &self,
+        times: impl Iterator<Item = (&'p TopicPartition, Offset)>,
+    ) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
+        list_offsets_at(&self.consumer, times, TIMEOUT)
             .map_err(|code| failed_with("list the partitions' offsets", code))
     }
 

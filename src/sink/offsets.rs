@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use rdkafka::topic_partition_list::Offset;
+use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use tracing::warn;
 
 use super::legacy_metadata::InboxEvidence;
 use super::offset_client::OffsetClient;
 use super::position::{self, Commit, TopicPartition};
+use super::rebuild;
 use super::store::{self, StoredOffsets};
 use crate::config::{SinkConnector, Versions};
 use crate::error::Failure;
@@ -18,8 +20,15 @@ use crate::postgres::{Transactional, literal};
 /// After this time without the database, the consumer group's copy of the offsets is shown.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The next offset of each partition; `None` is its beginning.
-pub(crate) type Offsets = BTreeMap<TopicPartition, Option<i64>>;
+/// The next record to apply in a partition, as an operator has chosen it.
+#[derive(Debug, Clone)]
+pub(crate) struct NewOffset {
+    pub(crate) topic: String,
+    /// `None` for all partitions.
+    pub(crate) partition: Option<i32>,
+    /// An absolute offset, the beginning or the end.
+    pub(crate) offset: Offset,
+}
 
 /// A partition's next offset to apply and its log offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,13 +95,15 @@ pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<Partition
             .map(|stored| stored.get(&topic_partition))
             .transpose()?;
         let next = match (&log.commit, row) {
-            (Some(Commit::Checkpointed(committed)), Some(None)) => Some(committed.start.offset),
-            (Some(Commit::Checkpointed(_)) | None, Some(Some(row))) => Some(
-                position::resume(Some(&row), &log, &InboxEvidence::default())
-                    .0
-                    .position
-                    .next,
-            ),
+            (None, Some(None)) => None,
+            (Some(Commit::Checkpointed(committed)), Some(None)) if !log.has_foreign_mark() => {
+                Some(committed.start.offset)
+            }
+            (commit, Some(row)) if !matches!(commit, Some(Commit::Legacy(..))) => {
+                let (checkpoint, _) =
+                    position::resume(row.as_ref(), &log, &InboxEvidence::default(), None);
+                Some(checkpoint.position.next)
+            }
             (commit, _) => commit.as_ref().map(Commit::offset),
         };
         Ok(PartitionLag {
@@ -106,39 +117,82 @@ pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<Partition
     all.collect()
 }
 
-/// Commits offsets to the consumer group without checkpoint metadata, so that the next start adopts
-/// them. The inbox keeps its rows, so a rewind alone applies nothing twice.
+/// Commits offsets to the consumer group, with metadata that makes the next start adopt them. The inbox
+/// keeps its rows, so a rewind alone applies nothing twice. Returns a line for each partition.
 ///
 /// # Errors
 /// The group has members, a partition has no such offset, or Kafka cannot be reached.
-pub(crate) async fn set(sink: &SinkConnector, offsets: Offsets) -> Result<(), Failure> {
-    require_empty_group(sink, "set").await?;
+pub(crate) async fn set(sink: &SinkConnector, offsets: Vec<NewOffset>) -> Result<String, Failure> {
+    require_empty_group(sink, sink.group(), "set").await?;
     let setting = move |offset_client: &OffsetClient, sink: &SinkConnector| {
-        let logs = offset_client.all_logs(sink)?;
-        let known = offsets.into_iter().map(|((topic, partition), offset)| {
-            let offset = offset.unwrap_or(0);
-            let log = logs.get(&(topic.clone(), partition));
-            let offset = log
-                .filter(|log| (0..=log.end).contains(&offset))
-                .map(|log| offset.max(log.first));
-            let offset = offset.ok_or_else(|| {
+        let (logs, mut chosen) = (offset_client.all_logs(sink)?, BTreeMap::new());
+        for NewOffset {
+            topic,
+            partition,
+            offset,
+        } in offsets
+        {
+            let invalid = |reason: String| {
                 Failure::config(format!(
-                    "set the offsets of {}: topic {topic:?}, partition {partition}: the offset is \
-                     out of range, or the sink does not read this partition",
+                    "set the offsets of {}: topic {topic:?}{reason}",
                     sink.name
                 ))
-            })?;
-            Ok(((topic, partition), Offset::Offset(offset)))
-        });
-        offset_client.commit(&known.collect::<Result<_, Failure>>()?)
+            };
+            let is_named = |(its_topic, number): &TopicPartition| {
+                *its_topic == topic && partition.is_none_or(|only| only == *number)
+            };
+            let mut named = logs
+                .iter()
+                .filter(|(topic_partition, _)| is_named(topic_partition))
+                .peekable();
+            if named.peek().is_none() {
+                let partition =
+                    partition.map_or_else(String::new, |number| format!(", partition {number}"));
+                return Err(invalid(format!(
+                    "{partition} does not exist, or the sink does not read it"
+                )));
+            }
+            for (topic_partition, log) in named {
+                let offset = match offset {
+                    Offset::Beginning => log.first,
+                    Offset::End => log.end,
+                    Offset::Offset(offset) if (0..=log.end).contains(&offset) => {
+                        offset.max(log.first)
+                    }
+                    _ => {
+                        let (number, end) = (topic_partition.1, log.end);
+                        return Err(invalid(format!(
+                            ", partition {number}: the offset is out of range; the log ends at {end}"
+                        )));
+                    }
+                };
+                chosen.insert(topic_partition, (offset, log.topic_id));
+            }
+        }
+        let (mut list, mut text) = (TopicPartitionList::new(), String::new());
+        for ((topic, partition), (offset, topic_id)) in chosen {
+            let mut at = list.add_partition(topic, *partition);
+            at.set_offset(Offset::Offset(offset))
+                .map_err(|error| Failure::internal("set an offset").caused_by(error))?;
+            at.set_metadata(topic_id.to_set_metadata());
+            // Writing to a String cannot fail.
+            let _ = writeln!(
+                text,
+                "{topic} {partition}: the next start resumes at {offset}"
+            );
+        }
+        offset_client.commit(&list).map(|()| text)
     };
     OffsetClient::new(sink)?.run_once(sink, setting).await
 }
 
-/// Fails if the consumer group has members, which could change its offsets. Returns the admin
-/// client. `verb` names the operation in the error.
-async fn require_empty_group(sink: &SinkConnector, verb: &str) -> Result<Admin, Failure> {
-    let group = sink.group();
+/// Fails if `group` has members, which could change its offsets. Returns the admin client. `verb` names
+/// the operation in the error.
+pub(super) async fn require_empty_group(
+    sink: &SinkConnector,
+    group: &str,
+    verb: &str,
+) -> Result<Admin, Failure> {
     let admin = Admin::start(&sink.consumer, &format!("walpost-offsets-{}", sink.name))?;
     let members = admin.group_members(group, "consumer").await?;
     if members.is_empty() {
@@ -150,25 +204,61 @@ async fn require_empty_group(sink: &SinkConnector, verb: &str) -> Result<Admin, 
     )))
 }
 
-/// Deletes the sink's offsets and inbox rows, so that the next start applies everything again.
+/// The tables that can have rows of the sink, `inbox` first. A sink without versions may have privileges on
+/// `inbox` alone.
+pub(super) async fn inbox_tables(
+    db: &Transactional,
+    sink: &SinkConnector,
+) -> Result<Vec<&'static str>, Failure> {
+    let mut tables = vec!["inbox"];
+    for table in ["inbox_waiting", "inbox_aggregate"] {
+        let allowed = format!("SELECT WHERE has_table_privilege('{table}', 'DELETE')");
+        if sink.versions != Versions::None
+            || !db
+                .rows("check the privileges on the inbox", &allowed)
+                .await?
+                .is_empty()
+        {
+            tables.push(table);
+        }
+    }
+    Ok(tables)
+}
+
+/// Deletes the sink's offsets and inbox rows, so that the next start applies everything again. First
+/// warns if that cannot rebuild the read model. A dry run only returns these warnings.
 ///
 /// # Errors
 /// The group has members, or Postgres or Kafka cannot be reached.
-pub(crate) async fn reset(sink: &SinkConnector) -> Result<String, Failure> {
-    let (group, admin) = (sink.group(), require_empty_group(sink, "reset").await?);
+pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<String, Failure> {
     const ATTEMPT: &str = "delete the sink's inbox rows";
-    let (consumer, offsets) = (literal(&sink.name), store::consumer(sink));
     let db = Transactional::connect(&sink.database, "offsets").await?;
+    let warnings = rebuild::warnings(sink, &StoredOffsets::read(&db, sink).await?).await;
+    if is_dry_run {
+        let warnings: String = warnings?
+            .iter()
+            .map(|warning| format!("warning: {warning}\n"))
+            .collect();
+        return Ok(format!(
+            "{warnings}would delete the offsets and inbox rows of {:?}\n",
+            sink.name
+        ));
+    }
+    let group = sink.group();
+    let admin = require_empty_group(sink, group, "reset").await?;
+    // A partition without a leader must not prevent the reset.
+    for warning in
+        warnings.unwrap_or_else(|failure| vec![format!("the topics were not checked: {failure}")])
+    {
+        warn!("{warning}");
+    }
+    let (consumer, offsets) = (literal(&sink.name), store::consumer(sink));
     let mut delete = format!(
         "DELETE FROM inbox WHERE consumer = {offsets}; \
          WITH deleted AS (DELETE FROM inbox WHERE consumer = {consumer} RETURNING 1) SELECT count(*) FROM deleted;"
     );
-    for table in ["inbox_waiting", "inbox_aggregate"] {
-        // A sink without versions may have privileges on `inbox` alone.
-        let allowed = format!("SELECT WHERE has_table_privilege('{table}', 'DELETE')");
-        if sink.versions != Versions::None || !db.rows(ATTEMPT, &allowed).await?.is_empty() {
-            let _ = write!(delete, "DELETE FROM {table} WHERE consumer = {consumer};");
-        }
+    for table in &inbox_tables(&db, sink).await?[1..] {
+        let _ = write!(delete, "DELETE FROM {table} WHERE consumer = {consumer};");
     }
     let deleted = db.transact(db.session().row(ATTEMPT, &delete)).await?;
     let group_deleted = admin.delete_group(group).await;

@@ -3,11 +3,15 @@
 use std::fmt;
 
 use super::legacy_metadata::{InboxEvidence, LegacyCommitMetadata};
+use super::search::Finding;
 pub(super) use crate::kafka::TopicPartition;
 
 /// The prefix of walpost's commit metadata. It has no colon, so older versions do not parse it as
 /// [`LegacyCommitMetadata`].
 const MARK: &str = "walpost/1";
+
+/// The prefix of the metadata of `walpost offsets set`. To older versions it is any deliberate move.
+const SET_MARK: &str = "walpost/set";
 
 /// The UUID of a topic; 0 on brokers that have none (before Kafka 2.8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +25,11 @@ impl TopicId {
 
     fn parse(text: &str) -> Option<Self> {
         u128::from_str_radix(text, 16).ok().map(Self)
+    }
+
+    /// The commit metadata with which `walpost offsets set` moves a partition of this topic.
+    pub(super) fn to_set_metadata(self) -> String {
+        format!("{SET_MARK} {self}")
     }
 }
 
@@ -120,32 +129,47 @@ pub(super) enum Commit {
     Checkpointed(Checkpoint),
     /// Committed by an older version that stored its offsets only in Kafka.
     Legacy(i64, LegacyCommitMetadata),
-    /// Set by an operator, for example with `kafka-consumer-groups`.
-    Moved(i64),
+    /// Committed by a tool, such as `kafka-consumer-groups` or MirrorMaker. If it has kept our
+    /// metadata, that names the position from which it has moved or translated the offset.
+    Moved(i64, Option<Position>),
+    /// Committed by `walpost offsets set` for this topic.
+    Set(i64, TopicId),
 }
 
 impl Commit {
     pub(super) fn parse(offset: i64, metadata: &str) -> Self {
-        let committed = metadata.strip_prefix(MARK).map(str::trim_start);
+        let after = |prefix| metadata.strip_prefix(prefix).map(str::trim_start);
+        if let Some(topic_id) = after(SET_MARK).and_then(TopicId::parse) {
+            return Self::Set(offset, topic_id);
+        }
         match (
-            committed.and_then(Checkpoint::parse),
+            after(MARK).and_then(Checkpoint::parse),
             LegacyCommitMetadata::parse(metadata),
         ) {
-            // Some tools keep the metadata when they move an offset.
             (Some(committed), _) if committed.position.next == offset => {
                 Self::Checkpointed(committed)
             }
             (_, Some(legacy_metadata)) if legacy_metadata != LegacyCommitMetadata::default() => {
                 Self::Legacy(offset, legacy_metadata)
             }
-            _ => Self::Moved(offset),
+            (committed, _) => Self::Moved(offset, committed.map(|it| it.position)),
         }
     }
 
     pub(super) fn offset(&self) -> i64 {
         match self {
             Self::Checkpointed(committed) => committed.position.next,
-            Self::Legacy(offset, _) | Self::Moved(offset) => *offset,
+            Self::Legacy(offset, _) | Self::Moved(offset, _) | Self::Set(offset, _) => *offset,
+        }
+    }
+
+    /// The topic id in its metadata, if walpost has written that.
+    pub(super) fn mark(&self) -> Option<TopicId> {
+        match self {
+            Self::Checkpointed(committed) => Some(committed.position.topic_id),
+            Self::Legacy(..) => None,
+            Self::Moved(_, from) => from.map(|from| from.topic_id),
+            Self::Set(_, topic_id) => Some(*topic_id),
         }
     }
 
@@ -153,7 +177,7 @@ impl Commit {
         match self {
             Self::Checkpointed(committed) => Some(&committed.start.legacy_metadata),
             Self::Legacy(_, legacy_metadata) => Some(legacy_metadata),
-            Self::Moved(_) => None,
+            Self::Moved(..) | Self::Set(..) => None,
         }
     }
 }
@@ -171,6 +195,48 @@ pub(super) struct PartitionLog {
     pub(super) commit: Option<Commit>,
 }
 
+impl PartitionLog {
+    pub(super) fn mark(&self) -> Option<TopicId> {
+        self.commit.as_ref()?.mark()
+    }
+
+    /// Whether the consumer group's offset was first committed for another topic.
+    pub(super) fn has_foreign_mark(&self) -> bool {
+        self.mark().is_some_and(|id| !id.matches(self.topic_id))
+    }
+
+    /// Whether `row` was stored for another topic of this name.
+    pub(super) fn replaces(&self, row: Option<&Checkpoint>) -> bool {
+        row.is_some_and(|row| !row.position.topic_id.matches(self.topic_id))
+    }
+
+    /// The offset that an operator has chosen. In another topic, a mirror may have translated it, and
+    /// it says nothing about the database.
+    pub(super) fn deliberate_offset(&self, row: Option<&Checkpoint>) -> Option<i64> {
+        match self.commit {
+            _ if self.has_foreign_mark() => None,
+            Some(Commit::Set(to, _)) => Some(to),
+            Some(Commit::Moved(to, _)) if !self.replaces(row) => Some(to),
+            _ => None,
+        }
+    }
+
+    /// The offset that a mirror has translated from a position that `row`, of the old topic, has
+    /// reached. An unchanged offset counts only if it skips no record, because it may be our own late
+    /// commit to a recreated topic.
+    fn translated_offset(&self, row: Option<&Checkpoint>) -> Option<i64> {
+        let (to, from) = match self.commit.as_ref()? {
+            Commit::Moved(to, from) => (*to, (*from)?),
+            Commit::Checkpointed(mark) if mark.position.next <= self.first => {
+                (mark.position.next, mark.position)
+            }
+            _ => return None,
+        };
+        let stored = row.filter(|_| self.replaces(row))?.position;
+        (from.topic_id == stored.topic_id && from.next <= stored.next).then_some(to)
+    }
+}
+
 /// Why a partition resumes where it does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reason {
@@ -185,30 +251,46 @@ pub(super) enum Reason {
     Restored,
     /// The topic was deleted and created again.
     Recreated,
-    /// The log ends before the stored offset.
+    /// The topic is a copy of the one that the sink has read.
+    Mirrored,
+    /// The log has lost records that the sink had passed.
     Truncated,
+    /// The sink must not resume, because every offset may skip or repeat events.
+    Ambiguous,
 }
 
-/// Decides where a partition resumes, from its database row and its state in Kafka. A resulting
-/// offset before `log.first` is a gap.
+/// Decides where a partition resumes, from its database row, its state in Kafka, and the search for its
+/// last applied records if there was one. A resulting offset before `log.first` is a gap.
 pub(super) fn resume(
     row: Option<&Checkpoint>,
     log: &PartitionLog,
     evidence: &InboxEvidence,
+    finding: Option<Finding>,
 ) -> (Checkpoint, Reason) {
     let is_current = |it: &&Checkpoint| it.position.topic_id.matches(log.topic_id);
     let committed = match &log.commit {
         Some(Commit::Checkpointed(committed)) => Some(committed),
         _ => None,
     };
-    let recreated = row.iter().chain(&committed).any(|it| !is_current(it));
+    let recreated = log.replaces(row) || log.has_foreign_mark();
+    let (deliberate, translated) = (log.deliberate_offset(row), log.translated_offset(row));
+    let is_replaced = log.replaces(row);
     let (row, committed) = (row.filter(is_current), committed.filter(is_current));
     let stored = row.map(|row| row.position.next);
-    let (next, reason) = match (&log.commit, stored, committed) {
+    let proven = match (deliberate, finding) {
         // Rewinding to records that were applied and then deleted is not a gap.
-        (Some(Commit::Moved(to)), ..) => {
-            (*to.max(&log.first.min(stored.unwrap_or(0))), Reason::Moved)
-        }
+        (Some(to), _) => Some((to.max(log.first.min(stored.unwrap_or(0))), Reason::Moved)),
+        (_, Some(Finding::At(next))) if row.is_some() => Some((next, Reason::Truncated)),
+        (_, Some(Finding::At(next))) => Some((next, Reason::Mirrored)),
+        (_, Some(Finding::Ambiguous)) => Some((0, Reason::Ambiguous)),
+        (_, Some(Finding::Intact)) => None,
+        // The records may have expired, but then so has everything before the offset.
+        (_, Some(Finding::Unrelated)) => translated
+            .filter(|to| *to <= log.first)
+            .map(|to| (to, Reason::Mirrored)),
+        (_, None) => translated.map(|to| (to, Reason::Mirrored)),
+    };
+    let (next, reason) = proven.unwrap_or_else(|| match (&log.commit, stored, committed) {
         (Some(Commit::Legacy(offset, legacy_metadata)), ..) => {
             let next = legacy_metadata.resume_offset(*offset, log.first, evidence);
             (next.max(stored.unwrap_or(0).min(*offset)), Reason::Upgraded)
@@ -217,15 +299,15 @@ pub(super) fn resume(
             (next, Reason::Restored)
         }
         (_, Some(next), _) => (next, Reason::Stored),
-        (_, None, Some(Checkpoint { start, .. })) => (
+        (_, None, Some(Checkpoint { start, .. })) if !is_replaced => (
             start
                 .legacy_metadata
                 .resume_offset(start.offset, log.first, evidence),
             Reason::Restored,
         ),
-        (_, None, None) if recreated => (0, Reason::Recreated),
-        (_, None, None) => (log.first, Reason::New),
-    };
+        (_, None, _) if recreated => (0, Reason::Recreated),
+        (_, None, _) => (log.first, Reason::New),
+    });
     let (next, reason) = match reason {
         _ if next <= log.end => (next, reason),
         Reason::Moved => (log.end, reason),
@@ -244,7 +326,8 @@ pub(super) fn resume(
         },
         |known| known.start.clone(),
     );
-    start.offset = start.offset.min(next);
+    // A backup from before the topic was replaced has no known position in the new one.
+    start.offset = start.offset.min(if recreated { 0 } else { next });
     // Without topic ids, this is the only sign of a recreated topic.
     start.recreated |= reason == Reason::Truncated && log.topic_id.0 == 0;
     if start.offset < log.first {
@@ -270,7 +353,7 @@ mod tests {
             cleaned_before: 50,
             has_waiting: false,
         };
-        for (row, commit, expected) in [
+        let unsearched = [
             ("", None, (2, New)),
             ("a 10 3 false", None, (10, Stored)),
             ("0 10 3 false", None, (10, Stored)),
@@ -306,7 +389,72 @@ mod tests {
             ("b 10 3 false", None, (0, Recreated)),
             ("", Some((20, "walpost/1 b 20 3 false")), (0, Recreated)),
             ("a 31 3 false", None, (2, Truncated)),
-        ] {
+            ("b 10 3 false", Some((20, "")), (0, Recreated)),
+            ("", Some((7, "walpost/1 b 20 3 false")), (0, Recreated)),
+            ("", Some((7, "walpost/set b")), (0, Recreated)),
+            (
+                "b 10 3 false",
+                Some((20, "walpost/1 a 20 15 true")),
+                (0, Recreated),
+            ),
+            (
+                "b 10 3 false",
+                Some((7, "walpost/1 b 10 3 false")),
+                (7, Mirrored),
+            ),
+            (
+                "b 10 3 false",
+                Some((8, "walpost/1 b 11 3 false")),
+                (0, Recreated),
+            ),
+            (
+                "b 10 3 false",
+                Some((10, "walpost/1 b 10 3 false")),
+                (0, Recreated),
+            ),
+            (
+                "a 10 3 false",
+                Some((20, "walpost/1 b 9 3 false")),
+                (10, Stored),
+            ),
+            ("b 10 3 false", Some((20, "walpost/set a")), (20, Moved)),
+        ];
+        let (old, translated) = ("b 10 3 false", Some((20, "walpost/1 b 25 3 false")));
+        let searched = [
+            (old, translated, (7, Mirrored), Finding::At(7)),
+            (
+                old,
+                Some((20, "walpost/1 a 20 0 true")),
+                (7, Mirrored),
+                Finding::At(7),
+            ),
+            (old, translated, (0, Recreated), Finding::Unrelated),
+            (
+                old,
+                Some((2, "walpost/1 b 10 3 false")),
+                (2, Mirrored),
+                Finding::Unrelated,
+            ),
+            (
+                old,
+                Some((7, "walpost/1 b 10 3 false")),
+                (0, Recreated),
+                Finding::Unrelated,
+            ),
+            (old, translated, (0, Ambiguous), Finding::Ambiguous),
+            (
+                old,
+                Some((9, "walpost/set a")),
+                (9, Moved),
+                Finding::Ambiguous,
+            ),
+            ("a 10 3 false", None, (7, Truncated), Finding::At(7)),
+            ("a 10 3 false", None, (10, Stored), Finding::Intact),
+        ];
+        let unsearched = unsearched.map(|(row, commit, expected)| (row, commit, expected, None));
+        let searched =
+            searched.map(|(row, commit, expected, found)| (row, commit, expected, Some(found)));
+        for (row, commit, expected, finding) in unsearched.into_iter().chain(searched) {
             let log = PartitionLog {
                 topic_id: TopicId(0xa),
                 partitions: 1,
@@ -314,13 +462,18 @@ mod tests {
                 end: 30,
                 commit: commit.map(|(offset, metadata)| Commit::parse(offset, metadata)),
             };
-            let (checkpoint, reason) = resume(Checkpoint::parse(row).as_ref(), &log, &evidence);
+            let (checkpoint, reason) =
+                resume(Checkpoint::parse(row).as_ref(), &log, &evidence, finding);
             assert_eq!(
                 (checkpoint.position.next, reason),
                 expected,
                 "{row:?} {commit:?}"
             );
-            assert_eq!(checkpoint.start.recreated, reason == Recreated);
+            assert_eq!(
+                checkpoint.start.recreated,
+                reason == Recreated || row == old
+            );
+            assert!(!checkpoint.start.recreated || checkpoint.start.offset == 0);
             let committed = checkpoint.to_metadata();
             assert_eq!(
                 LegacyCommitMetadata::parse(&committed),

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::position::{Commit, PartitionLog, Position, TopicPartition};
+use super::store::StoredOffsets;
 use crate::observability::Stall;
 
 /// A partition counts as stalled after this long without progress.
@@ -52,6 +53,10 @@ pub(super) struct TaskReport {
     pub(super) saturated_at: Option<Instant>,
     /// Asks the task to verify its topic ids, because a topic seems to be deleted or recreated.
     pub(super) must_verify: bool,
+    /// Asks the task to commit these partitions again, because the consumer group lacks their offsets.
+    pub(super) must_commit: BTreeSet<TopicPartition>,
+    /// The offsets of all partitions in the database, and when the task began to read them.
+    pub(super) stored: Option<(Instant, Arc<StoredOffsets>)>,
 }
 
 /// A shared handle to one task's report.
@@ -130,7 +135,7 @@ impl StallClocks {
                 None if is_querying => "waiting for the database; look for locks in pg_stat_activity",
                 None => task.consumer_error.as_deref().unwrap_or("the broker returns no records"),
             };
-            Some(Stall { partition: Some(topic_partition.clone()), since, cause: cause.to_owned(), is_certain: false })
+            Some(Stall::of_partition(topic_partition, since, cause.to_owned()))
         });
         stalls.collect()
     }
@@ -143,6 +148,7 @@ pub(super) fn unjoined_stall(task: &TaskReport, topics_exist: bool) -> Option<St
     let is_certain = error.is_some_and(|error| error.starts_with("JoinGroup failed"));
     let cause = error.or(topics_exist.then_some("waiting for the rebalance to finish"))?;
     (is_certain || since.elapsed() >= STALL_THRESHOLD).then(|| Stall {
+        topic: None,
         partition: None,
         since,
         cause: cause.to_owned(),

@@ -12,7 +12,7 @@ use tracing::info;
 use super::event::Event;
 use super::inbox::{self, ATTEMPT};
 use super::resent;
-use super::store::{OffsetChanges, OffsetWriter};
+use super::store::{self, OffsetChanges, OffsetWriter};
 use crate::config::{SinkConnector, Versions};
 use crate::error::{Class, Failure};
 use crate::postgres::{Query, Transactional, is_refusal, sqlstate};
@@ -89,7 +89,7 @@ impl Fenced {
 }
 
 impl ReadModel {
-    /// Connects, and has the server validate the statements.
+    /// Connects, and has the server validate the statements. Fails while `pg_restore` is connected.
     pub(super) async fn open(sink: &SinkConnector) -> Result<Self, Failure> {
         let db = Transactional::connect(&sink.database, &format!("sink {}", sink.name)).await?;
         let accept = db.validate(ATTEMPT, &inbox::accept(sink)).await?;
@@ -116,8 +116,10 @@ impl ReadModel {
                 Err(failure) => return Err(failure),
             }
         }
+        let offsets = OffsetWriter::prepare(&db, sink).await?;
+        store::ensure_no_restore_running(&db).await?;
         Ok(Self {
-            offsets: OffsetWriter::prepare(&db, sink).await?,
+            offsets,
             sink: sink.clone(),
             use_combined: AtomicBool::new(false),
             db,

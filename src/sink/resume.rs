@@ -1,15 +1,18 @@
 //! Carries out the decision of [`position::resume`] for partitions that a task is about to read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tracing::{info, warn};
 
+use super::history::History;
 use super::legacy_metadata::LegacyCommitMetadata;
 use super::offset_client::OffsetClient;
 use super::position::{self, Checkpoint, Commit, PartitionLog, Reason, TopicPartition};
 use super::read_model::ReadModel;
+use super::rename::{reject_if_renamed, shell_word};
 use super::retention::compacted_topics;
+use super::search::{self, Finding, Search, Searches};
 use super::store::{self, OffsetChanges, StoredOffsets};
 use crate::config::SinkConnector;
 use crate::error::Failure;
@@ -39,6 +42,7 @@ pub(super) async fn first_start(
     let logs = OffsetClient::with_isolation(sink)?
         .run_once(sink, OffsetClient::all_logs)
         .await?;
+    reject_if_renamed(sink, read_model.db(), &stored, &logs).await?;
     let has_run = logs.values().any(|log| {
         matches!(
             log.commit,
@@ -54,39 +58,81 @@ pub(super) async fn first_start(
             &stored,
             topic_partition,
             &Checkpoint::new(log.topic_id, log.end),
+            &History::default(),
         );
     }
     // A conflict means that another task was first.
     read_model.store(&changes).await.map(drop)
 }
 
-/// Decides where these partitions resume, and stores the checkpoints. `stored` must have been read
-/// before `logs`, so that an operator's offset is adopted only once. Returns `None` if another task
-/// has written in between.
-pub(super) async fn resolve_checkpoints(
+/// The partitions whose stored offset is in doubt, and that remember records to search for. The
+/// consumer has found `suspects` to differ from their history.
+pub(super) fn searches(
+    stored: &StoredOffsets,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+    suspects: &BTreeSet<TopicPartition>,
+) -> Result<Searches, Failure> {
+    let mut searches = Searches::new();
+    for (topic_partition, log) in logs {
+        let (Some(row), history) = (
+            stored.get(topic_partition)?,
+            stored.history(topic_partition),
+        ) else {
+            continue;
+        };
+        let is_in_doubt = log.replaces(Some(&row))
+            || row.position.next > log.end
+            || suspects.contains(topic_partition);
+        if is_in_doubt && !history.records.is_empty() && log.deliberate_offset(Some(&row)).is_none()
+        {
+            searches.insert(
+                topic_partition.clone(),
+                Search::new(row, history, log.clone()),
+            );
+        }
+    }
+    Ok(searches)
+}
+
+/// Where a partition resumes.
+pub(super) struct Resumption {
+    pub(super) checkpoint: Checkpoint,
+    pub(super) history: History,
+    /// The consumer first reads the last applied record again, to verify that the log still has it.
+    /// That also gives the client a leader epoch, with which it detects a later truncation.
+    pub(super) rereads: bool,
+    reason: Reason,
+}
+
+pub(super) type Resumptions = BTreeMap<TopicPartition, Resumption>;
+
+/// Decides where these partitions resume. `stored` must have been read before `logs`, so that an
+/// operator's offset is adopted only once.
+pub(super) async fn decide(
     sink: &SinkConnector,
     read_model: &ReadModel,
     stored: &StoredOffsets,
     logs: &BTreeMap<TopicPartition, PartitionLog>,
-) -> Result<Option<BTreeMap<TopicPartition, Checkpoint>>, Failure> {
+    searches: Searches,
+) -> Result<Resumptions, Failure> {
+    let db = read_model.db();
+    store::ensure_no_restore_running(db).await?;
+    reject_if_renamed(sink, db, stored, logs).await?;
     let legacy = logs
         .values()
         .filter_map(|log| log.commit.as_ref()?.legacy_metadata());
-    let evidence = store::evidence(
-        read_model.db(),
-        sink,
-        legacy.flat_map(LegacyCommitMetadata::start_times),
-    )
-    .await?;
-    let (mut checkpoints, mut reasons) = (BTreeMap::new(), Vec::new());
-    let mut changes = OffsetChanges::default();
+    let evidence =
+        store::evidence(db, sink, legacy.flat_map(LegacyCommitMetadata::start_times)).await?;
+    let mut findings = search::conclude(sink, db, searches).await?;
+    let mut resumptions = Resumptions::new();
     for (topic_partition, log) in logs {
-        let (mut checkpoint, reason) =
-            position::resume(stored.get(topic_partition)?.as_ref(), log, &evidence);
+        let row = stored.get(topic_partition)?;
+        let (finding, found) = findings.remove(topic_partition).unzip();
+        let (mut checkpoint, reason) = position::resume(row.as_ref(), log, &evidence, finding);
         if reason == Reason::New && resets_to(sink, "none") {
             return Err(Failure::config(format!(
-                "topic {:?}, partition {} has no stored offset, and auto.offset.reset=none; set the \
-                 consumer group's offsets, or use earliest or latest",
+                "topic {:?}, partition {} has no stored offset, and auto.offset.reset=none; choose one \
+                 with `walpost offsets set`, or use earliest or latest",
                 topic_partition.0, topic_partition.1
             )));
         }
@@ -94,41 +140,90 @@ pub(super) async fn resolve_checkpoints(
             // Start at 0, so that records already deleted from the new partition count as a gap.
             checkpoint.position.next = 0;
         }
-        changes.track_topic(stored, topic_partition, log);
-        checkpoints.insert(topic_partition.clone(), checkpoint);
-        reasons.push(reason);
+        let history = match (found, &row) {
+            (Some(found), _) if matches!(finding, Some(Finding::At(_))) => found,
+            (found, Some(row))
+                if row.position == checkpoint.position && reason != Reason::Moved =>
+            {
+                found.unwrap_or_else(|| stored.history(topic_partition))
+            }
+            _ if log.replaces(row.as_ref()) => History::default(),
+            _ => stored.history(topic_partition).without_records(),
+        };
+        let rereads = finding != Some(Finding::Intact)
+            && history
+                .records
+                .last()
+                .is_some_and(|last| last.offset >= log.first);
+        resumptions.insert(
+            topic_partition.clone(),
+            Resumption {
+                checkpoint,
+                history,
+                rereads,
+                reason,
+            },
+        );
     }
-    if reasons.contains(&Reason::Restored) {
-        store::ensure_no_restore_running(read_model.db()).await?;
+    if has_reason(&resumptions, Reason::Restored) {
         // A write fails in an inbox that is only half restored, whose missing rows would look like a gap.
         read_model.store(&OffsetChanges::default()).await?;
     }
-    skip_or_fail_on_gaps(sink, &mut checkpoints, logs).await?;
-    for (topic_partition, checkpoint) in &checkpoints {
-        changes.replace(stored, topic_partition, checkpoint);
+    fail_if_ambiguous(&resumptions)?;
+    skip_or_fail_on_gaps(sink, &mut resumptions, logs).await?;
+    Ok(resumptions)
+}
+
+fn has_reason(resumptions: &Resumptions, reason: Reason) -> bool {
+    resumptions.values().any(|it| it.reason == reason)
+}
+
+pub(super) fn checkpoints(
+    resumptions: &Resumptions,
+) -> impl Iterator<Item = (&TopicPartition, &Checkpoint)> {
+    (resumptions.iter()).map(|(topic_partition, it)| (topic_partition, &it.checkpoint))
+}
+
+/// Stores the checkpoints. Returns `false` if another task has written since `stored` was read.
+pub(super) async fn store(
+    sink: &SinkConnector,
+    read_model: &ReadModel,
+    stored: &StoredOffsets,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+    resumptions: &Resumptions,
+) -> Result<bool, Failure> {
+    let mut changes = OffsetChanges::default();
+    changes.track_group(stored, sink.group());
+    for ((topic_partition, resumption), log) in resumptions.iter().zip(logs.values()) {
+        changes.track_topic(stored, topic_partition, log);
+        changes.replace(
+            stored,
+            topic_partition,
+            &resumption.checkpoint,
+            &resumption.history,
+        );
     }
     if !read_model.store(&changes).await? {
-        return Ok(None);
+        return Ok(false);
     }
     // The previous owner may have committed between the two reads.
-    if reasons.contains(&Reason::Restored)
-        && !is_stored(sink, read_model, checkpoints.iter()).await?
-    {
-        return Ok(None);
+    if has_reason(resumptions, Reason::Restored) {
+        let now = StoredOffsets::read(read_model.db(), sink).await?;
+        if !is_stored(&now, checkpoints(resumptions))? {
+            return Ok(false);
+        }
     }
-    for ((topic_partition, checkpoint), reason) in checkpoints.iter().zip(reasons) {
-        log_resume_reason(topic_partition, checkpoint.position.next, reason);
+    for (topic_partition, it) in resumptions {
+        log_resume_reason(topic_partition, it.checkpoint.position.next, it.reason);
     }
-    Ok(Some(checkpoints))
+    Ok(true)
 }
 
 /// Whether the database has exactly these offsets.
-pub(super) async fn is_stored(
-    sink: &SinkConnector,
-    read_model: &ReadModel,
-    checkpoints: impl Iterator<Item = (&TopicPartition, &Checkpoint)>,
+pub(super) fn is_stored<'c>(
+    stored: &StoredOffsets,
+    checkpoints: impl Iterator<Item = (&'c TopicPartition, &'c Checkpoint)>,
 ) -> Result<bool, Failure> {
-    let stored = StoredOffsets::read(read_model.db(), sink).await?;
     for (topic_partition, checkpoint) in checkpoints {
         if stored
             .get(topic_partition)?
@@ -140,13 +235,36 @@ pub(super) async fn is_stored(
     Ok(true)
 }
 
+fn fail_if_ambiguous(resumptions: &Resumptions) -> Result<(), Failure> {
+    let ambiguous = resumptions
+        .iter()
+        .filter(|(_, it)| it.reason == Reason::Ambiguous);
+    let partitions: Vec<String> = ambiguous
+        .take(GAPS_SHOWN)
+        .map(|((topic, partition), _)| format!("{topic}:{partition}"))
+        .collect();
+    if partitions.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::gap(format!(
+        "the position is ambiguous in {}: the topic was replaced by a copy, its records have no ids, \
+         and it does not hold the last applied records exactly once; find the first record that was not \
+         applied, and run `walpost offsets set FILE {}=OFFSET`",
+        partitions.join(", "),
+        partitions.join("=OFFSET ")
+    )))
+}
+
 /// Moves checkpoints past deleted records where that is allowed, and fails otherwise.
 async fn skip_or_fail_on_gaps(
     sink: &SinkConnector,
-    checkpoints: &mut BTreeMap<TopicPartition, Checkpoint>,
+    resumptions: &mut Resumptions,
     logs: &BTreeMap<TopicPartition, PartitionLog>,
 ) -> Result<(), Failure> {
-    let behind = checkpoints.values_mut().zip(logs);
+    let behind = resumptions
+        .values_mut()
+        .map(|it| &mut it.checkpoint)
+        .zip(logs);
     let behind: Vec<_> = behind
         .filter(|(it, (_, log))| it.position.next < log.first)
         .collect();
@@ -157,7 +275,7 @@ async fn skip_or_fail_on_gaps(
         .iter()
         .map(|(_, (topic_partition, _))| topic_partition.0.as_str());
     let compacted = compacted_topics(sink, topics.collect()).await?;
-    let (mut ranges, mut options) = (Vec::new(), Vec::new());
+    let (mut ranges, mut partitions, mut is_replaced) = (Vec::new(), Vec::new(), false);
     for (checkpoint, ((topic, partition), log)) in behind {
         let from = std::mem::replace(&mut checkpoint.position.next, log.first);
         if !compacted.contains(topic.as_str()) {
@@ -165,7 +283,8 @@ async fn skip_or_fail_on_gaps(
             ranges.push(format!(
                 "topic {topic:?}, partition {partition}, offsets {from} to {to}"
             ));
-            options.push(format!("--topic {topic}:{partition}"));
+            partitions.push(format!("{topic}:{partition}"));
+            is_replaced |= checkpoint.start.recreated;
         }
     }
     if ranges.is_empty() || sink.skip_gaps {
@@ -179,21 +298,29 @@ async fn skip_or_fail_on_gaps(
     if ranges.len() > GAPS_SHOWN {
         let more = ranges.split_off(GAPS_SHOWN).len();
         ranges.push(format!("{more} more partitions"));
-        options.truncate(GAPS_SHOWN);
+        partitions.truncate(GAPS_SHOWN);
     }
+    // In a replaced topic, the sink may not trust an offset that another tool has set.
+    let with_kafka_tools = match is_replaced {
+        true => String::new(),
+        false => format!(
+            " or `kafka-consumer-groups --bootstrap-server HOST:PORT --group {} --reset-offsets \
+             --to-earliest --execute --topic {}`",
+            shell_word(sink.group()),
+            partitions.join(" --topic ")
+        ),
+    };
     Err(Failure::gap(format!(
         "Kafka deleted records before they were applied: {}; to continue without them, set \
-         offset.gap.strategy=skip, or run `kafka-consumer-groups --bootstrap-server HOST:PORT --group '{}' \
-         --reset-offsets --to-earliest --execute {}`",
+         offset.gap.strategy=skip, or run `walpost offsets set FILE {}=earliest`{with_kafka_tools}",
         ranges.join("; "),
-        sink.group().replace('\'', r"'\''"),
-        options.join(" ")
+        partitions.join("=earliest ")
     )))
 }
 
 fn log_resume_reason((topic, partition): &TopicPartition, offset: i64, reason: Reason) {
     match reason {
-        Reason::Stored | Reason::New => {}
+        Reason::Stored | Reason::New | Reason::Ambiguous => {}
         Reason::Moved => info!(
             topic,
             partition, offset, "adopted an offset that was set in the consumer group"
@@ -210,9 +337,15 @@ fn log_resume_reason((topic, partition): &TopicPartition, offset: i64, reason: R
             topic,
             partition, "the topic was recreated; reading it from the beginning"
         ),
+        Reason::Mirrored => warn!(
+            topic,
+            partition,
+            offset,
+            "the topic was replaced by a copy; resuming behind the applied records"
+        ),
         Reason::Truncated => warn!(
             topic,
-            partition, offset, "the log ends before the stored offset; rewinding"
+            partition, offset, "Kafka has truncated the log; rewinding"
         ),
     }
 }

@@ -3,9 +3,17 @@
 //!
 //! `event_id` is the key and `digest` the value, as text. `topic:partition` holds a position and
 //! `topic:partition:start` its start. `applied_at` is far in the future, which spares them from any cleanup.
+//!
+//! The rows `topic:partition:history` and `topic:partition:blocked` begin with the position that they
+//! describe, because older versions advance the position without them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::foreign_keys::Violation;
+use super::history::History;
 use super::legacy_metadata::InboxEvidence;
 use super::position::{Checkpoint, PartitionLog, Position, TopicPartition};
 use super::retention::RETENTION_MARGIN;
@@ -17,6 +25,12 @@ const READ: &str = "read the offsets from the inbox (sql/inbox.sql)";
 
 /// The key of the row that records a first start, even one without partitions.
 const STARTED: &str = "started";
+
+/// The key of the row that names the sink's consumer group.
+const GROUP: &str = "group";
+
+const HISTORY: &str = ":history";
+const BLOCKED: &str = ":blocked";
 
 /// The consumer name of the sink's offsets, as an SQL literal.
 pub(super) fn consumer(sink: &SinkConnector) -> String {
@@ -37,7 +51,14 @@ fn count_key(topic_partition: &TopicPartition, log: &PartitionLog) -> String {
 }
 
 /// The offset rows of one sink, by key.
+#[derive(Debug, Default)]
 pub(super) struct StoredOffsets(BTreeMap<String, String>);
+
+impl FromIterator<(String, String)> for StoredOffsets {
+    fn from_iter<I: IntoIterator<Item = (String, String)>>(rows: I) -> Self {
+        Self(rows.into_iter().collect())
+    }
+}
 
 impl StoredOffsets {
     pub(super) async fn read(db: &Transactional, sink: &SinkConnector) -> Result<Self, Failure> {
@@ -50,7 +71,75 @@ impl StoredOffsets {
         let rows = rows
             .iter()
             .filter_map(|row| Some((row.get(0)?.to_owned(), row.get(1)?.to_owned())));
-        Ok(Self(rows.collect()))
+        Ok(rows.collect())
+    }
+
+    /// The offsets of every sink in the database, by its name.
+    pub(super) async fn read_all(db: &Transactional) -> Result<BTreeMap<String, Self>, Failure> {
+        let prefix = SinkConnector::OFFSETS_PREFIX;
+        let sql = format!(
+            "SET LOCAL enable_seqscan = off; \
+             SELECT consumer, event_id, convert_from(digest, 'UTF8') FROM inbox \
+             WHERE consumer >= {} AND consumer < {}",
+            literal(prefix),
+            literal(&prefix.replace(':', ";"))
+        );
+        let mut all: BTreeMap<String, Self> = BTreeMap::new();
+        for row in db.rows(READ, &sql).await? {
+            let name = row
+                .get(0)
+                .and_then(|consumer| consumer.strip_prefix(prefix));
+            if let (Some(name), Some(key), Some(value)) = (name, row.get(1), row.get(2)) {
+                all.entry(name.to_owned())
+                    .or_default()
+                    .0
+                    .insert(key.to_owned(), value.to_owned());
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) fn has(&self, topic_partition: &TopicPartition) -> bool {
+        self.0.contains_key(&key(topic_partition))
+    }
+
+    /// `None` if only older versions have written these offsets.
+    pub(super) fn group(&self) -> Option<&str> {
+        self.0.get(GROUP).map(String::as_str)
+    }
+
+    pub(super) fn topics(&self) -> BTreeSet<&str> {
+        let topics = self.0.keys().filter_map(|key| key.split_once(':'));
+        topics.map(|(topic, _)| topic).collect()
+    }
+
+    /// The value of a row that begins with a position, and whether that is still the stored one.
+    fn annotation<T: DeserializeOwned>(
+        &self,
+        topic_partition: &TopicPartition,
+        suffix: &str,
+    ) -> Option<(T, bool)> {
+        let key = key(topic_partition);
+        let (position, text) = (self.0.get(&key)?, self.0.get(&(key + suffix))?);
+        let (described, json) = text.split_at(text.find('{')?);
+        Some((
+            serde_json::from_str(json).ok()?,
+            described.trim_end() == position,
+        ))
+    }
+
+    pub(super) fn history(&self, topic_partition: &TopicPartition) -> History {
+        match self.annotation::<History>(topic_partition, HISTORY) {
+            Some((history, true)) => history,
+            Some((outdated, false)) => outdated.without_records(),
+            None => History::default(),
+        }
+    }
+
+    /// The foreign key violation of the record at the stored offset.
+    pub(super) fn violation(&self, topic_partition: &TopicPartition) -> Option<Violation> {
+        let (violation, is_current) = self.annotation(topic_partition, BLOCKED)?;
+        is_current.then_some(violation)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -78,8 +167,8 @@ impl StoredOffsets {
         let parsed = start.and_then(|start| Checkpoint::parse(&format!("{position} {start}")));
         parsed.map(Some).ok_or_else(|| {
             Failure::config(format!(
-                "{READ}: the rows with event_id {:?} and {:?} are invalid; delete them, and reset the \
-                 consumer group to the offset at which to resume",
+                "{READ}: the rows with event_id {:?} and {:?} are invalid; delete them, and choose the \
+                 offset at which to resume with `walpost offsets set`",
                 key(topic_partition),
                 start_key(topic_partition)
             ))
@@ -87,23 +176,53 @@ impl StoredOffsets {
     }
 }
 
-/// Conditional writes: for each key, the value that it must have, and the new one.
+/// Writes by key: the value that a row must have, its new value, and whether any old value will do.
 #[derive(Default)]
-pub(super) struct OffsetChanges(BTreeMap<String, (Option<String>, String)>);
+pub(super) struct OffsetChanges(BTreeMap<String, (Option<String>, String, bool)>);
 
 impl OffsetChanges {
     /// A write that records the sink's first start. It succeeds for only one task.
     pub(super) fn first_start() -> Self {
-        Self([(STARTED.to_owned(), (None, String::new()))].into())
+        Self([(STARTED.to_owned(), (None, String::new(), false))].into())
     }
 
     /// Changes a partition's stored offset to `next`, provided that its position is still `from`.
-    pub(super) fn advance(&mut self, topic_partition: &TopicPartition, from: Position, next: i64) {
+    pub(super) fn advance(
+        &mut self,
+        topic_partition: &TopicPartition,
+        from: Position,
+        next: i64,
+        history: &History,
+    ) {
         let to = Position { next, ..from };
         self.0.insert(
             key(topic_partition),
-            (Some(from.to_string()), to.to_string()),
+            (Some(from.to_string()), to.to_string(), false),
         );
+        self.annotate(key(topic_partition) + HISTORY, to, history);
+    }
+
+    /// Tells other tasks that the record at `position` waits for its parent.
+    pub(super) fn announce(
+        &mut self,
+        topic_partition: &TopicPartition,
+        position: Position,
+        violation: &Violation,
+    ) {
+        self.annotate(key(topic_partition) + BLOCKED, position, violation);
+    }
+
+    fn annotate(&mut self, key: String, position: Position, value: &impl Serialize) {
+        let json = serde_json::to_string(value).unwrap_or_default();
+        self.0
+            .insert(key, (None, format!("{position} {json}"), true));
+    }
+
+    pub(super) fn track_group(&mut self, stored: &StoredOffsets, group: &str) {
+        if stored.group() != Some(group) {
+            self.0
+                .insert(GROUP.to_owned(), (None, group.to_owned(), true));
+        }
     }
 
     /// Records what [`StoredOffsets::was_added`] needs, once for each topic.
@@ -115,7 +234,8 @@ impl OffsetChanges {
     ) {
         let key = count_key(topic_partition, log);
         if !stored.0.contains_key(&key) {
-            self.0.insert(key, (None, log.partitions.to_string()));
+            self.0
+                .insert(key, (None, log.partitions.to_string(), false));
         }
     }
 
@@ -125,21 +245,37 @@ impl OffsetChanges {
         stored: &StoredOffsets,
         topic_partition: &TopicPartition,
         with: &Checkpoint,
+        history: &History,
     ) {
-        for (key, value) in [
-            (key(topic_partition), with.position.to_string()),
-            (start_key(topic_partition), with.start.to_string()),
-        ] {
-            let old = stored.0.get(&key).cloned();
-            if old.as_ref() != Some(&value) {
-                self.0.insert(key, (old, value));
-            }
+        let is_moved = stored.0.get(&key(topic_partition)) != Some(&with.position.to_string());
+        if is_moved || stored.history(topic_partition) != *history {
+            // The position's row fences this write, also if it does not change.
+            self.0.insert(
+                key(topic_partition),
+                (
+                    stored.0.get(&key(topic_partition)).cloned(),
+                    with.position.to_string(),
+                    false,
+                ),
+            );
+            self.annotate(key(topic_partition) + HISTORY, with.position, history);
+        }
+        let (key, start) = (start_key(topic_partition), with.start.to_string());
+        let old = stored.0.get(&key).cloned();
+        if old.as_ref() != Some(&start) {
+            self.0.insert(key, (old, start, false));
         }
     }
 }
 
 /// Writes [`OffsetChanges`].
-pub(super) struct OffsetWriter(Query);
+pub(super) struct OffsetWriter {
+    query: Query,
+    /// The table's OID when the statement was prepared.
+    inbox: i64,
+}
+
+const INBOX_OID: &str = "'inbox'::regclass::oid::bigint";
 
 impl OffsetWriter {
     /// Prepares the compare-and-set statement for offsets.
@@ -153,31 +289,44 @@ impl OffsetWriter {
              SELECT {}, key, CASE WHEN value ->> 0 IS NULL THEN convert_to(value ->> 1, 'UTF8') END, \
              '9999-01-01' FROM jsonb_each($1) ON CONFLICT (consumer, event_id) \
              DO UPDATE SET digest = convert_to($1 -> i.event_id ->> 1, 'UTF8') \
-             WHERE i.digest = convert_to($1 -> i.event_id ->> 0, 'UTF8') RETURNING digest) \
-             SELECT count(digest) FROM written",
+             WHERE i.digest = convert_to($1 -> i.event_id ->> 0, 'UTF8') \
+             OR ($1 -> i.event_id -> 2)::boolean RETURNING digest) \
+             SELECT count(digest), {INBOX_OID} FROM written",
             consumer(sink)
         );
         let parameters = vec![Parameter::new("changes", SqlType::Jsonb)];
         let attempt = "store the offsets in the inbox (sql/inbox.sql)";
-        db.prepare(attempt, &Statement { sql, parameters })
-            .await
-            .map(Self)
+        let query = db.prepare(attempt, &Statement { sql, parameters }).await?;
+        let row = db
+            .transact(db.session().row(attempt, &format!("SELECT {INBOX_OID}")))
+            .await?;
+        let inbox = number(attempt, row.get(0).unwrap_or_default())?;
+        Ok(Self { query, inbox })
     }
 
     /// Writes the changes. Returns whether every row had the expected value; if not, the
     /// transaction must be rolled back.
     pub(super) async fn write(&self, changes: &OffsetChanges) -> Result<bool, Failure> {
         let json = serde_json::json!(changes.0).to_string();
-        let rows = self
-            .0
-            .rows(&[Some(&json)])
-            .await
-            .map_err(|failure| match failure.class() {
-                // A constraint or trigger that rejects offset rows is a configuration error, not a
-                // poison event.
-                crate::error::Class::Poison => Failure::config(failure.to_string()),
-                _ => failure,
-            })?;
+        let rows =
+            self.query
+                .rows(&[Some(&json)])
+                .await
+                .map_err(|failure| match failure.class() {
+                    // A constraint or trigger that rejects offset rows is a configuration error, not a
+                    // poison event.
+                    crate::error::Class::Poison => Failure::config(failure.to_string()),
+                    _ => failure,
+                })?;
+        // A restore may have the same offsets, and may not have recreated the triggers yet.
+        if rows
+            .first()
+            .is_some_and(|row| row.get::<_, i64>(1) != self.inbox)
+        {
+            return Err(Failure::retriable(
+                "the inbox was recreated, as by pg_restore",
+            ));
+        }
         let written = rows.first().map_or(0, |row| row.get::<_, i64>(0));
         Ok(usize::try_from(written) == Ok(changes.0.len()))
     }
@@ -193,28 +342,40 @@ pub(super) async fn evidence(
     if times.is_empty() {
         return Ok(InboxEvidence::default());
     }
-    // Cleanup deletes the oldest rows first, and none that are younger than the inbox retention.
+    let sql = format!(
+        "SELECT began FROM unnest('{{{times}}}'::bigint[]) AS began WHERE EXISTS (SELECT FROM inbox WHERE \
+         consumer = {name} AND applied_at = timestamptz 'epoch' + began * interval '1 microsecond' OFFSET 0)",
+        name = literal(&sink.name),
+        times = times.join(","),
+    );
+    let rows = db.rows(READ, &sql).await?;
+    let known = rows
+        .iter()
+        .map(|row| number(READ, row.get(0).unwrap_or_default()));
+    Ok(InboxEvidence {
+        known: known.collect::<Result<_, _>>()?,
+        cleaned_before: cleaned_before_us(db, sink).await?,
+        has_waiting: sink.versions == Versions::Delta,
+    })
+}
+
+/// The time before which cleanup may have deleted inbox rows, in microseconds since the Unix epoch. It
+/// deletes the oldest rows first, and none that are younger than the inbox retention.
+pub(super) async fn cleaned_before_us(
+    db: &Transactional,
+    sink: &SinkConnector,
+) -> Result<i64, Failure> {
     let sql = format!(
         "SELECT (extract(epoch FROM least(min(applied_at), now() - interval '1 ms' * {keep})) * 1000000)::bigint \
-         FROM inbox WHERE consumer = {name}; \
-         SELECT began FROM unnest('{{{times}}}'::bigint[]) AS began WHERE EXISTS (SELECT FROM inbox WHERE \
-         consumer = {name} AND applied_at = timestamptz 'epoch' + began * interval '1 microsecond' OFFSET 0)",
+         FROM inbox WHERE consumer = {name}",
         keep = sink
             .inbox_keep
             .map_or(RETENTION_MARGIN, |keep| keep.min(RETENTION_MARGIN))
             .as_millis(),
         name = literal(&sink.name),
-        times = times.join(","),
     );
-    let rows = db.rows(READ, &sql).await?;
-    let mut times = rows
-        .iter()
-        .map(|row| number(READ, row.get(0).unwrap_or_default()));
-    Ok(InboxEvidence {
-        cleaned_before: times.next().unwrap_or(Ok(0))?,
-        known: times.collect::<Result<_, _>>()?,
-        has_waiting: sink.versions == Versions::Delta,
-    })
+    let row = db.transact(db.session().row(READ, &sql)).await?;
+    number(READ, row.get(0).unwrap_or_default())
 }
 
 /// Fails while `pg_restore` is connected: the inbox may be back before the read model's rows and triggers.

@@ -1,10 +1,11 @@
 //! A task: one member of the consumer group with one database connection.
 //!
 //! This file has the main loop and its retries, `offsets` keeps the database, consumer and topics
-//! consistent, and `batches` applies records. While the database is unavailable, the task stays in
-//! the consumer group with its partitions paused.
+//! consistent, `batches` applies records, and `foreign_keys` has them wait for their parents. While the
+//! database is unavailable, the task stays in the consumer group with its partitions paused.
 
 mod batches;
+mod foreign_keys;
 mod offsets;
 
 use std::sync::Arc;
@@ -15,7 +16,6 @@ use tracing::{debug, info, warn};
 
 use super::assignment::Assignment;
 use super::dlq_writer::DlqWriter;
-use super::event::Decoder;
 use super::group::Group;
 use super::progress::Progress;
 use super::read_model::{Fenced, ReadModel};
@@ -70,6 +70,8 @@ pub(super) struct Task {
     /// `None`: traces are off.
     tracer: Option<Tracer>,
     has_connected: bool,
+    /// The consumer group has rejected the last repeated commit, and that was logged.
+    is_commit_failing: bool,
     /// Since when the database has lacked something that the statements need.
     schema_error_since: Option<Instant>,
     /// The maximum number of records in the next batch.
@@ -101,6 +103,7 @@ impl Task {
             read_model: None,
             dlq_writer: None,
             has_connected: false,
+            is_commit_failing: false,
             schema_error_since: None,
             resolve_timer: Interval::new(POLL_TIMEOUT),
             commit_timer: Interval::new(Duration::from_secs(1)),
@@ -122,7 +125,7 @@ impl Task {
             let consumed = joined.and_then(|group| {
                 let consumed = self.consume(&mut Assignment::new(
                     &group,
-                    Decoder::new(&self.context.sink),
+                    &Arc::clone(&self.context.sink),
                 ));
                 let consumed = consumed.map_err(|failure| retry_if_throttled(failure, &group));
                 group.leave(self.context.worker.shutdown_timeout);
@@ -159,7 +162,7 @@ impl Task {
         if let Err(failure) = self.store_skipped_offsets(assignment) {
             debug!("store the last offsets: {failure}");
         }
-        self.rewind_truncated(assignment)
+        Ok(())
     }
 
     /// One iteration of the main loop: connects if necessary, starts newly assigned partitions,
@@ -181,7 +184,7 @@ impl Task {
         self.apply_buffered(assignment)?;
         if self.commit_timer.is_due() {
             self.store_skipped_offsets(assignment)?;
-            assignment.group.commit();
+            self.commit(assignment);
         }
         if self.check_timer.is_due() {
             self.run_periodic_checks(assignment)?;
@@ -204,7 +207,7 @@ impl Task {
     /// Polls once with all partitions paused, to stay in the consumer group.
     fn idle(&mut self, assignment: &mut Assignment<'_>, timeout: Duration) -> Result<(), Failure> {
         if self.commit_timer.is_due() {
-            assignment.group.commit();
+            self.commit(assignment);
         }
         assignment.poll(timeout)?;
         self.report(assignment);

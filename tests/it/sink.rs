@@ -89,6 +89,8 @@ impl Writer {
             .set("bootstrap.servers", scene.kafka.bootstrap())
             .set("partitioner", "murmur2_random")
             .set("enable.idempotence", "true")
+            // A new partition may reject the first request and accept the second.
+            .set("max.in.flight.requests.per.connection", "1")
             .create()
             .unwrap();
         Self { producer, topic }
@@ -140,6 +142,11 @@ impl Writer {
             .payload(r#"{"status": "ON_LOAN"}"#);
         self.producer.send(edit(record.headers(headers))).unwrap();
         self.flush();
+    }
+
+    /// Writes a record without an id, and waits for Kafka.
+    pub(crate) fn raw_value(&self, partition: i32, value: &str) {
+        self.raw(&[], |record| record.partition(partition).payload(value));
     }
 
     /// The events `from..=to`, without versions, for ten loans.

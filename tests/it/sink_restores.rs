@@ -173,3 +173,67 @@ fn a_deliberate_move_is_adopted_once() {
         walpost.stop();
     }
 }
+
+/// A session with its application name stands in for a `pg_restore` that has yet to create the triggers.
+#[test]
+fn a_sink_applies_nothing_while_pg_restore_is_connected() {
+    let mut scene = scene("triggers");
+    let writer = Writer::new(&scene, 1);
+    let mut walpost = start(&scene, &sink(&scene, EFFECT));
+    for (events, restarts) in [(10, true), (20, false)] {
+        writer.events(events - 9, events - 5);
+        expect_effects(&mut scene, events - 5);
+        let mut restore = scene.connect();
+        restore
+            .batch_execute("set application_name = pg_restore")
+            .unwrap();
+        if restarts {
+            walpost.stop();
+            walpost = walpost.again();
+        } else {
+            let swap =
+                "alter table inbox rename to old; create table inbox (like old including all);
+                insert into inbox table old; drop table old";
+            restore.batch_execute(swap).unwrap();
+        }
+        writer.events(events - 4, events);
+        wait::until("the sink waits", wait::SOON, || {
+            walpost
+                .get("/status")
+                .body
+                .contains("waiting for pg_restore")
+        });
+        expect_effects(&mut scene, events - 5);
+        drop(restore);
+        expect_effects(&mut scene, events);
+    }
+    walpost.stop();
+}
+
+#[test]
+fn a_replay_that_a_restore_has_lost_is_pending_again() {
+    let mut scene = scene("replay");
+    scene.sql("alter table effect add constraint closed check (event_id <> 'E2')");
+    Writer::new(&scene, 1).events(1, 3);
+    let connector = (sink(&scene, EFFECT).set("errors.tolerance", "all"))
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+    let mut walpost = start(&scene, &connector).allowing("dead-letter");
+    expect_effects(&mut scene, 2);
+    walpost.stop();
+    scene.sql("alter table effect drop constraint closed");
+    let (dump, worker) = (scene.postgres.dump(&scene.name), scene.worker());
+    for _ in 0..2 {
+        scene.postgres.restore_dump(&scene.name, &dump);
+        run_files(&["dlq", "list"], &worker, &[&connector]).says(&["event=E2"]);
+        run_files(&["dlq", "replay", "--all"], &worker, &[&connector]).expect(0);
+        expect_effects(&mut scene, 3);
+        assert_eq!(
+            run_files(&["dlq", "list"], &worker, &[&connector]).stdout,
+            ""
+        );
+    }
+    let unreachable = connector.set("connection.url", "postgresql://127.0.0.1:1/view");
+    run_files(&["dlq", "list"], &worker, &[&unreachable])
+        .expect(0)
+        .says(&["not compared with the inbox"]);
+}

@@ -155,6 +155,7 @@ fn deleted_unread_records_are_a_gap_until_it_is_accepted() {
             "offsets 10 to 14",
             "offset.gap.strategy=skip",
             "--to-earliest",
+            "walpost offsets set",
         ],
     );
     group(&scene).commit(&topic, 15, "");
@@ -281,7 +282,7 @@ fn a_wiped_cluster_at_the_same_address_is_read_from_its_beginning() {
 }
 
 #[test]
-fn an_inbox_that_cannot_be_cleaned_without_describe_configs_is_reported() {
+fn missing_acls_on_the_group_the_configuration_or_one_topic_are_reported() {
     let authority = crate::support::tls::Authority::new();
     let kafka = Kafka::start(&kafka::Options {
         secure: Some(kafka::Secure {
@@ -318,4 +319,27 @@ fn an_inbox_that_cannot_be_cleaned_without_describe_configs_is_reported() {
     run_files(&["check"], &worker, &[&connector])
         .expect(0)
         .says(&["DescribeConfigs"]);
+
+    let member = scene.topic("member");
+    scene.kafka.create_topic(&member, 1, &[]);
+    let members = Writer::to(&scene, "member");
+    members.events(11, 11);
+    let pattern = format!("{}|{member}", scene.topic("loan"));
+    let connector = connector.without("topics").set("topics.regex", &pattern);
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing("");
+    expect_effects(&mut scene, 11);
+    let all = ["--operation", "All", "--topic", &member];
+    scene.kafka.deny(&all);
+    wait::until("the topic shows", wait::SOON, || {
+        let ready = walpost.get("/health/ready");
+        ready.status == 503 && ready.body.contains(&format!("topic {member} is stalled"))
+    });
+    members.events(12, 21);
+    run_files(&["check"], &worker, &[&connector])
+        .expect(2)
+        .says(&[&member, "Read ACL"]);
+    scene.kafka.undeny(&all);
+    expect_effects(&mut scene, 21);
+    walpost.wait_ready();
+    walpost.stop();
 }

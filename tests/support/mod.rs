@@ -30,6 +30,7 @@ pub(crate) mod group;
 pub(crate) mod http;
 pub(crate) mod image;
 pub(crate) mod kafka;
+mod mirror;
 pub(crate) mod outbox;
 pub(crate) mod patroni;
 pub(crate) mod pgbouncer;

@@ -16,9 +16,9 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 pub(crate) use follower::{Follower, Tailer};
 pub(crate) use offsets::{
-    Offsets, TopicPartition, list_offsets, partition_list, retry_on_stale_metadata,
+    Offsets, TopicPartition, list_offsets, list_offsets_at, partition_list, retry_on_stale_metadata,
 };
-pub(crate) use reader::{ScanStart, ScannedPartition, TopicReader};
+pub(crate) use reader::{ScanStart, ScannedPartition, TopicReader, scan_ranges};
 pub(crate) use single_topic::{EndOffsets, IfMissing, ReadEnd, read_topic, read_topic_to};
 
 use super::{LoggingContext, Settings, classify, code_of, describe, failed, failed_with};

@@ -35,11 +35,24 @@ pub(crate) fn list_offsets<'p>(
     at: Offset,
     timeout: Duration,
 ) -> Result<Offsets, Code> {
-    let request = partition_list(partitions, at);
+    let partitions = partitions.into_iter().map(|partition| (partition, at));
+    list_offsets_at(consumer, partitions, timeout)
+}
+
+/// As [`list_offsets`], with a target for each partition. Either all are timestamps, or none.
+pub(crate) fn list_offsets_at<'p>(
+    consumer: &Consumer,
+    targets: impl Iterator<Item = (&'p TopicPartition, Offset)>,
+    timeout: Duration,
+) -> Result<Offsets, Code> {
+    let mut targets = targets
+        .map(|(partition, at)| (partition.clone(), at))
+        .peekable();
     let mut offsets = Offsets::new();
-    if request.count() == 0 {
+    let Some(&(_, at)) = targets.peek() else {
         return Ok(offsets);
-    }
+    };
+    let request: TopicPartitionList = targets.collect();
     let response = consumer.offsets_for_times(request, timeout);
     for found in response.map_err(|error| code_of(&error))?.elements() {
         found.error().map_err(|error| code_of(&error))?;

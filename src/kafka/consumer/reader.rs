@@ -233,6 +233,24 @@ impl TopicReader {
     }
 }
 
+/// Passes the records from `starts` up to `ends` to `on_record`, at the isolation level of `settings`.
+/// A `Break` skips the rest of the record's partition. Blocks.
+pub(crate) fn scan_ranges(
+    settings: &Settings,
+    (starts, ends): (&Offsets, &Offsets),
+    attempt: &str,
+    cancel: &CancellationToken,
+    on_record: impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
+) -> Result<(), Failure> {
+    let ranges = ranges(starts, ends);
+    if ranges.is_empty() {
+        return Ok(());
+    }
+    let isolation = settings.get("isolation.level").unwrap_or("read_committed");
+    let overrides = [GROUP, ("isolation.level", isolation)];
+    Scan::new(settings, &overrides, attempt, cancel)?.read(ranges, on_record)
+}
+
 fn describe_attempt(topics: &BTreeSet<&str>) -> String {
     let named: Vec<_> = topics.iter().take(NAMED_TOPICS).collect();
     match topics.len() - named.len() {

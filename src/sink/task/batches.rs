@@ -9,19 +9,17 @@ use tracing::{error, warn};
 use super::Task;
 use crate::config::{SinkConnector, Versions};
 use crate::error::{Class, Failure};
-use crate::postgres::sqlstate;
-use crate::sink::assignment::{Assignment, Blocked, PartitionBatch, Record};
+use crate::sink::assignment::{Assignment, PartitionBatch, Record};
 use crate::sink::bisector::BatchBisector;
 use crate::sink::dlq_writer::{DlqWriter, LetterContent, Origin, RejectedEvent};
 use crate::sink::event::Event;
+use crate::sink::history::History;
 use crate::sink::read_model::{Applied, Rejection};
 use crate::sink::store::OffsetChanges;
 use crate::traces;
 
 /// Batches grow towards `batch.size` while a transaction, and so its locks, lasts less than this.
 const TRANSACTION_TIME: Duration = Duration::from_millis(400);
-
-const FOREIGN_KEY_VIOLATION: &str = "23503";
 
 /// The size of the first batch, of slow ones, and of those after an error.
 pub(super) fn small_batch_size(sink: &SinkConnector) -> usize {
@@ -43,26 +41,31 @@ fn merge_by_timestamp<'r, 'g>(batches: &'r [PartitionBatch<'g>]) -> Vec<&'r Reco
     merged.into_iter().map(|(_, record)| record).collect()
 }
 
+/// The first `count` records of a batch, and the history after them.
+struct Advance {
+    count: usize,
+    history: History,
+}
+
 impl PartitionBatch<'_> {
-    /// The offset after its first `count` records.
-    fn offset_after(&self, count: usize) -> i64 {
-        let last = self.records[..count].last();
-        last.map_or(self.from.next, |record| record.message.offset() + 1)
+    /// Adds to `changes` the offset and history after the first `count` records.
+    fn prepare(&self, count: usize, sink: &SinkConnector, changes: &mut OffsetChanges) -> Advance {
+        let records = self.records[..count].iter().map(|record| &record.message);
+        let history = self.history.after(self.from.next, records, sink);
+        changes.advance(
+            &self.topic_partition,
+            self.from,
+            self.offset_after(count),
+            &history,
+        );
+        Advance { count, history }
     }
 
-    /// The change of the stored offset for applying the first `count` records.
-    fn offset_changes(&self, count: usize) -> OffsetChanges {
-        let mut changes = OffsetChanges::default();
-        changes.advance(&self.topic_partition, self.from, self.offset_after(count));
-        changes
-    }
-
-    /// Removes the first `count` records, which the database has committed, and advances the
-    /// partition's position.
-    fn advance(&mut self, assignment: &mut Assignment<'_>, count: usize) {
-        self.from.next = self.offset_after(count);
+    /// Removes the records that the database has committed, and advances the partition's position.
+    fn advance(&mut self, assignment: &mut Assignment<'_>, Advance { count, history }: Advance) {
+        (self.from.next, self.history) = (self.offset_after(count), history);
         self.records.drain(..count);
-        assignment.record_advance(&self.topic_partition, self.from.next);
+        assignment.record_advance(&self.topic_partition, self.from.next, &self.history);
     }
 }
 
@@ -87,10 +90,6 @@ impl Task {
                     && batch.blocked.is_none()
                     && batch.records.iter().all(|record| record.event.is_ok())
             });
-        let oldest = together
-            .iter()
-            .filter_map(|batch| batch.records.first()?.time_ms())
-            .min();
         if !together.is_empty() && !self.apply_together(assignment, &mut together)? {
             self.batch_limit = small_batch_size(&self.context.sink);
             separately.append(&mut together);
@@ -98,9 +97,6 @@ impl Task {
         for mut batch in separately {
             self.apply_partition(assignment, &mut batch)?;
             assignment.put_back(batch);
-        }
-        if let Some(oldest) = oldest {
-            assignment.restart_foreign_key_waits(oldest);
         }
         if is_full {
             self.progress.get().saturated_at = Some(Instant::now());
@@ -117,13 +113,10 @@ impl Task {
         batches: &mut [PartitionBatch<'_>],
     ) -> Result<bool, Failure> {
         let mut changes = OffsetChanges::default();
-        for batch in &*batches {
-            changes.advance(
-                &batch.topic_partition,
-                batch.from,
-                batch.offset_after(batch.records.len()),
-            );
-        }
+        let prepare = |batch: &PartitionBatch<'_>| {
+            batch.prepare(batch.records.len(), &self.context.sink, &mut changes)
+        };
+        let advances: Vec<Advance> = batches.iter().map(prepare).collect();
         let (records, began) = (merge_by_timestamp(batches), Instant::now());
         let (applied, fetched) = self.block_on(async {
             let transaction = self.apply_in_transaction(&changes, &records, &[]);
@@ -144,8 +137,8 @@ impl Task {
         self.batch_limit = usize::try_from(fitting)
             .unwrap_or(usize::MAX)
             .clamp(small_batch_size(sink), sink.batch_size);
-        for batch in batches {
-            batch.advance(assignment, batch.records.len());
+        for (batch, advance) in batches.iter_mut().zip(advances) {
+            batch.advance(assignment, advance);
         }
         fetched.map(|()| true)
     }
@@ -166,27 +159,29 @@ impl Task {
             self.report(assignment);
             let count = bisector
                 .next_batch_size(batch.records.iter().map(|record| record.message.offset()));
+            let mut changes = OffsetChanges::default();
+            let advance = batch.prepare(count, &self.context.sink, &mut changes);
             let (records, began) = (Vec::from_iter(&batch.records[..count]), SystemTime::now());
-            let rejection = match self.block_on(self.apply_in_transaction(
-                &batch.offset_changes(count),
-                &records,
-                &removed,
-            )) {
-                Ok(()) => {
-                    batch.advance(assignment, count);
-                    // A wait that timed out also counts for the records that shared it.
-                    batch
-                        .blocked
-                        .take_if(|it| it.since.elapsed() < self.context.sink.foreign_key_timeout);
-                    bisector.record_applied(count);
-                    removed.clear();
-                    continue;
-                }
-                Err(rejection) if rejection.failure.class() != Class::Poison => {
-                    return Err(rejection.failure);
-                }
-                Err(rejection) => rejection,
-            };
+            let rejection =
+                match self.block_on(self.apply_in_transaction(&changes, &records, &removed)) {
+                    Ok(()) => {
+                        batch.advance(assignment, advance);
+                        // A wait that timed out also counts for the records that shared it.
+                        batch.blocked.take_if(|it| {
+                            it.since.elapsed() < self.context.sink.foreign_key_timeout
+                        });
+                        if let Some(blocked) = &mut batch.blocked {
+                            blocked.barrier.record_progress();
+                        }
+                        bisector.record_applied(count);
+                        removed.clear();
+                        continue;
+                    }
+                    Err(rejection) if rejection.failure.class() != Class::Poison => {
+                        return Err(rejection.failure);
+                    }
+                    Err(rejection) => rejection,
+                };
             let index = rejection.index.or((count == 1).then_some(0));
             if !bisector.record_rejected(
                 count,
@@ -194,7 +189,7 @@ impl Task {
             ) {
                 continue;
             }
-            if self.waits_for_parent(batch, &rejection.failure) {
+            if self.waits_for_parent(batch, &rejection.failure)? {
                 break;
             }
             let (record, failure) = (&batch.records[0], &rejection.failure);
@@ -228,33 +223,12 @@ impl Task {
                 id,
                 failure,
             )?;
-            self.store(&batch.offset_changes(1))?;
-            batch.advance(assignment, 1);
+            let mut changes = OffsetChanges::default();
+            let advance = batch.prepare(1, &self.context.sink, &mut changes);
+            self.store(&changes)?;
+            batch.advance(assignment, advance);
         }
         Ok(())
-    }
-
-    /// Blocks a batch whose first record violates a foreign key. Returns whether to keep waiting
-    /// for the parent row, which ends after `apply.foreign.key.timeout.ms`.
-    fn waits_for_parent(&self, batch: &mut PartitionBatch<'_>, failure: &Failure) -> bool {
-        if sqlstate(failure) != Some(FOREIGN_KEY_VIOLATION) {
-            return false;
-        }
-        let (now, offset) = (Instant::now(), batch.offset_after(1) - 1);
-        let (since, end_offset) = match &batch.blocked {
-            Some(blocked) if offset < blocked.end_offset => (blocked.since, blocked.end_offset),
-            _ => (now, batch.offset_after(batch.records.len())),
-        };
-        let waited = now - since;
-        batch.blocked = Some(Blocked {
-            since,
-            end_offset,
-            retry_at: now + (waited / 2).clamp(Duration::from_millis(20), Duration::from_secs(1)),
-            cause: format!(
-                "offset {offset} violates a foreign key (apply.foreign.key.timeout.ms): {failure}"
-            ),
-        });
-        waited < self.context.sink.foreign_key_timeout
     }
 
     /// Applies records and offset changes in one transaction, and records metrics and traces.

@@ -1,5 +1,6 @@
 //! Keeps a task's consumer consistent with the offsets in the database and with the topics.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tracing::{debug, info, warn};
@@ -9,8 +10,8 @@ use crate::error::{Class, Failure};
 use crate::sink::assignment::Assignment;
 use crate::sink::position::{Commit, TopicId};
 use crate::sink::read_model::Fenced;
-use crate::sink::resume;
 use crate::sink::store::{OffsetChanges, StoredOffsets};
+use crate::sink::{resume, search};
 
 /// For how long verified topic ids are trusted. Within this time a topic would have to be deleted,
 /// created, filled past our offset and found by the consumer.
@@ -59,16 +60,49 @@ impl Task {
         if logs.is_empty() || !self.verify_topics(assignment)? {
             return Ok(());
         }
-        let adopted =
-            resume::resolve_checkpoints(&self.context.sink, self.read_model()?, &stored, &logs);
-        let Some(checkpoints) = self.block_on(adopted)? else {
+        let sink = Arc::clone(&self.context.sink);
+        let mut searches = resume::searches(&stored, &logs, &assignment.suspects)?;
+        let scanned = self.context.offset_client.with(&sink, |offset_client| {
+            search::scan(
+                &sink,
+                offset_client,
+                &mut searches,
+                &self.context.control.stop,
+            )
+        });
+        if self.none_if_unavailable(scanned)?.is_none() {
             return Ok(());
-        };
+        }
+        let resumptions = self.block_on(resume::decide(
+            &sink,
+            self.read_model()?,
+            &stored,
+            &logs,
+            searches,
+        ))?;
+        let checkpoints = || resume::checkpoints(&resumptions).zip(logs.values());
+        // Once the database has a new topic's id, a mirror's offset would pass for a deliberate move.
+        let translated = checkpoints().filter(|((topic_partition, _), log)| {
+            let row = stored.get(topic_partition).ok().flatten();
+            matches!(log.commit, Some(Commit::Moved(..))) && log.replaces(row.as_ref())
+        });
+        let overwritten = assignment
+            .group
+            .commit_now(translated.map(|(ours, _)| ours));
+        if self.none_if_unavailable(overwritten)?.is_none()
+            || !self.block_on(resume::store(
+                &sink,
+                self.read_model()?,
+                &stored,
+                &logs,
+                &resumptions,
+            ))?
+        {
+            return Ok(());
+        }
         // Commit the checkpoint to the consumer group before applying anything, so that an
         // operator's offset is adopted only once and the start offset survives a database restore.
-        let uncommitted = checkpoints
-            .iter()
-            .zip(logs.values())
+        let uncommitted = checkpoints()
             .filter(|((_, ours), log)| {
                 !matches!(&log.commit, Some(Commit::Checkpointed(committed))
                 if committed.start == ours.start && committed.position.topic_id == ours.position.topic_id)
@@ -76,11 +110,8 @@ impl Task {
         let commit_result = assignment
             .group
             .commit_now(uncommitted.map(|(ours, _)| ours));
-        let is_caught_up = checkpoints
-            .values()
-            .zip(logs.values())
-            .all(|(it, log)| it.position.next >= log.end);
-        let activated = commit_result.and_then(|()| assignment.activate(checkpoints));
+        let is_caught_up = checkpoints().all(|((_, it), log)| it.position.next >= log.end);
+        let activated = commit_result.and_then(|()| assignment.activate(resumptions));
         if self.none_if_unavailable(activated)?.is_some()
             && (is_caught_up || self.backoff.attempts() == 0)
         {
@@ -132,7 +163,10 @@ impl Task {
 
     /// Turns a retriable Kafka failure, as in an outage or rebalance, into `None`. The consumer
     /// already logs it, and it does not count towards `errors.max.retries`.
-    fn none_if_unavailable<T>(&mut self, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    pub(super) fn none_if_unavailable<T>(
+        &mut self,
+        result: Result<T, Failure>,
+    ) -> Result<Option<T>, Failure> {
         match result.map_err(|failure| self.context.credentials.kafka.reclassify(failure)) {
             Err(failure) if failure.class() == Class::Retriable => {
                 debug!("{failure}");
@@ -150,41 +184,42 @@ impl Task {
         &mut self,
         assignment: &mut Assignment<'_>,
     ) -> Result<(), Failure> {
-        let skipped = assignment.skipped_offsets();
+        let skipped = assignment.skipped_offsets()?;
         if skipped.is_empty() {
             return Ok(());
         }
         let mut changes = OffsetChanges::default();
-        for (topic_partition, from, next) in &skipped {
-            changes.advance(topic_partition, *from, *next);
+        for (topic_partition, from, history, next) in &skipped {
+            changes.advance(topic_partition, *from, *next, history);
         }
         self.store(&changes)?;
-        for (topic_partition, _, next) in &skipped {
-            assignment.record_advance(topic_partition, *next);
+        for (topic_partition, _, history, next) in &skipped {
+            assignment.record_advance(topic_partition, *next, history);
         }
         Ok(())
     }
 
-    /// After an unclean leader election, rewinds the stored offsets to where the new leader's log
-    /// diverges.
-    pub(super) fn rewind_truncated(&self, assignment: &Assignment<'_>) -> Result<(), Failure> {
-        let Some((fetched, offset)) = assignment.group.truncation() else {
-            return Ok(());
-        };
-        let mut changes = OffsetChanges::default();
-        // The error names no partition. For others in the same range, the inbox skips the duplicates.
-        for (topic_partition, checkpoint) in assignment.checkpoints() {
-            if (offset + 1..=fetched).contains(&checkpoint.position.next) {
-                warn!(
-                    topic = topic_partition.0,
-                    partition = topic_partition.1,
-                    offset,
-                    "Kafka truncated a log; rewinding"
-                );
-                changes.advance(topic_partition, checkpoint.position, offset);
-            }
+    /// Commits new checkpoints to the consumer group. Those that it has lost are committed
+    /// synchronously, which is the only way to learn the cause.
+    pub(super) fn commit(&mut self, assignment: &Assignment<'_>) {
+        assignment.group.commit();
+        let lost = std::mem::take(&mut self.progress.get().must_commit);
+        if lost.is_empty() {
+            return;
         }
-        self.store(&changes)
+        let checkpoints = assignment
+            .checkpoints()
+            .filter(|(topic_partition, _)| lost.contains(*topic_partition));
+        match assignment.group.commit_now(checkpoints) {
+            Ok(()) => {
+                self.is_commit_failing = false;
+                info!("committed offsets again that the consumer group lacked");
+            }
+            Err(failure) if std::mem::replace(&mut self.is_commit_failing, true) => {
+                debug!("{failure}")
+            }
+            Err(failure) => warn!(error = %failure, "offset commit failed and will be retried"),
+        }
     }
 
     /// Writes offset changes to the database. Fails with [`Fenced`] if the stored offsets are not
@@ -204,18 +239,19 @@ impl Task {
         if std::mem::take(&mut self.progress.get().must_verify) {
             self.verify_topics(assignment)?;
         }
+        let read_at = Instant::now();
+        let stored = Arc::new(self.block_on(StoredOffsets::read(
+            self.read_model()?.db(),
+            &self.context.sink,
+        ))?);
+        self.progress.get().stored = Some((read_at, Arc::clone(&stored)));
         if assignment.checkpoints().next().is_none() {
             if assignment.unresolved().is_empty() && assignment.group.recent_error().is_none() {
                 self.clear_error();
             }
             return Ok(());
         }
-        let is_stored = resume::is_stored(
-            &self.context.sink,
-            self.read_model()?,
-            assignment.checkpoints(),
-        );
-        if !self.block_on(is_stored)? {
+        if !resume::is_stored(&stored, assignment.checkpoints())? {
             return Err(Fenced::failure());
         }
         self.release_repaired(assignment)

@@ -39,6 +39,34 @@ impl Kafka {
         });
     }
 
+    /// Crashes a single node, which loses each partition's records from about the given offset on.
+    /// Returns the new end offsets. They are lower where a batch or transaction would be split.
+    pub(crate) fn truncate_logs(&self, topic: &str, offsets: &[i64]) -> Vec<i64> {
+        self.kill_node(0);
+        let ends = offsets.iter().enumerate().map(|(partition, offset)| {
+            let directory = self.nodes[0]
+                .folder
+                .join(format!("data/{topic}-{partition}"));
+            for file in std::fs::read_dir(&directory)
+                .unwrap()
+                .map(|entry| entry.unwrap().path())
+            {
+                let extension = file.extension().unwrap_or_default().to_string_lossy();
+                if extension.ends_with("index") || extension == "snapshot" {
+                    std::fs::remove_file(&file).unwrap();
+                }
+            }
+            let segment = directory.join("00000000000000000000.log");
+            let bytes = std::fs::read(&segment).unwrap();
+            let (length, end) = complete_batches(&bytes, *offset);
+            std::fs::write(segment, &bytes[..length]).unwrap();
+            end
+        });
+        let ends = ends.collect();
+        self.start_node(0);
+        ends
+    }
+
     /// Replaces a single node by an empty cluster with another id, at the same address.
     pub(crate) fn wipe(&self) {
         self.kill_node(0);
@@ -46,4 +74,23 @@ impl Kafka {
         settings::format_storage(&self.nodes[0], "YW5vdGhlci10ZXN0LWNsdQ");
         self.start_node(0);
     }
+}
+
+/// The length and end offset of a segment's batches below `limit`, without an open transaction.
+fn complete_batches(segment: &[u8], limit: i64) -> (usize, i64) {
+    const TRANSACTIONAL: u8 = 0x10;
+    const CONTROL: u8 = 0x20;
+    let (mut at, mut complete) = (0, (0, 0));
+    while let Some(header) = segment.get(at..at + 27) {
+        let number = |from: usize| i32::from_be_bytes(header[from..from + 4].try_into().unwrap());
+        let end = i64::from_be_bytes(header[..8].try_into().unwrap()) + i64::from(number(23)) + 1;
+        at += 12 + number(8) as usize;
+        if end <= limit
+            && at <= segment.len()
+            && header[22] & (TRANSACTIONAL | CONTROL) != TRANSACTIONAL
+        {
+            complete = (at, end);
+        }
+    }
+    complete
 }

@@ -1,0 +1,175 @@
+//! The last records that a sink has applied in a partition. They identify its position in a log
+//! whose offsets have changed.
+
+use std::fmt;
+
+use rdkafka::Message;
+use rdkafka::message::BorrowedMessage;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::event::id_from_headers;
+use super::position::TopicId;
+use crate::config::SinkConnector;
+use crate::foreign::leader_epoch;
+
+/// Records with ids only show how far to rewind. Without ids, the match must be unique.
+const RECORDS_WITH_IDS: usize = 3;
+const RECORDS_WITHOUT_IDS: usize = 8;
+
+/// Identifies a record without revealing its content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "CompactFingerprint", into = "CompactFingerprint")]
+pub(super) struct Fingerprint {
+    pub(super) offset: i64,
+    pub(super) time_ms: i64,
+    /// Of the id, key and value. Other headers are left out, because mirrors add their own.
+    pub(super) hash: u64,
+    pub(super) has_id: bool,
+}
+
+type CompactFingerprint = (i64, i64, u64, bool);
+
+impl From<CompactFingerprint> for Fingerprint {
+    fn from((offset, time_ms, hash, has_id): CompactFingerprint) -> Self {
+        Self {
+            offset,
+            time_ms,
+            hash,
+            has_id,
+        }
+    }
+}
+
+impl From<Fingerprint> for CompactFingerprint {
+    fn from(record: Fingerprint) -> Self {
+        (record.offset, record.time_ms, record.hash, record.has_id)
+    }
+}
+
+impl Fingerprint {
+    pub(super) fn of(record: &impl Message, sink: &SinkConnector) -> Self {
+        let id = id_from_headers(record, &sink.converters.header).map(|id| id.into_text());
+        let mut digest = Sha256::new();
+        for part in [
+            id.as_deref().map(str::as_bytes),
+            record.key(),
+            record.payload(),
+        ] {
+            digest.update(
+                part.map_or(u64::MAX, |part| part.len() as u64)
+                    .to_be_bytes(),
+            );
+            digest.update(part.unwrap_or_default());
+        }
+        let digest = digest.finalize();
+        Self {
+            offset: record.offset(),
+            time_ms: time_ms(record),
+            hash: u64::from_be_bytes(std::array::from_fn(|index| digest[index])),
+            has_id: id.is_some(),
+        }
+    }
+
+    /// Whether both have the same content and timestamp, at whatever offsets.
+    pub(super) fn matches(&self, other: &Self) -> bool {
+        (self.time_ms, self.hash) == (other.time_ms, other.hash)
+    }
+}
+
+/// A record's timestamp; 0 if it has none.
+pub(super) fn time_ms(record: &impl Message) -> i64 {
+    record.timestamp().to_millis().unwrap_or(0).max(0)
+}
+
+/// What the database remembers of a partition besides its checkpoint.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct History {
+    /// The last records before the stored offset, oldest first, with no other record between them.
+    pub(super) records: Vec<Fingerprint>,
+    /// The leader epoch of the last one.
+    pub(super) epoch: i32,
+    /// The timestamp and hash of the first record since this history began.
+    pub(super) first_ms: i64,
+    pub(super) first_hash: u64,
+    /// The log had earlier offsets then, whose records were applied or skipped deliberately.
+    pub(super) has_predecessors: bool,
+    /// The last leader epoch before the log was first truncated. Later epochs reuse offsets.
+    pub(super) truncated_after: Option<i32>,
+}
+
+impl History {
+    /// The history after `records`, which follow the offset `from`.
+    pub(super) fn after<'r, 'g: 'r>(
+        &self,
+        from: i64,
+        records: impl ExactSizeIterator<Item = &'r BorrowedMessage<'g>>,
+        sink: &SinkConnector,
+    ) -> Self {
+        let (mut history, mut records) = (self.clone(), records.peekable());
+        if let Some(first) = records.peek().filter(|_| self.records.is_empty()) {
+            let first = Fingerprint::of(*first, sink);
+            (history.first_ms, history.first_hash) = (first.time_ms, first.hash);
+            history.has_predecessors = from > 0;
+        }
+        let skipped = records.len().saturating_sub(RECORDS_WITHOUT_IDS);
+        for record in records.skip(skipped) {
+            history.records.push(Fingerprint::of(record, sink));
+            history.epoch = leader_epoch(record);
+        }
+        history.trim();
+        history
+    }
+
+    /// Forgets all but the last records.
+    pub(super) fn trim(&mut self) {
+        let mut last = self.records.iter().rev().take(RECORDS_WITHOUT_IDS);
+        let kept = match last.all(|record| record.has_id) {
+            true => RECORDS_WITH_IDS,
+            false => RECORDS_WITHOUT_IDS,
+        };
+        self.records
+            .drain(..self.records.len().saturating_sub(kept));
+    }
+
+    /// The history for a position that was not reached by applying records.
+    pub(super) fn without_records(&self) -> Self {
+        Self {
+            truncated_after: self.truncated_after,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn contains(&self, record: &Fingerprint) -> bool {
+        self.records.iter().any(|known| known.matches(record))
+    }
+
+    /// The suffix for the id of `record`. `recreated` is the id of its topic, if an earlier topic has
+    /// used the same name.
+    pub(super) fn id_suffix(
+        &self,
+        record: &BorrowedMessage<'_>,
+        recreated: Option<TopicId>,
+    ) -> IdSuffix {
+        let reused =
+            |truncated_after| Some(leader_epoch(record)).filter(|own| *own > truncated_after);
+        IdSuffix {
+            topic_id: recreated,
+            epoch: self.truncated_after.and_then(reused),
+        }
+    }
+}
+
+/// Makes `topic-partition-offset` unique where an earlier record has had the same offset.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct IdSuffix {
+    topic_id: Option<TopicId>,
+    epoch: Option<i32>,
+}
+
+impl fmt::Display for IdSuffix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.topic_id.map_or(Ok(()), |id| write!(f, "@{id}"))?;
+        self.epoch.map_or(Ok(()), |epoch| write!(f, "#{epoch}"))
+    }
+}

@@ -1,0 +1,98 @@
+//! Why applying a sink's topics again would not rebuild its read model.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::BuildHasher as _;
+use std::ops::ControlFlow;
+
+use foldhash::quality::FixedState;
+use rdkafka::Message as _;
+use tokio_util::sync::CancellationToken;
+
+use super::group::settings;
+use super::offset_client::OffsetClient;
+use super::position::{PartitionLog, TopicPartition};
+use super::store::StoredOffsets;
+use crate::config::{SinkConnector, Versions};
+use crate::error::Failure;
+use crate::kafka::{Offsets, scan_ranges};
+
+/// How many of the topics' first records are searched for a key that has changed its partition.
+const SAMPLED_RECORDS: usize = 500_000;
+
+const REMEDY: &str =
+    "rebuild from the source database with `walpost reconcile --all --repair read` instead";
+
+/// One warning for each topic that has lost records or their order.
+pub(super) async fn warnings(
+    sink: &SinkConnector,
+    stored: &StoredOffsets,
+) -> Result<Vec<String>, Failure> {
+    let lookup = |offset_client: &OffsetClient, sink: &SinkConnector| {
+        let logs = offset_client.all_logs(sink)?;
+        Ok((topics_with_moved_keys(sink, &logs), logs))
+    };
+    let (moved, logs) = OffsetClient::with_isolation(sink)?
+        .run_once(sink, lookup)
+        .await?;
+    let mut warnings = BTreeSet::new();
+    let moved = moved.unwrap_or_else(|failure| {
+        warnings.insert(format!(
+            "the order of the topics' keys was not checked: {failure}"
+        ));
+        BTreeSet::new()
+    });
+    for (topic_partition @ (topic, _), log) in &logs {
+        if log.first > 0 {
+            warnings.insert(format!(
+                "topic {topic:?} no longer has its oldest records, so applying it again gives an \
+                 incomplete read model; {REMEDY}"
+            ));
+        }
+        if sink.versions == Versions::None
+            && (moved.contains(topic) || stored.was_added(topic_partition, log))
+        {
+            warnings.insert(format!(
+                "topic {topic:?} has gained partitions, so a key's events may be applied out of \
+                 order; set apply.versions, or {REMEDY}"
+            ));
+        }
+    }
+    Ok(warnings.into_iter().collect())
+}
+
+/// The topics that have a key in two partitions. Blocks.
+fn topics_with_moved_keys(
+    sink: &SinkConnector,
+    logs: &BTreeMap<TopicPartition, PartitionLog>,
+) -> Result<BTreeSet<String>, Failure> {
+    let (mut starts, mut ends) = (Offsets::new(), Offsets::new());
+    let each = (SAMPLED_RECORDS / logs.len().max(1)) as i64;
+    let sampled = logs
+        .iter()
+        .filter(|(_, log)| log.partitions > 1 && sink.versions == Versions::None);
+    for (topic_partition, log) in sampled {
+        starts.insert(topic_partition.clone(), log.first);
+        ends.insert(topic_partition.clone(), log.end.min(log.first + each));
+    }
+    let (mut partitions, mut moved) = (HashMap::new(), BTreeSet::new());
+    let (settings, never) = (settings(sink, "search")?, CancellationToken::new());
+    scan_ranges(
+        &settings,
+        (&starts, &ends),
+        "read the topics",
+        &never,
+        |record| {
+            let key = record
+                .key()
+                .map(|key| FixedState::default().hash_one((record.topic(), key)));
+            if key.is_some_and(|key| {
+                *partitions.entry(key).or_insert(record.partition()) != record.partition()
+            }) {
+                moved.insert(record.topic().to_owned());
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        },
+    )?;
+    Ok(moved)
+}
