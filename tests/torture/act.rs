@@ -44,6 +44,12 @@ pub(crate) trait Act {
     /// Walpost can do nothing now: no stored position may be ahead of what it has done.
     fn probe(&mut self, when: &str);
 
+    /// Carries out what had to wait for the end of the load. Returns whether it has restarted all
+    /// processes.
+    fn after_load(&mut self) -> bool {
+        false
+    }
+
     /// The load is over, and everything is well: from now on all of it is waited for.
     fn finish(&mut self);
 

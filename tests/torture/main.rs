@@ -25,6 +25,7 @@ mod plan;
 mod pool;
 mod records;
 mod recovery;
+mod relocation;
 mod round;
 mod settings;
 mod sink;

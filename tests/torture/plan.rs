@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::broker_faults::{self, BrokerFault};
 use crate::recovery::SlotLoss;
+use crate::relocation::Relocation;
 use crate::support::checker::Promise;
 use crate::support::relay::Weather;
 
@@ -73,6 +74,8 @@ pub(crate) enum Fault {
     RecreateTopic,
     /// Before the load, because keys move to other partitions.
     AddPartition,
+    /// With `true`, the read model is then restored to its state before the round.
+    Relocate(Relocation, bool),
     FreezePostgres(Duration),
     RestartPostgres {
         crash: bool,
@@ -121,6 +124,7 @@ impl Fault {
             Fault::ExpireGroup => "expire group",
             Fault::RecreateTopic => "recreate topic",
             Fault::AddPartition => "add partition",
+            Fault::Relocate(relocation, restores) => relocation.kind(restores),
             Fault::EndSessions => "end sessions",
             Fault::NewPassword => "new password",
             Fault::KillSession => "kill session",
@@ -416,7 +420,17 @@ fn operations(rng: &mut fastrand::Rng) -> Vec<(Duration, Fault)> {
     let drawn = all
         .into_iter()
         .filter(|(percent, ..)| rng.u8(..100) < *percent);
-    drawn.map(|(_, at, fault)| (at, fault)).collect()
+    let mut faults: Vec<_> = drawn.map(|(_, at, fault)| (at, fault)).collect();
+    // A truncation restarts the broker, which is slow.
+    let relocation = match rng.u8(..100) {
+        0..8 => Relocation::Mirror,
+        8..11 => Relocation::Truncate,
+        11..16 => Relocation::Rename,
+        _ => return faults,
+    };
+    faults.retain(|(_, fault)| *fault != Fault::RecreateTopic);
+    faults.push((Duration::ZERO, Fault::Relocate(relocation, rng.bool())));
+    faults
 }
 
 fn on_link(rng: &mut fastrand::Rng, link: Link, time: Duration) -> Fault {

@@ -50,6 +50,9 @@ pub(crate) fn run(act: &mut dyn Act, servers: &Servers, plan: &Plan) -> Duration
     for writer in writers {
         writer.join().expect("a writer does its work");
     }
+    if playing.act.findings().is_empty() && playing.act.after_load() {
+        playing.ending.fill(None);
+    }
     let healed = Instant::now();
     playing.settle();
     healed.elapsed()
@@ -146,7 +149,7 @@ impl Playing<'_> {
                 self.dump = Some(servers.postgres.dump(&stage.scene.name));
             }
             Fault::ExpireGroup => self.expire_group(),
-            Fault::RecreateTopic | Fault::AddPartition => {}
+            Fault::RecreateTopic | Fault::AddPartition | Fault::Relocate(..) => {}
             Fault::Broker(fault) => self.act.broker_fault(fault, false),
             Fault::LoseSlot(loss, kill) => {
                 self.kill = kill.map(|delay| PendingKill::new(stage, delay));

@@ -1,22 +1,24 @@
 //! The sink: events in Kafka, as they take effect in a read model.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use rdkafka::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use crate::act::Act;
 use crate::effects::{Effect, Judge, Offsets, Verdict, Versions};
 use crate::plan::{Fault, Link, Plan, Side, generator};
 use crate::records::{self, Writer};
+use crate::relocation::{RecentRecords, Relocation};
 use crate::stage::{LOOK, Servers, Stage};
 use crate::support::checker::{Breach, Findings};
 use crate::support::pgbouncer::PgBouncer;
 use crate::support::postgres::{PASSWORD, USER};
-use crate::support::{Connector, Tail, scene, wait};
+use crate::support::{Connector, Record, Tail, Worker, consumer, scene, wait};
 
 const PARTITIONS: i32 = 3;
 
@@ -49,6 +51,11 @@ pub(crate) struct Sink {
     /// In this round a restore or a new topic puts the consumer group ahead of the effects for a while.
     group_may_lead: bool,
     pooler: Option<PgBouncer>,
+    files: (Worker, Connector),
+    /// Of the first topic.
+    recent: RecentRecords,
+    /// What follows this round's load, and the backup to restore then.
+    relocation: Option<(Relocation, Option<PathBuf>)>,
 }
 
 impl Sink {
@@ -117,6 +124,9 @@ impl Sink {
             partitions: PARTITIONS,
             group_may_lead: false,
             pooler,
+            files: (worker, connector),
+            recent: RecentRecords::default(),
+            relocation: None,
             stage,
             versions,
             topics,
@@ -130,6 +140,7 @@ impl Sink {
             Fault::RecreateTopic => {
                 self.partitions = PARTITIONS;
                 self.judged.retain(|place, _| place.0 != *topic);
+                self.recent.keep(0);
                 kafka.delete_topic(topic);
                 kafka.create_topic(topic, PARTITIONS, &[]);
             }
@@ -143,9 +154,112 @@ impl Sink {
             }
             _ => return,
         }
+        self.follow_topics();
+    }
+
+    fn follow_topics(&mut self) {
         let names: Vec<&str> = self.topics.iter().map(String::as_str).collect();
-        self.tail = Tail::new(&kafka.direct_bootstrap(), &names);
+        self.tail = Tail::new(&self.stage.scene.kafka.direct_bootstrap(), &names);
         self.writer.lock().unwrap().reconnect();
+    }
+
+    /// The first topic has changed, and the judge has all its records below `ends`.
+    fn follow_from(&mut self, ends: &[i64]) {
+        for (partition, end) in (0..).zip(ends) {
+            self.judged
+                .insert((self.topics[0].clone(), partition), *end);
+        }
+        self.follow_topics();
+    }
+
+    /// Gives the judge every record that is committed now.
+    fn read_to_end(&mut self) {
+        let names: Vec<&str> = self.topics.iter().map(String::as_str).collect();
+        for record in consumer::read(&self.stage.scene.kafka.direct_bootstrap(), &names) {
+            self.take(record);
+        }
+    }
+
+    fn take(&mut self, record: Record) {
+        let next = self
+            .judged
+            .entry((record.topic.clone(), record.partition))
+            .or_default();
+        if record.kafka_offset >= *next {
+            *next = record.kafka_offset + 1;
+            self.judge.take(&record);
+            if record.topic == self.topics[0] {
+                self.recent.add(record);
+            }
+        }
+    }
+
+    fn begin_relocation(&mut self, relocation: Relocation, restores: bool, round: u64) {
+        let scene = &self.stage.scene;
+        self.relocation = Some((
+            relocation,
+            restores.then(|| scene.postgres.dump(&scene.name)),
+        ));
+        let mut random = generator(self.seed ^ 0x7C07, round);
+        if relocation != Relocation::Truncate {
+            // A mirror may begin anywhere before what a restore loses.
+            return self.recent.keep([0, 2, 2000][random.usize(..3)]);
+        }
+        self.read_to_end();
+        let ends = self.recent.truncate(
+            &self.stage.scene.kafka,
+            &self.topics[0],
+            self.partitions,
+            &mut random,
+        );
+        self.follow_from(&ends);
+    }
+
+    /// Translates the group's offsets and keeps their metadata, as MirrorMaker 2 does.
+    fn move_to_mirror(&mut self) {
+        self.read_to_end();
+        let (kafka, topic) = (&self.stage.scene.kafka, &self.topics[0]);
+        let mut partitions = TopicPartitionList::new();
+        partitions.add_partition_range(topic, 0, self.partitions - 1);
+        let marks = wait::value("the group's offsets", wait::SOON, || {
+            self.group.committed_offsets(partitions.clone(), LOOK).ok()
+        });
+        let mut translated = TopicPartitionList::new();
+        for mark in marks
+            .elements()
+            .iter()
+            .filter(|mark| !mark.metadata().is_empty())
+        {
+            let mut at = translated.add_partition(topic, mark.partition());
+            let offset = self
+                .recent
+                .translate(mark.partition(), mark.offset().to_raw().unwrap());
+            at.set_offset(Offset::Offset(offset)).unwrap();
+            at.set_metadata(mark.metadata());
+        }
+        let ends = self.recent.mirror(kafka, topic, self.partitions);
+        wait::until("the offsets are translated", wait::SOON, || {
+            translated.count() == 0 || self.group.commit(&translated, CommitMode::Sync).is_ok()
+        });
+        drop(marks);
+        self.follow_from(&ends);
+    }
+
+    /// Follows the advice with which `check` rejects the renamed sink, if it has offsets to adopt.
+    fn adopt(&mut self, old: &str) {
+        let has_offsets =
+            format!("select '', count(*) from inbox where consumer = '__walpost.offsets:{old}'");
+        if self.stage.ask_surely(&has_offsets)[0].1 == 0 {
+            return;
+        }
+        wait::until("the renamed sink is rejected", wait::SOON, || {
+            self.stage.run(&["check"]).text().contains("offsets adopt")
+        });
+        wait::until("the inbox is adopted", wait::SOON, || {
+            let adopted = self.stage.run(&["offsets", "adopt", "--from", old]);
+            // A response may have been lost.
+            adopted.code == Some(0) || adopted.text().contains("no offsets of that name")
+        });
     }
 
     /// What is left to do although the effects match the log as far as it was read.
@@ -255,8 +369,14 @@ impl Act for Sink {
     fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
         self.group_may_lead = false;
         for &(_, fault) in &plan.faults {
-            self.group_may_lead |= matches!(fault, Fault::Restore(_) | Fault::RecreateTopic);
+            self.group_may_lead |= matches!(
+                fault,
+                Fault::Restore(_) | Fault::RecreateTopic | Fault::Relocate(..)
+            );
             self.change_topic(fault);
+            if let Fault::Relocate(relocation, restores) = fault {
+                self.begin_relocation(relocation, restores, plan.round);
+            }
         }
         let (writer, writers) = (Arc::clone(&self.writer), plan.writers.clone());
         let random = generator(self.seed ^ 0x10AD, plan.round);
@@ -267,13 +387,42 @@ impl Act for Sink {
 
     fn look(&mut self, patience: Duration) {
         for record in self.tail.drain(patience) {
-            let place = (record.topic.clone(), record.partition);
-            let next = self.judged.entry(place).or_default();
-            if record.kafka_offset >= *next {
-                *next = record.kafka_offset + 1;
-                self.judge.take(&record);
+            self.take(record);
+        }
+    }
+
+    fn after_load(&mut self) -> bool {
+        let Some((relocation, dump)) = self.relocation.take() else {
+            return false;
+        };
+        self.stage
+            .walposts
+            .iter_mut()
+            .for_each(|walpost| walpost.kill());
+        let old = self.files.1.name.clone();
+        match relocation {
+            Relocation::Mirror => self.move_to_mirror(),
+            Relocation::Truncate => {}
+            Relocation::Rename => {
+                self.files.1.name.push('r');
+                self.stage.rewrite_files(&self.files.0, &self.files.1);
+                self.adopt(&old);
             }
         }
+        if let Some(dump) = dump {
+            let scene = &self.stage.scene;
+            scene.postgres.restore_dump(&scene.name, &dump);
+            std::fs::remove_file(dump).unwrap();
+            if relocation == Relocation::Rename {
+                self.adopt(&old);
+            }
+        }
+        for which in 0..self.stage.walposts.len() {
+            if let Err(text) = self.stage.start_again(which) {
+                self.judge.findings.breach(Breach::Stuck, text);
+            }
+        }
+        true
     }
 
     /// No offset may be stored of an event that has had no effect.
@@ -308,6 +457,7 @@ impl Act for Sink {
         let effects = self.effects_up_to(last);
         self.judge.settle(&effects);
         self.settled = last;
+        self.recent.keep(2000);
     }
 
     fn sums(&self) -> (u64, u64) {
@@ -329,6 +479,7 @@ fn file(servers: &Servers, stage: &Stage, versions: Versions, topics: &[String])
     let versions = format!("{versions:?}").to_lowercase();
     let properties = [
         ("topics", &*topics.join(",")),
+        ("consumer.override.group.id", &format!("connect-{name}")),
         ("connection.url", &url),
         ("connection.username", name),
         ("connection.password", &stage.password()),

@@ -148,6 +148,18 @@ impl Stage {
         self.walposts.iter_mut().for_each(Walpost::wait_streaming);
     }
 
+    /// Replaces the content of the files, for processes that start from now on.
+    pub(crate) fn rewrite_files(&self, worker: &Worker, connector: &Connector) {
+        for (new, old) in connector::write_files(worker, &[connector])
+            .iter()
+            .zip(&self.files)
+        {
+            if new.starts_with('/') {
+                std::fs::copy(new, old).unwrap();
+            }
+        }
+    }
+
     /// Runs a command with the files of the stage's walposts, but not their environment.
     pub(crate) fn run(&self, words: &[&str]) -> Finished {
         let files = self.files.iter().map(String::as_str);
