@@ -61,7 +61,9 @@ fn text(Located { event, sinks }: &Located) -> String {
 fn source_advice(event: &LocatedEvent) -> &'static str {
     match (event.state, event.has_row) {
         (State::Published, true) => "",
-        (State::Published, false) => "; its row is no longer in the outbox",
+        (State::Published, false) => {
+            "; its row is no longer in the outbox, or another producer wrote it"
+        }
         (State::Pending, _) => {
             "; the connector has not reached it. Start the connector, or check its status and lag"
         }
@@ -105,8 +107,12 @@ fn sink_advice(state: SinkState) -> &'static str {
             "; its dead-letter record was discarded. If it is needed, resend it"
         }
         SinkState::Passed => {
-            "; errors.tolerance skipped it, or the sink's offset was set past it. If it is needed, \
-             resend it"
+            "; errors.tolerance skipped it, or the sink's offset was set past it, unless its inbox row \
+             was deleted early. If the read model lacks it, resend it"
+        }
+        SinkState::Unknown => {
+            "; the inbox lacks it, but cleanup may have deleted its row. Check the read model before \
+             you resend it: the sink would apply it again"
         }
         SinkState::NotForSink => "; it is not published to a topic of this sink",
     }

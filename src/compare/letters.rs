@@ -23,6 +23,8 @@ pub(super) struct LetteredEvent {
     pub(super) table: Option<String>,
     pub(super) aggregate: Option<Vec<u8>>,
     pub(super) state: State,
+    /// Only the audit record of its discard is left, which does not tell it from a resent row.
+    pub(super) is_deleted: bool,
     insert: Insert,
 }
 
@@ -113,6 +115,7 @@ pub(super) async fn read(
             table,
             aggregate: letter.aggregate,
             state: State::DeadLettered,
+            is_deleted: false,
             insert,
         });
         // The receiver is gone only if the comparison was cancelled.
@@ -136,6 +139,7 @@ pub(super) async fn read(
             table: audit.table,
             aggregate: audit.aggregate,
             state: State::Dropped,
+            is_deleted: of_letter.is_none(),
         })
     });
     Ok(discarded.chain(pending.into_iter().flatten()).collect())

@@ -7,6 +7,7 @@ use rdkafka::message::OwnedMessage;
 use tracing::warn;
 
 use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
+use super::letters::LetteredEvent;
 use super::rows::Row;
 use super::search::{FoundRecord, RecordSearch, Target, may_publish_to};
 use super::state::{Rules, TableRules};
@@ -32,7 +33,6 @@ pub(crate) struct LocatedEvent {
     pub(crate) has_row: bool,
     /// The topic of its row or of its first record.
     pub(crate) topic: Option<String>,
-    /// Without keys and values.
     pub(crate) records: Vec<OwnedMessage>,
 }
 
@@ -244,8 +244,18 @@ impl Comparison {
                 (letter.aggregate.as_deref()).is_some_and(|key| target.matches_key(key))
             }
         });
-        let mut ids: HashSet<String> =
-            (known.into_iter().flatten().map(|one| one.id.clone())).collect();
+        // A record with the same sequence id may be another producer's.
+        let is_same_event = |event: &LocatedEvent, letter: &LetteredEvent| {
+            event.id == letter.id
+                && (event.has_row || event.has_unique_id() || letter.state != State::DeadLettered)
+        };
+        letters.retain(|letter| {
+            !known
+                .into_iter()
+                .flatten()
+                .any(|event| is_same_event(event, letter))
+        });
+        let mut ids = HashSet::new();
         // A pending letter follows an earlier discard of the same event, and counts instead of it.
         let letters = letters
             .into_iter()

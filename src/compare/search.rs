@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use rdkafka::Message as _;
-use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Headers as _, OwnedMessage};
+use rdkafka::message::{BorrowedMessage, Headers as _, OwnedMessage};
 use tokio::runtime::Handle;
 use uuid::Uuid;
 
@@ -76,7 +76,6 @@ fn contains_in_order<'p>(text: &str, mut parts: impl Iterator<Item = &'p str>) -
 pub(super) struct FoundRecord {
     pub(super) id: String,
     pub(super) fingerprint: Fingerprint,
-    /// Without key and value.
     pub(super) record: OwnedMessage,
 }
 
@@ -124,15 +123,7 @@ impl RecordSearch {
             found.push(FoundRecord {
                 id: id.to_owned(),
                 fingerprint,
-                record: OwnedMessage::new(
-                    None,
-                    None,
-                    record.topic().to_owned(),
-                    record.timestamp(),
-                    record.partition(),
-                    record.offset(),
-                    record.headers().map(BorrowedHeaders::detach),
-                ),
+                record: record.detach(),
             });
         }
     }

@@ -291,7 +291,13 @@ impl Evidence {
         let letters = self.letters.get(&row.letter_key).into_iter().flatten();
         let mut letters = letters.filter(|it| it.may_be_of(row, table));
         if let Some(letter) = letters.next_back() {
-            return letter.state.into();
+            let may_be_resent =
+                letter.is_deleted && rules.is_recovery && !self.precedes_gap(row, table);
+            match (may_be_resent, rules.force) {
+                (false, _) => return letter.state.into(),
+                (true, false) => return Verdict::needing_force(),
+                (true, true) => {}
+            }
         }
         if table.is_pending(row) {
             return State::Pending.into();
@@ -426,7 +432,10 @@ impl Evidence {
         let newest = self.published[row.table].map(|range| range.newest);
         let precedes_delivered = newest.is_some_and(|newest| row.order.is_older_than(&newest))
             || (row.order.sequence).is_some_and(|own| Some(own) <= table.delivered_sequence);
-        (table.is_open_ended && precedes_delivered)
+        // A resent row keeps its sequence id.
+        let times = newest.and_then(|newest| row.order.time_us.zip(newest.time_us));
+        let is_inserted_later = times.is_some_and(|(own, newest)| own > newest);
+        (table.is_open_ended && precedes_delivered && !is_inserted_later)
             || table.looks_delivered(row)
             || table.delivered_xid == Some(row.order.xid)
     }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::resend::PLACEMENT;
-use crate::sink::{EFFECT, VIEW, sink};
+use crate::sink::{EFFECT, VIEW, Writer, sink};
 use crate::sql::file;
 use crate::support::command::run_files;
 use crate::support::outbox::Outbox;
@@ -182,4 +182,97 @@ fn each_sink_reports_its_own_state() {
     run_files(&words, &outbox.worker, &[&outbox.connector, &unreachable])
         .expect(5)
         .says(&["sink \""]);
+}
+
+#[test]
+fn an_inbox_row_counts_only_for_its_own_event_and_its_absence_proves_nothing() {
+    let mut outbox = Outbox::new("locate");
+    outbox.scene.sql(&file("inbox.sql"));
+    outbox.scene.sql(VIEW);
+    outbox
+        .scene
+        .sql("alter table effect add constraint closed check (key <> 'rejected')");
+    outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
+    let view =
+        (sink(&outbox.scene, EFFECT).set("topics", &outbox.topic())).set("errors.tolerance", "all");
+    let with_letters = (view.clone().named(&format!("{}-letters", view.name))).set(
+        "errors.deadletterqueue.topic.name",
+        &outbox.scene.topic("dead"),
+    );
+    let (writer, uuid) = (
+        Writer::to(&outbox.scene, "order"),
+        "0192f0c1-0000-7000-8000-000000000000",
+    );
+    for (id, key) in [
+        ("1", "first"),
+        ("1", "collision"),
+        (uuid, "rejected"),
+        ("2", "last"),
+    ] {
+        writer.send(id, key, 0, "{}");
+    }
+    writer.flush();
+    let run_until = |outbox: &mut Outbox, sinks: &[&Connector], effects| {
+        let mut walpost = Walpost::start(&outbox.worker, sinks).allowing("");
+        wait::until("the sinks are done", wait::SOON, || {
+            outbox.scene.number("select count(*) from effect") == Some(effects)
+        });
+        walpost.stop();
+    };
+    run_until(&mut outbox, &[&view, &with_letters], 4);
+    let state = |outbox: &Outbox, sink: &Connector, option, value| {
+        column(
+            &locate(outbox, &[sink], option, value),
+            &format!("/sinks/{}", sink.name),
+        )
+    };
+    assert_eq!(state(&outbox, &view, "--id", "1"), "applied skipped");
+    assert_eq!(state(&outbox, &view, "--id", "expired"), "unknown");
+    assert_eq!(
+        state(&outbox, &with_letters, "--id", "1"),
+        "applied dead_lettered"
+    );
+
+    outbox
+        .scene
+        .sql("alter table effect drop constraint closed");
+    run_files(&["offsets", "reset"], &outbox.worker, &[&with_letters]).expect(0);
+    run_until(&mut outbox, &[&with_letters], 7);
+    // A replayed record does not stand for a later event with its id.
+    outbox
+        .scene
+        .sql("alter table effect add constraint closed check (key <> 'late')");
+    writer.send("3", "late", 0, "{}");
+    writer.send("4", "last", 0, "{}");
+    writer.flush();
+    run_until(&mut outbox, &[&with_letters], 8);
+    outbox
+        .scene
+        .sql("alter table effect drop constraint closed");
+    run_files(
+        &["dlq", "replay", "--event", "3"],
+        &outbox.worker,
+        &[&with_letters],
+    )
+    .expect(0);
+    writer.send("3", "collision", 0, "{}");
+    writer.send("5", "last", 0, "{}");
+    writer.flush();
+    run_until(&mut outbox, &[&with_letters], 10);
+    assert_eq!(
+        state(&outbox, &with_letters, "--id", "3"),
+        "applied dead_lettered"
+    );
+    // The files of two processes.
+    outbox.connector = outbox
+        .connector
+        .clone()
+        .set("listeners", "http://127.0.0.1:1");
+    let with_letters = with_letters.set("listeners", "http://127.0.0.1:2");
+    assert_eq!(
+        state(&outbox, &with_letters, "--key", "rejected"),
+        "applied"
+    );
+    outbox.scene.kafka.delete_records(&outbox.topic(), 0, -1);
+    assert_eq!(state(&outbox, &with_letters, "--id", "3"), "dead_lettered");
 }

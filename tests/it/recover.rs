@@ -264,7 +264,24 @@ fn a_corrected_row_is_recovered_although_it_is_dated_before_the_commit_of_its_le
     outbox.assert_exactly(3..=4);
 }
 
+#[test]
+fn a_row_whose_discarded_letter_was_deleted_needs_force() {
+    let mut outbox = with_letters();
+    resend_and_discard(&mut outbox);
+    let letters = outbox.connector.get("errors.deadletterqueue.topic.name");
+    outbox.scene.kafka.delete_records(letters, 0, -1);
+    outbox.run(&["recover"]).expect(3).says(&["--force"]);
+    outbox.run(&["recover", "--force"]).expect(0);
+    outbox.assert_exactly(3..=4);
+}
+
 fn discard_and_resend(mut outbox: Outbox) {
+    resend_and_discard(&mut outbox);
+    recover_and_stream(&mut outbox, "slot_missing", 5);
+    outbox.assert_exactly(3..=5);
+}
+
+fn resend_and_discard(outbox: &mut Outbox) {
     let mut walpost = outbox.start();
     outbox.scene.sql(POISON);
     outbox.insert([4]);
@@ -276,8 +293,6 @@ fn discard_and_resend(mut outbox: Outbox) {
          select outbox_resend(id) from outbox where version = 3",
     );
     outbox.run(&["dlq", "discard", "--all"]).expect(0);
-    recover_and_stream(&mut outbox, "slot_missing", 5);
-    outbox.assert_exactly(3..=5);
 }
 
 #[test]
