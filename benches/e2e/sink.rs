@@ -9,6 +9,9 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, Threa
 
 use crate::options::Options;
 use crate::report;
+use crate::support::command;
+use crate::support::connector::write_files;
+use crate::support::plain::plain;
 use crate::support::postgres::{PASSWORD, USER};
 use crate::support::scene::file;
 use crate::support::{
@@ -37,6 +40,8 @@ struct Bench<'o> {
     relay: DelayRelay,
     producer: ThreadedProducer<DefaultProducerContext>,
     rows: u64,
+    /// Runs `BENCH_BASELINE` in place of this build.
+    uses_baseline: bool,
 }
 
 pub(crate) fn measure(options: &Options) {
@@ -63,7 +68,37 @@ pub(crate) fn measure(options: &Options) {
             report::median(ratios)
         );
     }
+    // Measuring latency adds records to the topic, so it comes after every backlog.
+    if options.baseline.is_some() {
+        return compare_with_baseline(&mut bench);
+    }
     bench.latency();
+}
+
+/// Alternates between the two binaries, and between which one goes first.
+fn compare_with_baseline(bench: &mut Bench<'_>) {
+    report::headline("sink, against BENCH_BASELINE");
+    let mut ratios = |measure: fn(&mut Bench<'_>) -> f64| {
+        let rounds = (0..bench.options.rounds).map(|round| {
+            let mut results = [0.0; 2];
+            for uses_baseline in [round % 2 == 1, round % 2 == 0] {
+                bench.uses_baseline = uses_baseline;
+                results[usize::from(uses_baseline)] = measure(bench);
+            }
+            results[0] / results[1]
+        });
+        report::median(rounds.collect())
+    };
+    let rate = ratios(|bench| {
+        bench.backlog(
+            ["walpost", "baseline"][usize::from(bench.uses_baseline)],
+            "none",
+            false,
+        )
+    });
+    let latency = ratios(|bench| bench.latency());
+    println!("rate, walpost / baseline: {rate:.2} (median; target 0.95 or more)");
+    println!("p50 latency, walpost / baseline: {latency:.2} (median; target 1.05 or less)");
 }
 
 impl<'o> Bench<'o> {
@@ -90,6 +125,7 @@ impl<'o> Bench<'o> {
         let bench = Self {
             relay: DelayRelay::to(scene.postgres.port(), ROUND_TRIP),
             rows: options.rows(200_000),
+            uses_baseline: false,
             options,
             scene,
             producer,
@@ -177,10 +213,12 @@ impl<'o> Bench<'o> {
         for (property, value) in &self.options.properties {
             connector = connector.set(property, value);
         }
-        Walpost::start(
-            &scene.worker().set("bootstrap.servers", &brokers),
-            &[&connector],
-        )
+        let worker = scene.worker().set("bootstrap.servers", &brokers);
+        let baseline = self.options.baseline.clone().filter(|_| self.uses_baseline);
+        let mut run = plain(baseline.unwrap_or_else(command::binary));
+        run.args(["run", "--log-format", "json"])
+            .args(write_files(&worker, &[&connector]));
+        Walpost::watch(run)
     }
 
     /// Events per second.
@@ -203,8 +241,10 @@ impl<'o> Bench<'o> {
         rate
     }
 
-    /// From the send of a record, by a producer beside the broker, to the commit of its row.
-    fn latency(&mut self) {
+    /// From the send of a record, by a producer beside the broker, to the commit of its row. Returns the
+    /// median in seconds.
+    fn latency(&mut self) -> f64 {
+        self.scene.sql("truncate arrival");
         const WARM_UP: u64 = 4 * RATE;
         let statement =
             "insert into arrival values ((:payload->'n')::bigint, (:payload->'sent')::float8)";
@@ -246,6 +286,7 @@ impl<'o> Bench<'o> {
             seconds[0] / ROUND_TRIP.as_secs_f64(),
             seconds[1] * 1e3
         );
+        seconds[0]
     }
 }
 
