@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use rdkafka::Message;
 use rdkafka::consumer::Consumer as _;
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::Metadata;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use super::consumer::{READ_UNCOMMITTED, REQUEST_TIMEOUT};
 use super::{
-    Consumer, Role, Settings, TopicPartition, failed, failed_with, ignore_if_retried, list_offsets,
-    partition_list, rebootstrap_if_lost,
+    Consumer, Role, Settings, TopicPartition, code_of, failed, failed_with, ignore_if_retried,
+    list_offsets, partition_list, rebootstrap_if_lost, retry_on_stale_metadata,
 };
 use crate::config::{KafkaProperties, Topics};
 use crate::error::Failure;
@@ -122,25 +122,9 @@ impl ConsumerGroup {
         &self,
         partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, CommittedOffset>, Failure> {
-        if partitions.is_empty() {
-            return Ok(BTreeMap::new());
-        }
         rebootstrap_if_lost(self.reader.client());
-        let found = self
-            .reader
-            .committed_offsets(partition_list(partitions, Offset::Invalid), REQUEST_TIMEOUT);
-        let found = found.map_err(|error| failed(&self.attempt, &error))?;
-        let commits = found.elements().into_iter().filter_map(|at| {
-            let Offset::Offset(offset) = at.offset() else {
-                return None;
-            };
-            let metadata = at.metadata().to_owned();
-            Some((
-                (at.topic().to_owned(), at.partition()),
-                CommittedOffset { offset, metadata },
-            ))
-        });
-        Ok(commits.collect())
+        committed_offsets(&self.reader, partitions, REQUEST_TIMEOUT)
+            .map_err(|code| failed_with(&self.attempt, code))
     }
 
     /// Whether the `unread` ranges hold no record for the group. They need not be empty for that,
@@ -270,6 +254,34 @@ impl ConsumerGroup {
         }
         Ok(true)
     }
+}
+
+/// The offsets of `consumer`'s group in those of `partitions` that have one. Blocks, also while the
+/// group's coordinator is being chosen or loaded.
+pub(crate) fn committed_offsets(
+    consumer: &Consumer,
+    partitions: &[TopicPartition],
+    timeout: Duration,
+) -> Result<BTreeMap<TopicPartition, CommittedOffset>, Code> {
+    if partitions.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    retry_on_stale_metadata(timeout, || {
+        let found =
+            consumer.committed_offsets(partition_list(partitions, Offset::Invalid), timeout);
+        let mut commits = BTreeMap::new();
+        for at in found.map_err(|error| code_of(&error))?.elements() {
+            at.error().map_err(|error| code_of(&error))?;
+            if let Offset::Offset(offset) = at.offset() {
+                let metadata = at.metadata().to_owned();
+                commits.insert(
+                    (at.topic().to_owned(), at.partition()),
+                    CommittedOffset { offset, metadata },
+                );
+            }
+        }
+        Ok(commits)
+    })
 }
 
 /// Adds the partitions of the topics whose names `matches` accepts.

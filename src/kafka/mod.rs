@@ -47,7 +47,7 @@ pub(crate) use errors::{
     UNCONFIRMED, classify, code_of, describe, failed, failed_with, failure_for_code,
     mark_missing_acl, offset_write_failure,
 };
-pub(crate) use group::{CommittedOffset, ConsumerGroup, PartitionRange};
+pub(crate) use group::{CommittedOffset, ConsumerGroup, PartitionRange, committed_offsets};
 use polled::Acknowledged;
 pub(crate) use polled::PolledProducer;
 pub(crate) use properties::{BATCH_BYTES, RECORD_BYTES, REQUEST_OVERHEAD};

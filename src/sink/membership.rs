@@ -62,7 +62,7 @@ pub(super) fn offsets_of(list: &TopicPartitionList) -> BTreeMap<TopicPartition, 
     offsets.collect()
 }
 
-pub(super) fn topic_partition_of(at: &TopicPartitionListElem<'_>) -> TopicPartition {
+fn topic_partition_of(at: &TopicPartitionListElem<'_>) -> TopicPartition {
     (at.topic().to_owned(), at.partition())
 }
 

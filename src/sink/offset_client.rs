@@ -10,7 +10,6 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use super::group::settings;
-use super::membership::topic_partition_of;
 use super::position::{Commit, PartitionLog, TopicId, TopicPartition};
 use super::store::StoredOffsets;
 use super::topics;
@@ -18,8 +17,8 @@ use crate::config::{SinkConnector, Topics};
 use crate::error::Failure;
 use crate::foreign::{TopicDescription, describe_topics, describe_topics_with_acls};
 use crate::kafka::{
-    Consumer, LoggingContext, Settings, code_of, failed, failed_with, list_offsets,
-    list_offsets_at, partition_list, rebootstrap_if_lost,
+    Consumer, LoggingContext, Settings, code_of, committed_offsets, failed, failed_with,
+    list_offsets, list_offsets_at, rebootstrap_if_lost,
 };
 
 /// Timeout of one request.
@@ -200,29 +199,19 @@ impl OffsetClient {
         &self,
         topic_partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, Commit>, Failure> {
-        let found = self
-            .consumer
-            .committed_offsets(partition_list(topic_partitions, Offset::Invalid), TIMEOUT)
-            .and_then(check_partition_errors);
-        let found = found.map_err(|error| {
-            self.drain_events(EVENT_WAIT);
-            let attempt = format!("fetch the offsets of consumer group {:?}", self.group);
-            match self.group_denied.load(Ordering::Relaxed) {
-                true => failed_with(&attempt, Code::GroupAuthorizationFailed),
-                false => failed(&attempt, &error),
-            }
-        })?;
+        let found =
+            committed_offsets(&self.consumer, topic_partitions, TIMEOUT).map_err(|code| {
+                self.drain_events(EVENT_WAIT);
+                let attempt = format!("fetch the offsets of consumer group {:?}", self.group);
+                match self.group_denied.load(Ordering::Relaxed) {
+                    true => failed_with(&attempt, Code::GroupAuthorizationFailed),
+                    false => failed_with(&attempt, code),
+                }
+            })?;
         self.group_denied.store(false, Ordering::Relaxed);
         let commits = found
-            .elements()
             .into_iter()
-            .filter_map(|at| match at.offset() {
-                Offset::Offset(offset) => Some((
-                    topic_partition_of(&at),
-                    Commit::parse(offset, at.metadata()),
-                )),
-                _ => None,
-            });
+            .map(|(topic_partition, at)| (topic_partition, Commit::parse(at.offset, &at.metadata)));
         Ok(commits.collect())
     }
 

@@ -78,8 +78,8 @@ pub(super) fn list_offsets_with_retries<'p>(
     })
 }
 
-/// Retries for up to `timeout` while a broker's metadata lags behind a new topic or a leader
-/// election.
+/// Retries for up to `timeout` while a broker's metadata lags behind a new topic, or the election
+/// of a leader or coordinator.
 pub(crate) fn retry_on_stale_metadata<T>(
     timeout: Duration,
     mut request: impl FnMut() -> Result<T, Code>,
@@ -93,6 +93,9 @@ pub(crate) fn retry_on_stale_metadata<T>(
                 | Code::OffsetNotAvailable
                 | Code::FencedLeaderEpoch
                 | Code::UnknownLeaderEpoch
+                | Code::NotCoordinator
+                | Code::CoordinatorNotAvailable
+                | Code::CoordinatorLoadInProgress
                 | Code::UnknownPartition
                 | Code::UnknownTopicOrPartition,
             ) if began.elapsed() < timeout => std::thread::sleep(RETRY_INTERVAL),
