@@ -361,8 +361,11 @@ impl Task {
             self.schema_error_since = None;
             return restoring;
         }
+        // The restore may have ended between the error and that check.
+        let has_worked =
+            self.has_connected || self.block_on(ReadModel::open(&self.context.sink)).is_ok();
         let since = self.schema_error_since.get_or_insert_with(Instant::now);
-        match self.has_connected && since.elapsed() < SCHEMA_GRACE {
+        match has_worked && since.elapsed() < SCHEMA_GRACE {
             true => Failure::retriable(failure.to_string()),
             false => failure,
         }
