@@ -11,10 +11,11 @@ use tokio_util::sync::CancellationToken;
 use super::group::settings;
 use super::offset_client::OffsetClient;
 use super::position::{PartitionLog, TopicPartition};
+use super::resume::resets_to;
 use super::store::StoredOffsets;
 use crate::config::{SinkConnector, Versions};
 use crate::error::Failure;
-use crate::kafka::{Offsets, scan_ranges};
+use crate::kafka::{Admin, Offsets, scan_ranges};
 
 /// How many of the topics' first records are searched for a key that has changed its partition.
 const SAMPLED_RECORDS: usize = 500_000;
@@ -22,7 +23,7 @@ const SAMPLED_RECORDS: usize = 500_000;
 const REMEDY: &str =
     "rebuild from the source database with `walpost reconcile --all --repair read` instead";
 
-/// One warning for each topic that has lost records or their order.
+/// Warns of each topic that may have lost records or their order.
 pub(super) async fn warnings(
     sink: &SinkConnector,
     stored: &StoredOffsets,
@@ -41,12 +42,39 @@ pub(super) async fn warnings(
         ));
         BTreeSet::new()
     });
+    let incomplete = |topic: &str, reason: &str| {
+        format!(
+            "topic {topic:?} {reason}, so applying it again may give an incomplete read model; {REMEDY}"
+        )
+    };
+    let existing: BTreeSet<&str> = logs.keys().map(|(topic, _)| topic.as_str()).collect();
+    let deleted = stored
+        .topics()
+        .into_iter()
+        .filter(|topic| sink.topics.includes(topic) && !existing.contains(topic));
+    warnings.extend(deleted.map(|topic| incomplete(topic, "was deleted")));
+    // The last event of each key is enough if it has the full state.
+    if sink.versions != Versions::Snapshot {
+        let admin = Admin::start(&sink.consumer, &format!("walpost-offsets-{}", sink.name))?;
+        for topic in existing {
+            // The `DescribeConfigs` ACL is optional.
+            let policy = admin.setting(topic, "cleanup.policy").await.ok().flatten();
+            if policy.is_some_and(|policy| policy.contains("compact")) {
+                warnings.insert(incomplete(topic, "is compacted"));
+            }
+        }
+    }
+    if resets_to(sink, "latest") {
+        warnings.insert("with auto.offset.reset=latest, the next start skips every existing record; remove that property first".to_owned());
+    }
     for (topic_partition @ (topic, _), log) in &logs {
+        // The reset is also the remedy for invalid rows.
+        let row = stored.get(topic_partition).ok().flatten();
         if log.first > 0 {
-            warnings.insert(format!(
-                "topic {topic:?} no longer has its oldest records, so applying it again gives an \
-                 incomplete read model; {REMEDY}"
-            ));
+            warnings.insert(incomplete(topic, "no longer has its oldest records"));
+        }
+        if log.replaces(row.as_ref()) || row.is_some_and(|row| row.start.recreated) {
+            warnings.insert(incomplete(topic, "was recreated or replaced by a mirror"));
         }
         if sink.versions == Versions::None
             && (moved.contains(topic) || stored.was_added(topic_partition, log))

@@ -21,7 +21,7 @@ use crate::error::Failure;
 const GAPS_SHOWN: usize = 20;
 
 /// Whether `auto.offset.reset` is set to `policy`.
-fn resets_to(sink: &SinkConnector, policy: &str) -> bool {
+pub(super) fn resets_to(sink: &SinkConnector, policy: &str) -> bool {
     let configured = sink.consumer.get("auto.offset.reset");
     configured.is_some_and(|it| it.trim().eq_ignore_ascii_case(policy))
 }

@@ -72,9 +72,21 @@ fn a_reset_warns_first_if_the_topic_cannot_rebuild_the_read_model() {
     preview().says(&warnings);
     walpost.stop();
     assert_eq!(scene.number(crate::sink::INBOX_EVENTS), Some(19));
-    run_files(&["offsets", "reset"], &worker, &[&connector])
+    scene.kafka.delete_topic(&topic);
+    preview().says(&["was deleted"]);
+    scene
+        .kafka
+        .create_topic(&topic, 1, &[("cleanup.policy", "compact,delete")]);
+    let latest = connector
+        .clone()
+        .set("consumer.override.auto.offset.reset", "latest");
+    run_files(&["offsets", "reset"], &worker, &[&latest])
         .expect(0)
-        .says(&warnings);
+        .says(&[
+            "was recreated",
+            "is compacted",
+            "skips every existing record",
+        ]);
 }
 
 #[test]
