@@ -111,8 +111,8 @@ fn sink_advice(state: SinkState) -> &'static str {
              was deleted early. If the read model lacks it, resend it"
         }
         SinkState::Unknown => {
-            "; the inbox lacks it, but cleanup may have deleted its row. Check the read model before \
-             you resend it: the sink would apply it again"
+            "; its record is gone, and the inbox proves nothing. Check the read model before you resend \
+             it: the sink may apply it again"
         }
         SinkState::NotForSink => "; it is not published to a topic of this sink",
     }

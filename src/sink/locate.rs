@@ -35,7 +35,7 @@ pub(crate) enum SinkState {
     Passed,
     /// The sink does not read its topic, or the source has dropped it.
     NotForSink,
-    /// Neither Kafka nor the inbox has it, but both delete old events.
+    /// Kafka lacks it, and the inbox may have deleted it or may have another event with its id.
     Unknown,
 }
 
@@ -184,11 +184,12 @@ impl Evidence<'_> {
         let letters = ids.iter().filter_map(|id| self.letters.get(id)).flatten();
         let mut letters: Vec<_> = letters.collect();
         if !event.has_unique_id() && !records.is_empty() {
-            letters.retain(|found| {
-                records
-                    .iter()
-                    .any(|record| may_be_of(sink, &found.letter, record))
-            });
+            // A key alone does not tie a letter to a record that the sink has yet to read.
+            let is_of = |letter: &SinkLetter, record: &OwnedMessage| {
+                may_be_of(sink, letter, record)
+                    && (letter.get("decoded").is_none() || self.has_passed(record))
+            };
+            letters.retain(|found| records.iter().any(|record| is_of(&found.letter, record)));
         }
         let has_letter = |settled| letters.iter().any(|found| found.settled == settled);
         let is_replayed = has_letter(Some(Action::Replayed));
@@ -204,12 +205,19 @@ impl Evidence<'_> {
                 || (event.has_unique_id() && !is_rejected())
         };
         let is_ours = match records[..] {
-            [] => event.has_unique_id() || !has_letter(None),
+            [] => {
+                event.has_unique_id()
+                    || letters
+                        .iter()
+                        .all(|found| found.settled == Some(Action::Replayed))
+            }
             _ => records.iter().any(may_be_accepted) || (is_replayed && !has_letter(None)),
         };
         match ids.iter().find_map(|id| self.inbox.get(id)) {
             Some(true) if is_ours => SinkState::Waiting,
             Some(false) if is_ours => SinkState::Applied,
+            // Either the inbox row or the letter belongs to another event with this id.
+            Some(_) if records.is_empty() => SinkState::Unknown,
             _ if has_letter(None) => SinkState::DeadLettered,
             _ if !records.iter().all(|record| self.has_passed(record)) => SinkState::Pending,
             _ if is_replayed => SinkState::Applied,

@@ -274,5 +274,5 @@ fn an_inbox_row_counts_only_for_its_own_event_and_its_absence_proves_nothing() {
         "applied"
     );
     outbox.scene.kafka.delete_records(&outbox.topic(), 0, -1);
-    assert_eq!(state(&outbox, &with_letters, "--id", "3"), "dead_lettered");
+    assert_eq!(state(&outbox, &with_letters, "--id", "3"), "unknown");
 }
