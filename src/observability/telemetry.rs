@@ -113,9 +113,10 @@ impl Telemetry {
     pub fn backlog(&self, backlog: Option<Backlog>) {
         let applied = self.reporter.delivered.load(Ordering::Relaxed);
         let repeated = self.reporter.repeated.load(Ordering::Relaxed);
-        self.reporter
-            .board()
-            .backlog(backlog, applied + repeated, Now::read());
+        let skipped: u64 = self.reporter.dropped().values().sum();
+        let dead_lettered: u64 = self.reporter.dead_letters().values().sum();
+        let done = applied + repeated + skipped + dead_lettered;
+        self.reporter.board().backlog(backlog, done, Now::read());
     }
 
     /// The stalled partitions and tasks of a sink.
