@@ -43,7 +43,7 @@ use act::Act;
 use plan::Plan;
 use settings::{Mode, Settings};
 use stage::Servers;
-use support::checker::Violation;
+use support::checker::{Breach, Violation};
 use support::cleanup;
 use tally::Tally;
 
@@ -155,6 +155,12 @@ fn report(settings: &Settings, act: &mut dyn Act, plan: &Plan, found: &[Violatio
     }
     if found.len() > 20 {
         text.push_str(&format!("  and {} more\n", found.len() - 20));
+    }
+    if found
+        .iter()
+        .any(|violation| violation.breach == Breach::Stuck)
+    {
+        text += &act.stage().scene.kafka.describe_transactions();
     }
     text + &logs(act) + &settings.again(plan.round)
 }

@@ -61,6 +61,34 @@ impl Kafka {
         }
     }
 
+    /// What Kafka's own tool says about transactions, and about those that are open without their
+    /// coordinator's knowledge.
+    pub(crate) fn describe_transactions(&self) -> String {
+        let run = |words: &[&str]| {
+            let output = java()
+                .arg("org.apache.kafka.tools.TransactionsCommand")
+                .args(["--bootstrap-server", &self.direct_bootstrap()])
+                .args(words)
+                .output()
+                .expect("java is installed");
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+        };
+        let hanging = (1..=self.nodes.len()).map(|id| {
+            run(&[
+                "find-hanging",
+                "--max-transaction-timeout",
+                "0",
+                "--broker-id",
+                &id.to_string(),
+            ])
+        });
+        format!(
+            "transactions:\n{}hanging:\n{}",
+            run(&["list"]),
+            String::from_iter(hanging)
+        )
+    }
+
     fn change_rights(&self, verb: &str, rights: &[&str]) {
         self.change_rule(verb, "--allow-principal", rights);
     }

@@ -1,6 +1,10 @@
 //! Ways in which a cluster loses what it had.
 
-use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
+use std::time::Duration;
+
+use rdkafka::ClientConfig;
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::client::DefaultClientContext;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
@@ -19,7 +23,14 @@ impl Kafka {
     /// Deletes a consumer group once it is empty, as `offsets.retention.minutes` does.
     pub(crate) fn delete_group(&self, group: &str) {
         wait::until("the consumer group is deleted", wait::SOON, || {
-            let deleted = block_on(self.admin().delete_groups(&[group], &AdminOptions::new()));
+            // A client that has seen the broker fenced may never reach the coordinator again.
+            let admin: AdminClient<DefaultClientContext> = ClientConfig::new()
+                .set("bootstrap.servers", self.direct_bootstrap())
+                .set("log_level", "2")
+                .create()
+                .unwrap();
+            let options = AdminOptions::new().request_timeout(Some(Duration::from_secs(5)));
+            let deleted = block_on(admin.delete_groups(&[group], &options));
             matches!(
                 deleted.as_deref(),
                 Ok([Ok(_) | Err((_, Code::GroupIdNotFound))])
