@@ -106,6 +106,8 @@ pub(super) struct Assignment<'g> {
     partitions: BTreeMap<TopicPartition, Option<ActivePartition<'g>>>,
     /// Unresolved partitions whose log contradicts their history.
     pub(super) suspects: BTreeSet<TopicPartition>,
+    /// Unresolved partitions whose search waits for an open transaction.
+    pub(super) deferred: BTreeMap<TopicPartition, Position>,
     /// The topics that this consumer has read, and when their ids were last verified.
     pub(super) topic_ids: BTreeMap<String, TopicId>,
     pub(super) verified_at: Option<Instant>,
@@ -122,6 +124,7 @@ impl<'g> Assignment<'g> {
             sink: Arc::clone(sink),
             decoder: Decoder::new(sink),
             suspects: BTreeSet::new(),
+            deferred: BTreeMap::new(),
             awaiting_schema: None,
             partitions: BTreeMap::new(),
             topic_ids: BTreeMap::new(),
@@ -395,7 +398,13 @@ impl<'g> Assignment<'g> {
             let blocked = active.as_ref().and_then(|active| active.blocked.as_ref());
             let report = PartitionReport {
                 position: state.checkpoints.get(topic_partition).map(|it| it.position),
-                blocked: blocked.map(|blocked| blocked.cause.clone()),
+                blocked: match active.is_none() && self.deferred.contains_key(topic_partition) {
+                    true => Some(
+                        "a producer's open transaction blocks the search for the sink's position"
+                            .to_owned(),
+                    ),
+                    false => blocked.map(|blocked| blocked.cause.clone()),
+                },
             };
             (topic_partition.clone(), report)
         });

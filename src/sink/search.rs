@@ -16,7 +16,7 @@ use super::group::settings;
 use super::history::{Fingerprint, History, time_ms};
 use super::inbox;
 use super::offset_client::OffsetClient;
-use super::position::{Checkpoint, PartitionLog, TopicPartition};
+use super::position::{Checkpoint, PartitionLog, Position, TopicPartition};
 use super::store;
 use crate::config::SinkConnector;
 use crate::error::Failure;
@@ -195,6 +195,41 @@ impl Search {
 }
 
 pub(super) type Searches = BTreeMap<TopicPartition, Search>;
+
+/// Removes the searches from which an open transaction hides records, because waiting for it would stop
+/// the task's other partitions too. `deferred` has them afterwards, each with the end of its log at the
+/// first attempt: in a busy partition, some transaction is always open before the current end. Blocks.
+pub(super) fn defer_hidden(
+    sink: &SinkConnector,
+    searches: &mut Searches,
+    deferred: &mut BTreeMap<TopicPartition, Position>,
+) -> Result<(), Failure> {
+    let partitions: Vec<TopicPartition> = searches.keys().cloned().collect();
+    let readable = match partitions.is_empty() {
+        true => Offsets::new(),
+        false => OffsetClient::with_isolation(sink)?.offsets(&partitions, Offset::End)?,
+    };
+    let before = std::mem::take(deferred);
+    searches.retain(|topic_partition, search| {
+        let readable = readable.get(topic_partition).copied().unwrap_or(0);
+        let mut end = Position {
+            topic_id: search.log.topic_id,
+            next: search.end(),
+        };
+        if !search.is_same_topic() {
+            let first = before
+                .get(topic_partition)
+                .filter(|first| first.topic_id == end.topic_id);
+            end.next = end.next.min(first.map_or(i64::MAX, |first| first.next));
+            search.log.end = search.log.end.min(readable);
+        }
+        if readable < end.next {
+            deferred.insert(topic_partition.clone(), end);
+        }
+        readable >= end.next
+    });
+    Ok(())
+}
 
 /// Reads each partition around the time of its remembered records. Blocks.
 pub(super) fn scan(

@@ -4,6 +4,9 @@
 
 use std::ops::RangeInclusive;
 
+use rdkafka::ClientConfig;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+
 use crate::sink::{EFFECT, Writer, expect_effects, scene, sink, with};
 use crate::sink_restores::group;
 use crate::support::command::{run, run_files};
@@ -86,6 +89,43 @@ fn a_mirror_and_a_restore_together_skip_nothing() {
     }
     scene.postgres.restore_dump(&scene.name, &empty);
     run_until(&mut scene, &connector, 18);
+}
+
+#[test]
+fn an_open_transaction_in_a_mirror_delays_only_its_own_partition() {
+    let mut scene = scene("open");
+    let (topic, connector) = (scene.topic("loan"), sink(&scene, EFFECT));
+    anonymous(&Writer::new(&scene, 2), 0, 1..=10);
+    run_until(&mut scene, &connector, 10);
+    let records = scene.records("loan");
+    scene.kafka.replace_topic(&topic, 2, &records[..7]);
+    let open: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", scene.kafka.bootstrap())
+        .set("transactional.id", &scene.name)
+        .set("transaction.timeout.ms", "300000")
+        .create()
+        .unwrap();
+    open.init_transactions(wait::SOON).unwrap();
+    open.begin_transaction().unwrap();
+    open.send(
+        BaseRecord::<str, str>::to(&topic)
+            .partition(0)
+            .payload("{}"),
+    )
+    .unwrap();
+    open.flush(wait::SOON).unwrap();
+    scene.kafka.copy_records(&topic, &records[7..]);
+    let writer = Writer::to(&scene, "loan");
+    (0..2).for_each(|partition| anonymous(&writer, partition, 11..=11));
+    let mut walpost = start(&scene, &connector);
+    expect_effects(&mut scene, 11);
+    wait::until("the stall shows", wait::SOON, || {
+        walpost.get("/status").body.contains("open transaction")
+    });
+    open.abort_transaction(wait::SOON).unwrap();
+    expect_distinct_statuses(&mut scene, 12);
+    assert_eq!(walpost.log().matches("partitions assigned").count(), 1);
+    walpost.stop();
 }
 
 #[test]

@@ -11,6 +11,11 @@ impl Kafka {
     pub(crate) fn replace_topic(&self, topic: &str, partitions: i32, records: &[Record]) {
         self.delete_topic(topic);
         self.create_topic(topic, partitions, &[]);
+        self.copy_records(topic, records);
+    }
+
+    /// Appends records with their own partitions, timestamps and headers.
+    pub(crate) fn copy_records(&self, topic: &str, records: &[Record]) {
         // One request at a time: a new partition may reject the first one and accept the second.
         let producer: BaseProducer = ClientConfig::new()
             .set("bootstrap.servers", self.direct_bootstrap())

@@ -135,7 +135,8 @@ impl Search {
             // The copy lacks the last of them. If nothing follows, they may still arrive.
             (None, _) => {
                 let longest = remembered.len().min(matches.len());
-                next < self.log.end && (2..=longest).any(|length| ends_like(&matches, length))
+                last.number + 1 < self.count
+                    && (2..=longest).any(|length| ends_like(&matches, length))
             }
         };
         match is_certain && self.records.len() < MAX_RECORDS {
@@ -165,7 +166,7 @@ mod tests {
     use crate::sink::position::{Checkpoint, Commit, PartitionLog, TopicId};
 
     /// One record per character, whose code is its content. Digits are the oldest, then upper and lower
-    /// case. `!` is new but has an old timestamp, `@` has the timestamp of `A`, and `_` was compacted.
+    /// case. `!` is new but has an old timestamp, `@` has the timestamp of `A`, and `_` was compacted or is a marker.
     fn records(log: &str, has_id: bool) -> impl Iterator<Item = Fingerprint> {
         let records = (0..).zip(log.bytes()).filter(|(_, byte)| *byte != b'_');
         records.map(move |(offset, byte)| Fingerprint {
@@ -261,6 +262,7 @@ mod tests {
             ("ABCDEFGH", "ABCxH", Ambiguous),
             ("ABCDEFGH", "ABCxy", Ambiguous),
             ("ABCDEFGH", "ABCDEFG", Ambiguous),
+            ("ABCDEFGH", "ABCDEFG_", Ambiguous),
             ("ABCDEFGH", "ABCDEFxy", Ambiguous),
             ("ABCDEFGH", "ABCDEFGHEF", Ambiguous),
             ("ABCDEFHJ", "ABCGxy", Ambiguous),

@@ -63,6 +63,7 @@ impl Task {
         let sink = Arc::clone(&self.context.sink);
         let mut searches = resume::searches(&stored, &logs, &assignment.suspects)?;
         let scanned = self.context.offset_client.with(&sink, |offset_client| {
+            search::defer_hidden(&sink, &mut searches, &mut assignment.deferred)?;
             search::scan(
                 &sink,
                 offset_client,
@@ -71,6 +72,13 @@ impl Task {
             )
         });
         if self.none_if_unavailable(scanned)?.is_none() {
+            return Ok(());
+        }
+        if !assignment.deferred.is_empty() {
+            logs.retain(|topic_partition, _| !assignment.deferred.contains_key(topic_partition));
+            self.resolve_timer.next = Instant::now() + Duration::from_secs(1);
+        }
+        if logs.is_empty() {
             return Ok(());
         }
         let resumptions = self.block_on(resume::decide(
