@@ -34,6 +34,8 @@ pub(crate) struct LocatedEvent {
     /// The topic of its row or of its first record.
     pub(crate) topic: Option<String>,
     pub(crate) records: Vec<OwnedMessage>,
+    /// That of its row's record.
+    fingerprint: Option<Fingerprint>,
 }
 
 impl LocatedEvent {
@@ -44,7 +46,16 @@ impl LocatedEvent {
             has_row: false,
             topic: None,
             records: Vec::new(),
+            fingerprint: None,
         }
+    }
+
+    /// Whether `copy` has the key and value of the event's row. Without a row, it may have.
+    pub(crate) fn may_be(&self, copy: &OwnedMessage) -> bool {
+        let row = self.fingerprint.zip(self.topic.as_deref());
+        row.is_none_or(|(own, topic)| {
+            Fingerprint::of(topic, &self.id, copy.key(), copy.payload()) == own
+        })
     }
 
     /// Ids from a sequence are used again after a restore.
@@ -79,6 +90,7 @@ impl Comparison {
                 id: id.clone(),
                 state,
                 has_row: true,
+                fingerprint: row.record().map(|one| one.fingerprint),
                 topic: (row.record()).map(|one| self.router.topic_names()[one.topic].clone()),
                 records: (found.into_iter().flatten().map(|one| one.record.clone())).collect(),
             });

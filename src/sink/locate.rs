@@ -183,7 +183,9 @@ impl Evidence<'_> {
         }
         let letters = ids.iter().filter_map(|id| self.letters.get(id)).flatten();
         let mut letters: Vec<_> = letters.collect();
-        if !event.has_unique_id() && !records.is_empty() {
+        if records.is_empty() {
+            letters.retain(|found| event.may_be(&found.letter.record));
+        } else if !event.has_unique_id() {
             // A key alone does not tie a letter to a record that the sink has yet to read.
             let is_of = |letter: &SinkLetter, record: &OwnedMessage| {
                 may_be_of(sink, letter, record)
