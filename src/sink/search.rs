@@ -25,6 +25,8 @@ use crate::kafka::{Offsets, scan_ranges};
 use crate::postgres::Transactional;
 pub(super) use finding::Finding;
 
+const ATTEMPT: &str = "search the topics for the last applied records";
+
 /// How many offsets before the remembered records are compared with the inbox. Timestamps need not
 /// rise with offsets, so they alone do not prove that earlier records were applied.
 const VERIFIED_OFFSETS: i64 = 1000;
@@ -203,12 +205,14 @@ pub(super) fn defer_hidden(
     sink: &SinkConnector,
     searches: &mut Searches,
     deferred: &mut BTreeMap<TopicPartition, Position>,
+    cancel: &CancellationToken,
 ) -> Result<(), Failure> {
     let partitions: Vec<TopicPartition> = searches.keys().cloned().collect();
     let readable = match partitions.is_empty() {
         true => Offsets::new(),
         false => OffsetClient::with_isolation(sink)?.offsets(&partitions, Offset::End)?,
     };
+    let hidden_copies = hidden_copies(sink, searches, &readable, cancel)?;
     let before = std::mem::take(deferred);
     searches.retain(|topic_partition, search| {
         let readable = readable.get(topic_partition).copied().unwrap_or(0);
@@ -217,9 +221,9 @@ pub(super) fn defer_hidden(
             next: search.end(),
         };
         if !search.is_same_topic() {
-            let first = before
-                .get(topic_partition)
-                .filter(|first| first.topic_id == end.topic_id);
+            let first = before.get(topic_partition).filter(|first| {
+                first.topic_id == end.topic_id && !hidden_copies.contains(topic_partition)
+            });
             end.next = end.next.min(first.map_or(i64::MAX, |first| first.next));
             search.log.end = search.log.end.min(readable);
         }
@@ -229,6 +233,33 @@ pub(super) fn defer_hidden(
         readable >= end.next
     });
     Ok(())
+}
+
+/// The partitions without ids whose hidden records are old enough to be copies of applied ones. Blocks.
+fn hidden_copies(
+    sink: &SinkConnector,
+    searches: &Searches,
+    readable: &Offsets,
+    cancel: &CancellationToken,
+) -> Result<BTreeSet<TopicPartition>, Failure> {
+    let without_ids = searches.iter().filter(|(_, search)| !search.has_ids());
+    let ends: Offsets = without_ids
+        .map(|(topic_partition, search)| (topic_partition.clone(), search.log.end))
+        .collect();
+    let (mut settings, mut found) = (settings(sink, "search")?, BTreeSet::new());
+    settings.force("isolation.level", "read_uncommitted");
+    scan_ranges(&settings, (readable, &ends), ATTEMPT, cancel, |record| {
+        let topic_partition = (record.topic().to_owned(), record.partition());
+        if searches
+            .get(&topic_partition)
+            .is_some_and(|search| time_ms(record) <= search.times().1)
+        {
+            found.insert(topic_partition);
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
 }
 
 /// Reads each partition around the time of its remembered records. Blocks.
@@ -259,11 +290,10 @@ pub(super) fn scan(
         ends.insert(topic_partition.clone(), search.end());
     }
     let (decoder, mut key) = (Decoder::new(sink), TopicPartition::default());
-    let attempt = "search the topics for the last applied records";
     scan_ranges(
         &settings(sink, "search")?,
         (&starts, &ends),
-        attempt,
+        ATTEMPT,
         cancel,
         |record| {
             record.topic().clone_into(&mut key.0);

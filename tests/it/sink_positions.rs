@@ -3,6 +3,7 @@
 //! A mirror is imitated by copying a topic's records into a new topic of the same name.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -99,30 +100,40 @@ fn an_open_transaction_in_a_mirror_delays_only_its_own_partition() {
     run_until(&mut scene, &connector, 10);
     let records = scene.records("loan");
     scene.kafka.replace_topic(&topic, 2, &records[..7]);
-    let open: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", scene.kafka.bootstrap())
-        .set("transactional.id", &scene.name)
-        .set("transaction.timeout.ms", "300000")
-        .create()
-        .unwrap();
-    open.init_transactions(wait::SOON).unwrap();
-    open.begin_transaction().unwrap();
-    open.send(
-        BaseRecord::<str, str>::to(&topic)
+    let begin = |id: &str, time_ms: Option<i64>| {
+        let open: BaseProducer = ClientConfig::new()
+            .set("bootstrap.servers", scene.kafka.bootstrap())
+            .set("transactional.id", format!("{topic}-{id}"))
+            .set("transaction.timeout.ms", "300000")
+            .create()
+            .unwrap();
+        open.init_transactions(wait::SOON).unwrap();
+        open.begin_transaction().unwrap();
+        let mut record = BaseRecord::<str, str>::to(&topic)
             .partition(0)
-            .payload("{}"),
-    )
-    .unwrap();
-    open.flush(wait::SOON).unwrap();
-    scene.kafka.copy_records(&topic, &records[7..]);
+            .payload("{}");
+        record.timestamp = time_ms;
+        open.send(record).unwrap();
+        open.flush(wait::SOON).unwrap();
+        open
+    };
+    let first = begin("first", None);
     let writer = Writer::to(&scene, "loan");
-    (0..2).for_each(|partition| anonymous(&writer, partition, 11..=11));
+    anonymous(&writer, 1, 11..=11);
     let mut walpost = start(&scene, &connector);
-    expect_effects(&mut scene, 11);
     wait::until("the stall shows", wait::SOON, || {
         walpost.get("/status").body.contains("open transaction")
     });
-    open.abort_transaction(wait::SOON).unwrap();
+    // A transaction that begins later counts only if it hides records from the applied time.
+    let second = begin("second", records[7].timestamp);
+    scene.kafka.copy_records(&topic, &records[7..]);
+    anonymous(&writer, 0, 11..=11);
+    first.abort_transaction(wait::SOON).unwrap();
+    wait::throughout("it keeps waiting", Duration::from_secs(3), || {
+        walpost.is_running()
+    });
+    expect_effects(&mut scene, 11);
+    second.abort_transaction(wait::SOON).unwrap();
     expect_distinct_statuses(&mut scene, 12);
     assert_eq!(walpost.log().matches("partitions assigned").count(), 1);
     walpost.stop();

@@ -63,7 +63,12 @@ impl Task {
         let sink = Arc::clone(&self.context.sink);
         let mut searches = resume::searches(&stored, &logs, &assignment.suspects)?;
         let scanned = self.context.offset_client.with(&sink, |offset_client| {
-            search::defer_hidden(&sink, &mut searches, &mut assignment.deferred)?;
+            search::defer_hidden(
+                &sink,
+                &mut searches,
+                &mut assignment.deferred,
+                &self.context.control.stop,
+            )?;
             search::scan(
                 &sink,
                 offset_client,
