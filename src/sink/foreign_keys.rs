@@ -172,9 +172,12 @@ mod tests {
     use super::*;
     use crate::sink::position::TopicId;
 
-    /// Partition 0 is blocked at timestamp 50. Each step gives the end of partition 1, its stored offset,
-    /// and the timestamp and attempt of its violation. The attempt's tens are its progress.
-    fn verdicts(steps: &[(i64, i64, Option<(i64, u64)>)]) -> String {
+    /// The end of partition 1, its stored offset, and the timestamp and attempt of its violation. The
+    /// attempt's tens are its progress.
+    type Step = (i64, i64, Option<(i64, u64)>);
+
+    /// Partition 0 is blocked at timestamp 50.
+    fn verdicts(steps: &[Step]) -> String {
         let (mut barrier, partition) = (Barrier::new(), |number| ("t".to_owned(), number));
         let violation = |(time_ms, attempt)| Violation {
             time_ms,
