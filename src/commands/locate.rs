@@ -111,8 +111,8 @@ fn sink_advice(state: SinkState) -> &'static str {
              was deleted early. If the read model lacks it, resend it"
         }
         SinkState::Unknown => {
-            "; its record is gone, and the inbox proves nothing. Check the read model before you resend \
-             it: the sink may apply it again"
+            "; its record is gone, and the inbox proves nothing. Check the read model and \
+             \"walpost dlq list\" before you resend it: the sink may apply it again"
         }
         SinkState::NotForSink => "; it is not published to a topic of this sink",
     }

@@ -42,7 +42,7 @@ pub(super) struct Search {
     candidate: i64,
     /// The log has records from the time that the sink had applied before the remembered records.
     has_earlier: bool,
-    /// The log has other records from the time of the remembered ones.
+    /// The log has other records with the timestamp of a remembered one.
     has_simultaneous: bool,
     /// The log begins at the same time as the old one, but with another record.
     begins_differently: bool,
@@ -136,10 +136,10 @@ impl Search {
 
     /// Keeps the record if it is evidence. Breaks when more records cannot change the finding.
     fn add(&mut self, fingerprint: Fingerprint, epoch: i32, id: Option<String>) -> ControlFlow<()> {
-        let (earliest, latest) = self.times();
         let is_remembered = self.history.contains(&fingerprint);
-        self.has_simultaneous |=
-            !is_remembered && (earliest..=latest).contains(&fingerprint.time_ms);
+        self.has_simultaneous |= (self.history.records.iter())
+            .any(|known| known.time_ms == fingerprint.time_ms)
+            && !is_remembered;
         self.begins_differently |= fingerprint.offset == 0
             && !self.history.has_predecessors
             && fingerprint.time_ms == self.history.first_ms
@@ -250,10 +250,9 @@ fn hidden_copies(
     settings.force("isolation.level", "read_uncommitted");
     scan_ranges(&settings, (readable, &ends), ATTEMPT, cancel, |record| {
         let topic_partition = (record.topic().to_owned(), record.partition());
-        if searches
-            .get(&topic_partition)
-            .is_some_and(|search| time_ms(record) <= search.times().1)
-        {
+        if searches.get(&topic_partition).is_some_and(|search| {
+            (search.applied_since_ms()..=search.times().1).contains(&time_ms(record))
+        }) {
             found.insert(topic_partition);
             return ControlFlow::Break(());
         }

@@ -269,6 +269,7 @@ mod tests {
             ("12ABCDEFGH", "12xy", Ambiguous),
             ("ABCDEFHJ", "@BCGxy", Unrelated),
             ("ABCDEFGH", "12xy", Unrelated),
+            ("ABCDEFG~", "xyz", Unrelated),
         ] {
             assert_eq!(find(old, new, 2, false, None).0, expected, "{old} {new}");
         }
