@@ -289,6 +289,14 @@ impl Act for Source {
             .iter()
             .find(|(key, number)| !self.checker.has(key, *number))
         {
+            // After a broker's crash, our own consumer may be stuck and commit markers may be late.
+            let patience = if self.calm { Duration::ZERO } else { 2 * LOOK };
+            if (deadline..deadline + patience).contains(&Instant::now()) {
+                for record in self.topics.drain_to_end() {
+                    self.checker.take(&record, self.calm);
+                }
+                continue;
+            }
             if Instant::now() > deadline {
                 let text = format!(
                     "{when} slot {confirmed} and stored position {stored} were past event {number} \
