@@ -1,11 +1,25 @@
 //! The metadata of a consumer group's commit, which any tool may have written, and the decision based on it.
 #![no_main]
-#![allow(dead_code)]
+#![allow(dead_code, reason = "the target uses part of each included file")]
 
 #[path = "../../src/sink/legacy_metadata.rs"]
 mod legacy_metadata;
 #[path = "../../src/sink/position.rs"]
 mod position;
+
+// `position` imports these two types from modules that are private to the library.
+mod kafka {
+    pub type TopicPartition = (String, i32);
+}
+mod search {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Finding {
+        Intact,
+        At(i64),
+        Unrelated,
+        Ambiguous,
+    }
+}
 
 use libfuzzer_sys::fuzz_target;
 use position::{Commit, PartitionLog, TopicId};
@@ -18,7 +32,8 @@ fuzz_target!(|metadata: &str| {
         end: 30,
         commit: Some(Commit::parse(20, metadata)),
     };
-    let (checkpoint, _) = position::resume(None, &log, &legacy_metadata::InboxEvidence::default());
+    let (checkpoint, _) =
+        position::resume(None, &log, &legacy_metadata::InboxEvidence::default(), None);
     assert!(checkpoint.position.next <= log.end);
     let again = Commit::parse(checkpoint.position.next, &checkpoint.to_metadata());
     assert_eq!(again, Commit::Checkpointed(checkpoint));
