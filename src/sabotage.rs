@@ -2,7 +2,7 @@
 //! with the feature `sabotage` and expects each of them to be found. No other build contains this.
 //!
 //! Each has a name, which is asked for at the one place that breaks its promise. The tables in
-//! `tests/torture/check.rs` and `tests/it/sabotage.rs` say what each is and who finds it.
+//! `tests/torture/check.rs` and `tests/it/kit/sabotage.rs` say what each is and who finds it.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};

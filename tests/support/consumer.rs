@@ -68,6 +68,12 @@ impl Record {
     }
 }
 
+/// The payloads' `n`.
+pub(crate) fn numbers(records: &[Record]) -> Vec<i64> {
+    let number = |record: &Record| record.json()["n"].as_i64().unwrap();
+    records.iter().map(number).collect()
+}
+
 fn text(bytes: Option<&[u8]>) -> &str {
     std::str::from_utf8(bytes.unwrap_or_default()).expect("UTF-8")
 }

@@ -45,6 +45,7 @@ pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod scene;
 pub(crate) mod services;
+pub(crate) mod sources;
 pub(crate) mod surroundings;
 pub(crate) mod terminal;
 pub(crate) mod tls;

@@ -61,7 +61,7 @@ impl Tried {
 
 /// What the binary is told, what it needs to show, and what has to be found. In exactly-once nothing
 /// but a committed transaction moves a position, so there is no "early". What a single test finds is in
-/// `tests/it/sabotage.rs`.
+/// `tests/it/kit/sabotage.rs`.
 const KINDS: &[(Tried, &str, Needs, &[Breach])] = &[
     (Topics(AtLeastOnce), "lose", Nothing, &[Ahead, Lost]),
     (Topics(AtLeastOnce), "reorder", Nothing, &[Reordered]),

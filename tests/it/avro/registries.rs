@@ -13,7 +13,7 @@ use crate::support::registry::{APICURIO_API, CONFLUENT_API, Registry};
 use crate::support::scene::{STRING_CONVERTER, file};
 use crate::support::tls::Authority;
 use crate::support::{Connector, Scene, Walpost, wait};
-use crate::trust::text;
+use crate::tls::trust::text;
 
 fn record(name: &str, fields: &[(&str, &str)]) -> Value {
     let field = |(name, kind): &(&str, &str)| json!({"name": name, "type": kind});

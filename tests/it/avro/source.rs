@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use serde_json::{Value, json};
 
 use super::{decoded, expanded, gateway, insert, subject, with_dead_letters};
-use crate::shadow::{counts, shadow};
+use crate::dry_run::shadow::{counts, shadow};
 use crate::support::command::run_files;
 use crate::support::registry::{CONFLUENT, CONFLUENT_API, Registry};
 use crate::support::relay::Weather;

@@ -6,7 +6,7 @@ use super::{expanded, gateway};
 use crate::support::registry::CONFLUENT_API;
 use crate::support::tls::{Authority, Identity};
 use crate::support::{Scene, cleanup};
-use crate::trust::{check, text};
+use crate::tls::trust::{check, text};
 
 #[test]
 fn registry_certificates_are_judged_as_by_java() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Environment, connector_from, end_sessions, worker_from};
-use crate::samples::{Servers, Site};
+use crate::manual::connector_configs::{Servers, Site};
 use crate::sink::{self, expect_effects};
 use crate::sql;
 use crate::support::cleanup::{self, Service};
@@ -17,7 +17,7 @@ use crate::support::plain::plain;
 use crate::support::postgres::{PASSWORD, Shutdown};
 use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Scene, consumer, http, ports, services, wait};
-use crate::takeover::distributed;
+use crate::cluster::takeover::distributed;
 
 const SERVICES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/services");
 const KEY_LIFETIME_SECONDS: u16 = 12;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Environment, connector_from, end_sessions, mutual_tls_broker, worker_from};
-use crate::samples::{Servers, Site};
+use crate::manual::connector_configs::{Servers, Site};
 use crate::support::cleanup::{self, Service};
 use crate::support::plain::plain;
 use crate::support::postgres::PASSWORD;

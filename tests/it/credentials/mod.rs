@@ -1,5 +1,6 @@
 //! Passwords, key stores, OAuth, IAM and remote config providers.
 
+mod rotation;
 mod aws;
 mod kube;
 mod oauth;

@@ -91,7 +91,7 @@ fn kafka_accepts_every_store_format() {
         ("keystore.certificate.chain", &one_line(&client.certificate)),
     ];
     run("check", &inline).expect(0);
-    let joined = crate::config_files::write(one_line(&ca));
+    let joined = crate::config::files::write(one_line(&ca));
     run(
         "check",
         &[("truststore.type", "PEM"), ("truststore.location", &joined)],

@@ -12,7 +12,7 @@ use crate::support::group::Group;
 use crate::support::{
     Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup, http, random, wait,
 };
-use crate::takeover::distributed;
+use crate::cluster::takeover::distributed;
 
 /// The files of `sql/` that define tables and functions, beside the outbox itself.
 pub(super) const KIT: [&str; 5] = [

@@ -171,11 +171,11 @@ fn cleanup_cutoff(scene: &Scene, release: &Path) {
 #[test]
 fn the_sql_of_every_release_is_updated_in_place() {
     for outbox in ["outbox.sql", "outbox_partitioned.sql"] {
-        let mut fresh = crate::resend::scene(&[]);
+        let mut fresh = crate::sql::resend::scene(&[]);
         scenario::install(&mut fresh, root(), outbox);
         let fresh = surface::sql(&mut fresh);
         for release in releases() {
-            let mut scene = crate::resend::scene(&[]);
+            let mut scene = crate::sql::resend::scene(&[]);
             scenario::install(&mut scene, &release, outbox);
             let before = surface::sql(&mut scene);
             assert!(before.is_subset(&fresh), "{:?}", before.difference(&fresh));

@@ -1,0 +1,6 @@
+//! Connect clusters: their connectors in walpost, and handovers with real Debezium.
+
+mod fleet;
+pub(crate) mod handover;
+mod old_debezium;
+pub(crate) mod takeover;

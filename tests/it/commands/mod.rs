@@ -1,0 +1,5 @@
+//! The command line and `walpost init`.
+
+mod cli;
+pub(crate) mod init;
+mod init_polled;

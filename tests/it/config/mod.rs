@@ -1,0 +1,8 @@
+//! Connector and worker files, their restrictions and their secrets.
+
+pub(crate) mod files;
+mod leftovers;
+mod limits;
+mod redaction;
+mod restrictions;
+mod secrets;

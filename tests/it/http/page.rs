@@ -1,0 +1,383 @@
+//! The page for people, in a real browser.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::publish::restart::Load;
+use crate::sink::{EFFECT, VIEW};
+use crate::sql::file;
+use crate::support::command::{PAYLOAD_MARKER, no_secret};
+use crate::support::kafka::{Kafka, Options};
+use crate::support::{Browser, Connector, Postgres, Scene, Walpost, http, postgres, wait};
+use crate::cluster::takeover::distributed;
+
+const BROWSER: &[(&str, &str)] = &[("Accept", "text/html,application/xhtml+xml,*/*;q=0.8")];
+
+fn address(walpost: &mut Walpost) -> String {
+    format!("http://127.0.0.1:{}/", walpost.port())
+}
+
+/// Neither the script, nor the page's policy, nor whoever cannot see it has anything to say against it.
+#[track_caller]
+fn expect_sound(browser: &Browser) {
+    assert_eq!(browser.complaints(), [""; 0]);
+    assert_eq!(browser.barriers(), [""; 0]);
+    no_secret(&browser.text("body"));
+}
+
+/// The button with this label, in the row of this connector or in the dialog that asks.
+fn press(browser: &Browser, label: &str) {
+    let find = format!(
+        "for (const button of document.querySelectorAll('button')) {{
+             button.removeAttribute('data-test');
+             if (button.textContent === '{label}' && button.checkVisibility() && !button.disabled
+                 && (!document.querySelector('dialog[open]') || button.closest('dialog[open]')))
+                 button.dataset.test = '';
+         }}
+         return document.querySelectorAll('[data-test]').length > 0"
+    );
+    wait::until(&format!("a button {label:?}"), wait::SOON, || {
+        browser.run(&find) == true
+    });
+    browser.click("[data-test]");
+}
+
+#[test]
+fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
+    let browser = Browser::start();
+    let kafka = Kafka::start(&Options::default());
+    let scene = Scene::on("page", Postgres::shared(), kafka);
+    let mut walpost = scene.start().allowing("kafka");
+    browser.open(&address(&mut walpost));
+    browser.wait_text("h1", "All is well", wait::SOON);
+    browser.wait_text(".figures", "none yet", wait::SOON);
+    let load = Load::start(&scene, 2);
+    let rate = || browser.text(".figures div:first-child dd");
+    wait::until("events are counted", wait::SOON, || {
+        !["", "0"].contains(&rate().as_str())
+    });
+    browser.wait_text(".figures", "now", wait::SOON);
+    expect_sound(&browser);
+
+    scene.kafka.kill_node(0);
+    let killed = Instant::now();
+    let note = browser.wait_text(
+        ".connector .note",
+        "Waiting for Kafka",
+        Duration::from_secs(15),
+    );
+    assert!(killed.elapsed() < Duration::from_secs(15));
+    for word in ["for ", "Connection refused", "bootstrap.servers"] {
+        assert!(note.contains(word), "{word:?} is not in {note}");
+    }
+    browser.wait_text("h1", "Kafka is unreachable", Duration::from_secs(15));
+    expect_sound(&browser);
+    load.finish();
+    scene.kafka.start_node(0);
+    browser.wait_text("h1", "All is well", wait::SOON);
+}
+
+/// What a fleet looks like on a night of that sort. `SCREENSHOTS` names a folder for pictures of it.
+#[test]
+fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
+    let browser = Browser::start();
+    let mut scene = Scene::new("night");
+    let fleet = fleet(&mut scene);
+    let mut walpost =
+        Walpost::start(&scene.worker(), &fleet.iter().collect::<Vec<_>>()).allowing("");
+    browser.open(&address(&mut walpost));
+    browser.wait_text("h1", "billing was stopped by an error", wait::SOON);
+    let first = browser.wait_text(".connector", "table.include.list", wait::SOON);
+    assert!(first.starts_with("billing"), "{first}");
+    scene.event("k", 1);
+    browser.wait_text("#connector-orders", "Dead letters\n1", wait::SOON);
+    browser.wait_text("#connector-orders-check", "MISSING_EVENT 1", wait::SOON);
+    browser.wait_text("#connector-order-view .figures", "now", wait::SOON);
+    if let Some(folder) = std::env::var_os("SCREENSHOTS") {
+        take_pictures(&browser, &scene, Path::new(&folder));
+    }
+    for dark in [false, true] {
+        browser.look((390, 844), dark);
+        expect_sound(&browser);
+    }
+    browser.look((1280, 900), false);
+
+    // An action says what it does, does nothing when it is not confirmed, and then does it.
+    let state = |walpost: &mut Walpost| {
+        let status = walpost.get("/connectors/orders/status").json();
+        status["connector"]["state"].as_str().unwrap().to_owned()
+    };
+    browser.run("document.querySelector('[aria-label=\"Pause orders\"]').focus()");
+    browser.click("[aria-label='Pause orders']");
+    browser.wait_text("#ask-effect", "keeps its slot", wait::SOON);
+    expect_sound(&browser);
+    press(&browser, "Cancel");
+    assert_eq!(state(&mut walpost), "RUNNING");
+    browser.click("[aria-label='Pause orders']");
+    press(&browser, "Pause");
+    browser.wait_text("#connector-orders", "paused", wait::SOON);
+    assert_eq!(state(&mut walpost), "PAUSED");
+    browser.click("[aria-label='Resume orders']");
+    press(&browser, "Resume");
+    browser.wait_text("#connector-orders", "streaming", wait::SOON);
+
+    browser.click("[aria-label='Dead letters of orders']");
+    browser.wait_text("#letters-part", "not a valid topic name", wait::SOON);
+    expect_sound(&browser);
+    press(&browser, "Discard");
+    browser.wait_text("#ask-effect", "discarded permanently", wait::SOON);
+    press(&browser, "Discard");
+    browser.wait_text("#said", "discarded 1 dead letter", wait::SOON);
+    assert_eq!(
+        walpost.get("/connectors/orders/dead-letters").json()["waiting"],
+        0
+    );
+    expect_sound(&browser);
+}
+
+/// One that works, one that an error stopped, one that is behind, a read model and a comparison.
+fn fleet(scene: &mut Scene) -> [Connector; 5] {
+    scene.sql(&file("inbox.sql"));
+    scene.sql(VIEW);
+    scene.sql(&format!(
+        "create table parcel_outbox (like outbox including all);
+         create table orders (id text primary key, status text);
+         insert into orders values ('O-1', 'PAID');
+         insert into outbox (aggregatetype, aggregateid, payload)
+         values ('not a topic', 'planted-key', '{{\"secret\": \"{PAYLOAD_MARKER}\"}}')"
+    ));
+    let source = |name: &str, table: &str| {
+        let slot = format!("{}_{}", scene.name, name);
+        scene
+            .connector()
+            .named(name)
+            .set("slot.name", &slot)
+            .set("publication.name", &slot)
+            .set("topic.prefix", &slot)
+            .set("table.include.list", table)
+    };
+    let letters = format!("{}-letters", scene.name);
+    let url = format!(
+        "jdbc:postgresql://127.0.0.1:{}/{}",
+        scene.postgres.port(),
+        scene.name
+    );
+    let view = Connector::new(
+        "order-view",
+        &[
+            ("topics", &scene.topic("order")),
+            ("connection.url", &url),
+            ("connection.username", postgres::USER),
+            ("connection.password", postgres::PASSWORD),
+            ("apply.statement", EFFECT),
+        ],
+    );
+    let check = Connector::new(
+        "orders-check",
+        &[
+            ("database.hostname", "127.0.0.1"),
+            ("database.port", &scene.postgres.port().to_string()),
+            ("database.user", postgres::USER),
+            ("database.password", postgres::PASSWORD),
+            ("database.dbname", &scene.name),
+            (
+                "reconcile.business",
+                "SELECT id AS key, NULL AS version, status AS state FROM orders",
+            ),
+            (
+                "reconcile.log",
+                "SELECT aggregateid AS key, payload->>'status' AS state FROM outbox
+                 WHERE aggregatetype = 'order' AND aggregateid LIKE 'O-%'",
+            ),
+            ("reconcile.interval.ms", "1000"),
+        ],
+    );
+    [
+        source("orders", "public.outbox")
+            .set("errors.tolerance", "all")
+            .set("errors.deadletterqueue.topic.name", &letters),
+        source("billing", "public.invoices"),
+        source("parcels", "public.parcel_outbox"),
+        view,
+        check,
+    ]
+}
+
+/// For docs/, and for whoever changes the look.
+fn take_pictures(browser: &Browser, scene: &Scene, folder: &Path) {
+    let load = Load::start(scene, 2);
+    std::thread::sleep(Duration::from_secs(45));
+    for (name, size) in [("wide", (1280, 900)), ("narrow", (390, 844))] {
+        for (scheme, dark) in [("light", false), ("dark", true)] {
+            browser.look(size, dark);
+            std::thread::sleep(Duration::from_secs(3));
+            std::fs::write(
+                folder.join(format!("page-{name}-{scheme}.png")),
+                browser.picture(),
+            )
+            .unwrap();
+        }
+    }
+    load.finish();
+}
+
+#[test]
+fn a_browser_gets_the_page_and_everybody_else_connects_answer() {
+    let mut scene = Scene::new("page");
+    let everywhere = scene.worker().set("listeners", "http://0.0.0.0:0");
+    let mut walpost = Walpost::start(&everywhere, &[&scene.connector()]);
+    walpost.wait_log("listening");
+    let log = walpost.wait_log("listening");
+    let port = log.split("0.0.0.0:").nth(1).unwrap();
+    let port: u16 = port
+        .split(|c: char| !c.is_ascii_digit())
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
+    let get = |headers| http::send(port, "GET", "/", headers, "").unwrap();
+    for headers in [
+        &[][..],
+        &[("Accept", "*/*")],
+        &[("Accept", "application/json")],
+        &[(
+            "Accept",
+            "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2",
+        )],
+    ] {
+        assert!(get(headers).json()["version"].is_string(), "{headers:?}");
+    }
+    let page = get(BROWSER);
+    assert!(
+        page.content_type.starts_with("text/html"),
+        "{}",
+        page.content_type
+    );
+    assert!(
+        page.body.contains(&scene.name) && !page.body.contains("data-path"),
+        "{}",
+        page.body
+    );
+    assert!(page.body.contains("Read-only access"), "{}", page.body);
+    no_secret(&page.body);
+    scene.event("k", 1);
+    scene.tail("order").at_least(1);
+}
+
+/// Whoever is asked shows all connectors, and the figures of whichever process has them.
+#[test]
+fn each_process_of_a_cluster_shows_what_the_other_one_does() {
+    let mut scene = Scene::new("page");
+    let worker = distributed(&scene);
+    let mut first = Walpost::start(&worker, &[]);
+    let port = first.port();
+    let body = scene.connector().json();
+    let create = || {
+        http::send(
+            port,
+            "POST",
+            "/connectors",
+            &[("Content-Type", "application/json")],
+            &body,
+        )
+    };
+    wait::until("it is taken", wait::SOON, || {
+        create().is_some_and(|answer| answer.status == 201)
+    });
+    scene.tail("order");
+    scene.events("order", "k", 1, 3);
+    scene.tail("order").at_least(3);
+    let mut second = Walpost::start(&worker, &[]);
+    let other = second.port();
+    let shown = |port: u16| http::send(port, "GET", "/", BROWSER, "").map(|page| page.body);
+    let holder = format!("on 127.0.0.1:{port}");
+    wait::until(
+        "the second one shows the figures of the first",
+        wait::SOON,
+        || shown(other).is_some_and(|page| page.contains(&holder) && page.contains(" ago")),
+    );
+    first.kill();
+    wait::until("the second one has taken it over", wait::SOON, || {
+        shown(other).is_some_and(|page| page.contains("streaming"))
+    });
+}
+
+#[test]
+fn dead_letters_are_listed_replayed_and_discarded_over_http() {
+    let mut scene = Scene::new("page");
+    let connector = scene.connector().set("errors.tolerance", "all").set(
+        "errors.deadletterqueue.topic.name",
+        &format!("{}-letters", scene.name),
+    );
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("dead-letter topic");
+    walpost.wait_streaming();
+    for id in ["1", "2", "3"] {
+        scene.sql(&format!(
+            "insert into outbox (id, aggregatetype, aggregateid, payload)
+             values ('00000000-0000-0000-0000-00000000000{id}', 'not a topic', 'planted-key', '{{}}')"
+        ));
+    }
+    let path = format!("/connectors/{}/dead-letters", scene.name);
+    wait::until("all wait", wait::SOON, || {
+        walpost.get(&path).json()["waiting"] == 3
+    });
+    let letter = walpost.get(&path).json()["letters"][0].clone();
+    assert_eq!(letter["event_id"], "00000000-0000-0000-0000-000000000001");
+    assert_eq!(letter["aggregate"], Value::Null, "it is a key");
+    let port = walpost.port();
+    let json = [("content-type", "application/json")];
+    let send = |action: &str, body: Value| {
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        let answer = http::send(port, "POST", &format!("{path}/{action}"), &json, &body).unwrap();
+        (
+            answer.status,
+            answer.json()["message"].as_str().unwrap().to_owned(),
+        )
+    };
+    for empty in [
+        json!({ "events": [] }),
+        json!({ "events": [], "aggregates": [] }),
+        json!({ "aggregates": [], "until": "2999-01-01T00:00:00Z" }),
+    ] {
+        let (status, message) = send("discard", empty);
+        assert!(status == 400 && message.contains("empty"), "{message}");
+    }
+    let mixed = json!({ "aggregates": [], "events": ["00000000-0000-0000-0000-000000000003"] });
+    assert_eq!(
+        send("discard", mixed),
+        (200, "discarded 1 dead letter".to_owned())
+    );
+    let one = json!({ "events": ["00000000-0000-0000-0000-000000000001"] });
+    assert_eq!(
+        send("discard", one.clone()),
+        (200, "discarded 1 dead letter".to_owned())
+    );
+    assert_eq!(send("discard", one).0, 400, "it waits no longer");
+    assert_eq!(
+        send("discard", json!({ "event": [] })).0,
+        400,
+        "an unknown condition"
+    );
+    assert_eq!(
+        send("discard", json!({ "until": "2026-01-31T12:00:00.000Z" })).0,
+        400,
+        "nobody had seen it by then"
+    );
+    let (status, message) = send("replay", Value::Null);
+    assert!(
+        status == 400 && message.contains("topic"),
+        "still no topic: {status} {message}"
+    );
+    let left = walpost.get(&path).json();
+    assert_eq!(left["waiting"], 1);
+    let seen = json!({ "until": left["until"] });
+    assert_eq!(send("discard", seen).0, 200);
+    let none = walpost.get("/connectors/nobody/dead-letters");
+    assert_eq!(none.status, 404);
+}

@@ -1,0 +1,43 @@
+//! The manual matches the product: its links resolve, its error texts exist and its samples run.
+
+pub(crate) mod connector_configs;
+pub(crate) mod references;
+mod regressions;
+mod links;
+mod messages;
+mod procedures;
+mod samples;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fancy_regex::Regex;
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// The text of a file, by absolute path or relative to the repository.
+fn read(path: impl AsRef<Path>) -> String {
+    String::from_utf8_lossy(&fs::read(root().join(path)).unwrap()).into_owned()
+}
+
+/// The file at `path`, or all files below it.
+fn files(path: impl AsRef<Path>) -> Vec<PathBuf> {
+    let path = root().join(path);
+    if !path.is_dir() {
+        return vec![path];
+    }
+    let entries = fs::read_dir(path).unwrap();
+    entries
+        .flat_map(|entry| files(entry.unwrap().path()))
+        .collect()
+}
+
+/// The first group of every match.
+fn captures<'a>(pattern: &Regex, text: &'a str) -> Vec<&'a str> {
+    let matches = pattern.captures_iter(text);
+    matches
+        .map(|groups| groups.unwrap().get(1).unwrap().as_str())
+        .collect()
+}

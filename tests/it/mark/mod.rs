@@ -1,0 +1,3 @@
+//! Marking delivered rows as sent.
+
+mod marking;

@@ -1,0 +1,4 @@
+//! Stored offsets, and the commands that change them.
+
+mod stores;
+mod warnings;

@@ -1,0 +1,7 @@
+//! Routing: from a row to a record.
+
+mod golden;
+mod json_headers;
+mod routing;
+mod transaction_metadata;
+mod values;

@@ -1,0 +1,9 @@
+//! Acknowledgements, partitions, topics and exactly-once delivery.
+
+mod acknowledgements;
+mod exactly_once;
+mod many_partitions;
+mod partitioners;
+mod progress;
+mod topic_changes;
+mod topics;

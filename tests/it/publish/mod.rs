@@ -1,0 +1,13 @@
+//! A source connector as a whole: startup, snapshot, delivery, outages and restarts.
+
+mod delivery;
+mod duplicates;
+mod idle;
+mod loss;
+mod outage;
+pub(crate) mod restart;
+mod slot_guard;
+mod snapshot;
+mod standby;
+mod startup;
+mod wal;

@@ -1,0 +1,181 @@
+//! Two processes, one slot.
+
+use std::time::{Duration, Instant};
+
+use crate::http::rest::send;
+use crate::support::cleanup::Signal;
+use crate::support::command::run_files;
+use crate::support::kafka::Options;
+use crate::support::process::Walpost;
+use crate::support::relay::{Relay, Weather};
+use crate::support::{Kafka, Postgres, Scene, ports, wait};
+
+fn role(walpost: &mut Walpost) -> String {
+    let status = walpost.get("/status").json();
+    status["connectors"][0]["role"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
+}
+
+#[test]
+fn a_standby_is_ready_and_takes_over_within_two_seconds_of_a_kill() {
+    let mut scene = Scene::new("standby");
+    let mut tail = scene.tail("order");
+    let mut active = scene.start();
+    let mut times = Vec::new();
+    // The promise is about walpost, not about a machine that is busy with other tests: the best
+    // of three counts.
+    for round in 0..3 {
+        let seen = 3 * round;
+        scene.event("k", 1);
+        tail.at_least(seen + 1);
+        let mut standby = active.again();
+        standby.wait_ready();
+        wait::until("the second waits", wait::SOON, || {
+            role(&mut standby) == "standby"
+        });
+        assert_eq!(role(&mut active), "active");
+        scene.event("k", 2);
+        tail.exactly(seen + 2, Duration::from_millis(200));
+        // Both are stored, so nothing comes twice.
+        let position = scene.position();
+        scene.wait_confirmed(position);
+
+        active.kill();
+        let died = Instant::now();
+        scene.event("k", 3);
+        tail.within(seen + 3, Duration::from_secs(20));
+        times.push(died.elapsed());
+        wait::until("the second is active", wait::SOON, || {
+            role(&mut standby) == "active"
+        });
+        active = standby;
+        if times[round] < Duration::from_secs(2) {
+            return;
+        }
+    }
+    panic!("takeovers took {times:?}");
+}
+
+#[test]
+fn a_standby_takes_over_from_a_clean_stop_without_a_repetition() {
+    let mut scene = Scene::new("standby");
+    let mut first = scene.start();
+    let mut second = first.again();
+    second.wait_ready();
+    scene.events("order", "k", 1, 500);
+    let mut tail = scene.tail("order");
+    tail.at_least(1);
+    first.stop();
+    scene.events("order", "k", 501, 600);
+    tail.exactly(600, Duration::from_millis(500));
+}
+
+#[test]
+fn a_standby_stops_at_once() {
+    let scene = Scene::new("standby");
+    let first = scene.start();
+    let mut second = first.again();
+    second.wait_ready();
+    let (code, time) = second.terminate();
+    assert_eq!(code, Some(0), "{}", second.log());
+    assert!(time < Duration::from_secs(5), "{time:?}");
+}
+
+/// Neither finds a slot. One makes it and stores a position before the other has read what is stored:
+/// then no slot is gone.
+#[test]
+fn of_two_that_start_at_once_the_slower_one_becomes_the_standby() {
+    let port = ports::free();
+    let relay = Relay::to(port);
+    let kafka = Kafka::start(&Options {
+        behind: Some((port, relay.port())),
+        ..Options::default()
+    });
+    let mut scene = Scene::on("standby", Postgres::shared(), kafka);
+    relay.set(Weather::Delay(Duration::from_millis(200)));
+    let carried = relay.carried();
+    let mut slower = scene.spawn();
+    // Right before it reads the stored offset, it looks for the slot and then for the setup lock.
+    wait::until("it opens the offsets topic", wait::SOON, || {
+        relay.carried() > carried
+    });
+    let reads = "select count(*) from pg_stat_activity where datname = current_database()
+                 and application_name = 'walpost setup' and query like '%pg_locks%'
+                 and state = 'idle' and clock_timestamp() - state_change > '20 ms'";
+    wait::until("it reads the stored position", wait::SOON, || {
+        scene.number(reads) == Some(1)
+    });
+    slower.signal(Signal::STOP);
+    relay.set(Weather::Fair);
+    let mut faster = slower.again();
+    faster.wait_streaming();
+    scene.event("k", 1);
+    let position = scene.position();
+    scene.wait_confirmed(position);
+    slower.signal(Signal::CONT);
+    wait::until("it waits", wait::SOON, || role(&mut slower) == "standby");
+    faster.stop();
+    scene.event("k", 2);
+    scene.tail("order").exactly(2, Duration::from_millis(200));
+}
+
+#[test]
+fn a_different_connector_does_not_stand_by_for_the_slot() {
+    let mut scene = Scene::new("standby");
+    let other = crate::postgres::managed::unprivileged(&mut scene).named("other");
+    let _active = scene.start();
+    scene.event("k", 1);
+    scene.tail("order").at_least(1);
+    let said = ["in use by another connector", "slot.name"];
+    run_files(&["check"], &scene.worker(), &[&other])
+        .expect(2)
+        .says(&said);
+    Walpost::start(&scene.worker(), &[&other]).expect_exit(2, &said);
+}
+
+#[test]
+fn an_unidentified_slot_holder_is_a_warning() {
+    let mut scene = Scene::new("standby");
+    let name = scene.name.clone();
+    // A temporary slot is active for as long as its session lives.
+    scene.sql(&format!(
+        "select pg_create_logical_replication_slot('{name}', 'pgoutput', true)"
+    ));
+    let mut standby = scene.spawn().allowing("cannot verify");
+    standby.wait_complaint(&["cannot verify that the slot's holder"]);
+    standby.wait_ready();
+}
+
+#[test]
+fn the_rest_api_rejects_a_second_connector_on_a_slot() {
+    let scene = Scene::new("standby");
+    let mut walpost = Walpost::start(&crate::cluster::takeover::distributed(&scene), &[]);
+    wait::until("the topics are read", wait::SOON, || {
+        walpost.get("/connectors").status == 200
+    });
+    let first = scene.connector();
+    assert_eq!(
+        send(&mut walpost, "POST", "/connectors", &first.json()).status,
+        201
+    );
+    let second = first.named("second").set("database.hostname", "localhost");
+    let flat: std::collections::BTreeMap<_, _> =
+        second.properties().chain([("name", "second")]).collect();
+    let flat = serde_json::to_string(&flat).unwrap();
+    for (method, path, body, status) in [
+        ("POST", "/connectors", &second.json(), 400),
+        ("PUT", "/connectors/second/config", &flat, 400),
+        (
+            "PUT",
+            "/connector-plugins/PostgresConnector/config/validate",
+            &flat,
+            200,
+        ),
+    ] {
+        let answer = send(&mut walpost, method, path, body);
+        assert_eq!(answer.status, status, "{}", answer.body);
+        assert!(answer.body.contains("already used by connector"), "{path}");
+    }
+}

@@ -1,0 +1,5 @@
+//! `walpost recover`, `verify` and `locate`.
+
+mod locate;
+mod recover;
+mod verify;

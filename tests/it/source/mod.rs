@@ -1,0 +1,14 @@
+//! Slots, publications, tables and the replication stream.
+
+mod decoding;
+mod inheritance;
+mod limits;
+mod messages;
+mod ownership;
+mod setup;
+mod split;
+mod streaming;
+mod tables;
+pub(crate) mod tenants;
+pub(crate) mod unpublished;
+mod unsendable;
