@@ -37,12 +37,13 @@ mod streaming;
 mod tally;
 mod topics;
 
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use act::Act;
 use plan::Plan;
+use rustix::process::set_parent_process_death_signal;
 use settings::{Mode, Settings};
 use stage::Servers;
 use support::checker::{Breach, Violation};
@@ -56,7 +57,29 @@ const SINK_ACT: u64 = 50;
 /// A longer recovery passes, but is shown with the logs: it may not be reproducible.
 const SLOW: Duration = Duration::from_secs(45);
 
+/// Set for the child process that does the work.
+const SUPERVISED: &str = "WALPOST_TORTURE_SUPERVISED";
+
+/// Runs this program as a child, and reports the signal that kills it. A handler could not: librdkafka's
+/// threads block all signals.
+fn supervise() -> ExitCode {
+    let status = Command::new(std::env::current_exe().unwrap())
+        .args(std::env::args_os().skip(1))
+        .env(SUPERVISED, "1")
+        .status()
+        .unwrap();
+    let Some(code) = status.code() else {
+        eprintln!("torture: FAILED, the test program died of {status}");
+        return ExitCode::FAILURE;
+    };
+    ExitCode::from(u8::try_from(code).unwrap())
+}
+
 fn main() -> ExitCode {
+    if std::env::var_os(SUPERVISED).is_none() {
+        return supervise();
+    }
+    set_parent_process_death_signal(Some(cleanup::Signal::KILL)).unwrap();
     let command = std::env::args().nth(1);
     let settings = Settings::from_environment(match command.as_deref() {
         Some("check") => check::HONEST,
