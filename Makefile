@@ -21,9 +21,9 @@ export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 INSTALL = @tests/services/install.sh
 FOR_TESTS = aws kubernetes debezium old_debezium registry pgbouncer prometheus debian drivers collector browser image helm patroni pg_upgrade 17 18
 
-GOLDEN = golden::every_case_is_written
-MOSTLY_IDLE = sink_races:: transcript:: sink_topics::a_partition_behind
-EXTENDED = $(shell grep '^[a-z]' tests/extended.txt)
+# A test's #[ignore] attribute moves it from `make test` to `make test-extended`. These three are no tests.
+NO_TESTS = --exact $(addprefix --skip ,upgrade::record_a_release avro::golden::record_new_cases \
+    observability::logging::panics_behind_a_long_line)
 
 # Demo, tests and torture share one build; PROFILE=release optimises it.
 PROFILE ?= dev
@@ -60,15 +60,13 @@ demo-takeover: ## migrate a Connect cluster (CONNECTORS=20) to walpost and back;
 	$(INSTALL) debezium
 	@$(TEST) --test demo -- takeover
 
-# The golden cases keep every core busy, so they run only beside tests that wait for long timeouts.
-test: ## unit, golden and integration tests that need only Postgres and Kafka
+test: ## all unit tests, and the quick integration tests on Postgres and Kafka
 	$(INSTALL) 17 18
-	@$(TEST) -- $(addprefix --skip ,$(GOLDEN) $(MOSTLY_IDLE) $(EXTENDED))
-	@$(TEST) --test it -- $(GOLDEN) $(MOSTLY_IDLE)
+	@$(TEST) --no-fail-fast
 
 test-extended: ## the other tests: Debezium, PgBouncer, Patroni, registry, browser, image, packages
 	$(INSTALL) $(FOR_TESTS)
-	@$(TEST) --lib --test it -- $(EXTENDED)
+	@$(TEST) --test it -- --ignored $(NO_TESTS)
 
 semver: ## compare the public Rust API with the last release
 	$(INSTALL) semver
@@ -79,10 +77,10 @@ test-all: test test-extended semver ## all three; installs several GB of tools
 torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); MODE=sink: test a sink; MODE=reconcile: reconcile under load (SEED, FROM, PROFILE=release)
 	$(INSTALL) faketime debezium pgbouncer
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
-	    reconcile_read::what_only_moves,$(TORTURE))
+	    --include-ignored reconcile::read_model::what_only_moves,$(TORTURE))
 	@# Who runs a round again, or has a read model in mind, has no use for these.
 	@$(if $(FROM)$(filter sink reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
-	    --nocapture takeover::a_cluster takeover::a_killed)
+	    --include-ignored --nocapture takeover::a_cluster takeover::a_killed)
 
 torture-check: ## verify that the tests detect injected bugs (ROUNDS for longer)
 	$(INSTALL) faketime
@@ -101,8 +99,7 @@ test-matrix: ## the integration tests over every Postgres version (POSTGRES_VERS
 	@failed=; for version in $(POSTGRES_VERSIONS); do \
 	    echo "== Postgres $$version"; \
 	    export WALPOST_TEST_PG_BIN="$$WALPOST_CACHE/postgres-$$version/bin"; \
-	    $(TEST) --test it -- --skip $(GOLDEN) --skip old_debezium:: && \
-	        $(TEST) --test it $(GOLDEN) || failed="$$failed $$version"; \
+	    $(TEST) --test it -- --include-ignored --skip old_debezium:: $(filter-out --exact,$(NO_TESTS)) || failed="$$failed $$version"; \
 	done; \
 	if [ -n "$$failed" ]; then echo "test-matrix: failed over Postgres$$failed" >&2; exit 1; fi
 

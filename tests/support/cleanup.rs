@@ -17,7 +17,7 @@ pub(crate) use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
 use super::plain::plain;
-use super::{random, wait};
+use super::{random, timing, wait};
 
 const SCRIPT: &str = r#"
 trap '' INT TERM HUP QUIT
@@ -168,7 +168,7 @@ impl Service {
 
     /// The exit status, once the process has ended.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
-        let status = self.child.try_wait().expect("the child is ours")?;
+        let status = timing::try_wait(&mut self.child)?;
         if !self.ended {
             self.ended = true;
             tell(&format!("ended {}", self.child.id()));

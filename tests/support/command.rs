@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::connector::{Connector, Worker, write_files};
 use super::plain::plain;
-use super::{kafka, postgres, wait};
+use super::{kafka, postgres, timing, wait};
 
 /// Text that must stay inside: passwords that the kit's servers really use, and a marker that
 /// tests put into payloads, keys and headers of events that go wrong.
@@ -103,7 +103,7 @@ fn run_unchecked(arguments: &[&str], environment: &[(&str, &str)]) -> Finished {
     });
     let deadline = Instant::now() + Duration::from_secs(60);
     let code = loop {
-        if let Some(status) = child.try_wait().unwrap() {
+        if let Some(status) = timing::try_wait(&mut child) {
             break status.code();
         }
         if Instant::now() > deadline {

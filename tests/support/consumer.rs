@@ -11,7 +11,8 @@ use rdkafka::message::{BorrowedMessage, Headers as _, Message as _};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
-use super::kafka::hold;
+use super::kafka::{client_config, hold};
+use super::sentinel::Origin;
 use super::wait;
 
 /// One record.
@@ -87,25 +88,24 @@ pub(crate) enum Isolation {
 
 /// The end of a partition shows after `fetch_wait_ms`; an idle consumer sends a request that often.
 fn consumer(bootstrap: &str, isolation: Isolation, fetch_wait_ms: u32) -> BaseConsumer {
-    ClientConfig::new()
-        .set("bootstrap.servers", bootstrap)
+    reader_config(bootstrap, isolation)
         .set("group.id", "walpost-tests")
         .set("enable.auto.commit", "false")
         .set("enable.partition.eof", "true")
-        .set("allow.auto.create.topics", "false")
         .set("fetch.wait.max.ms", fetch_wait_ms.to_string())
         .set("fetch.error.backoff.ms", "50")
-        .set("reconnect.backoff.max.ms", "500")
-        .set("log_level", "2")
-        .set(
-            "isolation.level",
-            match isolation {
-                Isolation::Committed => "read_committed",
-                Isolation::Uncommitted => "read_uncommitted",
-            },
-        )
         .create()
         .unwrap()
+}
+
+fn reader_config(bootstrap: &str, isolation: Isolation) -> ClientConfig {
+    let level = match isolation {
+        Isolation::Committed => "read_committed",
+        Isolation::Uncommitted => "read_uncommitted",
+    };
+    let mut config = client_config(bootstrap);
+    config.set("isolation.level", level);
+    config
 }
 
 /// Every record now in `topics`, by topic, partition and position. A topic that does not exist
@@ -173,6 +173,7 @@ pub(crate) struct Tail {
     assigned: HashMap<String, usize>,
     looked: Option<Instant>,
     records: Vec<Record>,
+    origin: Option<Origin>,
 }
 
 impl Tail {
@@ -184,7 +185,15 @@ impl Tail {
             assigned: HashMap::new(),
             looked: None,
             records: Vec::new(),
+            origin: None,
         }
+    }
+
+    /// Names the database whose events these topics receive, for [`Tail::exactly`].
+    #[must_use]
+    pub(crate) fn fed_by(mut self, origin: Origin) -> Self {
+        self.origin = Some(origin);
+        self
     }
 
     /// What was seen so far, after taking in what is there.
@@ -227,28 +236,41 @@ impl Tail {
         )
     }
 
-    /// Takes in what is there until nothing more comes; gives the number seen.
-    pub(crate) fn settled(&mut self) -> usize {
-        let mut seen = self.now().len();
-        let mut since = Instant::now();
-        while since.elapsed() < Duration::from_millis(500) {
-            self.take(wait::POLL);
-            if self.records.len() != seen {
-                seen = self.records.len();
-                since = Instant::now();
-            }
-        }
-        seen
+    /// Every record that the transactions committed so far will ever produce: waits until the running
+    /// sources have passed a sentinel, and then reads to the end of the topics.
+    #[track_caller]
+    pub(crate) fn complete(&mut self) -> &[Record] {
+        let origin = self.origin.as_ref().expect("a tail of Scene::follow");
+        // A source's last Kafka transaction may be committed, but not yet visible.
+        let ends = match origin.pass_sentinel() {
+            true => Isolation::Uncommitted,
+            false => Isolation::Committed,
+        };
+        self.take_to_end(Isolation::Committed, ends);
+        &self.records
     }
 
-    /// Waits for `count` records, then checks for `time` that no more come.
-    pub(crate) fn exactly(&mut self, count: usize, time: Duration) -> &[Record] {
+    /// Waits for `count` records, and proves that no more follow; see [`Tail::complete`].
+    #[track_caller]
+    pub(crate) fn exactly(&mut self, count: usize) -> &[Record] {
         self.at_least(count);
-        let end = Instant::now() + time;
-        while self.records.len() == count && Instant::now() < end {
-            self.take(wait::POLL);
-        }
-        assert_eq!(self.records.len(), count, "records of {:?}", self.topics);
+        let found = self.complete().len();
+        assert_eq!(found, count, "records of {:?}", self.topics);
+        &self.records
+    }
+
+    /// As [`Tail::exactly`] without the sentinel, when the test has proved that its source is stalled.
+    #[track_caller]
+    pub(crate) fn exactly_so_far(&mut self, count: usize) -> &[Record] {
+        self.at_least(count);
+        let found = self.so_far().len();
+        assert_eq!(found, count, "records of {:?}", self.topics);
+        &self.records
+    }
+
+    /// Every record that is visible now.
+    pub(crate) fn so_far(&mut self) -> &[Record] {
+        self.take_to_end(Isolation::Committed, Isolation::Committed);
         &self.records
     }
 
@@ -271,15 +293,20 @@ impl Tail {
             return;
         }
         self.looked = Some(Instant::now());
+        self.assign_new_topics();
+    }
+
+    /// `None` if Kafka did not respond.
+    fn assign_new_topics(&mut self) -> Option<()> {
+        hold(self.consumer.client(), &self.bootstrap);
         for name in &self.topics {
             if self.assigned.contains_key(name) {
                 continue;
             }
-            let count = match partition_count(&self.consumer, name) {
-                None => return,
-                Some(0) => continue,
-                Some(count) => count,
-            };
+            let count = partition_count(&self.consumer, name)?;
+            if count == 0 {
+                continue;
+            }
             let mut list = TopicPartitionList::new();
             for partition in (0..).take(count) {
                 list.add_partition_offset(name, partition, Offset::Beginning)
@@ -288,6 +315,7 @@ impl Tail {
             self.consumer.incremental_assign(&list).unwrap();
             self.assigned.insert(name.clone(), count);
         }
+        Some(())
     }
 }
 

@@ -141,13 +141,7 @@ impl Kafka {
             .collect();
         settings::write(&nodes, options);
         let bootstrap: Vec<String> = nodes.iter().map(Node::direct).collect();
-        let admin = ClientConfig::new()
-            .set("bootstrap.servers", bootstrap.join(","))
-            .set("reconnect.backoff.max.ms", "500")
-            .set("allow.auto.create.topics", "false")
-            .set("log_level", "2")
-            .create()
-            .unwrap();
+        let admin = client_config(&bootstrap.join(",")).create().unwrap();
         let kafka = Self { nodes, admin };
         for node in &kafka.nodes {
             node.start();
@@ -456,6 +450,19 @@ pub(crate) fn java() -> Command {
         .arg("-cp")
         .arg(folder.join("libs").join("*"));
     command
+}
+
+/// The settings of the kit's own clients. They call [`hold`] instead of librdkafka's rebootstrap, which
+/// destroys brokers while other threads use them.
+pub(crate) fn client_config(bootstrap: &str) -> ClientConfig {
+    let mut config = ClientConfig::new();
+    config
+        .set("bootstrap.servers", bootstrap)
+        .set("metadata.recovery.strategy", "none")
+        .set("reconnect.backoff.max.ms", "500")
+        .set("allow.auto.create.topics", "false")
+        .set("log_level", "2");
+    config
 }
 
 /// Shows a client the way back if a broker that was not admitted to its cluster has told it of no

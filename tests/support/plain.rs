@@ -9,6 +9,7 @@ const KEPT: [&str; 4] = ["PATH", "HOME", "TMPDIR", "RUST_BACKTRACE"];
 /// `program` without what this process inherited: neither its other variables (a locale that is not
 /// installed, a proxy, options for Java or Postgres) nor the signals it ignores (as under `nohup`).
 pub(crate) fn plain(program: impl AsRef<OsStr>) -> Command {
+    super::timing::record();
     // With a bare name and a changed PATH, Rust forks this large process instead of using posix_spawn.
     let mut command = Command::new("/usr/bin/env");
     command.arg("--default-signal").arg(program).env_clear();

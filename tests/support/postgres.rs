@@ -63,11 +63,31 @@ pub(crate) struct Postgres {
     service: Mutex<Option<Service>>,
 }
 
+/// The shared servers that no test is using.
+static IDLE: Mutex<Vec<Arc<Postgres>>> = Mutex::new(Vec::new());
+
+/// One test's use of a shared server. It ends with the test's thread.
+struct Lease(Arc<Postgres>);
+
+thread_local! {
+    static LEASE: Lease = {
+        let idle = IDLE.lock().unwrap().pop();
+        Lease(idle.unwrap_or_else(Postgres::for_many_databases))
+    };
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        IDLE.lock().unwrap().push(Arc::clone(&self.0));
+    }
+}
+
 impl Postgres {
-    /// The server shared by all tests of the run.
+    /// A server that earlier and later tests use too, but no concurrent one. Otherwise each walsender would
+    /// decode the WAL of all tests, and creating a slot would wait for all their transactions.
     pub(crate) fn shared() -> Arc<Postgres> {
-        static SHARED: LazyLock<Arc<Postgres>> = LazyLock::new(Postgres::for_many_databases);
-        Arc::clone(&SHARED)
+        super::timing::record();
+        LEASE.with(|lease| Arc::clone(&lease.0))
     }
 
     /// Autovacuum would start a worker for each of hundreds of databases every minute.

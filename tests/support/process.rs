@@ -3,6 +3,7 @@
 //! Every process is held to what a careful operator would ask: no warning or error that the test
 //! did not announce, and never one of the planted secrets in anything it says.
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -25,6 +26,16 @@ pub(crate) struct Walpost {
     files: Vec<String>,
     environment: Vec<(String, String)>,
     surroundings: Vec<String>,
+}
+
+thread_local! {
+    /// The processes that this test has started and not yet dropped.
+    static STARTED: RefCell<Vec<u32>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Whether a walpost that this test's thread has started is still running.
+pub(super) fn any_running() -> bool {
+    STARTED.with_borrow(|pids| pids.iter().copied().any(usage::is_running))
 }
 
 /// Lets a process outlive a write beyond its file size limit, as it would a full disk.
@@ -90,8 +101,10 @@ impl Walpost {
             .stdout(Stdio::null())
             .stderr(File::create(&log).unwrap());
         let started = Instant::now();
+        let service = Service::start(&mut command, "KILL");
+        STARTED.with_borrow_mut(|pids| pids.push(service.pid()));
         Self {
-            service: Service::start(&mut command, "KILL"),
+            service,
             log,
             started,
             allowed: Vec::new(),
@@ -383,6 +396,7 @@ impl Walpost {
 
 impl Drop for Walpost {
     fn drop(&mut self) {
+        STARTED.with_borrow_mut(|pids| pids.retain(|pid| *pid != self.pid()));
         if self.service.ended().is_none() {
             self.kill();
         }

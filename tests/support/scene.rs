@@ -8,6 +8,7 @@ use postgres::Client;
 use super::connector::{Connector, Worker};
 use super::consumer::{self, Record, Tail};
 use super::process::Walpost;
+use super::sentinel::Origin;
 use super::{Kafka, Postgres, postgres as server, random, wait};
 
 /// The table that Debezium's router expects by default.
@@ -178,7 +179,16 @@ impl Scene {
 
     /// Follows the topic of `aggregate`.
     pub(crate) fn tail(&self, aggregate: &str) -> Tail {
-        Tail::new(&self.kafka.bootstrap(), &[&self.topic(aggregate)])
+        self.follow(&[&self.topic(aggregate)])
+    }
+
+    /// Follows topics that receive this scene's events.
+    pub(crate) fn follow(&self, topics: &[&str]) -> Tail {
+        Tail::new(&self.kafka.bootstrap(), topics).fed_by(self.origin())
+    }
+
+    pub(crate) fn origin(&self) -> Origin {
+        Origin::new(&self.postgres, &self.name)
     }
 
     /// All records of `aggregate` so far.

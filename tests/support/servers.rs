@@ -17,7 +17,9 @@ pub(crate) mod ports;
 pub(crate) mod postgres;
 pub(crate) mod random;
 pub(crate) mod services;
+mod timing;
 pub(crate) mod tls;
+mod usage;
 pub(crate) mod wait;
 mod wire;
 

@@ -1,19 +1,50 @@
 //! What a process has used, as the kernel counts it.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Processor time of all threads so far, user and system.
 pub(crate) fn cpu(pid: u32) -> Duration {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let ticks: u64 = after_name
-        .split_whitespace()
-        .skip(11)
-        .take(2)
-        .filter_map(|field| field.parse::<u64>().ok())
-        .sum();
+    ticks(&pid.to_string(), 14..=15)
+}
+
+/// As [`cpu`], with the children that the process has waited for.
+pub(super) fn cpu_with_children(pid: u32) -> Duration {
+    ticks(&pid.to_string(), 14..=17)
+}
+
+/// Processor time of the calling thread.
+pub(super) fn thread_cpu() -> Duration {
+    ticks("thread-self", 14..=15)
+}
+
+/// How long ago the calling thread started.
+pub(super) fn thread_age() -> Duration {
+    let uptime = std::fs::read_to_string("/proc/uptime").unwrap();
+    let seconds = uptime.split(' ').next().unwrap().parse().unwrap();
+    Duration::from_secs_f64(seconds).saturating_sub(ticks("thread-self", 22..=22))
+}
+
+/// Whether the process exists and is no zombie.
+pub(super) fn is_running(pid: u32) -> bool {
+    stat(&pid.to_string())
+        .first()
+        .is_some_and(|state| state != "Z")
+}
+
+/// The sum of some fields of `/proc/TASK/stat`, numbered as in proc(5).
+fn ticks(task: &str, fields: RangeInclusive<usize>) -> Duration {
+    let stat = stat(task);
+    let values = fields.filter_map(|field| stat.get(field - 3)?.parse::<u64>().ok());
     // The kernel's USER_HZ is 100 on every Linux in use.
-    Duration::from_millis(ticks * 10)
+    Duration::from_millis(values.sum::<u64>() * 10)
+}
+
+/// The fields after the name, which may contain spaces.
+fn stat(task: &str) -> Vec<String> {
+    let stat = std::fs::read_to_string(format!("/proc/{task}/stat")).unwrap_or_default();
+    let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
+    after_name.split_whitespace().map(str::to_owned).collect()
 }
 
 /// Resident memory now, in bytes.

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use walpost::config::{LoadRequest, load};
@@ -64,10 +63,10 @@ fn one_is_paused_stopped_restarted_and_replaced_while_its_neighbour_streams() {
         neighbour.event("k", n);
         others.at_least(usize::try_from(n).unwrap());
         if arrives {
-            tail.exactly(usize::try_from(n).unwrap(), Duration::from_millis(100));
+            tail.exactly(usize::try_from(n).unwrap());
         } else {
             let before = usize::try_from(n).unwrap() - 1;
-            tail.exactly(before, Duration::from_millis(300));
+            tail.exactly(before);
         }
     };
     both(&mut scene, true);

@@ -100,6 +100,7 @@ fn shadow(page: &Page, scene: &mut Scene) {
 }
 
 #[test]
+#[ignore = "extended: needs Debezium"]
 fn the_migration_page_is_true() {
     let mut scene = Scene::new("handover");
     scene.create_slot();
@@ -141,9 +142,9 @@ fn the_migration_page_is_true() {
         let mut walpost = page.start(&["worker.properties", &file]);
         walpost.wait_ready();
         walpost.wait_log("resuming from the stored offset");
-        tail.exactly(wanted, Duration::from_millis(500));
+        tail.exactly(wanted);
         let wanted = insert(&mut scene);
-        tail.exactly(wanted, Duration::from_millis(500));
+        tail.exactly(wanted);
         walpost.stop();
         let wanted = insert(&mut scene);
         page.run("/resume");

@@ -76,6 +76,7 @@ fn assert_seamless(scene: &Scene) {
 }
 
 #[test]
+#[ignore = "extended: needs Debezium"]
 fn walpost_resumes_from_debezium_1_9() {
     let mut scene = Scene::new("v1");
     scene.sql("alter table outbox add column always_null text");
@@ -121,6 +122,7 @@ fn switch_steps(scene: &Scene) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "extended: needs Debezium"]
 fn walpost_resumes_from_debezium_2_7_with_either_plugin() {
     let (mut scene, mut other) = (Scene::new("v2"), Scene::new("decoderbufs"));
     let worker = connect::worker(&scene);
@@ -157,6 +159,7 @@ fn walpost_resumes_from_debezium_2_7_with_either_plugin() {
 }
 
 #[test]
+#[ignore = "extended: needs Debezium"]
 fn a_java_offset_file_is_replaced_without_loss() {
     let mut scene = Scene::new("standalone");
     let file = cleanup::folder("offsets").join("offsets.dat");

@@ -115,6 +115,7 @@ fn holder(scene: &mut Scene) -> Option<i64> {
 }
 
 #[test]
+#[ignore = "extended"]
 fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     let (mut scene, mut neighbour) = (Scene::new("takeover"), Scene::new("takeover"));
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));
@@ -140,7 +141,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     topics.wait(&neighbour.name, "RUNNING", Some("RUNNING"));
     scene.event("k", 1);
     neighbour.event("k", 1);
-    tail.exactly(1, Duration::from_millis(200));
+    tail.exactly(1);
     others.at_least(1);
     let used = format!("status-topic-{}:connector-{name}", scene.topic("order"));
     wait::until("the topic in use is named", wait::SOON, || {
@@ -161,14 +162,14 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     });
     scene.event("k", 2);
     let mut new = scene.tail("elsewhere.order");
-    new.exactly(1, Duration::from_millis(200));
-    tail.exactly(1, Duration::from_millis(100));
+    new.exactly(1);
+    tail.exactly(1);
 
     topics.aim(&name, "PAUSED");
     topics.wait(&name, "PAUSED", Some("PAUSED"));
     assert!(holder(&mut scene).is_some(), "a paused one keeps its slot");
     scene.event("k", 3);
-    new.exactly(1, Duration::from_millis(200));
+    new.exactly(1);
     topics.write(
         &format!("target-state-{name}"),
         r#"{"state":"PAUSED","state.v2":"STOPPED"}"#,
@@ -177,7 +178,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     assert_eq!(holder(&mut scene), None, "a stopped one has let go of it");
     topics.aim(&name, "STARTED");
     topics.wait(&name, "RUNNING", Some("RUNNING"));
-    new.exactly(2, Duration::from_millis(200));
+    new.exactly(2);
 
     topics.put(&other.clone().set("plugin.name", "decoderbufs"));
     let task = topics.wait(&name, "RUNNING", Some("FAILED"));
@@ -218,6 +219,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_check_tells_what_would_become_of_each_connector_of_a_cluster() {
     let mut scene = Scene::new("survey");
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));
@@ -406,16 +408,19 @@ fn there_and_back(exactly_once: bool, kills: bool) {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_cluster_goes_from_java_to_walpost_and_back_under_load() {
     there_and_back(false, false);
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_killed_cluster_goes_on_exactly_once_in_either_direction() {
     there_and_back(true, true);
 }
 
 #[test]
+#[ignore = "extended"]
 fn processes_share_a_cluster_s_connectors_and_take_over_from_one_that_is_killed() {
     let mut scenes: Vec<Scene> = (0..6).map(|_| Scene::new("spread")).collect();
     let (topics, worker) = (Topics::of(&scenes[0]), distributed(&scenes[0]));
@@ -456,6 +461,7 @@ fn processes_share_a_cluster_s_connectors_and_take_over_from_one_that_is_killed(
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_sink_is_not_reported_as_running_on_a_killed_worker() {
     let mut scene = sink::scene("killed");
     let (topics, worker) = (Topics::of(&scene), distributed(&scene));

@@ -5,7 +5,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::support::cleanup::{self, Service};
 use crate::support::command::{Finished, no_secret, run, run_with};
@@ -13,7 +12,7 @@ use crate::support::kafka::Options;
 use crate::support::plain::plain;
 use crate::support::terminal::Terminal;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Scene, Tail, Walpost, postgres as server, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, postgres as server, wait};
 use crate::tls::secured_postgres;
 
 pub(crate) const PASSWORD: (&str, &str) = ("PGPASSWORD", server::PASSWORD);
@@ -71,11 +70,8 @@ fn delivers(scene: &mut Scene, insert: &str) {
     let mut walpost = start(scene);
     scene.sql(&insert.replace("{type}", &scene.name));
     let topic = format!("outbox.event.{}", scene.name);
-    let mut tail = Tail::new(&scene.kafka.bootstrap(), &[&topic]);
-    assert_eq!(
-        tail.exactly(1, Duration::from_millis(200))[0].key_text(),
-        "4711"
-    );
+    let mut tail = scene.follow(&[&topic]);
+    assert_eq!(tail.exactly(1)[0].key_text(), "4711");
     walpost.stop();
 }
 

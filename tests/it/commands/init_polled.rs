@@ -10,7 +10,6 @@
 //! - `rejects`: other options, and the error that they cause.
 
 use std::fs;
-use std::time::Duration;
 
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -19,7 +18,7 @@ use serde_json::Value;
 use crate::commands::init::{file, fresh, init, start, url};
 use crate::support::command::Finished;
 use crate::support::terminal::Terminal;
-use crate::support::{Scene, Tail, cleanup, postgres as server, wait};
+use crate::support::{Scene, cleanup, postgres as server, wait};
 
 fn property(scene: &Scene, name: &str) -> Option<String> {
     let file: Value = serde_json::from_str(&fs::read_to_string(file(scene)).unwrap()).unwrap();
@@ -112,11 +111,13 @@ fn the_role_can_mark_and_no_more(scene: &mut Scene) {
 }
 
 #[test]
+#[ignore = "extended"]
 fn tables_of_public_projects_are_recognized() {
     assert_eq!(run_cases(include_str!("init_polled/public.sql")), (16, 2));
 }
 
 #[test]
+#[ignore = "extended"]
 fn each_rule_concludes_asks_or_rejects() {
     assert_eq!(run_cases(include_str!("init_polled/rules.sql")).0, 50);
 }
@@ -171,13 +172,13 @@ fn unsent_rows_arrive_as_the_relay_would_send_them() {
     );
     let unsent = "select count(*) from outbox where status = 'NEW' and sent_at is null";
     assert_eq!(scene.number(unsent), Some(2), "init marks nothing");
-    let mut tail = Tail::new(&scene.kafka.bootstrap(), &[&topic]);
-    tail.exactly(40, Duration::from_millis(200));
+    let mut tail = scene.follow(&[&topic]);
+    tail.exactly(40);
 
     let mut walpost = start(&scene);
     tail.at_least(42);
     scene.sql(r"insert into outbox (payload) values ('\xff03')");
-    let records = tail.exactly(43, Duration::from_millis(200));
+    let records = tail.exactly(43);
     let records: Vec<_> = records.iter().filter(|it| it.key_text() == "k7").collect();
     let values: Vec<&[u8]> = records
         .iter()
@@ -234,8 +235,8 @@ fn a_terminal_answers_what_options_would() {
     );
     let mut walpost = start(&scene);
     scene.sql(r#"insert into "Outbox" ("Payload") values ('"two"')"#);
-    let mut tail = Tail::new(&kafka, &[&scene.name]);
-    let records = tail.exactly(2, Duration::from_millis(200));
+    let mut tail = scene.follow(&[&scene.name]);
+    let records = tail.exactly(2);
     let mut values: Vec<&str> = records.iter().map(|it| it.value_text()).collect();
     values.sort_unstable();
     assert_eq!(values, [r#""two""#, r#"{"n":  1}"#]);
@@ -305,6 +306,7 @@ fn columns_that_could_be_a_marker_cause_a_warning_once_there_are_rows() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn the_keys_of_sent_rows_are_compared_with_the_records() {
     const WARNING: &str = "no sampled record has the";
     let mut scene = fresh();
@@ -332,6 +334,7 @@ fn the_keys_of_sent_rows_are_compared_with_the_records() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_polled_table_takes_no_partial_publication_and_no_slot_of_others() {
     let mut scene = fresh();
     scene.sql("create table outbox (id serial primary key, topic text, payload text, sent bool)");

@@ -8,7 +8,8 @@ use crate::support::{Scene, Walpost, cleanup, postgres};
 
 pub(crate) const STRIMZI: &str = include_str!("../../../connector-configs/strimzi.yaml");
 pub(crate) const EXPORT: &str = include_str!("../../../connector-configs/connect-export.json");
-pub(crate) const SERVER: &str = include_str!("../../../connector-configs/debezium-server.properties");
+pub(crate) const SERVER: &str =
+    include_str!("../../../connector-configs/debezium-server.properties");
 pub(crate) const VERSION_1: &str = include_str!("../../../connector-configs/debezium-1.9.json");
 pub(crate) const MINIMAL: &str =
     "database.hostname=db\ndatabase.user=u\ndatabase.dbname=d\ntable.include.list=public.outbox\n";

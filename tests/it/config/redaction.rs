@@ -63,6 +63,7 @@ fn instance(template: &str) -> String {
 }
 
 #[test]
+#[ignore = "extended"]
 fn validation_shows_the_placeholder_for_every_property() {
     for shape in 0..3 {
         let (mut files, mut environment) = (Vec::new(), Vec::new());

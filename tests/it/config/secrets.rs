@@ -3,8 +3,6 @@
 //! Every process of every test is searched for the planted texts (see `support::process`); here
 //! they are put where they would leak most easily, with every library talking at its loudest.
 
-use std::time::Duration;
-
 use crate::support::command::{PAYLOAD_MARKER, run_files};
 use crate::support::connector::write_files;
 use crate::support::{Connector, Scene, Walpost};
@@ -33,7 +31,7 @@ fn events_that_arrive_leave_nothing_in_the_loudest_log() {
         "insert into outbox (aggregatetype, aggregateid, type, payload)
          values ('order', 'planted-key-2', 'planted-header', '{{\"at\": \"{PAYLOAD_MARKER}\"}}')"
     ));
-    scene.tail("order").exactly(2, Duration::from_millis(200));
+    scene.tail("order").exactly(2);
     for page in ["/status", "/metrics", "/health/live", "/health/ready"] {
         walpost.get(page);
     }

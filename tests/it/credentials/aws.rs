@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Environment, connector_from, end_sessions, worker_from};
+use crate::cluster::takeover::distributed;
 use crate::manual::connector_configs::{Servers, Site};
 use crate::sink::{self, expect_effects};
 use crate::sql;
@@ -17,7 +18,6 @@ use crate::support::plain::plain;
 use crate::support::postgres::{PASSWORD, Shutdown};
 use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Scene, consumer, http, ports, services, wait};
-use crate::cluster::takeover::distributed;
 
 const SERVICES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/services");
 const KEY_LIFETIME_SECONDS: u16 = 12;
@@ -168,6 +168,7 @@ impl Aws {
 }
 
 #[test]
+#[ignore = "extended"]
 fn iam_tokens_are_renewed_on_every_client_and_an_sts_outage_is_retried() {
     let (aws, authority) = (Aws::start(), Authority::new());
     let mut scene = Scene::on("iam", aws.rds(), aws.msk(&authority));
@@ -258,6 +259,7 @@ fn iam_tokens_are_renewed_on_every_client_and_an_sts_outage_is_retried() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn the_samples_deliver_their_events() {
     let (aws, authority) = (Aws::start(), Authority::new());
     let (msk, rds) = (aws.msk(&authority), aws.rds());
@@ -290,6 +292,7 @@ fn the_samples_deliver_their_events() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn secrets_are_awaited_rotated_and_kept_through_an_outage() {
     let (aws, mut scene) = (Aws::start(), Scene::new("asm"));
     let (role, port) = (scene.name.clone(), scene.postgres.port());
@@ -412,6 +415,7 @@ fn metadata_service() -> String {
 }
 
 #[test]
+#[ignore = "extended"]
 fn profiles_assume_roles_with_a_credential_source_or_a_web_identity() {
     let aws = Aws::start();
     let mut scene = Scene::on("profile", aws.rds(), Kafka::shared());

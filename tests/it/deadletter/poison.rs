@@ -173,7 +173,7 @@ fn nothing_overtakes_the_first_record_of_a_partition() {
     };
     // The topic is known by then, its second partition has had nothing.
     insert(&mut scene, 0, 0, 1);
-    let mut tail = Tail::new(&scene.kafka.direct_bootstrap(), &[&topic]);
+    let mut tail = Tail::new(&scene.kafka.direct_bootstrap(), &[&topic]).fed_by(scene.origin());
     tail.at_least(1);
     // Answers take long enough for several requests to be on their way.
     relay.set(Weather::Delay(Duration::from_millis(200)));
@@ -184,7 +184,7 @@ fn nothing_overtakes_the_first_record_of_a_partition() {
         insert(&mut scene, n, 1, 1);
     }
     walpost.expect_exit(4, &["max.message.bytes"]);
-    let records = tail.exactly(1, Duration::from_millis(300));
+    let records = tail.exactly(1);
     assert_eq!(records[0].json()["n"], 0);
 }
 
@@ -205,10 +205,7 @@ fn a_placed_column_that_is_missing_is_poison_or_left_out() {
     let mut walpost = Walpost::start(&scene.worker(), &[&lenient]);
     walpost.wait_streaming();
     let mut tail = scene.tail("order");
-    assert_eq!(
-        tail.exactly(1, Duration::from_millis(200))[0].header("trace"),
-        None
-    );
+    assert_eq!(tail.exactly(1)[0].header("trace"), None);
     scene.sql("alter table outbox add trace text");
     scene
         .sql("insert into outbox (aggregatetype, aggregateid, trace) values ('order', 'k', 'abc')");
@@ -237,7 +234,7 @@ fn a_renamed_column_stops_at_the_first_row_without_it() {
         .router("table.field.event.payload", "body");
     let mut walpost = Walpost::start(&scene.worker(), &[&changed]);
     walpost.wait_streaming();
-    scene.tail("order").exactly(2, Duration::from_millis(200));
+    scene.tail("order").exactly(2);
     assert_eq!(numbers(&scene), [1, 2]);
 }
 
@@ -289,7 +286,7 @@ fn restarts_repeat_nothing_of_the_transaction_that_holds_the_event() {
         let mut walpost = Walpost::start(&worker, &[&tolerant]).allowing(ID);
         let mut numbers: Vec<i64> = scene
             .tail("order")
-            .exactly(700, Duration::from_millis(500))
+            .exactly(700)
             .iter()
             .map(|record| record.json()["n"].as_i64().unwrap())
             .collect();

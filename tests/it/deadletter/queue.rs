@@ -48,7 +48,7 @@ fn poison(scene: &mut Scene, key: &str, n: i64) {
 }
 
 fn letters(scene: &Scene) -> Tail {
-    Tail::new(&scene.kafka.bootstrap(), &[&topic(scene)])
+    scene.follow(&[&topic(scene)])
 }
 
 fn numbers(records: &[Record]) -> Vec<i64> {
@@ -148,7 +148,7 @@ fn later_events_of_the_aggregate_follow_across_stops_and_kills() {
     scene.event("c", 200);
     let position = scene.position();
     scene.wait_confirmed(position);
-    let letters = tail.exactly(5, Duration::from_millis(300));
+    let letters = tail.exactly(5);
     assert_eq!(lettered(letters), [2, 3, 4, 5, 6], "once each, in order");
     let mut published = numbers(&scene.records("order"));
     published.sort_unstable();
@@ -187,7 +187,7 @@ fn only_one_replays_at_a_time() {
     );
     scene.sql(&lock("pg_advisory_unlock"));
     dlq(&scene, &mended, &["replay", "--all"]).expect(0);
-    scene.tail("not").exactly(1, Duration::from_millis(500));
+    scene.tail("not").exactly(1);
     walpost.stop();
 }
 
@@ -236,7 +236,7 @@ fn a_replay_beside_the_running_connector_publishes_in_order_and_releases() {
     );
     let mut tail = scene.tail("order");
     let count = usize::try_from(last).unwrap();
-    let published = numbers(tail.exactly(count, Duration::from_millis(300)));
+    let published = numbers(tail.exactly(count));
     assert_eq!(
         published,
         (1..=last).collect::<Vec<_>>(),
@@ -309,10 +309,7 @@ fn letters_can_be_listed_shown_and_discarded_and_a_discard_releases() {
         walpost.metrics().sum("walpost_blocked_aggregates", &[]) == 1.0
     });
     scene.event("a", 4);
-    assert_eq!(
-        numbers(scene.tail("order").exactly(1, Duration::from_millis(200))),
-        [4]
-    );
+    assert_eq!(numbers(scene.tail("order").exactly(1)), [4]);
     let states: Vec<String> = listed(&scene, &connector, &["--all"])
         .iter()
         .map(|letter| field(letter, "state"))
@@ -415,7 +412,7 @@ fn letters_of_a_refusal(scene: &mut Scene, worker: &Worker, connector: &Connecto
     let position = scene.position();
     scene.wait_confirmed(position);
     let mut tail = letters(scene);
-    let found = tail.exactly(2, Duration::from_millis(200));
+    let found = tail.exactly(2);
     assert_eq!(found[0].header("id"), Some(ID));
     assert_eq!(found[0].json()["stage"], "KAFKA_PRODUCE");
     assert_eq!(lettered(&found[1..]), [4]);
@@ -468,10 +465,7 @@ fn what_the_sink_cannot_send_goes_to_the_topic() {
     let position = scene.position();
     scene.wait_confirmed(position);
     assert_eq!(numbers(&scene.records("order")), [2, 4]);
-    assert_eq!(
-        lettered(letters(&scene).exactly(2, Duration::from_millis(200))),
-        [1, 3]
-    );
+    assert_eq!(lettered(letters(&scene).exactly(2)), [1, 3]);
     walpost.stop();
 }
 
@@ -499,7 +493,7 @@ fn rows_of_the_snapshot_and_logical_messages_become_letters() {
     let position = scene.position();
     scene.wait_confirmed(position);
     let mut tail = letters(&scene);
-    let found = tail.exactly(5, Duration::from_millis(200));
+    let found = tail.exactly(5);
     let operations: Vec<String> = found
         .iter()
         .map(|letter| letter.json()["operation"].as_str().unwrap().to_owned())

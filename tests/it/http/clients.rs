@@ -4,10 +4,10 @@ use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
+use crate::cluster::takeover::distributed;
 use crate::http::rest::send;
 use crate::support::plain::plain;
 use crate::support::{Scene, Walpost, services, wait};
-use crate::cluster::takeover::distributed;
 
 /// A distributed worker without connectors, whose topics are read.
 fn worker(scene: &Scene) -> Walpost {
@@ -42,6 +42,7 @@ fn live(language: &str, program: impl FnOnce(String, &Scene) -> Command) {
 }
 
 #[test]
+#[ignore = "extended: needs drivers for other languages"]
 fn a_client_in_java_leads_a_connector_through_its_life() {
     let drivers = services::drivers("java");
     live("java", |address, scene| {
@@ -61,6 +62,7 @@ fn a_client_in_java_leads_a_connector_through_its_life() {
 }
 
 #[test]
+#[ignore = "extended: needs drivers for other languages"]
 fn a_client_in_python_leads_a_connector_through_its_life() {
     let drivers = services::drivers("python");
     live("python", |address, scene| {

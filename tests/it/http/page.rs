@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::cluster::takeover::distributed;
 use crate::publish::restart::Load;
 use crate::sink::{EFFECT, VIEW};
 use crate::sql::file;
 use crate::support::command::{PAYLOAD_MARKER, no_secret};
 use crate::support::kafka::{Kafka, Options};
 use crate::support::{Browser, Connector, Postgres, Scene, Walpost, http, postgres, wait};
-use crate::cluster::takeover::distributed;
 
 const BROWSER: &[(&str, &str)] = &[("Accept", "text/html,application/xhtml+xml,*/*;q=0.8")];
 
@@ -45,6 +45,7 @@ fn press(browser: &Browser, label: &str) {
 }
 
 #[test]
+#[ignore = "extended: needs Chromium"]
 fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
     let browser = Browser::start();
     let kafka = Kafka::start(&Options::default());
@@ -81,6 +82,7 @@ fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
 
 /// What a fleet looks like on a night of that sort. `SCREENSHOTS` names a folder for pictures of it.
 #[test]
+#[ignore = "extended: needs Chromium"]
 fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
     let browser = Browser::start();
     let mut scene = Scene::new("night");

@@ -6,10 +6,10 @@ use std::sync::mpsc;
 
 use serde_json::json;
 
+use crate::cluster::takeover::distributed;
 use crate::http::rest::ask_safely;
 use crate::support::tls::Authority;
 use crate::support::{Connector, Scene, Walpost, Worker, cleanup, consumer, http, wait};
-use crate::cluster::takeover::distributed;
 
 fn with_users(scene: &Scene) -> Worker {
     let users = cleanup::folder("users").join("users");

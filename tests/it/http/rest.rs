@@ -6,11 +6,11 @@ use std::process::Stdio;
 use base64::Engine as _;
 use serde_json::{Value, json};
 
+use crate::cluster::takeover::distributed;
 use crate::support::http::{self, Answer};
 use crate::support::plain::plain;
 use crate::support::tls::Authority;
 use crate::support::{Scene, Walpost, wait};
-use crate::cluster::takeover::distributed;
 
 const JSON: &[(&str, &str)] = &[("Content-Type", "application/json")];
 
@@ -121,7 +121,7 @@ fn connectors_of_files_are_read_paused_stopped_and_restarted_but_not_changed() {
         202
     );
     scene.event("k", 3);
-    tail.exactly(3, std::time::Duration::from_millis(200));
+    tail.exactly(3);
 }
 
 /// Tools look at the task: a connector of Debezium's fails only there.
@@ -209,7 +209,7 @@ fn a_distributed_worker_takes_changes_and_gives_up_connectors() {
     );
     assert_eq!(invalid.status, 400, "{}", invalid.body);
     scene.event("k", 2);
-    tail.exactly(2, std::time::Duration::from_millis(200));
+    tail.exactly(2);
 
     assert_eq!(send(&mut walpost, "DELETE", &path, "").status, 204);
     assert_eq!(walpost.get(&path).status, 404);

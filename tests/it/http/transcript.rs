@@ -9,9 +9,9 @@ use postgres::Client;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use crate::cluster::takeover::distributed;
 use crate::support::http::{self, Answer};
 use crate::support::{Postgres, Scene, Walpost, wait};
-use crate::cluster::takeover::distributed;
 
 /// A change may show late.
 const LATE: Duration = Duration::from_secs(10);

@@ -1,11 +1,9 @@
 //! The least rights on a broker with an authorizer, as `docs/kafka.md` lists them.
 
-use std::time::Duration;
-
 use crate::support::command::run_files;
 use crate::support::kafka::{Options, Secure};
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Scene, Tail, Walpost, Worker, wait};
+use crate::support::{Kafka, Postgres, Scene, Walpost, Worker, wait};
 
 /// User, and the one right it lacks: operation, resource, what the message must say.
 const USERS: [(&str, Lack); 10] = [
@@ -34,6 +32,7 @@ fn worker(scene: &Scene, authority: &Authority, user: &str) -> Worker {
 }
 
 #[test]
+#[ignore = "extended"]
 fn each_right_of_the_list_is_enough_and_its_absence_is_named() {
     let authority = Authority::new();
     let passwords = USERS.map(|(user, _)| (user, PASSWORD));
@@ -119,20 +118,20 @@ fn each_right_of_the_list_is_enough_and_its_absence_is_named() {
             if user == "dead_whole" {
                 walpost.allow("dead-letter topic");
                 let topic = format!("dead.{user}");
-                let mut tail = Tail::new(&scene.kafka.bootstrap(), &[&topic]);
-                tail.exactly(2, Duration::from_millis(200));
+                let mut tail = scene.follow(&[&topic]);
+                tail.exactly(2);
                 walpost.stop();
                 continue;
             }
             let topic = format!("events.{user}");
-            let mut tail = Tail::new(&scene.kafka.bootstrap(), &[&topic]);
+            let mut tail = scene.follow(&[&topic]);
             tail.at_least(1);
             // And once more, from the stored position.
             walpost.stop();
             let mut walpost = walpost.again();
             walpost.wait_streaming();
             scene.event("k", 2);
-            tail.exactly(2, Duration::from_millis(200));
+            tail.exactly(2);
             walpost.stop();
             continue;
         };

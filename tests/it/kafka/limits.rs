@@ -6,15 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::sources::{start, variant};
 use crate::support::command::PAYLOAD_MARKER;
 use crate::support::kafka::{self, Options, Secure};
 use crate::support::relay::Weather;
+use crate::support::sources::{start, variant};
 use crate::support::surroundings::Hosts;
 use crate::support::tls::Authority;
 use crate::support::{Kafka, Postgres, Relay, Scene, Tail, Walpost, ports, wait};
-
-const QUIET: Duration = Duration::from_millis(300);
 
 fn wait_for(time: Duration) {
     let end = Instant::now() + time;
@@ -23,6 +21,7 @@ fn wait_for(time: Duration) {
 
 /// The client checks its own limit before compression, and worded it like a broker's error.
 #[test]
+#[ignore = "extended"]
 fn the_limit_that_a_large_record_hits_is_named() {
     let mut scene = Scene::new("size");
     let topic = scene.topic("order");
@@ -35,7 +34,7 @@ fn the_limit_that_a_large_record_hits_is_named() {
          values ('order', 'k', to_jsonb(repeat('compressible ', 120000)))",
     );
     let mut tail = scene.tail("order");
-    assert!(tail.exactly(1, QUIET)[0].value_text().len() > 1_500_000);
+    assert!(tail.exactly(1)[0].value_text().len() > 1_500_000);
     walpost.stop();
 
     // A limit of the client's own, which the payload meets and the record exceeds.
@@ -54,6 +53,7 @@ fn the_limit_that_a_large_record_hits_is_named() {
 /// The first records of a hundred new topics at once: metadata spreads late, and what was queued
 /// for a topic that was not known yet failed.
 #[test]
+#[ignore = "extended"]
 fn many_new_topics_at_once_lose_nothing() {
     let kafka = Kafka::start(&Options {
         properties: &[("auto.create.topics.enable", "false")],
@@ -72,7 +72,7 @@ fn many_new_topics_at_once_lose_nothing() {
     );
     let topics: Vec<String> = (0..100).map(|n| scene.topic(&format!("a{n}"))).collect();
     let names: Vec<&str> = topics.iter().map(String::as_str).collect();
-    let mut tail = Tail::new(&scene.kafka.bootstrap(), &names);
+    let mut tail = scene.follow(&names);
     let records = tail.within(300, Duration::from_secs(120)).to_vec();
     for topic in &topics {
         let of_topic = records.iter().filter(|record| record.topic == *topic);
@@ -87,6 +87,7 @@ fn many_new_topics_at_once_lose_nothing() {
 /// A backlog filled the client's queue before its connection was up: "queue full" was fatal, the
 /// restart doubled what had been sent, and waiting for room kept a core busy.
 #[test]
+#[ignore = "extended"]
 fn a_full_queue_is_waited_out_without_doubles_and_without_a_busy_loop() {
     let port = ports::free();
     let relay = Relay::to(port);
@@ -102,7 +103,7 @@ fn a_full_queue_is_waited_out_without_doubles_and_without_a_busy_loop() {
     relay.set(Weather::Delay(Duration::from_millis(100)));
     let mut walpost = walpost.again();
     let mut tail = scene.tail("order");
-    tail.exactly(30_000, QUIET);
+    tail.exactly(30_000);
     walpost.stop();
 
     // A queue of four, and a broker that does not answer. With five records of a partition unanswered
@@ -128,7 +129,7 @@ fn a_full_queue_is_waited_out_without_doubles_and_without_a_busy_loop() {
     let used = walpost.cpu_time() - before;
     assert!(used < Duration::from_millis(400), "{used:?} in two seconds");
     relay.set(Weather::Fair);
-    tail.exactly(30_500, QUIET);
+    tail.exactly(30_500);
 
     // SIGTERM is heard while waiting.
     relay.set(Weather::Stall);
@@ -142,6 +143,7 @@ fn a_full_queue_is_waited_out_without_doubles_and_without_a_busy_loop() {
 
 /// Statically linked clients lacked a codec or an authentication mechanism.
 #[test]
+#[ignore = "extended"]
 fn every_codec_and_mechanism_is_in_this_binary() {
     let mut scene = Scene::new("codecs");
     let codecs = ["none", "gzip", "snappy", "lz4", "zstd"];
@@ -153,7 +155,7 @@ fn every_codec_and_mechanism_is_in_this_binary() {
          select 'order', 'k', to_jsonb(repeat('x', 2000)) from generate_series(1, 50)",
     );
     for codec in codecs {
-        scene.tail(codec).exactly(50, QUIET);
+        scene.tail(codec).exactly(50);
     }
     let said = crate::support::command::run(&["--version"]).expect(0);
     let features = [
@@ -237,6 +239,7 @@ fn token() -> String {
 
 /// Tokens expired while no row came, and the client noticed only when it was used.
 #[test]
+#[ignore = "extended"]
 fn a_token_is_renewed_while_nothing_is_sent() {
     let authority = Authority::new();
     let kafka = Kafka::start(&Options {
@@ -291,6 +294,7 @@ fn a_token_is_renewed_while_nothing_is_sent() {
 
 /// What is refused for want of a right was retried in silence.
 #[test]
+#[ignore = "extended"]
 fn a_right_taken_away_turns_readiness_red_and_its_return_is_enough() {
     let authority = Authority::new();
     let kafka = Kafka::start(&Options {
@@ -348,6 +352,7 @@ fn a_right_taken_away_turns_readiness_red_and_its_return_is_enough() {
 /// A name that did not resolve ended the start; the addresses that brokers had left were tried
 /// for ever.
 #[test]
+#[ignore = "extended: needs Linux namespaces"]
 fn brokers_that_move_to_other_addresses_are_found_by_name() {
     const NAME: &str = "broker.walpost.test";
     let (own, port) = (ports::free(), ports::free());

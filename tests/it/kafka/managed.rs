@@ -62,6 +62,7 @@ fn delivered(scene: &mut Scene) -> BTreeSet<i64> {
 }
 
 #[test]
+#[ignore = "extended"]
 fn throttling_skips_no_event_and_does_not_stop_the_connector() {
     let (mut scene, gateway, worker) = stage();
     let mut walpost = start(&worker, &tolerant(&scene));
@@ -76,6 +77,7 @@ fn throttling_skips_no_event_and_does_not_stop_the_connector() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn only_the_invalid_record_of_a_rejected_batch_is_skipped() {
     for support in ["disabled", "enabled"] {
         let (mut scene, gateway, worker) = stage();
@@ -93,6 +95,7 @@ fn only_the_invalid_record_of_a_rejected_batch_is_skipped() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_batch_that_exceeds_a_segment_is_split_without_skipping_a_record() {
     let (mut scene, gateway, worker) = stage();
     let _walpost = start(&worker, &tolerant(&scene));
@@ -116,6 +119,7 @@ fn insert_padded(scene: &mut Scene, numbers: std::ops::RangeInclusive<i64>, byte
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_rejected_topic_creation_quotes_the_broker() {
     let (scene, gateway, worker) = stage();
     let dlq = scene.topic("dlq");
@@ -141,6 +145,7 @@ fn a_rejected_topic_creation_quotes_the_broker() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn disconnects_on_a_large_request_are_diagnosed_and_skip_nothing() {
     for support in ["disabled", "enabled"] {
         let (mut scene, gateway, worker) = stage();
@@ -169,6 +174,7 @@ fn disconnects_on_a_large_request_are_diagnosed_and_skip_nothing() {
 
 /// With the offset unread, a dropped slot would be created again and the gap would go unnoticed.
 #[test]
+#[ignore = "extended"]
 fn a_metadata_error_is_not_an_empty_offsets_topic() {
     let (mut scene, gateway, worker) = stage();
     let mut walpost = start(&worker, &tolerant(&scene));

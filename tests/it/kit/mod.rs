@@ -15,7 +15,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use crate::support::postgres::Shutdown;
 use crate::support::relay::Weather;
 use crate::support::tls::Authority;
-use crate::support::{Kafka, Postgres, Relay, Scene, Tail, kafka, ports};
+use crate::support::{Kafka, Postgres, Relay, Scene, kafka, ports};
 
 #[test]
 fn a_server_of_our_own_stops_and_starts_with_its_data() {
@@ -54,7 +54,11 @@ fn what_the_run_inherits_does_not_matter() {
         .arg("umask 077; ulimit -Sn 200; exec \"$@\"")
         .arg("bash")
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "publish::restart::sigterm_is_answered_in_every_state"])
+        .args([
+            "--include-ignored",
+            "--exact",
+            "publish::restart::sigterm_is_answered_in_every_state",
+        ])
         .envs(heeded)
         .env("WALPOST_CACHE", kafka::cache())
         .env_remove("HOME")
@@ -63,8 +67,9 @@ fn what_the_run_inherits_does_not_matter() {
     let said = [&output.stdout, &output.stderr].map(|out| String::from_utf8_lossy(out));
     assert!(
         output.status.success() && said[0].contains("1 passed"),
-        "{}",
-        said.concat()
+        "{}{}",
+        said.concat(),
+        output.status
     );
 }
 
@@ -72,7 +77,7 @@ fn what_the_run_inherits_does_not_matter() {
 fn records_written_are_records_read() {
     let scene = Scene::new("kit");
     let topic = scene.topic("order");
-    let mut tail = Tail::new(&scene.kafka.bootstrap(), &[&topic]);
+    let mut tail = scene.follow(&[&topic]);
     assert!(tail.now().is_empty());
     scene.kafka.create_topic(&topic, 3, &[]);
     let producer: BaseProducer = ClientConfig::new()
@@ -91,7 +96,7 @@ fn records_written_are_records_read() {
             .unwrap();
     }
     producer.flush(Duration::from_secs(30)).unwrap();
-    let records = tail.exactly(10, Duration::from_millis(100)).to_vec();
+    let records = tail.exactly(10).to_vec();
     assert_eq!(scene.records("order").len(), 10);
     let four = records
         .iter()

@@ -114,11 +114,10 @@ fn run(kind: &str, test: &str) -> String {
     std::fs::write(&broken, script).unwrap();
     std::fs::set_permissions(&broken, std::fs::Permissions::from_mode(0o755)).unwrap();
     let output = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", test])
+        .args(["--include-ignored", "--exact", test])
         .env("WALPOST_BIN", broken)
         .output()
         .unwrap();
-    [&output.stdout, &output.stderr]
-        .map(|out| String::from_utf8_lossy(out))
-        .concat()
+    let said = [&output.stdout, &output.stderr].map(|out| String::from_utf8_lossy(out));
+    format!("{}{}", said.concat(), output.status)
 }

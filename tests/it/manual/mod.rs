@@ -1,11 +1,11 @@
 //! The manual matches the product: its links resolve, its error texts exist and its samples run.
 
 pub(crate) mod connector_configs;
-pub(crate) mod references;
-mod regressions;
 mod links;
 mod messages;
 mod procedures;
+pub(crate) mod references;
+mod regressions;
 mod samples;
 
 use std::fs;

@@ -57,6 +57,7 @@ fn expect_recovery(walpost: &mut Walpost, cause: &str) -> String {
 }
 
 #[test]
+#[ignore = "extended: needs the tools that the manual names"]
 fn a_lost_slot() {
     let mut page = Procedure::open("docs/recovery.md", "Recover from a lost slot");
     let mut outbox = shop();
@@ -72,6 +73,7 @@ fn a_lost_slot() {
 }
 
 #[test]
+#[ignore = "extended: needs the tools that the manual names"]
 fn an_event_did_not_arrive() {
     let mut page = Procedure::open("docs/recovery.md", "An event did not arrive");
     let mut outbox = shop();
@@ -91,6 +93,7 @@ fn an_event_did_not_arrive() {
 }
 
 #[test]
+#[ignore = "extended: needs the tools that the manual names"]
 fn one_schema_per_tenant() {
     let mut page = Procedure::open("docs/postgres.md", "One schema per tenant");
     let mut outbox = shop()

@@ -94,6 +94,7 @@ fn expect_record_as_in_readme(scene: &mut Scene) {
 }
 
 #[test]
+#[ignore = "extended"]
 fn the_snapshot_query_sorts_rows() {
     let mut scene = Scene::bare("sorted", Postgres::shared(), Kafka::shared());
     scene.sql(&file("outbox.sql"));
@@ -113,6 +114,7 @@ fn the_snapshot_query_sorts_rows() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn the_offsets_request_is_valid() {
     let body = sample("docs/rest-api.md", "json");
     assert_eq!(
@@ -124,6 +126,7 @@ fn the_offsets_request_is_valid() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn the_samples_run_with_sasl_and_acls_and_errors_lead_to_their_remedies() {
     let authority = Authority::new();
     let kafka = Kafka::start(&Options {

@@ -235,6 +235,7 @@ fn equal_events_of_different_rows_are_each_replayed() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn rows_that_a_crash_left_unmarked_are_marked_after_the_restart() {
     for (exactly_once, has_condition) in [(false, true), (true, true), (false, false)] {
         let mut outbox = marked();
@@ -374,6 +375,7 @@ fn a_commit_that_is_streamed_before_it_is_visible_is_marked_afterwards() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn events_flow_while_the_statement_fails_and_rows_beyond_the_queue_are_marked_later() {
     let mut outbox = marked();
     let (role, password) = (outbox.scene.name.clone(), postgres::PASSWORD);
@@ -423,6 +425,7 @@ fn a_statement_that_leaves_its_rows_unsent_is_reported() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_sweep_that_fails_is_reported_and_repeated() {
     let mut outbox = marked();
     outbox.deliver(1..=3);

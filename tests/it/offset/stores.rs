@@ -166,9 +166,7 @@ fn a_damaged_file_stops_and_is_not_taken_for_a_first_start() {
     scene.event("k", 2);
     let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
     walpost.wait_streaming();
-    scene
-        .tail("order")
-        .exactly(2, std::time::Duration::from_millis(300));
+    scene.tail("order").exactly(2);
 }
 
 #[test]
@@ -209,7 +207,7 @@ fn a_position_in_debezium_s_words_is_resumed_from() {
     consumer::write(&scene.kafka.bootstrap(), &topic, &key, value.as_str());
     let _walpost = scene.start();
     let mut tail = scene.tail("order");
-    let records = tail.exactly(2, std::time::Duration::from_millis(300));
+    let records = tail.exactly(2);
     assert_eq!(
         (&records[0].json()["n"], &records[1].json()["n"]),
         (&4.into(), &5.into())

@@ -1,11 +1,7 @@
 //! Routing and format: what a consumer finds in the record.
 
-use std::time::Duration;
-
 use crate::support::sources::{start, variant};
 use crate::support::{Connector, Scene, Walpost};
-
-const QUIET: Duration = Duration::from_millis(200);
 
 /// Payloads that lose something when they are parsed and written again.
 const DELICATE: [&str; 6] = [
@@ -20,6 +16,7 @@ const DELICATE: [&str; 6] = [
 /// A JSON writer between table and topic escaped texts a second time, put quotes around keys, took
 /// numbers through 64-bit floats, dropped nulls and empty arrays.
 #[test]
+#[ignore = "extended"]
 fn a_payload_that_is_not_expanded_arrives_as_postgres_writes_it() {
     let mut scene = Scene::new("routing");
     scene.sql(
@@ -49,7 +46,7 @@ fn a_payload_that_is_not_expanded_arrives_as_postgres_writes_it() {
             .map(|row| row.get(0))
             .collect();
         let mut tail = scene.tail(table);
-        let records = tail.exactly(DELICATE.len(), QUIET);
+        let records = tail.exactly(DELICATE.len());
         let values: Vec<&str> = records.iter().map(|record| record.value_text()).collect();
         assert_eq!(values, sent, "{table}");
         assert!(records.iter().all(|record| record.key_text() == "1"));
@@ -59,7 +56,7 @@ fn a_payload_that_is_not_expanded_arrives_as_postgres_writes_it() {
 /// The value of each record of `name`, by key; `None` is a tombstone.
 fn values(scene: &Scene, name: &str, count: usize) -> Vec<Option<String>> {
     let mut tail = scene.tail(name);
-    let mut records = tail.exactly(count, QUIET).to_vec();
+    let mut records = tail.exactly(count).to_vec();
     records.sort_by_key(|record| record.key_text().parse::<u32>().unwrap());
     let text = |value: Vec<u8>| String::from_utf8(value).unwrap();
     records.into_iter().map(|r| r.value.map(text)).collect()
@@ -78,6 +75,7 @@ fn expanded(connector: Connector) -> Connector {
 /// Schemas were guessed from the first element, or from a null: members vanished, tasks ended.
 /// Expansion is Debezium's to the byte; what has no one schema stays the text it is, whole.
 #[test]
+#[ignore = "extended"]
 fn an_expanded_payload_is_the_same_document_or_stays_text() {
     let mut scene = Scene::new("routing");
     scene.sql("alter table outbox alter payload type text");
@@ -119,6 +117,7 @@ fn an_expanded_payload_is_the_same_document_or_stays_text() {
 
 /// NULL was lumped in with whatever is no text: values became tombstones, and each one a warning.
 #[test]
+#[ignore = "extended"]
 fn only_null_and_blank_text_are_tombstones() {
     let mut scene = Scene::new("routing");
     scene.sql("alter table outbox alter payload type text");
@@ -172,6 +171,7 @@ fn only_null_and_blank_text_are_tombstones() {
 
 /// A column's precision decided the unit, so that records came from the year 50,000.
 #[test]
+#[ignore = "extended"]
 fn a_record_timestamp_is_in_milliseconds_whatever_the_column() {
     let mut scene = Scene::new("routing");
     let columns = [
@@ -201,7 +201,7 @@ fn a_record_timestamp_is_in_milliseconds_whatever_the_column() {
     }
     for (name, _) in columns {
         let mut tail = scene.tail(name);
-        let mut records = tail.exactly(2, QUIET).to_vec();
+        let mut records = tail.exactly(2).to_vec();
         records.sort_by_key(|record| record.key_text().to_owned());
         let given: Vec<i64> = records
             .iter()
@@ -234,6 +234,7 @@ fn a_record_timestamp_is_in_milliseconds_whatever_the_column() {
 
 /// A NULL in a header of a type that takes none ended the task.
 #[test]
+#[ignore = "extended"]
 fn headers_carry_nulls_empty_texts_numbers_and_bytes() {
     let mut scene = Scene::new("routing");
     scene.sql(
@@ -256,7 +257,7 @@ fn headers_carry_nulls_empty_texts_numbers_and_bytes() {
          ('order', '3', 'заказ', 1, true, '\\xc3', 1, 0)"
     ));
     let mut tail = scene.tail("order");
-    let mut records = tail.exactly(4, QUIET).to_vec();
+    let mut records = tail.exactly(4).to_vec();
     records.sort_by_key(|record| record.key_text().to_owned());
     let headers = |n: usize| -> Vec<Option<String>> {
         let value = |name| {
@@ -298,6 +299,7 @@ fn headers_carry_nulls_empty_texts_numbers_and_bytes() {
 /// Route values are free text: Kafka refused the topic without a word about the row, or a clean-up
 /// mapped two values to one topic.
 #[test]
+#[ignore = "extended"]
 fn a_topic_name_that_kafka_does_not_accept_is_named_with_its_row() {
     let mut scene = Scene::new("routing");
     let connector = scene
@@ -346,6 +348,7 @@ fn a_topic_name_that_kafka_does_not_accept_is_named_with_its_row() {
 
 /// A column is placed before the migration has run, or old rows lack it.
 #[test]
+#[ignore = "extended"]
 fn a_backlog_from_before_the_column_follows_the_same_rule() {
     let mut scene = Scene::new("routing");
     let mut walpost = scene.start();
@@ -365,7 +368,7 @@ fn a_backlog_from_before_the_column_follows_the_same_rule() {
     walpost.wait_streaming();
     let mut tail = scene.tail("order");
     let traces: Vec<Option<&str>> = tail
-        .exactly(2, QUIET)
+        .exactly(2)
         .iter()
         .map(|record| record.header("trace"))
         .collect();
@@ -374,6 +377,7 @@ fn a_backlog_from_before_the_column_follows_the_same_rule() {
 
 /// Tools tidy the outbox: a purge of it is no event, and must not hold the slot back.
 #[test]
+#[ignore = "extended"]
 fn a_purge_passes_in_silence_and_many_updates_are_told_in_few_lines() {
     let mut scene = Scene::new("routing");
     let name = scene.name.clone();
@@ -383,7 +387,7 @@ fn a_purge_passes_in_silence_and_many_updates_are_told_in_few_lines() {
     scene.sql("delete from outbox");
     let position = scene.position();
     scene.wait_confirmed(position);
-    assert_eq!(scene.tail("order").settled(), 100_000);
+    scene.tail("order").exactly(100_000);
     assert!(walpost.complaints().is_empty(), "deletes are no news");
 
     walpost.allow("update");
@@ -391,7 +395,7 @@ fn a_purge_passes_in_silence_and_many_updates_are_told_in_few_lines() {
     scene.sql("update outbox set type = 'changed'");
     let position = scene.position();
     scene.wait_confirmed(position);
-    assert_eq!(scene.tail("order").settled(), 102_000);
+    scene.tail("order").exactly(102_000);
     let told = walpost.complaints().len();
     assert!((1..10).contains(&told), "{told} lines for 2,000 updates");
     walpost.stop();

@@ -20,6 +20,7 @@ fn with_metadata(scene: &Scene) -> Connector {
 
 /// Both read the same WAL through a slot each, so ids, LSNs and commit times must match too.
 #[test]
+#[ignore = "extended: needs Debezium"]
 fn records_equal_those_of_debezium() {
     let mut scene = Scene::new("boundaries");
     let name = scene.name.clone();
@@ -107,6 +108,6 @@ fn a_restart_inside_a_transaction_keeps_one_begin_and_the_full_count() {
             Vec::from_iter(boundaries),
             [r#""BEGIN" null"#, r#""END" 4"#]
         );
-        scene.tail("order").exactly(4, Duration::from_millis(100));
+        scene.tail("order").exactly(4);
     }
 }

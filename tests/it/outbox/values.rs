@@ -1,11 +1,11 @@
 //! Values at the edge of what their type can hold.
 
-use crate::support::sources::{stream};
-const QUIET: std::time::Duration = std::time::Duration::from_millis(300);
-use crate::support::{Record, Scene, Tail};
+use crate::support::sources::stream;
+use crate::support::{Record, Scene};
 
 /// A parser of times that knows neither infinity nor eras ended the stream for ever.
 #[test]
+#[ignore = "extended"]
 fn times_beyond_every_calendar_are_headers_and_no_stop() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add ts timestamptz, add d date");
@@ -31,7 +31,7 @@ fn times_beyond_every_calendar_are_headers_and_no_stop() {
         ));
     }
     let mut tail = scene.tail("order");
-    let records = tail.exactly(moments.len(), QUIET);
+    let records = tail.exactly(moments.len());
     for (record, (moment, instant, day)) in records.iter().zip(moments) {
         assert_eq!(record.header("ts"), Some(instant), "{moment}");
         assert_eq!(record.header("d"), Some(day), "{moment}");
@@ -40,6 +40,7 @@ fn times_beyond_every_calendar_are_headers_and_no_stop() {
 
 /// JSON has no NaN: the encoder's error took the rest of the batch along, or came again for ever.
 #[test]
+#[ignore = "extended"]
 fn numbers_that_are_none_are_text_in_json() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add n numeric, add f float8");
@@ -60,7 +61,7 @@ fn numbers_that_are_none_are_text_in_json() {
          ('order', 'k', '{}', '-Infinity', '-Infinity'), ('order', 'k', '{}', 3, 3)",
     );
     let mut tail = scene.tail("order");
-    let records = tail.exactly(6, QUIET);
+    let records = tail.exactly(6);
     let values: Vec<_> = records.iter().map(Record::value_text).collect();
     let row = |n: &str, f: &str| format!(r#"{{"payload":"{{}}","n":"{n}","f":{f}}}"#);
     assert_eq!(
@@ -78,6 +79,7 @@ fn numbers_that_are_none_are_text_in_json() {
 
 /// In the mode that has no form for it, the row stops the stream; it is not passed over.
 #[test]
+#[ignore = "extended"]
 fn a_number_without_a_form_stops_before_its_row_and_names_the_column() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add n numeric");
@@ -105,6 +107,7 @@ fn a_number_without_a_form_stops_before_its_row_and_names_the_column() {
 
 /// The binary form of a uuid leaked into JSON; a domain was not known by its base type's name.
 #[test]
+#[ignore = "extended"]
 fn domains_act_as_their_base_type_and_every_type_arrives() {
     let mut scene = Scene::new("values");
     scene.sql(
@@ -127,7 +130,7 @@ fn domains_act_as_their_base_type_and_every_type_arrives() {
            'b', 'MiXed', 'k=>v', '{x,NULL,"y z"}', '\x00ff10')"#,
     );
     let mut tail = scene.tail("order");
-    let record = &tail.exactly(1, QUIET)[0];
+    let record = &tail.exactly(1)[0];
     assert_eq!(record.key_text(), "b0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11");
     assert_eq!(record.value_text(), r#"{"n": 1}"#);
     let headers: Vec<_> = record
@@ -156,6 +159,7 @@ fn domains_act_as_their_base_type_and_every_type_arrives() {
 /// Postgres prints `+00`, `+05:30` or, for old dates, an offset with seconds; a parser of RFC 3339
 /// dropped the changes that had them.
 #[test]
+#[ignore = "extended"]
 fn an_event_time_is_the_same_instant_whatever_the_zone() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add created_at timestamptz");
@@ -203,6 +207,7 @@ fn an_event_time_is_the_same_instant_whatever_the_zone() {
 /// The same columns as a record's timestamp: the parser's error stopped the stream, or the value
 /// wrapped around to some other year.
 #[test]
+#[ignore = "extended"]
 fn a_moment_that_kafka_cannot_date_becomes_the_commits_once_reported() {
     let mut scene = Scene::new("values");
     scene.sql("alter table outbox add ts timestamptz, add d date, add p timestamp");
@@ -222,11 +227,8 @@ fn a_moment_that_kafka_cannot_date_becomes_the_commits_once_reported() {
              select 'order', t, '{{}}', t::timestamp from unnest(array['infinity', '-infinity',
                '0044-03-15 BC', '294276-01-01', '1969-07-20', '2020-02-29']) t"
         ));
-        let mut tail = Tail::new(
-            &scene.kafka.bootstrap(),
-            &[&format!("{}.{column}", scene.name)],
-        );
-        for record in tail.exactly(6, QUIET) {
+        let mut tail = scene.follow(&[&format!("{}.{column}", scene.name)]);
+        for record in tail.exactly(6) {
             match record.key_text() {
                 "2020-02-29" => assert_eq!(record.timestamp, Some(1_582_934_400_000), "{column}"),
                 key => assert!(record.timestamp >= before, "{column} {key}"),

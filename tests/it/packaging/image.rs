@@ -5,7 +5,6 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -32,6 +31,7 @@ fn files(root: &Path) -> BTreeSet<PathBuf> {
 }
 
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn the_image_adds_one_file_to_its_base_and_has_no_other_program() {
     let image = Image::built();
     let (all, base) = (files(image.root()), files(image.base()));
@@ -98,6 +98,7 @@ fn run(image: &Image, scene: &Scene, port: u16) -> Command {
 }
 
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn the_image_runs_as_its_own_user_answers_its_probe_and_stops_cleanly() {
     let image = Image::built();
     let user = image.config()["User"].as_str().unwrap();
@@ -139,11 +140,12 @@ fn the_image_runs_as_its_own_user_answers_its_probe_and_stops_cleanly() {
     let mut walpost = Walpost::watch(run(image, &scene, port));
     walpost.wait_streaming();
     scene.sql(event);
-    scene.tail("order").exactly(2, Duration::from_millis(300));
+    scene.tail("order").exactly(2);
     walpost.stop();
 }
 
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn the_image_ends_with_walposts_exit_codes() {
     let image = Image::built();
     let mut command = image.container(&[], &[], &image.words("/Cmd"));
@@ -155,6 +157,7 @@ fn the_image_ends_with_walposts_exit_codes() {
 
 /// What `.dockerignore` leaves out, an image's build does not see.
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn an_image_is_built_from_all_that_the_binary_is_made_of() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let ignore = fs::read_to_string(root.join(".dockerignore")).unwrap();
@@ -187,6 +190,7 @@ fn an_image_is_built_from_all_that_the_binary_is_made_of() {
 }
 
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn the_compose_file_is_valid_and_mounts_files_that_exist() {
     let tools = services::drivers("compose");
     let mut command = plain(tools.join("cmd"));

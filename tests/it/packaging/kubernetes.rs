@@ -134,6 +134,7 @@ fn with_files(manifests: &[Value], command: &str) -> Finished {
 }
 
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn every_form_of_the_chart_is_valid_for_kubernetes_and_for_walpost() {
     let tools = services::drivers("helm");
     let awkward = json!({
@@ -213,6 +214,7 @@ fn every_form_of_the_chart_is_valid_for_kubernetes_and_for_walpost() {
 }
 
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn the_chart_refuses_what_could_not_work() {
     let tools = services::drivers("helm");
     let refused = [
@@ -243,6 +245,7 @@ fn the_chart_refuses_what_could_not_work() {
 }
 
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn the_plain_manifests_are_those_of_the_chart() {
     let tools = services::drivers("helm");
     let mut render = plain(root().join("kubernetes/render"));
@@ -264,6 +267,7 @@ fn the_plain_manifests_are_those_of_the_chart() {
 
 /// docs/kubernetes.md shows the values that the manifests are made with.
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn the_values_that_the_manual_shows_are_those_that_are_tested() {
     let values = fs::read_to_string(root().join(VALUES)).unwrap();
     let shown: String = values.lines().map(|line| format!("    {line}\n")).collect();
@@ -351,6 +355,7 @@ fn here(scene: &Scene) -> Value {
 }
 
 #[test]
+#[ignore = "extended: needs packaging tools"]
 fn a_pod_of_the_chart_runs_and_reads_a_changed_secret() {
     let (tools, image) = (services::drivers("helm"), Image::built());
     let mut scene = shop();

@@ -6,8 +6,6 @@ use crate::support::cleanup::Signal;
 use crate::support::command::{Finished, run_files};
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
-const QUIET: Duration = Duration::from_millis(200);
-
 /// The scene's connector with a role that can only replicate and read the outbox.
 pub(crate) fn unprivileged(scene: &mut Scene) -> Connector {
     let name = scene.name.clone();
@@ -28,6 +26,7 @@ fn check(scene: &Scene, connector: &Connector) -> Finished {
 }
 
 #[test]
+#[ignore = "extended"]
 fn row_level_security_stops_a_snapshot_but_not_a_stream() {
     let mut scene = Scene::new("rls");
     let connector = unprivileged(&mut scene);
@@ -53,10 +52,11 @@ fn row_level_security_stops_a_snapshot_but_not_a_stream() {
     scene.event("k", 6);
     check(&scene, &connector).expect(0);
     let _walpost = walpost.again();
-    scene.tail("order").exactly(6, QUIET);
+    scene.tail("order").exactly(6);
 }
 
 #[test]
+#[ignore = "extended"]
 fn row_level_security_on_a_table_of_an_overridden_statement_stops_the_snapshot() {
     let mut scene = Scene::new("rls");
     let connector = unprivileged(&mut scene)
@@ -70,6 +70,7 @@ fn row_level_security_on_a_table_of_an_overridden_statement_stops_the_snapshot()
 }
 
 #[test]
+#[ignore = "extended"]
 fn counting_as_a_synchronous_standby_is_reported() {
     let postgres = Postgres::private(&[("synchronous_commit", "local")]);
     let mut scene = Scene::on("sync", postgres, Kafka::shared());
@@ -103,6 +104,7 @@ fn counting_as_a_synchronous_standby_is_reported() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_longer_wal_sender_timeout_survives_a_freeze() {
     let mut scene = Scene::new("freeze");
     let name = scene.name.clone();
@@ -135,6 +137,7 @@ fn break_functions(scene: &mut Scene, functions: &[&str], sqlstate: &str) {
 }
 
 #[test]
+#[ignore = "extended"]
 fn the_server_is_identified_without_control_functions() {
     let mut scene = Scene::new("identity");
     let connector = unprivileged(&mut scene);
@@ -151,10 +154,11 @@ fn the_server_is_identified_without_control_functions() {
     run_files(&["offsets", "show"], &scene.worker(), &[&connector]).expect(0);
     scene.event("k", 1);
     let _walpost = walpost.again();
-    scene.tail("order").exactly(1, QUIET);
+    scene.tail("order").exactly(1);
 }
 
 #[test]
+#[ignore = "extended"]
 fn aurora_without_logical_replication_is_an_error_and_its_reader_is_retried() {
     let mut scene = Scene::new("aurora");
     let position = ["pg_current_wal_lsn() returns pg_lsn"];
@@ -168,6 +172,7 @@ fn aurora_without_logical_replication_is_an_error_and_its_reader_is_retried() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn check_gives_the_remedies_of_the_service() {
     let postgres = Postgres::private(&[("wal_level", "replica")]);
     let mut scene = Scene::on("service", postgres, Kafka::shared());
@@ -205,6 +210,7 @@ fn check_gives_the_remedies_of_the_service() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn check_warns_about_a_failover_slot_without_native_synchronization() {
     let scene = Scene::on("failover", Postgres::at_least(17, &[]), Kafka::shared());
     let warns = |failover: &str| {

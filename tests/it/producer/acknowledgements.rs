@@ -185,6 +185,7 @@ fn retriable_errors_and_a_lost_response_keep_the_order() {
 
 /// No fault is injected: a broker rejects requests for a new partition until it has become its leader.
 #[test]
+#[ignore = "extended"]
 fn topics_that_the_connector_creates_lose_nothing() {
     const TOPICS: usize = 40;
     const EVENTS: usize = 600;

@@ -102,7 +102,7 @@ fn events_come_once_over_stops_and_the_position_is_never_behind_them() {
         walpost.wait_streaming();
     }
     let mut tail = scene.tail("order");
-    let records = tail.exactly(750, Duration::from_millis(500));
+    let records = tail.exactly(750);
     assert_eq!(numbers(records), (1..=750).collect::<Vec<_>>());
 }
 
@@ -202,10 +202,10 @@ fn another_producer_with_the_same_transactional_id_fences_and_is_told_of() {
     // Nobody took the slot, so it goes on, and the rival's open transaction is aborted.
     scene.event("k", 3);
     let mut tail = scene.tail("order");
-    let records = tail.exactly(3, Duration::from_millis(500));
+    let records = tail.exactly(3);
     assert_eq!(numbers(records), [1, 2, 3]);
     assert!(rival.commit_transaction(Duration::from_secs(10)).is_err());
-    tail.exactly(3, Duration::from_millis(200));
+    tail.exactly(3);
 }
 
 /// f10: frozen for longer than the transaction may be open, and thawed.
@@ -241,7 +241,7 @@ fn a_transaction_that_timed_out_comes_again_and_once() {
     walpost.signal(Signal::CONT);
     scene.events("order", "k", 301, 310);
     let mut tail = scene.tail("order");
-    let records = tail.exactly(310, Duration::from_millis(500));
+    let records = tail.exactly(310);
     assert_eq!(numbers(records), (1..=310).collect::<Vec<_>>());
     assert!(uncommitted(&scene) >= 610, "the first ones were aborted");
     walpost.wait_log("fenced");
@@ -275,7 +275,7 @@ fn a_transaction_over_the_limit_goes_on_inside_after_a_kill() {
     }
     relay.set(Weather::Fair);
     walpost.wait_streaming();
-    let records = tail.exactly(20_000, Duration::from_millis(500));
+    let records = tail.exactly(20_000);
     assert_eq!(numbers(records), (1..=total).collect::<Vec<_>>());
 }
 
@@ -340,7 +340,7 @@ fn the_existing_rows_come_once_although_the_first_snapshot_was_killed() {
     walpost.wait_streaming();
     scene.event("k", 30_001);
     let mut tail = scene.tail("order");
-    let records = tail.exactly(30_001, Duration::from_millis(500));
+    let records = tail.exactly(30_001);
     assert_eq!(numbers(records), (1..=30_001).collect::<Vec<_>>());
 }
 
@@ -359,7 +359,7 @@ fn a_snapshot_whose_query_pauses_for_longer_than_a_transaction_may_last_ends() {
     walpost.allow("committed in parts");
     walpost.wait_streaming();
     let mut tail = scene.tail("order");
-    let records = tail.exactly(4_000, Duration::from_millis(500));
+    let records = tail.exactly(4_000);
     assert_eq!(numbers(records), (1..=4_000).collect::<Vec<_>>());
 }
 
@@ -406,7 +406,7 @@ fn restarts_that_stop_at_the_same_event_produce_nothing() {
     let mended =
         connector(&scene).router("route.topic.replacement", &format!("{}.order", scene.name));
     let mut walpost = start_with(&scene, &mended);
-    scene.tail("order").exactly(702, Duration::from_millis(500));
+    scene.tail("order").exactly(702);
     walpost.stop();
 }
 
@@ -441,7 +441,7 @@ fn heartbeats_that_are_faster_than_commits_do_not_starve_events() {
     let mut walpost = Walpost::start(&worker, &[&connector]);
     walpost.wait_streaming();
     let heartbeats = format!("__debezium-heartbeat.{}", scene.name);
-    crate::support::Tail::new(&scene.kafka.bootstrap(), &[&heartbeats]).at_least(3);
+    scene.follow(&[&heartbeats]).at_least(3);
     scene.event("k", 1);
     scene.tail("order").at_least(1);
 }

@@ -79,6 +79,7 @@ impl Stage {
 }
 
 #[test]
+#[ignore = "extended"]
 fn the_pool_grows_under_load_and_shrinks_when_idle() {
     let mut stage = Stage::start(24, |connector| {
         connector.set("producer.override.pool.max.clients", "3")
@@ -99,6 +100,7 @@ fn the_pool_grows_under_load_and_shrinks_when_idle() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn nothing_overtakes_a_rejected_record_on_another_client() {
     let mut stage = Stage::start(24, |connector| connector);
     stage.write_until_logged(r#""clients":3"#);
@@ -118,6 +120,7 @@ fn nothing_overtakes_a_rejected_record_on_another_client() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_connection_limit_only_keeps_the_pool_small() {
     let mut stage = Stage::start(24, |connector| connector);
     stage.scene.events("other", "k", 1, 1);
@@ -132,6 +135,7 @@ fn a_connection_limit_only_keeps_the_pool_small() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn keys_spread_over_added_partitions() {
     let mut stage = Stage::start(1, |connector| {
         connector.set("producer.override.metadata.max.age.ms", "500")
@@ -146,6 +150,7 @@ fn keys_spread_over_added_partitions() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn startup_takes_no_round_trip_per_partition_or_topic() {
     let mut scene = Scene::new("partitions");
     let topics: Vec<(String, i32)> = (10..40).map(|n| (scene.topic(&n.to_string()), 1)).collect();

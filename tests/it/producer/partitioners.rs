@@ -290,6 +290,7 @@ fn succeed(command: &mut Command) {
 }
 
 #[test]
+#[ignore = "extended: needs drivers for other languages"]
 fn keys_go_where_clients_in_java_and_go_put_them() {
     const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/http/clients");
     let drivers = services::drivers("partitioners");

@@ -26,6 +26,7 @@ fn stay_quiet(walpost: &mut Walpost) {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_recreated_topic_gets_its_keys_by_the_new_partition_count() {
     for (exactly_once, before, after) in [(false, 2, 6), (true, 2, 6), (false, 6, 2)] {
         let mut scene = Scene::new("changes");
@@ -45,7 +46,7 @@ fn a_recreated_topic_gets_its_keys_by_the_new_partition_count() {
         let _walpost = walpost.again();
         write_keys(&mut scene);
         let mut partitions = BTreeMap::new();
-        for record in scene.tail("order").exactly(120, Duration::from_millis(100)) {
+        for record in scene.tail("order").exactly(120) {
             let first = partitions
                 .entry(record.key.clone())
                 .or_insert(record.partition);
@@ -56,6 +57,7 @@ fn a_recreated_topic_gets_its_keys_by_the_new_partition_count() {
 
 /// librdkafka ignores a leader whose epoch is lower than that of the deleted topic.
 #[test]
+#[ignore = "extended"]
 fn a_topic_that_is_recreated_on_another_broker_is_delivered_to() {
     let kafka = Kafka::start(&Options {
         nodes: 2,
@@ -79,6 +81,7 @@ fn a_topic_that_is_recreated_on_another_broker_is_delivered_to() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_raised_size_limit_counts_for_the_next_event() {
     let mut scene = Scene::new("changes");
     let topic = scene.topic("order");
@@ -127,6 +130,7 @@ fn is_recent(scene: &Scene, aggregate: &str) -> bool {
 const HOUR: &str = "3600000";
 
 #[test]
+#[ignore = "extended"]
 fn a_late_event_gets_the_current_time_only_if_its_topic_would_not_keep_it() {
     let mut scene = Scene::new("changes");
     let topics = [
@@ -165,6 +169,7 @@ fn a_late_event_gets_the_current_time_only_if_its_topic_would_not_keep_it() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_late_event_gets_the_current_time_if_the_retention_is_unknown() {
     let mut scene = Scene::new("changes");
     let (gateway, topic) = (Gateway::to(&scene.kafka), scene.topic("order"));
@@ -185,6 +190,7 @@ fn a_late_event_gets_the_current_time_if_the_retention_is_unknown() {
 
 /// The broker either stores the waiting events with their commit time, or rejects them for it.
 #[test]
+#[ignore = "extended"]
 fn events_that_become_late_while_kafka_is_frozen_are_sent_with_the_current_time() {
     let kafka = Kafka::start(&Options::default());
     let mut cases = [
@@ -220,6 +226,7 @@ fn events_that_become_late_while_kafka_is_frozen_are_sent_with_the_current_time(
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_quota_does_not_let_events_expire_in_the_queue() {
     let mut scene = Scene::on(
         "changes",
@@ -255,6 +262,7 @@ fn a_quota_does_not_let_events_expire_in_the_queue() {
 
 /// The offset follows the acknowledgement much later here, as it does in a long snapshot.
 #[test]
+#[ignore = "extended"]
 fn only_the_wait_for_the_acknowledgement_makes_an_event_late() {
     let mut scene = Scene::new("changes");
     let (gateway, topic) = (Gateway::to(&scene.kafka), scene.topic("order"));
@@ -281,6 +289,7 @@ fn only_the_wait_for_the_acknowledgement_makes_an_event_late() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_late_replay_of_a_dead_letter_gets_the_current_time() {
     let mut scene = Scene::new("changes");
     let topic = scene.topic("order");
@@ -305,6 +314,7 @@ fn a_late_replay_of_a_dead_letter_gets_the_current_time() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn an_old_timestamp_column_is_kept_with_one_warning() {
     let mut scene = Scene::new("changes");
     scene

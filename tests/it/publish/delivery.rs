@@ -1,11 +1,8 @@
 //! From a committed row to a record.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
-
-const QUIET: Duration = Duration::from_millis(300);
 
 #[test]
 fn a_committed_row_arrives_as_the_router_would_write_it() {
@@ -16,7 +13,7 @@ fn a_committed_row_arrives_as_the_router_would_write_it() {
            ('c1d2e3f4-0000-4000-8000-000000000001', 'order', 'order-1', '{"hello": "monde"}')"#,
     );
     let mut tail = scene.tail("order");
-    let record = tail.exactly(1, QUIET)[0].clone();
+    let record = tail.exactly(1)[0].clone();
     assert_eq!(record.key_text(), "order-1");
     assert_eq!(record.value_text(), r#"{"hello": "monde"}"#);
     assert_eq!(
@@ -47,7 +44,7 @@ fn rolled_back_rows_never_arrive() {
     );
     let mut tail = scene.tail("order");
     let values: Vec<_> = tail
-        .exactly(2, QUIET)
+        .exactly(2)
         .iter()
         .map(|r| r.value_text().to_owned())
         .collect();
@@ -74,7 +71,7 @@ fn events_of_one_key_stay_in_commit_order_and_keys_go_where_java_puts_them() {
         }
     }
     let mut tail = scene.tail("order");
-    let records = tail.exactly(240, QUIET);
+    let records = tail.exactly(240);
     for (key, partition) in placed {
         let of_key: Vec<_> = records.iter().filter(|r| r.key_text() == key).collect();
         assert!(of_key.iter().all(|r| r.partition == partition), "{key}");
@@ -135,7 +132,7 @@ fn savepoints_of_a_spilled_transaction_are_honoured() {
     ));
     let mut tail = scene.tail("order");
     let numbers: Vec<_> = tail
-        .exactly(505, QUIET)
+        .exactly(505)
         .iter()
         .map(|record| record.json()["n"].as_i64().unwrap())
         .collect();
@@ -171,7 +168,7 @@ fn a_prepared_transaction_is_published_when_it_is_committed() {
         scene.sql(&format!("commit prepared '{name} kept'"));
         scene.event("k", 5);
         let numbers: Vec<_> = tail
-            .exactly(4, QUIET)
+            .exactly(4)
             .iter()
             .map(|record| record.json()["n"].as_i64().unwrap())
             .collect();
@@ -202,7 +199,7 @@ fn truncate_types_origins_and_messages_pass_by() {
     scene.event("k", 4);
     let mut tail = scene.tail("order");
     let numbers: Vec<_> = tail
-        .exactly(4, QUIET)
+        .exactly(4)
         .iter()
         .map(|r| r.json()["n"].as_i64().unwrap())
         .collect();
@@ -249,7 +246,7 @@ fn session_settings_of_the_role_change_nothing() {
     walpost.wait_streaming();
     scene.sql(r"insert into outbox (aggregatetype, aggregateid, payload) values ('order', 'k', '\x00ff10')");
     let mut tail = scene.tail("order");
-    let record = &tail.exactly(1, QUIET)[0];
+    let record = &tail.exactly(1)[0];
     assert_eq!(record.value.as_deref(), Some(&[0x00, 0xff, 0x10][..]));
     assert_eq!(record.header("at"), Some("2026-01-02T03:04:05.678901Z"));
 }
@@ -264,7 +261,7 @@ fn a_null_payload_is_a_tombstone_and_json_null_is_not() {
          ('order', 'a', null), ('order', 'b', 'null'), ('order', 'c', '{}')",
     );
     let mut tail = scene.tail("order");
-    let records = tail.exactly(3, QUIET);
+    let records = tail.exactly(3);
     let value = |key: &str| {
         let record = records
             .iter()
@@ -315,7 +312,7 @@ fn updates_are_reported_and_deletes_are_silent() {
         .sql("insert into outbox (aggregatetype, aggregateid, payload) values ('order', 'k', '3')");
     let mut tail = scene.tail("order");
     let values: Vec<_> = tail
-        .exactly(3, QUIET)
+        .exactly(3)
         .iter()
         .map(|r| r.value_text().to_owned())
         .collect();
@@ -345,7 +342,7 @@ fn several_tables_with_awkward_names_are_followed() {
     );
     let mut tail = scene.tail("order");
     let mut keys: Vec<_> = tail
-        .exactly(2, QUIET)
+        .exactly(2)
         .iter()
         .map(|r| r.key_text().to_owned())
         .collect();

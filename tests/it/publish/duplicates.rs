@@ -3,13 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-const QUIET: std::time::Duration = std::time::Duration::from_millis(300);
 use crate::support::postgres::Shutdown;
 use crate::support::{Kafka, Postgres, Scene, random, wait};
 
 /// After a reconnect the server sends an unconfirmed transaction from its beginning; a connector
 /// that repeated more than that, or began in the middle, confused its consumers.
 #[test]
+#[ignore = "extended"]
 fn only_unconfirmed_transactions_come_again_after_a_kill() {
     let mut scene = Scene::new("duplicates");
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
@@ -76,6 +76,7 @@ fn only_unconfirmed_transactions_come_again_after_a_kill() {
 /// A restart of Postgres before the first stored position: no offset was found, and all of the
 /// outbox was published once more.
 #[test]
+#[ignore = "extended"]
 fn a_restart_of_postgres_at_the_end_of_the_snapshot_does_not_repeat_it_in_silence() {
     const ROWS: usize = 10_000;
     let mut scene = Scene::on("duplicates", Postgres::private(&[]), Kafka::shared());
@@ -88,7 +89,7 @@ fn a_restart_of_postgres_at_the_end_of_the_snapshot_does_not_repeat_it_in_silenc
     scene.reconnect();
     walpost.wait_streaming();
     scene.event("new", 1);
-    let repeated = tail.settled() > ROWS + 1;
+    let repeated = tail.complete().len() > ROWS + 1;
     let said = walpost.log().contains("the last snapshot did not finish");
     assert!(!repeated || said, "a repetition is announced");
     let ids: HashSet<_> = scene
@@ -98,9 +99,9 @@ fn a_restart_of_postgres_at_the_end_of_the_snapshot_does_not_repeat_it_in_silenc
         .collect();
     assert_eq!(ids.len(), ROWS + 1);
     // It is finished now, whatever restarts.
-    let seen = tail.settled();
+    let seen = tail.complete().len();
     scene.postgres.restart(Shutdown::Immediate);
     scene.reconnect();
     scene.event("new", 2);
-    tail.exactly(seen + 1, QUIET);
+    tail.exactly(seen + 1);
 }

@@ -186,7 +186,7 @@ fn a_clean_stop_repeats_nothing() {
     let committed = load.finish();
     wait_delivered(&scene, &committed);
     let events: i64 = committed.values().map(|last| last + 1).sum();
-    let records = tail.exactly(usize::try_from(events).unwrap(), Duration::from_secs(1));
+    let records = tail.exactly(usize::try_from(events).unwrap());
     check(records, &committed);
 }
 
@@ -318,7 +318,7 @@ fn a_lost_offset_is_made_good_by_the_slot() {
     assert_eq!(said, 1, "{}", walpost.log());
     let mut tail = scene.tail("order");
     let numbers: Vec<_> = tail
-        .exactly(15, Duration::from_millis(500))
+        .exactly(15)
         .iter()
         .map(|record| record.json()["n"].as_i64().unwrap())
         .collect();

@@ -96,11 +96,11 @@ fn a_finished_snapshot_is_not_repeated() {
     // Ready would be too soon: it is while it reads a snapshot.
     let mut walpost = walpost.again();
     walpost.wait_streaming();
-    tail.exactly(1_000, Duration::from_millis(500));
+    tail.exactly(1_000);
     walpost.kill();
     let mut walpost = walpost.again();
     walpost.wait_streaming();
-    tail.exactly(1_000, Duration::from_millis(500));
+    tail.exactly(1_000);
 }
 
 #[test]
@@ -113,10 +113,7 @@ fn modes_do_what_they_say() {
     walpost.wait_ready();
     scene.event("new", 77);
     let mut tail = scene.tail("order");
-    assert_eq!(
-        tail.exactly(1, Duration::from_millis(300))[0].json()["n"],
-        77
-    );
+    assert_eq!(tail.exactly(1)[0].json()["n"], 77);
     walpost.stop();
     // initial_only: the rows, then the end.
     let mut scene = Scene::new("snapshot");
@@ -129,7 +126,7 @@ fn modes_do_what_they_say() {
         "{}",
         walpost.log()
     );
-    scene.tail("order").exactly(10, Duration::from_millis(300));
+    scene.tail("order").exactly(10);
 }
 
 /// Once a start, not once a connection; nothing that commits meanwhile is passed over.
@@ -147,7 +144,7 @@ fn mode_always_reads_the_existing_rows_at_each_start() {
     let mut walpost = walpost.again();
     walpost.wait_streaming();
     // Three and the new one from the table, the new one from the stream.
-    let numbers: Vec<i64> = tail.exactly(8, Duration::from_millis(500))[3..]
+    let numbers: Vec<i64> = tail.exactly(8)[3..]
         .iter()
         .map(|record| record.json()["n"].as_i64().unwrap())
         .collect();
@@ -161,7 +158,7 @@ fn mode_always_reads_the_existing_rows_at_each_start() {
     ));
     walpost.wait_log("interrupted");
     scene.event("back", 78);
-    tail.exactly(9, Duration::from_millis(500));
+    tail.exactly(9);
     walpost.stop();
 }
 

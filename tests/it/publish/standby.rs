@@ -37,7 +37,7 @@ fn a_standby_is_ready_and_takes_over_within_two_seconds_of_a_kill() {
         });
         assert_eq!(role(&mut active), "active");
         scene.event("k", 2);
-        tail.exactly(seen + 2, Duration::from_millis(200));
+        tail.exactly(seen + 2);
         // Both are stored, so nothing comes twice.
         let position = scene.position();
         scene.wait_confirmed(position);
@@ -69,7 +69,7 @@ fn a_standby_takes_over_from_a_clean_stop_without_a_repetition() {
     tail.at_least(1);
     first.stop();
     scene.events("order", "k", 501, 600);
-    tail.exactly(600, Duration::from_millis(500));
+    tail.exactly(600);
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn of_two_that_start_at_once_the_slower_one_becomes_the_standby() {
     wait::until("it waits", wait::SOON, || role(&mut slower) == "standby");
     faster.stop();
     scene.event("k", 2);
-    scene.tail("order").exactly(2, Duration::from_millis(200));
+    scene.tail("order").exactly(2);
 }
 
 #[test]

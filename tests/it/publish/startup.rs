@@ -7,8 +7,6 @@ use crate::support::command::run_files;
 use crate::support::postgres::Shutdown;
 use crate::support::{Kafka, Postgres, Scene, Walpost, postgres, wait};
 
-const QUIET: Duration = Duration::from_millis(500);
-
 /// Delivers `from..=to`, stops cleanly; the offset is stored.
 fn deliver(scene: &mut Scene, from: i64, to: i64) {
     let mut walpost = scene.start();
@@ -34,7 +32,7 @@ fn nothing_there_makes_publication_slot_and_a_snapshot() {
     let _walpost = scene.start();
     scene.event("k", 2);
     let mut tail = scene.tail("order");
-    tail.exactly(2, QUIET);
+    tail.exactly(2);
     assert_eq!(
         numbers(&scene),
         [1, 2],
@@ -61,7 +59,7 @@ fn a_slot_without_stored_position_is_adopted_from_where_it_is() {
     scene.event("k", 2);
     let mut walpost = scene.start();
     scene.event("k", 3);
-    scene.tail("order").exactly(2, QUIET);
+    scene.tail("order").exactly(2);
     assert_eq!(numbers(&scene), [2, 3], "no snapshot over an existing slot");
     walpost.wait_log("no stored offset");
 }
@@ -74,7 +72,7 @@ fn a_stored_position_at_or_past_the_slot_is_where_streaming_goes_on() {
         scene.event("k", n);
     }
     let _walpost = scene.start();
-    scene.tail("order").exactly(5, QUIET);
+    scene.tail("order").exactly(5);
     assert_eq!(numbers(&scene), [1, 2, 3, 4, 5]);
 }
 
@@ -138,7 +136,7 @@ fn a_slot_made_anew_behind_our_back_is_a_gap_until_it_is_trusted() {
         .set("offset.mismatch.strategy", "trust_slot");
     let mut walpost = Walpost::start(&scene.worker(), &[&trusting]).allowing("slot");
     walpost.wait_ready();
-    scene.tail("order").exactly(2, QUIET);
+    scene.tail("order").exactly(2);
     assert_eq!(numbers(&scene), [1, 5]);
 }
 

@@ -2,8 +2,8 @@
 //! hidden by row-level security.
 
 use crate::reconcile::{expect, reconcile, reconciliation};
-use crate::sql::resend::scene;
 use crate::sql::file;
+use crate::sql::resend::scene;
 use crate::support::command::run_files;
 use crate::support::postgres::{PASSWORD, USER};
 use crate::support::{Connector, Scene};

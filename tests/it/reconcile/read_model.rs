@@ -10,14 +10,14 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
 use serde_json::Value;
 
+use crate::cluster::takeover::times;
 use crate::reconcile::{expect, reconcile, reconciliation};
-use crate::sql::resend::PLACEMENT;
 use crate::sql::file;
+use crate::sql::resend::PLACEMENT;
 use crate::support::command::show_files;
 use crate::support::{
     Connector, Kafka, Postgres, Scene, Walpost, postgres as server, random, wait,
 };
-use crate::cluster::takeover::times;
 
 const PARTITIONS: i32 = 3;
 
@@ -190,6 +190,7 @@ fn said<'a>(first: &[&'a str], then: &[&'a str]) -> Vec<&'a str> {
 
 /// The six loans as they were published, with what is said of each.
 #[test]
+#[ignore = "extended"]
 fn six_loans_are_told_apart_and_repaired() {
     let mut library = Library::new();
     let mut walpost = library.start();
@@ -261,6 +262,7 @@ fn six_loans_are_told_apart_and_repaired() {
 /// Writers never stop: short and long transactions, some rolled back, some committed without waiting for the
 /// disk. Only what was made wrong on purpose is ever called wrong.
 #[test]
+#[ignore = "extended"]
 fn what_only_moves_is_no_difference() {
     let mut library = Library::new();
     let mut walpost = library.start();
@@ -340,6 +342,7 @@ fn write_loans(mut client: Client, writer: u32, stop: &AtomicBool) -> u64 {
 
 /// The read model is gone, and there is no log to read it from: the business rows are enough.
 #[test]
+#[ignore = "extended"]
 fn a_lost_read_model_is_rebuilt_from_its_source() {
     let mut library = Library::new();
     let mut walpost = library.start();
@@ -379,6 +382,7 @@ fn a_lost_read_model_is_rebuilt_from_its_source() {
 
 /// The second run says so; a side that is away is another matter, and neither leaves a report.
 #[test]
+#[ignore = "extended"]
 fn a_run_that_cannot_compare_says_why_and_leaves_no_report() {
     let mut library = Library::new();
     let mut walpost = library.start();
@@ -411,6 +415,7 @@ fn a_run_that_cannot_compare_says_why_and_leaves_no_report() {
 
 /// It would show differences that there are none.
 #[test]
+#[ignore = "extended"]
 fn a_side_on_a_standby_is_refused() {
     let primary = Postgres::primary(14, &[]);
     let standby = primary.standby(&[]);
@@ -435,6 +440,7 @@ fn a_side_on_a_standby_is_refused() {
 
 /// A commit that waits for a standby is published before anybody can see it at the source.
 #[test]
+#[ignore = "extended"]
 fn what_waits_for_a_standby_is_no_difference() {
     // Only who asks for it waits. The server takes its time to load this.
     let server = Postgres::private(&[("synchronous_commit", "local")]);
@@ -446,6 +452,7 @@ fn what_waits_for_a_standby_is_no_difference() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn what_waits_until_a_standby_shows_it_is_no_difference() {
     let server = Postgres::primary(14, &[("synchronous_commit", "local")]);
     let standby = server.standby(&[]);
@@ -498,6 +505,7 @@ fn still_unseen(
 
 /// Both sides send their keys in the order of the same bytes, whatever is on their disks.
 #[test]
+#[ignore = "extended"]
 fn a_database_in_an_old_encoding_can_be_compared() {
     let mut library = Library::new();
     let old = format!("{}_old", library.scene.name);
@@ -526,6 +534,7 @@ fn a_database_in_an_old_encoding_can_be_compared() {
 
 /// A sink that applies versions in order has an inbox, which a repair has to move along.
 #[test]
+#[ignore = "extended"]
 fn a_view_of_our_own_sink_is_repaired_together_with_its_inbox() {
     let mut library = Library::new();
     library.view.batch_execute(&file("inbox.sql")).unwrap();

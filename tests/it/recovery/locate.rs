@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::sql::resend::PLACEMENT;
 use crate::sink::{EFFECT, VIEW, Writer, sink};
 use crate::sql::file;
+use crate::sql::resend::PLACEMENT;
 use crate::support::command::run_files;
 use crate::support::outbox::Outbox;
 use crate::support::{Connector, Walpost, wait};

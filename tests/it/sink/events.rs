@@ -1,7 +1,7 @@
 //! How a sink identifies events, and in which order, transactions and settings it applies them.
 
-use crate::sink::{EFFECT, Writer, expect_effects, scene, sink};
 use crate::sink::restores::{apply_as_released, released};
+use crate::sink::{EFFECT, Writer, expect_effects, scene, sink};
 use crate::support::command::run_files;
 use crate::support::{Connector, Scene, Walpost, wait};
 

@@ -18,8 +18,8 @@ use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
-use crate::sql::resend::PLACEMENT;
 use crate::sql::file;
+use crate::sql::resend::PLACEMENT;
 use crate::support::command::run_files;
 use crate::support::postgres::{PASSWORD, USER};
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};

@@ -8,8 +8,8 @@ use std::time::Duration;
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
-use crate::sink::{EFFECT, Writer, expect_effects, scene, sink, with};
 use crate::sink::restores::group;
+use crate::sink::{EFFECT, Writer, expect_effects, scene, sink, with};
 use crate::support::command::{run, run_files};
 use crate::support::connector::write_files;
 use crate::support::kafka::Options;
@@ -64,6 +64,7 @@ fn fail_over(scene: &Scene, records: &[Record], translated: i64) {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_mirror_and_a_restore_together_skip_nothing() {
     let mut scene = scene("mirror");
     let (writer, connector) = (Writer::new(&scene, 1), sink(&scene, EFFECT));
@@ -93,6 +94,7 @@ fn a_mirror_and_a_restore_together_skip_nothing() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn an_open_transaction_in_a_mirror_delays_only_its_own_partition() {
     let mut scene = scene("open");
     let (topic, connector) = (scene.topic("loan"), sink(&scene, EFFECT));
@@ -140,6 +142,7 @@ fn an_open_transaction_in_a_mirror_delays_only_its_own_partition() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_lagging_mirror_repeats_no_event_that_was_skipped_deliberately() {
     let mut scene = scene("lagging");
     let (writer, connector) = (Writer::new(&scene, 1), sink(&scene, EFFECT));
@@ -166,6 +169,7 @@ fn a_lagging_mirror_repeats_no_event_that_was_skipped_deliberately() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn records_without_ids_need_one_match_or_an_operator() {
     let mut scene = scene("anonymous");
     let (topic, connector) = (scene.topic("loan"), sink(&scene, EFFECT));
@@ -205,6 +209,7 @@ fn records_without_ids_need_one_match_or_an_operator() {
 /// Cutting a broker's segments imitates an unclean election. Records without ids are the harder case,
 /// because the new ones reuse the offsets that serve as their ids.
 #[test]
+#[ignore = "extended"]
 fn truncated_logs_and_rejected_commits_are_noticed() {
     let mut scene = with(
         "truncated",
@@ -245,6 +250,7 @@ fn truncated_logs_and_rejected_commits_are_noticed() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
     let mut scene = scene("renamed");
     scene.sql("alter table effect add check (event_id <> 'E0')");
@@ -295,6 +301,7 @@ fn a_renamed_sink_starts_only_with_its_predecessors_inbox() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn two_databases_in_one_consumer_group_are_not_ready() {
     let (mut scene, mut copy) = (scene("production"), scene("copy"));
     let (writer, connector) = (Writer::new(&scene, 2), sink(&scene, EFFECT));

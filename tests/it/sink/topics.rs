@@ -4,8 +4,8 @@ use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
 use crate::http::rest::send;
-use crate::sink::{EFFECT, Writer, expect_effects, scene, sink, with};
 use crate::sink::restores::group;
+use crate::sink::{EFFECT, Writer, expect_effects, scene, sink, with};
 use crate::support::command::run_files;
 use crate::support::{Kafka, Postgres, Scene, Walpost, kafka, wait};
 

@@ -1,14 +1,14 @@
 //! From the bytes of the replication stream to a row.
 
-use crate::support::consumer::numbers;
-use crate::support::sources::{stream};
-const QUIET: std::time::Duration = std::time::Duration::from_millis(300);
 use crate::support::Scene;
+use crate::support::consumer::numbers;
+use crate::support::sources::stream;
 
 const ID: &str = "bad00000-0000-4000-8000-000000000bad";
 
 /// A value that is stored out of line and was not changed comes as a mark, which was read as null.
 #[test]
+#[ignore = "extended"]
 fn an_update_beside_a_large_payload_is_no_event_and_no_tombstone() {
     let mut scene = Scene::new("decoding");
     scene.sql("alter table outbox alter payload set storage external");
@@ -28,7 +28,7 @@ fn an_update_beside_a_large_payload_is_no_event_and_no_tombstone() {
         let position = scene.position();
         scene.wait_confirmed(position);
         let mut tail = scene.tail("order");
-        let records = tail.exactly(before + 1, QUIET);
+        let records = tail.exactly(before + 1);
         assert!(
             records
                 .iter()
@@ -42,6 +42,7 @@ fn an_update_beside_a_large_payload_is_no_event_and_no_tombstone() {
 
 /// Rows of a backlog were read with today's catalog, or a new shape was taken without a word.
 #[test]
+#[ignore = "extended"]
 fn a_backlog_is_read_with_the_shape_each_row_was_written_in() {
     let mut scene = Scene::new("decoding");
     let mut walpost = scene.start();
@@ -75,13 +76,13 @@ fn a_backlog_is_read_with_the_shape_each_row_was_written_in() {
         .router("table.field.event.payload", "body");
     let mut walpost = stream(&scene, &connector);
     let mut tail = scene.tail("order");
-    assert_eq!(numbers(tail.exactly(4, QUIET)), [1, 2, 3, 4]);
+    assert_eq!(numbers(tail.exactly(4)), [1, 2, 3, 4]);
     walpost.stop();
 
     // Renamed once more: the file may follow later.
     body(&mut scene, "outbox_v2", "default", 5);
     scene.sql("alter table outbox_v2 rename to outbox_v3");
     let mut walpost = walpost.again().allowing("was renamed");
-    assert_eq!(numbers(tail.exactly(5, QUIET)), [1, 2, 3, 4, 5]);
+    assert_eq!(numbers(tail.exactly(5)), [1, 2, 3, 4, 5]);
     walpost.stop();
 }

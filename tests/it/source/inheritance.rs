@@ -1,9 +1,9 @@
 //! Outboxes that are partitioned by `INHERITS` and a routing trigger.
 
-use crate::support::command::run_files;
-use crate::support::{Connector, Scene, Walpost};
 use crate::source::tenants::{expect_keys, insert};
 use crate::source::unpublished::{IGNORED, wait_counted};
+use crate::support::command::run_files;
+use crate::support::{Connector, Scene, Walpost};
 
 /// Inserts into `outbox` go to `child`; `grandchild` has a column of its own.
 fn scene() -> Scene {

@@ -1,11 +1,7 @@
 //! Tables that are renamed, moved or detached: their rows stay ours, whatever the file still says.
 
-use std::time::Duration;
-
 use crate::support::command::run_files;
 use crate::support::{Record, Scene, Walpost, cleanup, wait};
-
-const QUIET: Duration = Duration::from_millis(300);
 
 const RENAMED: &str = "was renamed";
 
@@ -55,10 +51,10 @@ fn a_table_renamed_while_stopped_is_followed_until_the_file_names_it() {
         let mut walpost = Walpost::start(&worker, &[&old]).allowing(RENAMED);
         walpost.wait_streaming();
         let mut tail = scene.tail("order");
-        assert_eq!(numbers(tail.exactly(1, QUIET)), [1], "{store}");
+        assert_eq!(numbers(tail.exactly(1)), [1], "{store}");
         assert_eq!(renamed_tables(&mut walpost), 1.0);
         insert(&mut scene, now, 2);
-        assert_eq!(numbers(tail.exactly(2, QUIET)), [1, 2], "{store}");
+        assert_eq!(numbers(tail.exactly(2)), [1, 2], "{store}");
         walpost.stop();
         assert_eq!(walpost.complaints().len(), 1, "{}", walpost.log());
 
@@ -66,7 +62,7 @@ fn a_table_renamed_while_stopped_is_followed_until_the_file_names_it() {
         let new = old.set("table.include.list", now);
         let mut walpost = Walpost::start(&worker, &[&new]);
         walpost.wait_streaming();
-        assert_eq!(numbers(tail.exactly(3, QUIET)), [1, 2, 3], "{store}");
+        assert_eq!(numbers(tail.exactly(3)), [1, 2, 3], "{store}");
         assert_eq!(renamed_tables(&mut walpost), 0.0);
         walpost.stop();
     }
@@ -91,7 +87,7 @@ fn one_of_two_tables_is_followed_and_stays_published() {
     insert(&mut scene, "outbox", 2);
     insert(&mut scene, "third", 3);
     let mut tail = scene.tail("order");
-    assert_eq!(numbers(tail.exactly(3, QUIET)), [1, 2, 3]);
+    assert_eq!(numbers(tail.exactly(3)), [1, 2, 3]);
     walpost.stop();
 
     // Left out of the file under the name it has there: somebody else's from now on.
@@ -103,7 +99,7 @@ fn one_of_two_tables_is_followed_and_stays_published() {
     let mut walpost = Walpost::start(&scene.worker(), &[&first]);
     walpost.wait_streaming();
     insert(&mut scene, "outbox", 5);
-    assert_eq!(numbers(tail.exactly(4, QUIET)), [1, 2, 3, 5]);
+    assert_eq!(numbers(tail.exactly(4)), [1, 2, 3, 5]);
     walpost.stop();
 }
 
@@ -147,7 +143,7 @@ fn rows_of_a_partition_that_was_detached_while_stopped_arrive() {
         let mut walpost = walpost.again();
         walpost.wait_streaming();
         let mut tail = scene.tail("order");
-        let arrived = numbers(tail.exactly(expected.len(), QUIET));
+        let arrived = numbers(tail.exactly(expected.len()));
         assert_eq!(arrived, expected, "for {publishes}");
         walpost.stop();
     }
@@ -161,7 +157,7 @@ fn a_live_rename_outlives_the_connection() {
     scene.sql("alter table outbox rename to outbox_v2");
     insert(&mut scene, "outbox_v2", 2);
     let mut tail = scene.tail("order");
-    assert_eq!(numbers(tail.exactly(2, QUIET)), [1, 2]);
+    assert_eq!(numbers(tail.exactly(2)), [1, 2]);
     let slot = scene.name.clone();
     scene.sql(&format!(
         "select pg_terminate_backend(active_pid) from pg_replication_slots where slot_name = '{slot}'"
@@ -191,6 +187,6 @@ fn a_file_that_names_no_table_yet_passes_over_nothing() {
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     let mut tail = scene.tail("order");
-    assert_eq!(numbers(tail.exactly(1, QUIET)), [1]);
+    assert_eq!(numbers(tail.exactly(1)), [1]);
     walpost.stop();
 }

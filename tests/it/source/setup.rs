@@ -145,5 +145,5 @@ fn a_slot_whose_creation_waits_says_for_whom_and_is_given_up_with_the_process() 
     }
     stranger.batch_execute("commit").unwrap();
     walpost.wait_streaming();
-    scene.tail("order").exactly(1, Duration::from_millis(200));
+    scene.tail("order").exactly(1);
 }

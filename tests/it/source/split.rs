@@ -51,7 +51,7 @@ fn start_shard(scene: &Scene, shard: u32) -> Walpost {
 fn expect_each_once_in_order(scene: &Scene, versions: usize, shards: [Walpost; 2]) {
     let mut tail = scene.tail("order");
     let mut latest: HashMap<&str, usize> = HashMap::new();
-    for record in tail.exactly(versions * KEYS, Duration::from_millis(300)) {
+    for record in tail.exactly(versions * KEYS) {
         let version = latest.entry(record.key_text()).or_default();
         *version += 1;
         assert_eq!(record.value_text(), version.to_string());
@@ -75,6 +75,7 @@ fn split_error(scene: &mut Scene) -> String {
 }
 
 #[test]
+#[ignore = "extended"]
 fn one_slot_is_split_while_the_application_writes() {
     let mut scene = scene("outbox.sql");
     let mut old = Walpost::start(
@@ -127,6 +128,7 @@ fn one_slot_is_split_while_the_application_writes() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn new_shards_snapshot_only_their_own_rows() {
     let mut scene = scene("outbox_partitioned.sql");
     scene.sql(&events(1));
@@ -147,6 +149,7 @@ fn new_shards_snapshot_only_their_own_rows() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_slot_that_carries_another_table_is_not_split() {
     let mut scene = scene("outbox_partitioned.sql");
     scene.sql(
@@ -177,6 +180,7 @@ fn a_slot_that_carries_another_table_is_not_split() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_row_filter_and_a_column_list_must_be_repeated() {
     let mut scene = scene("outbox.sql");
     scene.sql(

@@ -1,12 +1,12 @@
 //! Tables and publications that are not the plain case.
 
 use crate::support::consumer::numbers;
-use crate::support::sources::{stream};
-const QUIET: std::time::Duration = std::time::Duration::from_millis(300);
+use crate::support::sources::stream;
 use crate::support::{Kafka, Postgres, Scene, Walpost};
 
 /// The stream describes the published columns only; code that counted by the catalog panicked.
 #[test]
+#[ignore = "extended"]
 fn columns_are_matched_by_name_when_the_publication_lists_some() {
     // Column lists came with 15.
     let mut scene = Scene::on("tables", Postgres::at_least(15, &[]), Kafka::shared());
@@ -32,7 +32,7 @@ fn columns_are_matched_by_name_when_the_publication_lists_some() {
     ));
     scene.event("k", 2);
     let mut tail = scene.tail("order");
-    let records = tail.exactly(2, QUIET);
+    let records = tail.exactly(2);
     assert_eq!(numbers(records), [1, 2]);
     assert!(records.iter().all(|record| record.key_text() == "k"));
     walpost.stop();
@@ -45,6 +45,7 @@ fn columns_are_matched_by_name_when_the_publication_lists_some() {
 
 /// Rows carry the leaf's name or the root's, as the publication says; a filter by name dropped them.
 #[test]
+#[ignore = "extended"]
 fn rows_of_every_partition_arrive_in_both_modes() {
     for root in [false, true] {
         let mut scene = Scene::new("tables");
@@ -80,7 +81,7 @@ fn rows_of_every_partition_arrive_in_both_modes() {
         scene.sql("alter table outbox detach partition outbox_1; drop table outbox_1");
         insert(&mut scene, 4, 2);
         let mut tail = scene.tail("order");
-        assert_eq!(numbers(tail.exactly(4, QUIET)), [1, 2, 3, 4], "root {root}");
+        assert_eq!(numbers(tail.exactly(4)), [1, 2, 3, 4], "root {root}");
         let position = scene.position();
         scene.wait_confirmed(position);
         walpost.stop();
@@ -89,6 +90,7 @@ fn rows_of_every_partition_arrive_in_both_modes() {
 
 /// Names were pasted into SQL unquoted, folded, or split at the first dot.
 #[test]
+#[ignore = "extended"]
 fn names_are_taken_exactly_as_the_catalog_has_them() {
     let mut scene = Scene::new("tables");
     let database = format!("My-Db {}", scene.name);
@@ -124,14 +126,14 @@ fn names_are_taken_exactly_as_the_catalog_has_them() {
     insert("OutBox_Événements", 1);
     insert("OutBox.Événements", 2);
     let mut tail = scene.tail("order");
-    assert_eq!(numbers(tail.exactly(1, QUIET)), [2]);
+    assert_eq!(numbers(tail.exactly(1)), [2]);
     walpost.stop();
     // An unescaped dot takes any character, as in Debezium: then the lookalike is ours too.
     let loose = connector.set("table.include.list", "Sales-EU.OutBox.Événements");
     let mut walpost = stream(&scene, &loose).allowing("changed the publication");
     insert("OutBox_Événements", 3);
     insert("OutBox.Événements", 4);
-    assert_eq!(numbers(tail.exactly(3, QUIET)), [2, 3, 4]);
+    assert_eq!(numbers(tail.exactly(3)), [2, 3, 4]);
     walpost.stop();
     client
         .batch_execute(&format!(
@@ -144,6 +146,7 @@ fn names_are_taken_exactly_as_the_catalog_has_them() {
 /// Up to Postgres 17 the stream has no generated columns: a check against the catalog failed for
 /// one that nobody reads, or a null was invented for one that is the key.
 #[test]
+#[ignore = "extended"]
 fn a_generated_column_matters_only_where_it_is_read() {
     let mut scene = Scene::new("tables");
     scene.sql(
@@ -153,7 +156,7 @@ fn a_generated_column_matters_only_where_it_is_read() {
     let mut walpost = scene.start();
     scene.event("k", 1);
     let mut tail = scene.tail("order");
-    assert_eq!(numbers(tail.exactly(1, QUIET)), [1]);
+    assert_eq!(numbers(tail.exactly(1)), [1]);
     walpost.stop();
     for option in [
         "table.field.event.key",

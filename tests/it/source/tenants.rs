@@ -60,6 +60,7 @@ fn wait_late_tables(walpost: &mut Walpost, tables: u32) {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_table_that_an_operator_adds_late_is_reported() {
     let mut scene = scene();
     let alter = format!("alter publication {}", scene.name);
@@ -129,6 +130,7 @@ fn a_partitioned_table_is_late_unless_all_its_partitions_were_published() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_table_that_begins_to_match_is_added_while_running_and_at_startup() {
     let mut runs = ["all_tables", "filtered"].map(|mode| {
         let mut scene = scene();
@@ -250,6 +252,7 @@ fn publishing_a_table_without_a_key_does_not_break_its_deletes() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_locked_table_is_added_later_and_delays_no_other() {
     let mut scene = scene();
     let mut walpost = start(&scene, &connector(&scene, "all_tables"));

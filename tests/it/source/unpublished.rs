@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use crate::config::files::{MINIMAL, assert_warns, validate};
+use crate::source::tenants::{expect_keys, insert};
 use crate::support::command::run_files;
 use crate::support::{Scene, Walpost, consumer, wait};
-use crate::source::tenants::{expect_keys, insert};
 
 const DROPPED: &str = "walpost_dropped_events_total";
 pub(crate) const IGNORED: &str = "walpost_ignored_rows_total";

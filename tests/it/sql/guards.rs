@@ -1,9 +1,7 @@
 //! `guards.sql`: illegal transitions are refused, and a change without its event is found.
 
-use std::time::Duration;
-
-use crate::sql::resend::{PLACEMENT, scene};
 use crate::sql::file;
+use crate::sql::resend::{PLACEMENT, scene};
 use crate::support::{Kafka, Postgres, Scene, Walpost, random};
 
 const ORDERS: &str = "
@@ -103,7 +101,7 @@ fn an_order_without_its_event_is_reported_in_kafka() {
         ));
     }
     let mut tail = scene.tail("missing-event");
-    let [report] = tail.exactly(1, Duration::from_millis(300)) else {
+    let [report] = tail.exactly(1) else {
         unreachable!()
     };
     assert_eq!(report.key_text(), "O-1004");
@@ -121,7 +119,7 @@ fn an_order_without_its_event_is_reported_in_kafka() {
     scene.sql(repair);
     scene.sql(repair);
     let mut tail = scene.tail("order");
-    let records = tail.exactly(5, Duration::from_millis(300));
+    let records = tail.exactly(5);
     let resent: Vec<_> = records
         .iter()
         .filter(|record| record.header("resend") == Some("true"))

@@ -4,8 +4,8 @@ use std::sync::Barrier;
 
 use postgres::{Client, GenericClient, IsolationLevel};
 
-use crate::sql::resend::scene;
 use crate::sql::file;
+use crate::sql::resend::scene;
 use crate::support::{Scene, random};
 
 /// What a consumer knows of an event.

@@ -6,8 +6,6 @@ mod load;
 mod recipes;
 pub(crate) mod resend;
 
-use std::time::Duration;
-
 pub(crate) use crate::support::scene::file;
 use crate::support::{Kafka, Postgres, Scene, Walpost, random, wait};
 
@@ -43,7 +41,7 @@ fn the_outbox_its_publication_and_its_role_are_all_that_is_needed() {
     scene.sql("insert into outbox (aggregatetype, aggregateid, type, payload) values ('order', '1', 'T', '1')");
     let mut walpost = start(&mut scene, "public.outbox");
     scene.sql("insert into outbox (aggregatetype, aggregateid, type, payload) values ('order', '2', 'T', '2')");
-    scene.tail("order").exactly(2, Duration::from_millis(300));
+    scene.tail("order").exactly(2);
     scene.sql(&file("monitoring.sql"));
     walpost.stop();
     for _ in 0..2 {
@@ -67,7 +65,7 @@ fn the_partitioned_outbox_arrives_under_its_own_name() {
         "insert into outbox (aggregatetype, aggregateid, type, payload)
          select 'order', n::text, 'T', '1' from generate_series(1, 5) n",
     );
-    scene.tail("order").exactly(5, Duration::from_millis(300));
+    scene.tail("order").exactly(5);
     walpost.stop();
 }
 
@@ -89,10 +87,7 @@ fn an_outbox_without_a_table_is_emitted_into_the_log() {
     scene.sql("begin; select walpost_emit('order', '1', 'T', '{\"n\": 1}'); rollback");
     scene.sql("select walpost_emit('order', '2', 'T', '{\"n\": 2}')");
     let mut tail = scene.tail("order");
-    assert_eq!(
-        tail.exactly(1, Duration::from_millis(300))[0].key_text(),
-        "2"
-    );
+    assert_eq!(tail.exactly(1)[0].key_text(), "2");
     walpost.stop();
 }
 

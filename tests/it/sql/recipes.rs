@@ -134,6 +134,7 @@ fn failed_once(consumer: &mut Scene) {
 }
 
 #[test]
+#[ignore = "extended: needs drivers for other languages"]
 fn the_consumer_in_python_applies_each_event_once() {
     let drivers = services::drivers("python");
     let mut consumer = consumer();
@@ -145,6 +146,7 @@ fn the_consumer_in_python_applies_each_event_once() {
 }
 
 #[test]
+#[ignore = "extended: needs drivers for other languages"]
 fn the_consumer_in_java_applies_each_event_once() {
     let mut consumer = consumer();
     let program = program("java", 0, "Billing.java", &consumer);
@@ -157,6 +159,7 @@ fn the_consumer_in_java_applies_each_event_once() {
 }
 
 #[test]
+#[ignore = "extended: needs drivers for other languages"]
 fn the_consumer_in_go_applies_each_event_once() {
     let drivers = services::drivers("go");
     let mut consumer = consumer();
@@ -180,6 +183,7 @@ fn the_consumer_in_go_applies_each_event_once() {
 }
 
 #[test]
+#[ignore = "extended: needs drivers for other languages"]
 fn the_consumer_in_node_applies_each_event_once() {
     let drivers = services::drivers("node");
     let mut consumer = consumer();
@@ -205,6 +209,7 @@ const CHARGE: &str = r#"{"amount": 10}"#;
 
 /// The provider does what it is asked to and dies before it answers.
 #[test]
+#[ignore = "extended: needs drivers for other languages"]
 fn a_call_that_was_cut_off_is_repeated_with_its_key() {
     let drivers = services::drivers("python");
     let provider = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,11 +1,7 @@
 //! `outbox_resend`: an event is sent again.
 
-use std::time::Duration;
-
 use crate::sql::file;
 use crate::support::{Kafka, Postgres, Scene, Walpost};
-
-const QUIET: Duration = Duration::from_millis(300);
 
 /// Whoever asks is told of versions and repetitions by headers.
 pub(crate) const PLACEMENT: &str =
@@ -55,7 +51,7 @@ fn an_event_sent_again_arrives_in_the_order_asked_for_and_says_so() {
         scene.sql(EVENTS);
         scene.sql("select outbox_resend(id) from outbox order by version desc");
         let mut tail = scene.tail("order");
-        let records = tail.exactly(6, QUIET);
+        let records = tail.exactly(6);
         let seen = |name: &str| -> Vec<_> {
             let headers = records.iter().map(|record| record.header(name));
             headers.map(Option::unwrap_or_default).collect()

@@ -32,6 +32,7 @@ pub(crate) fn text(path: &Path) -> &str {
 }
 
 #[test]
+#[ignore = "extended"]
 fn restrictions_that_cannot_be_enforced_are_rejected() {
     let sink = |query: &str| {
         validate(format!(
@@ -85,6 +86,7 @@ fn restrictions_that_cannot_be_enforced_are_rejected() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_sink_rejects_settings_that_it_would_misread_or_ignore() {
     let sink = |rest: &str| {
         validate(format!(
@@ -116,6 +118,7 @@ fn a_sink_rejects_settings_that_it_would_misread_or_ignore() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn postgres_is_verified_as_the_url_demands() {
     let (authority, stranger) = (Authority::new(), Authority::new().certificate());
     let server = authority.sign("localhost", "localhost");
@@ -205,6 +208,7 @@ fn postgres_is_verified_as_the_url_demands() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_source_rejects_weaker_authentication_than_it_requires() {
     let authority = Authority::new();
     let server = authority.sign("localhost", "localhost");
@@ -264,6 +268,7 @@ fn certificate_of(address: &str) -> PathBuf {
 }
 
 #[test]
+#[ignore = "extended"]
 fn any_certificate_of_a_brokers_chain_is_a_trust_anchor() {
     let root = Authority::new();
     let issuer = root.intermediate();

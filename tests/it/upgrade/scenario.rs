@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::cluster::takeover::distributed;
 use crate::reconcile::reconciliation;
 use crate::sink::{EFFECT, VIEW, Writer};
 use crate::support::command::run_files;
@@ -12,7 +13,6 @@ use crate::support::group::Group;
 use crate::support::{
     Connector, Kafka, Postgres, Scene, Walpost, Worker, cleanup, http, random, wait,
 };
-use crate::cluster::takeover::distributed;
 
 /// The files of `sql/` that define tables and functions, beside the outbox itself.
 pub(super) const KIT: [&str; 5] = [

@@ -1,7 +1,6 @@
 //! This build resumes from everything that a release stored.
 
 use std::path::Path;
-use std::time::Duration;
 
 use super::scenario::{self, RECORDED_LSN, other_source, request, wait_body};
 use super::{fixtures, releases, root, surface};
@@ -46,7 +45,7 @@ fn stored_state_of_every_release_is_resumed() {
 #[track_caller]
 fn expect_events(scene: &Scene, aggregate: &str, expected: &[i64]) {
     let mut tail = scene.tail(aggregate);
-    let records = tail.exactly(expected.len(), Duration::from_millis(200));
+    let records = tail.exactly(expected.len());
     let numbers: Vec<_> = records
         .iter()
         .filter_map(|record| record.json()["n"].as_i64())

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
-use super::{Isolation, Record, Tail, consumer, wait};
+use super::{Isolation, Record, Tail, consumer, hold, reader_config, wait};
 
 /// A consumer that has not reached the end after this long is replaced, in case it has outdated leaders.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -13,31 +13,45 @@ const PATIENCE: Duration = Duration::from_secs(10);
 impl Tail {
     /// As [`Tail::drain`], with every record that is visible now. All topics must exist.
     pub(crate) fn drain_to_end(&mut self) -> Vec<Record> {
-        self.take_to_end(Isolation::Committed);
+        self.wait_for_topics();
+        self.so_far();
         std::mem::take(&mut self.records)
     }
 
     /// As [`Tail::drain_to_end`], and then the records behind those: of transactions that were open.
     pub(crate) fn drain_with_open_transactions(mut self) -> (Vec<Record>, Vec<Record>) {
-        let stable = self.take_to_end(Isolation::Committed);
+        self.wait_for_topics();
+        let stable = self.take_to_end(Isolation::Committed, Isolation::Committed);
         let committed = std::mem::take(&mut self.records);
         let mut rest = Self {
             consumer: consumer(&self.bootstrap, Isolation::Uncommitted, 20),
             ..self
         };
         rest.consumer.assign(&stable).unwrap();
-        rest.take_to_end(Isolation::Uncommitted);
+        rest.take_to_end(Isolation::Uncommitted, Isolation::Uncommitted);
         (committed, rest.records)
     }
 
-    /// Returns the end offsets, which depend on the consumer's isolation level.
-    fn take_to_end(&mut self, isolation: Isolation) -> TopicPartitionList {
+    fn wait_for_topics(&mut self) {
         wait::until("the topics exist", wait::SOON, || {
             self.take(Duration::ZERO);
             self.assigned.len() == self.topics.len()
         });
+    }
+
+    /// Reads the existing topics with the consumer's `isolation`, up to the end offsets of level `ends`.
+    /// Returns these.
+    pub(super) fn take_to_end(
+        &mut self,
+        isolation: Isolation,
+        ends: Isolation,
+    ) -> TopicPartitionList {
+        wait::until("Kafka describes the topics", wait::SOON, || {
+            self.assign_new_topics().is_some()
+        });
+        let lookup = EndLookup::new(&self.bootstrap, ends);
         wait::value("the topics are read to their end", wait::SOON, || {
-            let stuck_at = match self.try_to_reach_end()? {
+            let stuck_at = match self.try_to_reach_end(&lookup)? {
                 Ok(ends) => return Some(ends),
                 Err(positions) => positions,
             };
@@ -49,9 +63,12 @@ impl Tail {
 
     /// The end offsets, or the positions after [`PATIENCE`]; `None` if the ends are unknown. The positions
     /// are a new list: one that the consumer has returned would block its shutdown.
-    fn try_to_reach_end(&mut self) -> Option<Result<TopicPartitionList, TopicPartitionList>> {
+    fn try_to_reach_end(
+        &mut self,
+        lookup: &EndLookup,
+    ) -> Option<Result<TopicPartitionList, TopicPartitionList>> {
         let assignment = self.consumer.assignment().unwrap();
-        let ends = end_offsets(&self.consumer, &assignment)?;
+        let ends = lookup.end_offsets(&assignment)?;
         let deadline = Instant::now() + PATIENCE;
         loop {
             self.take(Duration::from_millis(2));
@@ -98,18 +115,40 @@ fn is_at(positions: &TopicPartitionList, ends: &TopicPartitionList) -> bool {
     })
 }
 
-fn end_offsets(consumer: &BaseConsumer, of: &TopicPartitionList) -> Option<TopicPartitionList> {
-    let mut list = TopicPartitionList::new();
-    for partition in of.elements() {
-        list.add_partition_offset(partition.topic(), partition.partition(), Offset::End)
-            .unwrap();
+/// Lists offsets, and never fetches: librdkafka can crash if one client does both during a leader change.
+struct EndLookup {
+    client: BaseConsumer,
+    bootstrap: String,
+}
+
+impl EndLookup {
+    fn new(bootstrap: &str, isolation: Isolation) -> Self {
+        Self {
+            client: reader_config(bootstrap, isolation).create().unwrap(),
+            bootstrap: bootstrap.to_owned(),
+        }
     }
-    let ends = consumer
-        .offsets_for_times(list, Duration::from_secs(2))
-        .ok()?;
-    let is_known = ends
-        .elements()
-        .iter()
-        .all(|end| end.error().is_ok() && matches!(end.offset(), Offset::Offset(_)));
-    is_known.then_some(ends)
+
+    /// The result is a new list: one that the client has returned would block its shutdown.
+    fn end_offsets(&self, of: &TopicPartitionList) -> Option<TopicPartitionList> {
+        let at = |topic: &str, partition, offset| ((topic.to_owned(), partition), offset);
+        let wanted = of.elements().into_iter();
+        let request: TopicPartitionList = wanted
+            .map(|wanted| at(wanted.topic(), wanted.partition(), Offset::End))
+            .collect();
+        if request.count() == 0 {
+            return Some(request);
+        }
+        hold(self.client.client(), &self.bootstrap);
+        let ends = self
+            .client
+            .offsets_for_times(request, Duration::from_secs(2))
+            .ok()?;
+        let ends = ends.elements().into_iter();
+        ends.map(|end| {
+            let is_known = end.error().is_ok() && matches!(end.offset(), Offset::Offset(_));
+            is_known.then(|| at(end.topic(), end.partition(), end.offset()))
+        })
+        .collect()
+    }
 }

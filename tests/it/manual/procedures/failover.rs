@@ -47,6 +47,7 @@ fn pair(page: &mut Procedure, major: u32) -> (Outbox, Arc<Postgres>) {
 }
 
 #[test]
+#[ignore = "extended: needs the tools that the manual names"]
 fn a_synchronized_slot() {
     let mut page = Procedure::open(PAGE, "Postgres 17 and later");
     let (outbox, standby) = pair(&mut page, 17);
@@ -68,6 +69,7 @@ fn a_synchronized_slot() {
 }
 
 #[test]
+#[ignore = "extended: needs the tools that the manual names"]
 fn no_slot_synchronization() {
     let mut page = Procedure::open(PAGE, "Without slot synchronization");
     let (outbox, standby) = pair(&mut page, 14);
@@ -89,6 +91,7 @@ fn no_slot_synchronization() {
 }
 
 #[test]
+#[ignore = "extended: needs the tools that the manual names"]
 fn patroni_switches_over_recreates_the_slot_and_promotes_a_lagging_replica() {
     let mut page = Procedure::open(PAGE, "Patroni");
     let db1 = Postgres::stopped(Path::new(DEBIAN_BIN));

@@ -50,12 +50,25 @@ fn cases() -> Vec<Case> {
         .collect()
 }
 
-/// Every case gives what Debezium gave, but for those that wait (`waiting.txt`); a listed case must
+/// The unit tests replay the cases without servers, so a sample covers the live path.
+#[test]
+fn a_sample_of_the_cases_is_written_as_debezium_wrote_it() {
+    play(15, Postgres::shared(), Kafka::shared());
+}
+
+#[test]
+#[ignore = "extended"]
+fn every_case_is_written_as_debezium_wrote_it() {
+    // Thousands of partitions would slow down other tests on the shared broker.
+    let kafka = Kafka::start(&kafka::Options::default());
+    play(1, Postgres::for_many_databases(), kafka);
+}
+
+/// Plays every `step`th case. It gives what Debezium gave, but for those that wait (`waiting.txt`); a listed case must
 /// not pass. A case of `differences.txt`, or of `live-differences.txt` for what only shows between
 /// servers, runs with the property that brings Debezium's behaviour back, and waits if there is
 /// none.
-#[test]
-fn every_case_is_written_as_debezium_wrote_it() {
+fn play(step: usize, postgres: Arc<Postgres>, kafka: Arc<Kafka>) {
     let mut waiting = list("waiting.txt");
     let mut differences = list("differences.txt");
     for (name, properties) in list("live-differences.txt") {
@@ -71,9 +84,7 @@ fn every_case_is_written_as_debezium_wrote_it() {
             assert!(names.contains(name.as_str()), "{name} is no case");
         }
     }
-    let postgres = Postgres::for_many_databases();
-    // Thousands of partitions would slow down other tests on the shared broker.
-    let kafka = Kafka::start(&kafka::Options::default());
+    let all: Vec<Case> = all.into_iter().step_by(step).collect();
     let older = postgres.major() < RECORDED;
     let next = AtomicUsize::new(0);
     let played = Mutex::new(Vec::new());
@@ -85,7 +96,7 @@ fn every_case_is_written_as_debezium_wrote_it() {
             played.lock().unwrap().push((case, result));
         }
     };
-    let jobs = std::env::var("WALPOST_GOLDEN_JOBS").map_or(10, |jobs| jobs.parse().unwrap());
+    let jobs = std::env::var("WALPOST_GOLDEN_JOBS").map_or(4, |jobs| jobs.parse().unwrap());
     thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(work);

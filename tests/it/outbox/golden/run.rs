@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use postgres::Client;
 
 use super::case::{Case, Outcome, Statement};
+use crate::support::sentinel::Sentinel;
 use crate::support::{
     Connector, Kafka, Postgres, Record, Tail, Walpost, Worker, consumer, postgres as server,
     random, wait,
@@ -176,8 +177,7 @@ impl Stage {
         if case.outcome == Outcome::Ok {
             await_count(&mut tail, case.records.len(), &mut walpost)?;
             drop(tail);
-            // Time for unexpected records to appear.
-            std::thread::sleep(Duration::from_millis(800));
+            await_sentinel(&mut walpost, sessions.client(""))?;
         } else {
             await_failure(&mut walpost)?;
         }
@@ -308,6 +308,20 @@ fn await_count(tail: &mut Tail, count: usize, walpost: &mut Walpost) -> Result<(
         }
         std::thread::sleep(wait::POLL);
     }
+}
+
+/// Waits until any unexpected record would have been delivered too.
+fn await_sentinel(walpost: &mut Walpost, client: &mut Client) -> Result<(), String> {
+    let sentinel = Sentinel::place(client);
+    let began = Instant::now();
+    while walpost.is_running() && sentinel.is_passed(client) != Some(true) {
+        if began.elapsed() > wait::SOON {
+            let complaint = last_complaint(&walpost.log());
+            return Err(format!("does not pass the sentinel: {complaint}"));
+        }
+        wait::pause(began);
+    }
+    Ok(())
 }
 
 /// A failure is a non-zero exit.

@@ -51,6 +51,7 @@ fn a_transaction_sees_the_enum_label_that_it_has_renamed() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_commit_that_stays_invisible_is_read_again() {
     let server = Postgres::private(&[
         ("logical_decoding_work_mem", "64kB"),
