@@ -11,7 +11,6 @@ mod background;
 mod backoff;
 pub mod cluster;
 pub mod commands;
-mod compare;
 pub mod config;
 mod control;
 pub mod credentials;
@@ -38,6 +37,7 @@ pub mod producer;
 pub mod publish;
 pub mod reconcile;
 pub mod record;
+mod recovery;
 #[doc(hidden)] // public for the binary
 pub mod redact;
 mod registry;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::check_broker::{topic_creation_warning, transaction_timeout};
 use super::check_topics::check_topics;
 use super::recover::{check_comparison, stored_late_tables};
-use crate::compare::State;
 use crate::config::{
     Config, Connector, DeadLetters, RecoveryOptions, SinkConnector, SnapshotMode, SourceConnector,
     Worker,
@@ -17,6 +16,7 @@ use crate::offset::{Decision, OffsetStore, Policy};
 use crate::postgres::{ServerIdentity, Session, Transactional};
 use crate::producer::{BatchSize, Producer};
 use crate::publish::{self, Facts, Recovery, ownership};
+use crate::recovery::State;
 use crate::sink;
 use crate::source::{Preflight, Replication, SYNCHRONOUS_STANDBY, SlotHolder, UNIDENTIFIED_HOLDER};
 

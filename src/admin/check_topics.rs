@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::check_broker::NOT_CHECKED;
 use super::partitioner::{Evidence, KeySample, sample_keys};
-use crate::compare::{may_publish_to, outbox_tables};
 use crate::config::{
     OffsetStorage, Place, RecoveryOptions, SourceConnector, TransformKind, Worker,
 };
@@ -12,6 +11,7 @@ use crate::error::Failure;
 use crate::kafka::{Admin, KeyPartitioner, Leaders};
 use crate::outbox::{routed_topic, router_of};
 use crate::postgres::Session;
+use crate::recovery::{may_publish_to, outbox_tables};
 
 const MAX_SAMPLED_TOPICS: usize = 20;
 /// Beyond this, the round trips of a transaction to one broker dominate its latency.

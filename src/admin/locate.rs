@@ -2,9 +2,9 @@
 
 use super::recover::connect;
 use super::verify::await_snapshot;
-use crate::compare::{Comparison, LocateRequest, LocatedEvent, Target};
 use crate::config::{Config, Connector, SinkConnector, SourceConnector};
 use crate::error::Failure;
+use crate::recovery::{Comparison, LocateRequest, LocatedEvent, Target};
 use crate::sink::{self, SinkState};
 
 pub(crate) struct Located {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::compare::Comparison;
 use crate::config::{Config, SourceConnector};
 use crate::error::Failure;
 use crate::kafka::ReadEnd;
@@ -10,6 +9,7 @@ use crate::offset::{HorizonTracker, Policy};
 use crate::postgres::Session;
 use crate::publish::ownership::resolve_stored_renames;
 use crate::publish::{self, Facts, LateTables, RecoverOptions, Recovered, Recovery};
+use crate::recovery::Comparison;
 
 /// Closes the gap of a stopped source, and stores the offset from which it continues.
 pub(crate) async fn recover(
@@ -47,7 +47,7 @@ pub(super) async fn connect(
     connector: &SourceConnector,
     purpose: &str,
 ) -> Result<(Session, Arc<SourceConnector>), Failure> {
-    crate::compare::id_header(connector)?;
+    crate::recovery::id_header(connector)?;
     let session = Session::connect(&connector.database, purpose).await?;
     let pinned = connector.at(session.host());
     let following =

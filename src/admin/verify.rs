@@ -4,9 +4,6 @@ use std::borrow::Cow;
 
 use super::produce::{self, flush, send};
 use super::recover::connect;
-use crate::compare::{
-    Comparison, KnownMissing, Report, VerifyRequest, blocked_aggregates, wait_for_connector,
-};
 use crate::config::{Config, SnapshotMode, SourceConnector, Worker};
 use crate::error::{Class, Failure};
 use crate::lsn::Lsn;
@@ -15,6 +12,9 @@ use crate::outbox::{Item, Outbox, Outcome};
 use crate::postgres::Session;
 use crate::publish::Facts;
 use crate::record::{Header, Record, wall_clock_ms};
+use crate::recovery::{
+    Comparison, KnownMissing, Report, VerifyRequest, blocked_aggregates, wait_for_connector,
+};
 use crate::registry::Resolver;
 use crate::source::OutboxReader;
 use crate::source::row::Event;

@@ -4,10 +4,10 @@ use serde_json::{Map, Value, json};
 
 use super::ListFormat;
 use crate::admin;
-use crate::compare::{Report, State};
 use crate::config::{Config, printable};
 use crate::error::{Class, Failure};
 use crate::publish::RecoverOptions;
+use crate::recovery::{Report, State};
 
 /// The most ids in a text result.
 const SHOWN_IDS: usize = 20;

@@ -6,9 +6,9 @@ use serde_json::{Map, Value, json};
 
 use super::ListFormat;
 use crate::admin::locate::Located;
-use crate::compare::{LocatedEvent, State, Target};
 use crate::config::{Config, printable};
 use crate::error::Failure;
+use crate::recovery::{LocatedEvent, State, Target};
 use crate::sink::SinkState;
 
 /// Finds the events of `target` in a source and its sinks, and returns what to print.

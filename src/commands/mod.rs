@@ -10,7 +10,7 @@ mod reconcile;
 pub use crate::admin::dlq::{LetterFilter, waiting_letters};
 pub use crate::admin::{Finding, check, validate};
 #[doc(hidden)] // public for the binary
-pub use crate::compare::Target;
+pub use crate::recovery::Target;
 #[doc(hidden)] // public for the binary
 pub use delivery::{RecoverRequest, VerifyRequest, recover, verify};
 pub use dlq::{

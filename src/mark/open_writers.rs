@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::tables::with_descendants;
-use crate::compare::outbox_tables;
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::error::Failure;
 use crate::postgres::Session;
+use crate::recovery::outbox_tables;
 
 /// Ordinary transactions end within this time, and then need no second sweep.
 const GRACE: Duration = Duration::from_secs(1);

@@ -8,11 +8,11 @@ use tracing::warn;
 use super::queue::BATCH_ROWS;
 use super::session::{LEFT_UNSENT, MarkSession};
 use super::{Ids, MAX_BYTES};
-use crate::compare::Comparison;
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::error::Failure;
 use crate::offset::Horizon;
 use crate::postgres::Session;
+use crate::recovery::Comparison;
 use crate::source::Condition;
 
 /// Without an unsent condition: the transactions whose rows may be unmarked. Marking gives a row a

@@ -1,9 +1,9 @@
 //! What marking requires of the outbox tables.
 
-use crate::compare::outbox_tables;
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::error::Failure;
 use crate::postgres::{Session, identifier, literal};
+use crate::recovery::outbox_tables;
 use crate::source::ComparedTable;
 
 /// The outbox tables, if the unsent condition is valid for each.

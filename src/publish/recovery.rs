@@ -2,25 +2,22 @@
 //! The stored offset stays until that is complete, so an interrupted recovery starts over and finds its
 //! own records in Kafka.
 
-mod plan;
-
 use std::collections::BTreeMap;
 
 use tracing::{info, warn};
 
 use super::attempt::Attempt;
 use super::dead_letters::ReadFrom;
-use super::horizon::LateTables;
 use super::startup::Prepared;
 use super::stream::RunningStream;
 use super::{publication, snapshot};
-use crate::compare::{Comparison, History, Report, State};
 use crate::error::{Class, Failure};
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::Session;
+use crate::recovery::horizon::LateTables;
+use crate::recovery::{Comparison, History, Recovery, Report, State};
 use crate::source::{CreatedSlot, Replication};
-pub(crate) use plan::{RecoverOptions, Recovery};
 
 /// A finished recovery, or one that a dry run would make.
 #[derive(Debug)]

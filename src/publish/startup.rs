@@ -8,9 +8,7 @@ use super::attempt::open_producer;
 use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
 use super::facts::{Facts, server_facts, slot_facts};
 use super::heartbeat::HeartbeatTask;
-use super::horizon::{LateTables, Sampler};
 use super::ownership;
-use super::recovery::Recovery;
 use super::supervisor::Context;
 use super::transfer::Transfer;
 use crate::config::{OffsetStorage, SourceConnector};
@@ -23,6 +21,8 @@ use crate::offset::{
     StoredOffset, decide,
 };
 use crate::postgres::{ServerIdentity, Session};
+use crate::recovery::Recovery;
+use crate::recovery::horizon::{LateTables, Sampler};
 use crate::source::{Foreign, Preflight, Replication, SetupLock, SlotState};
 
 /// The connections and state that startup hands to the attempt.
@@ -59,7 +59,7 @@ pub(super) async fn prepare(
 ) -> Result<Option<(Prepared, Decision)>, Failure> {
     context.refresh_credentials();
     if context.options.reads_topics() || context.recover_once.is_some() {
-        crate::compare::id_header(&context.configured)?;
+        crate::recovery::id_header(&context.configured)?;
     }
     if !context.has_streamed {
         crate::registry::verify_access(&context.configured.routing.converters).await?;

@@ -7,7 +7,6 @@ use tokio_util::sync::DropGuard;
 use tracing::{info, warn};
 
 use super::heartbeat::HeartbeatTask;
-use super::horizon::SamplerTask;
 use super::slot_reader::SlotReader;
 use super::supervisor::Context;
 use super::transfer::{OffsetProgress, Transfer};
@@ -17,6 +16,7 @@ use crate::error::{Class, Failure};
 use crate::lsn::Lsn;
 use crate::observability::State;
 use crate::postgres::Session;
+use crate::recovery::horizon::SamplerTask;
 
 /// How long a clean stop reads on to reach a last sample of the horizon. By default, Postgres flushes
 /// an asynchronous commit within 600 ms.

@@ -15,10 +15,10 @@ use super::attempt::Attempt;
 use super::forced_commits::{Aborted, ForcedCommits};
 use super::outage;
 use super::publication::TableLog;
-use super::recovery::{RecoverOptions, Recovered};
 use super::slot_monitor::{DropOutcome, MonitorHandle, SlotMonitor};
 use super::startup::classify_access_failure;
 use super::verifier::VerifierState;
+use super::{RecoverOptions, Recovered};
 use crate::background::SessionFactory;
 use crate::backoff::Backoff;
 use crate::config::{Definition, OffsetStorage, RecoveryOptions, SourceConnector, Worker};
@@ -42,13 +42,13 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 pub(super) type RejectedEvent = (Lsn, Option<String>);
 
 /// The state of one connector that is shared by all its attempts.
-pub(super) struct Context {
+pub(crate) struct Context {
     pub(super) worker: Arc<Worker>,
     /// The connector as configured.
     pub(super) configured: Arc<SourceConnector>,
     /// The connector, pinned to the server that this attempt has connected to.
-    pub(super) connector: Arc<SourceConnector>,
-    pub(super) credential_source: Arc<CredentialSource>,
+    pub(crate) connector: Arc<SourceConnector>,
+    pub(crate) credential_source: Arc<CredentialSource>,
     /// The credentials that this attempt uses.
     pub(super) credentials_in_use: Credentials,
     pub(super) telemetry: Telemetry,
@@ -71,7 +71,7 @@ pub(super) struct Context {
     /// they are sent.
     pub(super) precheck_records: bool,
     /// The connector's outbox tables.
-    pub(super) ownership: Ownership,
+    pub(crate) ownership: Ownership,
     pub(super) table_log: TableLog,
     pub(super) streaming: Streaming,
     /// What the last stream aborted when it failed.
@@ -79,8 +79,8 @@ pub(super) struct Context {
     /// The newest stored offset.
     pub(super) stored: Cell<Option<Lsn>>,
     pub(super) forced_commits: ForcedCommits,
-    pub(super) options: RecoveryOptions,
-    pub(super) horizon: HorizonTracker,
+    pub(crate) options: RecoveryOptions,
+    pub(crate) horizon: HorizonTracker,
     /// The offset at which the server last reported a gap.
     server_gap_at: Option<Option<Lsn>>,
     pub(super) verifier: Arc<tokio::sync::Mutex<VerifierState>>,
@@ -91,7 +91,7 @@ pub(super) struct Context {
 }
 
 pub(super) struct RecoverOnce {
-    pub(super) options: RecoverOptions,
+    pub(crate) options: RecoverOptions,
     pub(super) result: Cell<Option<Recovered>>,
 }
 

@@ -6,7 +6,6 @@ mod late;
 mod recheck;
 mod unmarked;
 mod unpublishable;
-mod witnesses;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,11 +18,9 @@ use held::HeldRecord;
 use late::LateRecords;
 use unmarked::{UndeliveredRows, row_to_mark};
 use unpublishable::earlier_rejection;
-use witnesses::Witnesses;
 
 use super::counters::{DeliveryCounters, DropReporter};
 use super::dead_letters::{DeadLetterQueue, Unpublishable};
-use super::horizon::LateTables;
 use super::positions::Positions;
 use super::progress::BatchCommits;
 use super::supervisor::{Context, RejectedEvent};
@@ -34,6 +31,7 @@ use crate::offset::OffsetStore;
 use crate::outbox::{Conversion, Item, Outbox, Pending};
 use crate::producer::Producer;
 use crate::record::{Origin, Record, TableIndex, wall_clock_ms};
+use crate::recovery::horizon::{LateTables, Witnesses};
 use crate::registry::Resolver;
 use crate::source::Unfinished;
 use crate::source::row::{Change, Event, Operation, Relation};

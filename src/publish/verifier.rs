@@ -10,12 +10,12 @@ use tracing::{debug, error, warn};
 
 use super::supervisor::Context;
 use crate::background::{self, SessionFactory};
-use crate::compare::{Comparison, KnownMissing, Report, State, VerifyRequest, wait_for_connector};
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::error::Failure;
 use crate::observability::Telemetry;
 use crate::offset::HorizonTracker;
 use crate::record::wall_clock_ms;
+use crate::recovery::{Comparison, KnownMissing, Report, State, VerifyRequest, wait_for_connector};
 
 /// The shortest period that a run compares.
 const WINDOW: Duration = Duration::from_secs(3_600);

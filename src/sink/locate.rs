@@ -11,12 +11,12 @@ use super::history::IdSuffix;
 use super::inbox::{self, ATTEMPT};
 use super::offsets::{PartitionLag, partition_lags};
 use super::resent;
-use crate::compare::{LocatedEvent, State};
 use crate::config::SinkConnector;
 use crate::deadletter::{Action, FoundLetter, Log};
 use crate::error::{Class, Failure};
 use crate::event_id::decode_event_id;
 use crate::postgres::Transactional;
+use crate::recovery::{LocatedEvent, State};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SinkState {

@@ -6,7 +6,6 @@
 mod catalog;
 mod coverage;
 mod holder;
-mod horizon;
 mod identity;
 mod late_tables;
 mod lock;
@@ -35,7 +34,6 @@ mod transaction;
 
 pub(crate) use coverage::Coverage;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
-pub(crate) use horizon::{OpenTransactions, Reading};
 pub(crate) use late_tables::LateTable;
 pub use lock::SetupLock;
 pub(crate) use outbox_rows::{
@@ -45,6 +43,7 @@ pub(crate) use outbox_rows::{
 pub use outboxes::{OutboxColumns, OutboxTable};
 pub use ownership::Inventory;
 pub use preflight::Preflight;
+pub(crate) use preflight::SCHEMAS_SINCE;
 pub use publication::PublicationReport;
 pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub use slot::{Holder, ServerSample, SlotState};

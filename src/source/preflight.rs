@@ -20,7 +20,7 @@ use crate::error::Failure;
 use crate::postgres::{ServerIdentity, Session, identifier, number, qualified};
 
 /// First version whose publications can hold all tables of a schema.
-pub(super) const SCHEMAS_SINCE: u32 = 15;
+pub(crate) const SCHEMAS_SINCE: u32 = 15;
 
 /// What a server that is fit looks like.
 #[derive(Debug)]

@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
-use crate::compare::outbox_tables;
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::deadletter::{Body, Letter, LetterId, RowOperation};
 use crate::error::Failure;
@@ -15,6 +14,7 @@ use crate::mark::find_table_without_unique_ids;
 use crate::postgres::row::Cell;
 use crate::postgres::{Session, array};
 use crate::record::Record;
+use crate::recovery::outbox_tables;
 use crate::source::ComparedTable;
 
 pub(super) struct Repeats {

@@ -6,7 +6,7 @@ use std::collections::{HashSet, VecDeque};
 use crate::lsn::Lsn;
 use crate::mark::{Ids, MAX_BYTES, MarkQueue};
 use crate::outbox::Item;
-use crate::publish::transfer::witnesses::Witnesses;
+use crate::recovery::horizon::Witnesses;
 
 /// A row's transaction id and the text of its id column.
 pub(super) type RowToMark<T> = (u32, T);

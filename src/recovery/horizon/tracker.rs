@@ -87,14 +87,14 @@ impl HorizonTracker {
     }
 
     /// Whether storing the same offset again would store a newer horizon.
-    pub(in crate::offset) fn has_unstored_changes(&self) -> bool {
+    pub(crate) fn has_unstored_changes(&self) -> bool {
         let state = self.state();
         let is_reached = |sample: &Sample| state.offset >= Some(sample.lsn);
         state.changed || state.samples.front().is_some_and(is_reached)
     }
 
     /// The text to store with the offset `at`; `None` if nothing is known.
-    pub(in crate::offset) fn encode_for_offset(&self, at: Lsn) -> Option<String> {
+    pub(crate) fn encode_for_offset(&self, at: Lsn) -> Option<String> {
         let state = &mut *self.state();
         while let Some(sample) = state.samples.pop_front_if(|sample| sample.lsn <= at) {
             state.horizon.add_sample(sample);

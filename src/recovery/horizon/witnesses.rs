@@ -7,7 +7,7 @@ use crate::lsn::ResumePoint;
 use crate::offset::{HorizonTracker, Ownership, Witness};
 use crate::outbox::{router_of, timestamp_micros};
 use crate::postgres::row::Cell;
-use crate::publish::supervisor::Context;
+use crate::publish::Context;
 use crate::record::{FastMap, wall_clock_ms};
 use crate::source::RowColumns;
 use crate::source::row::{Change, Operation, Relation};
@@ -15,7 +15,7 @@ use crate::source::row::{Change, Operation, Relation};
 /// A longer id would bloat the offset.
 const ID_BYTES_MAX: usize = 128;
 
-pub(super) struct Witnesses {
+pub(crate) struct Witnesses {
     connector: Arc<SourceConnector>,
     options: RecoveryOptions,
     ownership: Ownership,
@@ -51,7 +51,7 @@ struct RowText {
 }
 
 impl Witnesses {
-    pub(super) fn new(context: &Context) -> Self {
+    pub(crate) fn new(context: &Context) -> Self {
         Self {
             connector: Arc::clone(&context.connector),
             options: context.options.clone(),
@@ -64,7 +64,7 @@ impl Witnesses {
         }
     }
 
-    pub(super) fn bind(&mut self, relation: &Relation) {
+    pub(crate) fn bind(&mut self, relation: &Relation) {
         match self.find_columns(relation) {
             Some(columns) => self.columns.insert(relation.oid, columns),
             None => self.columns.remove(&relation.oid),
@@ -99,11 +99,11 @@ impl Witnesses {
     }
 
     /// The position of the id column in the rows of a bound table.
-    pub(super) fn id_position(&self, oid: u32) -> Option<usize> {
+    pub(crate) fn id_position(&self, oid: u32) -> Option<usize> {
         self.columns.get(&oid).map(|columns| columns.id)
     }
 
-    pub(super) fn on_change(&mut self, change: &Change<'_>) {
+    pub(crate) fn on_change(&mut self, change: &Change<'_>) {
         let (Operation::Insert { new } | Operation::Read { new }) = change.operation else {
             return;
         };
@@ -129,7 +129,7 @@ impl Witnesses {
     }
 
     /// Records that the open transaction or the snapshot ends at `end`.
-    pub(super) fn on_commit(&mut self, end: ResumePoint) {
+    pub(crate) fn on_commit(&mut self, end: ResumePoint) {
         for index in self.open.drain(..) {
             let table = &mut self.tables[index];
             std::mem::swap(&mut table.open, &mut table.committed);
@@ -141,7 +141,7 @@ impl Witnesses {
     }
 
     /// Passes the batch's witnesses to the horizon, in commit order.
-    pub(super) fn on_batch_sealed(&mut self) {
+    pub(crate) fn on_batch_sealed(&mut self) {
         let tables = &mut self.tables;
         (self.committed).sort_by_key(|index| tables[*index].commit.map(ResumePoint::lsn));
         for index in self.committed.drain(..) {

@@ -2,11 +2,11 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::preflight::SCHEMAS_SINCE;
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::Sample;
 use crate::postgres::{Doing, Session, literal, number};
+use crate::source::SCHEMAS_SINCE;
 
 const ATTEMPT: &str = "read the oldest open transaction";
 

@@ -4,8 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::GapRequest;
 use super::bound::Bound;
-use crate::compare::Comparison;
 use crate::error::Failure;
+use crate::recovery::Comparison;
 use crate::source::{ComparedTable, Condition};
 
 const ON_STANDBY: &str = " (or the server is a standby, which does not count deletes)";

@@ -84,7 +84,7 @@ impl Base {
 }
 
 impl Horizon {
-    pub(in crate::offset) fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let at = self.samples.last().map_or(Base::default(), |newest| {
             Base(newest.lsn.as_u64(), newest.xmin, newest.time_ms)
         });
@@ -119,7 +119,7 @@ impl Horizon {
     }
 
     /// `None` unless [`Horizon::encode`] wrote the text.
-    pub(in crate::offset) fn decode(text: &str) -> Option<Self> {
+    pub(crate) fn decode(text: &str) -> Option<Self> {
         let stored: Stored = serde_json::from_str(text).ok()?;
         let at = stored.at;
         let history = |(table, history): (String, Vec<StoredWitness>)| {

@@ -2,9 +2,9 @@
 //! same timeline, so its WAL looks like that of a server after a restart.
 
 use super::is_same_row;
-use crate::compare::Comparison;
 use crate::error::Failure;
 use crate::offset::Horizon;
+use crate::recovery::Comparison;
 use crate::source::{ComparedTable, Condition};
 
 impl Comparison {

@@ -1,12 +1,12 @@
 //! What the stored horizon says about one table, and which of its rows a gap may therefore contain.
 
 use super::{GapRequest, History, is_same_row};
-use crate::compare::Comparison;
-use crate::compare::rows::Order;
-use crate::compare::state::{MAX_ZONE_OFFSET_MS, TableRules};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{LateJoin, Sample, Scope, Witness};
+use crate::recovery::Comparison;
+use crate::recovery::rows::Order;
+use crate::recovery::state::{MAX_ZONE_OFFSET_MS, TableRules};
 use crate::source::{ComparedTable, Condition, FoundRow, TableActivity};
 
 /// How far a row of the gap may be dated before the witness, if a migration has hidden its transaction.

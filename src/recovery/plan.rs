@@ -1,6 +1,5 @@
 //! Decides whether a start begins with a recovery, and of which kind.
 
-use crate::compare::{Comparison, GapRequest, History};
 use crate::config::{SnapshotMode, SourceConnector};
 use crate::error::{Class, Failure};
 use crate::lsn::ResumePoint;
@@ -8,8 +7,9 @@ use crate::offset::{
     Decision, Gap, Horizon, HorizonTracker, Partial, Policy, RecoveryMark, SlotFate, SnapshotState,
 };
 use crate::postgres::Session;
-use crate::publish::facts::Facts;
-use crate::publish::horizon::LateTables;
+use crate::publish::Facts;
+use crate::recovery::horizon::LateTables;
+use crate::recovery::{Comparison, GapRequest, History};
 
 /// The options of `walpost recover`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,9 +24,9 @@ pub(crate) struct Recovery {
     pub(crate) cause: &'static str,
     pub(crate) reason: String,
     pub(crate) request: GapRequest,
-    pub(in crate::publish) slot: SlotFate,
+    pub(crate) slot: SlotFate,
     /// Where an intact slot is read from afterwards. Otherwise the stream follows the snapshot.
-    pub(super) resume: Option<(ResumePoint, Option<Partial>)>,
+    pub(crate) resume: Option<(ResumePoint, Option<Partial>)>,
     mark: Option<RecoveryMark>,
 }
 
@@ -164,7 +164,7 @@ impl Recovery {
 
     /// Takes the late tables that `tracker` has found since the offset was read. On another cluster
     /// every table looks late.
-    pub(super) fn add_late_tables(&mut self, tracker: &HorizonTracker) {
+    pub(crate) fn add_late_tables(&mut self, tracker: &HorizonTracker) {
         let (_, current) = tracker.current();
         self.request.horizon.members = current.members;
         self.request.horizon.held = current.held;
@@ -175,7 +175,7 @@ impl Recovery {
     }
 
     /// The horizon to store while the recovery runs.
-    pub(super) fn interrupted_horizon(&self) -> Horizon {
+    pub(crate) fn interrupted_horizon(&self) -> Horizon {
         Horizon {
             recovering: self.mark,
             ..self.request.horizon.clone()

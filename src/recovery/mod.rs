@@ -7,8 +7,10 @@
 mod edited;
 mod fingerprints;
 mod gap;
+pub(crate) mod horizon;
 mod letters;
 mod locate;
+mod plan;
 mod report;
 mod rows;
 mod search;
@@ -30,6 +32,7 @@ use fingerprints::{Fingerprint, Fingerprints};
 pub(crate) use gap::{GapRequest, History};
 pub(crate) use letters::blocked_aggregates;
 pub(crate) use locate::{LocateRequest, LocatedEvent};
+pub(crate) use plan::{RecoverOptions, Recovery};
 pub(crate) use report::Report;
 pub(crate) use rows::id_header;
 use rows::{Routed, Row, RowRouter};

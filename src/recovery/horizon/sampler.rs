@@ -8,16 +8,17 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, debug, warn};
 
-use super::supervisor::Context;
-use crate::compare::outbox_tables;
+use super::reading::{OpenTransactions, Reading};
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::credentials::CredentialSource;
 use crate::error::{Class, Failure, Restart};
 use crate::lsn::Lsn;
 use crate::offset::{Horizon, HorizonTracker, LateJoin, Scope};
 use crate::postgres::Session;
+use crate::publish::Context;
 use crate::record::wall_clock_ms;
-use crate::source::{ComparedTable, LateTable, OpenTransactions, Reading};
+use crate::recovery::outbox_tables;
+use crate::source::{ComparedTable, LateTable};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -32,7 +33,7 @@ pub(crate) struct LateTables {
 }
 
 impl LateTables {
-    pub(super) fn new(context: &Context, connector: &Arc<SourceConnector>, version: u32) -> Self {
+    pub(crate) fn new(context: &Context, connector: &Arc<SourceConnector>, version: u32) -> Self {
         Self {
             connector: Arc::clone(connector),
             options: context.options.clone(),
@@ -48,7 +49,7 @@ impl LateTables {
     }
 
     /// Ends the attempt if the next one has tables to recover.
-    pub(super) fn restart_if_found(&self) -> Result<(), Failure> {
+    pub(crate) fn restart_if_found(&self) -> Result<(), Failure> {
         if self.options.recovers_gaps && self.horizon.has_late_tables() {
             let cause = Restart("its earlier rows are recovered first");
             return Err(Failure::retriable("a table entered the publication late").caused_by(cause));
@@ -104,14 +105,14 @@ fn note_membership(horizon: &mut Horizon, mut table: ComparedTable, added: &[Lat
     }
 }
 
-pub(super) struct Sampler {
-    pub(super) late_tables: LateTables,
+pub(crate) struct Sampler {
+    pub(crate) late_tables: LateTables,
     open_transactions: OpenTransactions,
     has_warned: bool,
 }
 
 impl Sampler {
-    pub(super) fn new(late_tables: LateTables) -> Self {
+    pub(crate) fn new(late_tables: LateTables) -> Self {
         Self {
             open_transactions: OpenTransactions::after(late_tables.horizon.newest_sample()),
             late_tables,
@@ -120,7 +121,7 @@ impl Sampler {
     }
 
     /// Adds a sample to the horizon. `None` if the server refuses the query: delivery does not depend on it.
-    pub(super) async fn sample(&mut self, session: &Session) -> Result<Option<Reading>, Failure> {
+    pub(crate) async fn sample(&mut self, session: &Session) -> Result<Option<Reading>, Failure> {
         let late = &self.late_tables;
         let reading = async {
             let reading = session.read_horizon(&late.connector.publication.name, late.version);
@@ -145,7 +146,7 @@ impl Sampler {
     }
 
     /// Samples about every second while WAL advances.
-    pub(super) fn spawn(self, context: &Context, session: Session) -> SamplerTask {
+    pub(crate) fn spawn(self, context: &Context, session: Session) -> SamplerTask {
         let (sender, samples) = mpsc::channel(1);
         let (requested, late_tables) = (Arc::new(Notify::new()), self.late_tables.clone());
         let credentials = Arc::clone(&context.credential_source);
@@ -213,7 +214,7 @@ impl Sampler {
 }
 
 /// Dropping it ends the task.
-pub(super) struct SamplerTask {
+pub(crate) struct SamplerTask {
     late_tables: LateTables,
     samples: mpsc::Receiver<Option<Lsn>>,
     requested: Arc<Notify>,
@@ -221,18 +222,18 @@ pub(super) struct SamplerTask {
 }
 
 impl SamplerTask {
-    pub(super) fn sample_now(&self) {
+    pub(crate) fn sample_now(&self) {
         self.requested.notify_one();
     }
 
     /// Resolves after each try, with the sample's LSN if it succeeded. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Result<Option<Lsn>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Lsn>, Failure> {
         let sample = self.samples.recv().await;
         sample.ok_or_else(|| Failure::internal("the horizon's task has ended unexpectedly"))
     }
 
     /// See [`LateTables::restart_if_found`].
-    pub(super) fn restart_for_late_tables(&self) -> Result<(), Failure> {
+    pub(crate) fn restart_for_late_tables(&self) -> Result<(), Failure> {
         self.late_tables.restart_if_found()
     }
 }

@@ -1,14 +1,19 @@
 //! What an offset says about rows, so that it stays useful without its slot.
 
 mod encoding;
+mod reading;
+mod sampler;
 mod tracker;
+mod witnesses;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::lsn::Lsn;
+pub(crate) use sampler::{LateTables, Sampler, SamplerTask};
 pub(crate) use tracker::HorizonTracker;
+pub(crate) use witnesses::Witnesses;
 
 /// How far back samples and witnesses are kept, for a forked timeline.
 const HISTORY_MS: i64 = 24 * 3_600_000;
