@@ -31,6 +31,9 @@ impl TopicDescription {
 
 /// Describes topics, which must be distinct, in the given order. Asks `broker`, or else the controller.
 /// Blocks for at most `timeout`.
+///
+/// A response that omits a topic proves nothing about it, and fails as stale metadata does, with
+/// `LeaderNotAvailable`.
 pub(crate) fn describe_topics<'t, C: ClientContext>(
     client: &Client<C>,
     topics: impl Iterator<Item = &'t str>,
@@ -97,7 +100,13 @@ fn describe<'t, C: ClientContext>(
             Code::NoError => {
                 let mut count = 0;
                 let topics = rd::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
-                Ok((0..count).map(|index| copy(*topics.add(index))).collect())
+                // An omitted topic leaves a null entry, or none if it is among the last.
+                let describe = |index| {
+                    let topic = (index < count).then(|| *topics.add(index));
+                    let topic = topic.filter(|topic| !topic.is_null());
+                    Ok(copy(topic.ok_or(Code::LeaderNotAvailable)?))
+                };
+                (0..names.len()).map(describe).collect()
             }
             code => Err(code),
         };

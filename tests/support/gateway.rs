@@ -32,6 +32,8 @@ pub(crate) enum Action {
     Disconnect,
     /// Responds with an error code for this topic. Produce, Metadata and CreateTopics only.
     Reject(String, i16),
+    /// Leaves this topic out of a Metadata response, although the request names it.
+    OmitTopic(String),
     /// Fails a Produce request after a delay, during which later requests wait behind it.
     FailProduce(Outcome, Duration),
 }
@@ -141,6 +143,10 @@ fn serve(
                 without_partitions(&request, &forward()?, &topic, code)
             }
             Action::Reject(topic, code) => rejection(&request, &topic, code),
+            Action::OmitTopic(topic) => {
+                write_frame(&broker, &without_topic(&request, &topic))?;
+                read_frame(&broker)?
+            }
             Action::FailProduce(outcome, delay) => {
                 thread::sleep(delay);
                 if !matches!(outcome, Outcome::Reject(_)) {
@@ -212,6 +218,19 @@ fn without_partitions(request: &Request, response: &[u8], topic: &str, code: i16
     // No partitions, no authorized operations, no tags, no top-level error.
     let rest = [1, 0x80, 0, 0, 0, 0, 0, 0, 0];
     [&response[..at - 3], &code.to_be_bytes(), identity, &rest].concat()
+}
+
+/// Removes a topic from a Metadata request that names fewer than 127.
+fn without_topic(request: &Request, topic: &str) -> Vec<u8> {
+    assert_eq!((request.api(), request.0[3]), (METADATA, 13));
+    let mut bytes = request.0.clone();
+    // Topic id, length and name, tags.
+    let at = find(&bytes, topic.as_bytes()).unwrap();
+    bytes.drain(at - 17..=at + topic.len());
+    // The number of topics follows the client id and the header's tags.
+    let count = 11 + usize::from(bytes[9]);
+    bytes[count] -= 1;
+    bytes
 }
 
 fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {

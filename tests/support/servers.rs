@@ -10,7 +10,7 @@
 
 pub(crate) mod cleanup;
 mod delay;
-mod gateway;
+pub(crate) mod gateway;
 pub(crate) mod kafka;
 pub(crate) mod plain;
 pub(crate) mod ports;

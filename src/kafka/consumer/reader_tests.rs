@@ -16,6 +16,7 @@ use crate::config::KafkaProperties;
 use crate::error::{Class, Failure};
 use crate::kafka::{Role, Settings};
 use crate::record::wall_clock_ms;
+use crate::test_support::gateway::{Action, Gateway, METADATA};
 use crate::test_support::kafka::{Kafka, Options, PASSWORD, Secure, USER};
 use crate::test_support::tls::Authority;
 use crate::test_support::{random, wait};
@@ -189,6 +190,23 @@ fn a_scan_starts_at_a_time() {
 
     let (_, scanned) = scan(&reader, &topics, &ScanStart::Time(-1)).unwrap();
     assert_eq!(bounds(&scanned), [(0, 0, 10), (0, 0, 5), (0, 0, 0)]);
+}
+
+#[test]
+fn a_topic_that_a_metadata_response_omits_is_looked_up_again() {
+    let (topics, gateway) = (create_topics(3, 1), Gateway::to(&KAFKA));
+    produce(&plain_producer(), &topics, 0..1, 0..2);
+    // librdkafka returns a shorter list without the last topic, and a null entry for any other.
+    for omitted in topics.iter().rev() {
+        let mut once = Some(omitted.clone());
+        gateway.set(move |request| {
+            once.take_if(|topic| request.api() == METADATA && request.contains(topic))
+                .map_or(Action::Forward, Action::OmitTopic)
+        });
+        let reader = reader_with(&[("bootstrap.servers", &gateway.bootstrap())]);
+        let (_, scanned) = scan(&reader, &topics, &ScanStart::Earliest).unwrap();
+        assert_eq!(bounds(&scanned), [(0, 0, 2); 3], "without {omitted}");
+    }
 }
 
 #[test]
