@@ -41,8 +41,9 @@ pub(crate) fn follower(bootstrap: &str, topics: &[String]) -> BaseConsumer {
         .create()
         .unwrap();
     let mut list = TopicPartitionList::new();
+    let lookup = Lookup::new(bootstrap);
     for topic in topics {
-        let ends = end_offsets(&consumer, topic, partitions(&consumer, topic));
+        let ends = lookup.end_offsets(topic, lookup.partitions(topic));
         for (partition, end) in (0..).zip(ends) {
             list.add_partition_offset(topic, partition, Offset::Offset(end))
                 .unwrap();
@@ -52,21 +53,35 @@ pub(crate) fn follower(bootstrap: &str, topics: &[String]) -> BaseConsumer {
     consumer
 }
 
-/// The last stable offset of each partition.
-pub(crate) fn end_offsets(consumer: &BaseConsumer, topic: &str, partitions: i32) -> Vec<i64> {
-    wait::value("the leaders list their offsets", wait::SOON, || {
-        let mut list = TopicPartitionList::new();
-        list.add_partition_range(topic, 0, partitions - 1);
-        list.set_all_offsets(Offset::End).unwrap();
-        let ends = consumer.offsets_for_times(list, wait::SOON).ok()?;
-        let ends = ends.elements().into_iter();
-        ends.map(|end| end.offset().to_raw().filter(|end| *end >= 0))
-            .collect()
-    })
+/// A client that cannot fetch. librdkafka may crash if one client both fetches and lists offsets.
+pub(crate) struct Lookup(BaseConsumer);
+
+impl Lookup {
+    pub(crate) fn new(bootstrap: &str) -> Self {
+        let mut config = ClientConfig::new();
+        Self(config.set("bootstrap.servers", bootstrap).create().unwrap())
+    }
+
+    pub(crate) fn partitions(&self, topic: &str) -> i32 {
+        partitions(&self.0, topic)
+    }
+
+    /// The last stable offset of each partition.
+    pub(crate) fn end_offsets(&self, topic: &str, partitions: i32) -> Vec<i64> {
+        wait::value("the leaders list their offsets", wait::SOON, || {
+            let mut list = TopicPartitionList::new();
+            list.add_partition_range(topic, 0, partitions - 1);
+            list.set_all_offsets(Offset::End).unwrap();
+            let ends = self.0.offsets_for_times(list, wait::SOON).ok()?;
+            let ends = ends.elements().into_iter();
+            ends.map(|end| end.offset().to_raw().filter(|end| *end >= 0))
+                .collect()
+        })
+    }
 }
 
 /// How many partitions `topic` has.
-pub(crate) fn partitions(consumer: &BaseConsumer, topic: &str) -> i32 {
+fn partitions(consumer: &BaseConsumer, topic: &str) -> i32 {
     wait::value("the broker knows the topic", wait::SOON, || {
         let metadata = consumer.fetch_metadata(Some(topic), wait::SOON).ok()?;
         Some(metadata.topics()[0].partitions().len() as i32).filter(|count| *count > 0)

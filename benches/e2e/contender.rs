@@ -5,9 +5,6 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rdkafka::ClientConfig;
-use rdkafka::consumer::BaseConsumer;
-
 use crate::audit;
 use crate::backlog::{Backlog, Setup};
 use crate::support::cleanup::{self, Service};
@@ -155,7 +152,7 @@ pub(crate) fn for_throughput(connector: Connector) -> Connector {
 
 /// Counts the records of a topic while they arrive.
 pub(crate) struct Watch {
-    consumer: BaseConsumer,
+    lookup: audit::Lookup,
     topic: String,
     partitions: i32,
     rows: i64,
@@ -165,13 +162,10 @@ pub(crate) struct Watch {
 impl Watch {
     pub(crate) fn new(backlog: &Backlog<'_>, topic: &str) -> Self {
         let kafka = &backlog.stage.scene.kafka;
-        let consumer = ClientConfig::new()
-            .set("bootstrap.servers", kafka.bootstrap())
-            .create()
-            .unwrap();
+        let lookup = audit::Lookup::new(&kafka.bootstrap());
         let watch = Self {
-            partitions: audit::partitions(&consumer, topic),
-            consumer,
+            partitions: lookup.partitions(topic),
+            lookup,
             topic: topic.to_owned(),
             rows: i64::try_from(backlog.rows).unwrap(),
             broker: kafka.pid(),
@@ -183,7 +177,7 @@ impl Watch {
 
     /// Records of open transactions are left out.
     fn count(&self) -> i64 {
-        let ends = audit::end_offsets(&self.consumer, &self.topic, self.partitions);
+        let ends = self.lookup.end_offsets(&self.topic, self.partitions);
         ends.iter().sum()
     }
 

@@ -25,10 +25,7 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
     let (mut client, bootstrap) = (stage.connect(), stage.scene.kafka.bootstrap());
     client.batch_execute(&PLAIN.one(0)).unwrap();
     Tail::new(&bootstrap, &[&topic]).at_least(1);
-    let watcher: rdkafka::consumer::BaseConsumer = rdkafka::ClientConfig::new()
-        .set("bootstrap.servers", &bootstrap)
-        .create()
-        .unwrap();
+    let watcher = crate::audit::Lookup::new(&bootstrap);
 
     let command = format!("shadow --format json --events {rows} --grace 10m");
     let mut shadow = DryRun::start(&command, &worker, &connector);
@@ -38,7 +35,7 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
         "Debezium has delivered the backlog",
         Duration::from_secs(600),
         || {
-            let ends = crate::audit::end_offsets(&watcher, &topic, crate::backlog::PARTITIONS);
+            let ends = watcher.end_offsets(&topic, crate::backlog::PARTITIONS);
             ends.iter().sum::<i64>().cast_unsigned() > rows
         },
     );

@@ -13,14 +13,15 @@ use std::time::{Duration, Instant};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{BorrowedMessage, Headers};
+use rdkafka::metadata::Metadata;
 use rdkafka::{Message, Offset, Timestamp, TopicPartitionList};
 
 use crate::config::SourceConnector;
 use crate::error::Failure;
 use crate::foreign::with_utf8_header_names;
 use crate::kafka::{
-    Consumer, Offsets, Role, Settings, code_of, failed, failed_with, fetch_topic_state,
-    ignore_if_retried, list_offsets, rebootstrap_if_lost, retry_on_stale_metadata,
+    Consumer, LookupClient, Offsets, Role, Settings, code_of, failed, failed_with,
+    fetch_topic_state, ignore_if_retried, rebootstrap_if_lost, retry_on_stale_metadata,
 };
 use crate::record::{Header, Record};
 
@@ -132,8 +133,9 @@ impl Topics {
                 .map(|letters| letters.topic.clone()),
         };
         let began = Instant::now();
+        let lookup = topics.lookup_client()?;
         topics.starts = loop {
-            let code = match topics.end_offsets() {
+            let code = match topics.end_offsets(&lookup) {
                 Ok(offsets) => break offsets,
                 Err(code) => code,
             };
@@ -150,12 +152,23 @@ impl Topics {
         Ok(topics)
     }
 
-    /// Updates the partition counts; returns the partitions that have a leader.
-    fn refresh(&mut self) -> Result<BTreeSet<(String, i32)>, KafkaError> {
+    /// A client for [`Topics::end_offsets`], which is needed only when the window opens and closes.
+    fn lookup_client(&self) -> Result<LookupClient, Failure> {
+        LookupClient::new(&self.settings.for_reader([]))
+    }
+
+    /// Updates the partition counts, and the main consumer's own metadata.
+    fn refresh(&mut self) -> Result<(), KafkaError> {
         let metadata = self.main.consumer.fetch_metadata(None, TIMEOUT);
         self.refreshed = Instant::now();
+        self.count_partitions(&metadata?);
+        Ok(())
+    }
+
+    /// Updates the partition counts; returns the partitions that have a leader.
+    fn count_partitions(&mut self, metadata: &Metadata) -> BTreeSet<(String, i32)> {
         let mut online = BTreeSet::new();
-        for topic in metadata?.topics() {
+        for topic in metadata.topics() {
             let partitions = topic.partitions();
             if let Ok(count @ 1..) = i32::try_from(partitions.len()) {
                 self.counts
@@ -168,29 +181,30 @@ impl Topics {
                 .filter(|partition| partition.leader() >= 0);
             online.extend(led.map(|partition| (topic.name().to_owned(), partition.id())));
         }
-        Ok(online)
+        online
     }
 
     /// Retries while any topic of the cluster is being created, moved or deleted. Blocks.
-    fn end_offsets(&mut self) -> Result<Offsets, Code> {
+    fn end_offsets(&mut self, lookup: &LookupClient) -> Result<Offsets, Code> {
         let mut known: Option<Vec<_>> = None;
         retry_on_stale_metadata(CONNECT_TIMEOUT, || {
-            let online = self.refresh().map_err(|error| code_of(&error))?;
+            self.refresh().map_err(|error| code_of(&error))?;
+            lookup.serve_events(Duration::ZERO);
+            let metadata = lookup.client().fetch_metadata(None, TIMEOUT);
+            let online = self.count_partitions(&metadata.map_err(|error| code_of(&error))?);
             // Newer partitions are left out, so that a stream of new topics cannot fail every attempt.
             let partitions = known.get_or_insert_with(|| online.iter().cloned().collect());
             partitions.retain(|one| {
                 self.is_wanted(&one.0) || (online.contains(one) && !one.0.starts_with("__"))
             });
-            list_offsets(&self.main.consumer, &*partitions, Offset::End, TIMEOUT)
+            lookup.list_offsets(&*partitions, Offset::End, TIMEOUT)
         })
     }
 
     /// From now on, only what is in Kafka already is returned. Fails if Kafka is unreachable.
     pub(super) fn close_window(&mut self) -> Result<(), Failure> {
-        self.ends = Some(
-            self.end_offsets()
-                .map_err(|code| failed_with(ATTEMPT, code))?,
-        );
+        let ends = self.end_offsets(&self.lookup_client()?);
+        self.ends = Some(ends.map_err(|code| failed_with(ATTEMPT, code))?);
         self.maintain()?;
         // Metadata omits a topic that we may not describe, and its events would count as missing.
         for topic in self

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use rdkafka::Message;
 use rdkafka::consumer::Consumer as _;
-use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::error::KafkaError;
 use rdkafka::metadata::Metadata;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use super::consumer::{READ_UNCOMMITTED, REQUEST_TIMEOUT};
 use super::{
-    Consumer, Role, Settings, TopicPartition, code_of, failed, failed_with, ignore_if_retried,
-    list_offsets, partition_list, rebootstrap_if_lost, retry_on_stale_metadata,
+    CommittedOffset, Consumer, LookupClient, Role, Settings, TopicPartition, failed, failed_with,
+    ignore_if_retried, rebootstrap_if_lost,
 };
 use crate::config::{KafkaProperties, Topics};
 use crate::error::Failure;
@@ -31,8 +31,8 @@ pub(crate) struct ConsumerGroup {
     topics: Topics,
     /// A consumer with the group's isolation level.
     reader: Arc<Consumer>,
-    /// A `read_uncommitted` consumer, whose end offsets include open transactions.
-    end_reader: Arc<Consumer>,
+    /// It is `read_uncommitted`, so that end offsets include open transactions.
+    lookup: LookupClient,
     /// Per partition, the offset of a record that the group had not consumed when it was fetched.
     /// Until the group passes it, no further fetch is needed.
     known_unread: Mutex<BTreeMap<TopicPartition, i64>>,
@@ -51,12 +51,6 @@ pub(crate) struct PartitionRange {
     pub(crate) end: i64,
 }
 
-#[derive(Debug, Clone)]
-pub(crate) struct CommittedOffset {
-    pub(crate) offset: i64,
-    pub(crate) metadata: String,
-}
-
 impl ConsumerGroup {
     /// The group of a consumer with these properties. Connects in the background.
     pub(crate) fn new(java: &KafkaProperties, topics: &Topics) -> Result<Self, Failure> {
@@ -72,7 +66,7 @@ impl ConsumerGroup {
             ),
             topics: topics.clone(),
             reader,
-            end_reader: settings.create_reader([READ_UNCOMMITTED])?,
+            lookup: LookupClient::new(&settings.for_reader([READ_UNCOMMITTED]))?,
             known_unread: Mutex::default(),
         })
     }
@@ -81,14 +75,17 @@ impl ConsumerGroup {
     pub(crate) fn partitions(&self) -> Result<BTreeMap<TopicPartition, PartitionRange>, Failure> {
         let failed = |code| failed_with(&self.attempt, code);
         let partitions = self.fetch_partitions()?;
-        let list =
-            |at| list_offsets(&self.end_reader, &partitions, at, REQUEST_TIMEOUT).map_err(failed);
+        let list = |at| {
+            self.lookup
+                .list_offsets(&partitions, at, REQUEST_TIMEOUT)
+                .map_err(failed)
+        };
         let (starts, ends) = (list(Offset::Beginning)?, list(Offset::End)?);
         let names: BTreeSet<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
         let mut ids = BTreeMap::new();
         if !names.is_empty() {
             let topics = describe_topics(
-                self.end_reader.client(),
+                self.lookup.client(),
                 names.into_iter(),
                 None,
                 REQUEST_TIMEOUT,
@@ -122,8 +119,9 @@ impl ConsumerGroup {
         &self,
         partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, CommittedOffset>, Failure> {
-        rebootstrap_if_lost(self.reader.client());
-        committed_offsets(&self.reader, partitions, REQUEST_TIMEOUT)
+        rebootstrap_if_lost(self.lookup.client());
+        self.lookup
+            .committed_offsets(partitions, REQUEST_TIMEOUT)
             .map_err(|code| failed_with(&self.attempt, code))
     }
 
@@ -138,9 +136,9 @@ impl ConsumerGroup {
     }
 
     fn fetch_partitions(&self) -> Result<Vec<TopicPartition>, Failure> {
-        rebootstrap_if_lost(self.end_reader.client());
+        rebootstrap_if_lost(self.lookup.client());
         let all = |topic: Option<&str>| {
-            let metadata = self.end_reader.fetch_metadata(topic, REQUEST_TIMEOUT);
+            let metadata = self.lookup.client().fetch_metadata(topic, REQUEST_TIMEOUT);
             metadata.map_err(|error| failed(&self.attempt, &error))
         };
         let mut partitions_found = Vec::new();
@@ -196,6 +194,7 @@ impl ConsumerGroup {
                 .add_partition_offset(topic, *partition, Offset::Offset(*at))
                 .map_err(failed)?;
         }
+        rebootstrap_if_lost(self.reader.client());
         self.reader.assign(&assignment).map_err(failed)?;
         let until = deadline.clamp(
             Instant::now() + MIN_POLL_TIME,
@@ -254,34 +253,6 @@ impl ConsumerGroup {
         }
         Ok(true)
     }
-}
-
-/// The offsets of `consumer`'s group in those of `partitions` that have one. Blocks, also while the
-/// group's coordinator is being chosen or loaded.
-pub(crate) fn committed_offsets(
-    consumer: &Consumer,
-    partitions: &[TopicPartition],
-    timeout: Duration,
-) -> Result<BTreeMap<TopicPartition, CommittedOffset>, Code> {
-    if partitions.is_empty() {
-        return Ok(BTreeMap::new());
-    }
-    retry_on_stale_metadata(timeout, || {
-        let found =
-            consumer.committed_offsets(partition_list(partitions, Offset::Invalid), timeout);
-        let mut commits = BTreeMap::new();
-        for at in found.map_err(|error| code_of(&error))?.elements() {
-            at.error().map_err(|error| code_of(&error))?;
-            if let Offset::Offset(offset) = at.offset() {
-                let metadata = at.metadata().to_owned();
-                commits.insert(
-                    (at.topic().to_owned(), at.partition()),
-                    CommittedOffset { offset, metadata },
-                );
-            }
-        }
-        Ok(commits)
-    })
 }
 
 /// Adds the partitions of the topics whose names `matches` accepts.

@@ -34,8 +34,8 @@ pub(crate) use compacted_topic::{
     CompactedTopic, Materialized, Record, SharedCredentials, TopicContent,
 };
 pub(crate) use consumer::{
-    Consumer, EndOffsets, Follower, IfMissing, Offsets, ReadEnd, Tailer, TopicPartition,
-    ignore_if_retried, list_offsets, list_offsets_at, partition_list, read_topic, read_topic_to,
+    CommittedOffset, Consumer, EndOffsets, Follower, IfMissing, LookupClient, Offsets, ReadEnd,
+    Tailer, TopicPartition, ignore_if_retried, partition_list, read_topic, read_topic_to,
     retry_on_stale_metadata,
 };
 pub(crate) use consumer::{ScanStart, ScannedPartition, TopicReader, scan_ranges};
@@ -48,7 +48,7 @@ pub(crate) use errors::{
     UNCONFIRMED, classify, code_of, describe, failed, failed_with, failure_for_code,
     mark_missing_acl, offset_write_failure,
 };
-pub(crate) use group::{CommittedOffset, ConsumerGroup, PartitionRange, committed_offsets};
+pub(crate) use group::{ConsumerGroup, PartitionRange};
 pub(crate) use partitioner::{KeyPartitioner, murmur2};
 use polled::Acknowledged;
 pub(crate) use polled::PolledProducer;

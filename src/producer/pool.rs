@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use super::client::Client;
 use super::sizing::Sizing;
 use crate::error::Failure;
-use crate::kafka::{Settings, failed, failed_with, leaders_of, spawn_detached};
+use crate::foreign::describe_topics;
+use crate::kafka::{Settings, failed_with, leaders_of, spawn_detached};
 
 /// The upper bound of `pool.max.clients`, and its default.
 pub(super) const MAX_CLIENTS: usize = 32;
@@ -165,11 +166,10 @@ fn connect_to_leaders(client: &Client, topics: &[Arc<str>]) -> Result<(), Failur
     let (attempt, native) = ("connect to Kafka", client.client().client());
     let mut connected = HashSet::new();
     for (topic, leaders) in leaders_of(native, topics).map_err(|code| failed_with(attempt, code))? {
-        for (partition, leader) in (0..).zip(leaders) {
-            if connected.insert(leader) {
-                let response = native.fetch_watermarks(&topic, partition, CONNECT_TIMEOUT);
-                response.map_err(|error| failed(attempt, &error))?;
-            }
+        for leader in leaders.into_iter().filter(|id| connected.insert(*id)) {
+            // Any request opens the connection, but ListOffsets can crash a client that produces.
+            describe_topics(native, [&*topic].into_iter(), Some(leader), CONNECT_TIMEOUT)
+                .map_err(|code| failed_with(attempt, code))?;
         }
     }
     match client.has_failed() {

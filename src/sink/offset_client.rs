@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rdkafka::consumer::{CommitMode, Consumer as _};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
@@ -16,10 +15,7 @@ use super::topics;
 use crate::config::{SinkConnector, Topics};
 use crate::error::Failure;
 use crate::foreign::{TopicDescription, describe_topics, describe_topics_with_acls};
-use crate::kafka::{
-    Consumer, LoggingContext, Settings, code_of, committed_offsets, failed, failed_with,
-    list_offsets, list_offsets_at, rebootstrap_if_lost,
-};
+use crate::kafka::{LookupClient, Settings, failed, failed_with};
 
 /// Timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,7 +25,7 @@ const EVENT_WAIT: Duration = Duration::from_millis(20);
 
 /// A Kafka client that looks up topics, log offsets and committed offsets. Its methods block.
 pub(super) struct OffsetClient {
-    consumer: Arc<Consumer>,
+    lookup: LookupClient,
     group: String,
     /// librdkafka reports a missing group ACL once, as an event, and lets requests time out.
     group_denied: AtomicBool,
@@ -57,7 +53,7 @@ impl OffsetClient {
 
     fn create(sink: &SinkConnector, settings: &Settings) -> Result<Self, Failure> {
         Ok(Self {
-            consumer: settings.create(LoggingContext::default())?,
+            lookup: LookupClient::new(settings)?,
             group: sink.group().to_owned(),
             group_denied: AtomicBool::new(false),
         })
@@ -73,25 +69,17 @@ impl OffsetClient {
         blocking(move || lookup(&self, &sink)).await
     }
 
-    /// Drains the client's events, which would otherwise accumulate, and rebootstraps it if
-    /// necessary.
     fn drain_events(&self, wait: Duration) {
-        let until = Instant::now() + wait;
-        while let Some(event) = self
-            .consumer
-            .poll(until.saturating_duration_since(Instant::now()))
-        {
-            if event.is_err_and(|error| code_of(&error) == Code::GroupAuthorizationFailed) {
-                self.group_denied.store(true, Ordering::Relaxed);
-            }
+        let errors = self.lookup.serve_events(wait);
+        if errors.contains(&Code::GroupAuthorizationFailed) {
+            self.group_denied.store(true, Ordering::Relaxed);
         }
-        rebootstrap_if_lost(self.consumer.client());
     }
 
     /// Every existing partition of the sink's topics.
     pub(super) fn partitions(&self, sink: &SinkConnector) -> Result<Vec<TopicPartition>, Failure> {
         self.drain_events(Duration::ZERO);
-        let topics = topics::existing(&sink.topics, self.consumer.client());
+        let topics = topics::existing(&sink.topics, self.lookup.client());
         let topics = topics.map_err(|error| failed("look up the topics", &error))?;
         let topic_partitions = topics
             .iter()
@@ -129,7 +117,7 @@ impl OffsetClient {
         }
         self.drain_events(Duration::ZERO);
         let described = describe_topics_with_acls(
-            self.consumer.client(),
+            self.lookup.client(),
             names.iter().map(String::as_str),
             TIMEOUT,
         );
@@ -159,12 +147,8 @@ impl OffsetClient {
             return Ok(existing);
         }
         self.drain_events(Duration::ZERO);
-        let described = describe_topics(
-            self.consumer.client(),
-            topics.iter().copied(),
-            None,
-            TIMEOUT,
-        );
+        let described =
+            describe_topics(self.lookup.client(), topics.iter().copied(), None, TIMEOUT);
         for topic in described.map_err(|code| failed_with(ATTEMPT, code))? {
             match topic.error {
                 Code::NoError => drop(existing.insert(topic.name.clone(), topic)),
@@ -182,7 +166,8 @@ impl OffsetClient {
         topic_partitions: &[TopicPartition],
         at: Offset,
     ) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
-        list_offsets(&self.consumer, topic_partitions, at, TIMEOUT)
+        self.lookup
+            .list_offsets(topic_partitions, at, TIMEOUT)
             .map_err(|code| failed_with("list the partitions' offsets", code))
     }
 
@@ -191,7 +176,8 @@ impl OffsetClient {
         &self,
         times: impl Iterator<Item = (&'p TopicPartition, Offset)>,
     ) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
-        list_offsets_at(&self.consumer, times, TIMEOUT)
+        self.lookup
+            .list_offsets_at(times, TIMEOUT)
             .map_err(|code| failed_with("list the partitions' offsets", code))
     }
 
@@ -199,8 +185,10 @@ impl OffsetClient {
         &self,
         topic_partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, Commit>, Failure> {
-        let found =
-            committed_offsets(&self.consumer, topic_partitions, TIMEOUT).map_err(|code| {
+        let found = self
+            .lookup
+            .committed_offsets(topic_partitions, TIMEOUT)
+            .map_err(|code| {
                 self.drain_events(EVENT_WAIT);
                 let attempt = format!("fetch the offsets of consumer group {:?}", self.group);
                 match self.group_denied.load(Ordering::Relaxed) {
@@ -270,7 +258,7 @@ impl OffsetClient {
 
     /// Sets offsets of the consumer group, which must have no members.
     pub(super) fn commit(&self, offsets: &TopicPartitionList) -> Result<(), Failure> {
-        let committed = self.consumer.commit(offsets, CommitMode::Sync);
+        let committed = self.lookup.commit(offsets);
         committed.map_err(|error| failed("set the consumer group's offsets", &error))
     }
 }

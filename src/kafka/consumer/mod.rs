@@ -1,7 +1,7 @@
 //! Reads Kafka with manually assigned partitions. No consumer here joins or commits to a group.
 
 mod follower;
-mod offsets;
+mod lookup;
 mod reader;
 #[cfg(test)]
 mod reader_tests;
@@ -15,8 +15,8 @@ use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 pub(crate) use follower::{Follower, Tailer};
-pub(crate) use offsets::{
-    Offsets, TopicPartition, list_offsets, list_offsets_at, partition_list, retry_on_stale_metadata,
+pub(crate) use lookup::{
+    CommittedOffset, LookupClient, Offsets, TopicPartition, partition_list, retry_on_stale_metadata,
 };
 pub(crate) use reader::{ScanStart, ScannedPartition, TopicReader, scan_ranges};
 pub(crate) use single_topic::{EndOffsets, IfMissing, ReadEnd, read_topic, read_topic_to};
@@ -40,21 +40,30 @@ const READER_SETTINGS: [(&str, &str); 7] = [
     ("fetch.wait.max.ms", "50"),
 ];
 
+/// A client that fetches. It must not list offsets; see [`LookupClient`].
 pub(crate) type Consumer = BaseConsumer<LoggingContext>;
 
 impl Settings {
-    /// Creates a `read_committed` consumer for manually assigned partitions. `overrides` are
-    /// librdkafka properties. Only a consumer with a `group.id` can fetch records; one without it
-    /// needs no connection to a coordinator.
-    pub(crate) fn create_reader<'a>(
+    /// The settings of a `read_committed` client that joins no group. `overrides` are librdkafka
+    /// properties. Only a client with a `group.id` can fetch records; one without it needs no
+    /// connection to a coordinator.
+    pub(crate) fn for_reader<'a>(
         &self,
         overrides: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<Arc<Consumer>, Failure> {
+    ) -> Self {
         let mut settings = self.clone();
         for (name, value) in READER_SETTINGS.into_iter().chain(overrides) {
             settings.force(name, value);
         }
-        settings.create(LoggingContext::default())
+        settings
+    }
+
+    /// Creates a consumer for manually assigned partitions; see [`Settings::for_reader`].
+    pub(crate) fn create_reader<'a>(
+        &self,
+        overrides: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Arc<Consumer>, Failure> {
+        self.for_reader(overrides).create(LoggingContext::default())
     }
 }
 

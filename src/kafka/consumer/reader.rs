@@ -2,25 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rdkafka::consumer::Consumer as _;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::BorrowedMessage;
 use rdkafka::{Message as _, Offset};
 use tokio_util::sync::CancellationToken;
 
-use super::offsets::list_offsets_with_retries;
 use super::scan::{Scan, check_cancelled, ranges};
 use super::{
-    Consumer, Offsets, READ_UNCOMMITTED, REQUEST_TIMEOUT, TopicPartition, read_failure,
+    LookupClient, Offsets, READ_UNCOMMITTED, REQUEST_TIMEOUT, TopicPartition, read_failure,
     retry_on_stale_metadata,
 };
 use crate::config::KafkaProperties;
 use crate::error::Failure;
 use crate::foreign::describe_topics_with_acls;
-use crate::kafka::{Role, Settings, code_of, failed_with, rebootstrap_if_lost};
+use crate::kafka::{Role, Settings, code_of, failed_with};
 
 /// librdkafka fetches only with a group id. The group is never joined.
 const GROUP: (&str, &str) = ("group.id", "walpost-reader");
@@ -55,24 +52,24 @@ pub(crate) struct ScannedPartition {
 pub(crate) struct TopicReader {
     settings: Settings,
     /// Looks up topics and offsets. It is `read_uncommitted`, so that open transactions hide nothing.
-    lookup: Arc<Consumer>,
+    lookup: LookupClient,
 }
 
 impl TopicReader {
     /// Connects in the background. Producer properties in `java` are ignored.
     pub(crate) fn open(java: &KafkaProperties, client_id: &str) -> Result<Self, Failure> {
         let settings = Settings::translate(java, Role::Consumer, client_id)?;
-        let lookup = settings.create_reader([READ_UNCOMMITTED])?;
+        let lookup = LookupClient::new(&settings.for_reader([READ_UNCOMMITTED]))?;
         Ok(Self { settings, lookup })
     }
 
     /// All topics that the principal may describe, sorted.
     pub(crate) fn topic_names(&self) -> Result<Vec<String>, Failure> {
-        self.serve_events(Duration::ZERO);
-        let metadata = self.lookup.fetch_metadata(None, REQUEST_TIMEOUT);
+        self.lookup.serve_events(Duration::ZERO);
+        let metadata = self.lookup.client().fetch_metadata(None, REQUEST_TIMEOUT);
         let metadata =
             metadata.map_err(|error| self.failure("list the topics", code_of(&error)))?;
-        self.lookup.context().errors().clear();
+        self.lookup.errors().clear();
         let names = metadata
             .topics()
             .iter()
@@ -198,7 +195,7 @@ impl TopicReader {
         if topics.is_empty() {
             return Ok(Vec::new());
         }
-        self.serve_events(Duration::ZERO);
+        self.lookup.serve_events(Duration::ZERO);
         let described = retry_on_stale_metadata(REQUEST_TIMEOUT, || {
             let names = topics.iter().copied();
             let described =
@@ -212,7 +209,7 @@ impl TopicReader {
                 .ok_or(Code::LeaderNotAvailable)
         });
         let described = described.map_err(|code| self.failure(attempt, code))?;
-        self.lookup.context().errors().clear();
+        self.lookup.errors().clear();
         let mut partitions = Vec::new();
         for topic in described {
             let failed = |code| read_failure(&format!("read topic {:?}", topic.name), code);
@@ -237,25 +234,15 @@ impl TopicReader {
         at: Offset,
         attempt: &str,
     ) -> Result<Offsets, Failure> {
-        list_offsets_with_retries(&self.lookup, partitions, at)
+        self.lookup
+            .list_offsets_with_retries(partitions, at)
             .map_err(|code| self.failure(attempt, code))
-    }
-
-    /// Passes the lookup client's events to its context, and rebootstraps it if necessary.
-    fn serve_events(&self, time: Duration) {
-        let until = Instant::now() + time;
-        while self
-            .lookup
-            .poll(until.saturating_duration_since(Instant::now()))
-            .is_some()
-        {}
-        rebootstrap_if_lost(self.lookup.client());
     }
 
     /// A request only times out if the client cannot connect. The cause arrives as an event.
     fn failure(&self, attempt: &str, code: Code) -> Failure {
-        self.serve_events(ERROR_POLL_TIME);
-        let errors = self.lookup.context().errors();
+        self.lookup.serve_events(ERROR_POLL_TIME);
+        let errors = self.lookup.errors();
         match errors.config_error() {
             Some((cause, text)) => failed_with(&format!("{attempt}: {text}"), cause),
             None => read_failure(&format!("{attempt}{}", errors.message_suffix()), code),

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::consumer::Consumer as _;
@@ -16,10 +15,9 @@ use rdkafka::message::BorrowedMessage;
 use rdkafka::{Message as _, Offset, TopicPartitionList};
 use tokio_util::sync::CancellationToken;
 
-use super::offsets::list_offsets_with_retries;
 use super::{
-    Consumer, Offsets, RETRY_INTERVAL, TopicPartition, ignore_if_retried, partition_list,
-    read_failure,
+    Consumer, LookupClient, Offsets, RETRY_INTERVAL, TopicPartition, ignore_if_retried,
+    partition_list, read_failure,
 };
 use crate::error::Failure;
 use crate::foreign::with_utf8_header_names;
@@ -67,9 +65,11 @@ pub(super) fn ranges(starts: &Offsets, ends: &Offsets) -> Vec<Range> {
     starts.iter().filter_map(range).collect()
 }
 
-/// The consumer of one scan. It is not reused, because a position could outlast its assignment.
+/// One scan. Its client is not reused, because a position could outlast its assignment.
 pub(super) struct Scan<'a> {
-    consumer: Arc<Consumer>,
+    settings: Settings,
+    /// Becomes the consumer once it has listed the offsets for the first pass.
+    client: LookupClient,
     attempt: &'a str,
     cancel: &'a CancellationToken,
 }
@@ -82,9 +82,10 @@ impl<'a> Scan<'a> {
         attempt: &'a str,
         cancel: &'a CancellationToken,
     ) -> Result<Self, Failure> {
-        let consumer = settings.create_reader(PREFETCH.iter().chain(overrides).copied())?;
+        let settings = settings.for_reader(PREFETCH.iter().chain(overrides).copied());
         Ok(Self {
-            consumer,
+            client: LookupClient::new(&settings)?,
+            settings,
             attempt,
             cancel,
         })
@@ -105,62 +106,77 @@ impl<'a> Scan<'a> {
     /// As [`Scan::read_all`]. A `Break` skips the rest of the record's partition.
     pub(super) fn read(
         self,
-        mut waiting: Vec<Range>,
+        mut ranges: Vec<Range>,
         mut on_record: impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
-        let mut eof_is_proof = false;
-        while !waiting.is_empty() {
-            let mut numbers = BTreeSet::new();
-            let is_included =
-                |range: &mut Range| !eof_is_proof || numbers.insert(range.partition.1);
-            let ranges: Vec<_> = waiting.extract_if(.., is_included).collect();
-            self.wait_for_open_transactions(&ranges)?;
-            let mut pass = Pass::assign(&self, ranges, eof_is_proof)?;
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        let (attempt, cancel) = (self.attempt, self.cancel);
+        wait_for_open_transactions(&self.client, &ranges, attempt, cancel)?;
+        let consumer = self.client.into_consumer();
+        // Most scans have one pass, and so need no second client.
+        let mut lookup = None;
+        let (mut waiting, mut eof_is_proof) = (Vec::new(), false);
+        loop {
+            let mut pass = Pass::assign(&consumer, ranges, eof_is_proof, attempt, cancel)?;
             pass.run(&mut on_record)?;
             // If there were records after all, the broker was only slow: read all partitions again.
             eof_is_proof = !(eof_is_proof && pass.has_read);
-            self.consumer
+            consumer
                 .unassign()
-                .map_err(|error| self.failed(&error))?;
+                .map_err(|error| failed(attempt, &error))?;
             waiting.append(&mut pass.ranges);
-            waiting.sort_by(|one, other| one.partition.cmp(&other.partition));
-        }
-        Ok(())
-    }
-
-    /// Waits until the last stable offset of each partition reaches the end of its range. A
-    /// `read_committed` consumer gets EOF at the first open transaction, even if committed records
-    /// follow it.
-    fn wait_for_open_transactions(&self, ranges: &[Range]) -> Result<(), Failure> {
-        let began = Instant::now();
-        let mut logged = false;
-        loop {
-            check_cancelled(self.cancel, self.attempt)?;
-            let partitions = ranges.iter().map(|range| &range.partition);
-            let stable = list_offsets_with_retries(&self.consumer, partitions, Offset::End)
-                .map_err(|code| read_failure(self.attempt, code))?;
-            let is_hidden = |range: &&Range| stable[&range.partition] < range.end;
-            let Some(Range { partition, .. }) = ranges.iter().find(is_hidden) else {
+            if waiting.is_empty() {
                 return Ok(());
+            }
+            waiting.sort_by(|one, other| one.partition.cmp(&other.partition));
+            let mut numbers = BTreeSet::new();
+            let is_included =
+                |range: &mut Range| !eof_is_proof || numbers.insert(range.partition.1);
+            ranges = waiting.extract_if(.., is_included).collect();
+            let lookup = match &mut lookup {
+                Some(lookup) => lookup,
+                none => none.insert(LookupClient::new(&self.settings)?),
             };
-            let waiting = format!(
-                "{}: a producer's open transaction hides the records from offset {} of \
-                 partition {} of topic {:?}",
-                self.attempt, stable[partition], partition.1, partition.0
-            );
-            if began.elapsed() > STALL_TIMEOUT {
-                return Err(Failure::retriable(waiting));
-            }
-            if began.elapsed() > LOG_OPEN_TRANSACTION_AFTER && !std::mem::replace(&mut logged, true)
-            {
-                tracing::info!("{waiting}; waiting for it to end");
-            }
-            std::thread::sleep(RETRY_INTERVAL);
+            wait_for_open_transactions(lookup, &ranges, attempt, cancel)?;
         }
     }
+}
 
-    fn failed(&self, error: &KafkaError) -> Failure {
-        failed(self.attempt, error)
+/// Waits until the last stable offset of each partition reaches the end of its range. A
+/// `read_committed` consumer gets EOF at the first open transaction, even if committed records
+/// follow it.
+fn wait_for_open_transactions(
+    lookup: &LookupClient,
+    ranges: &[Range],
+    attempt: &str,
+    cancel: &CancellationToken,
+) -> Result<(), Failure> {
+    let began = Instant::now();
+    let mut logged = false;
+    loop {
+        check_cancelled(cancel, attempt)?;
+        let partitions = ranges.iter().map(|range| &range.partition);
+        let stable = lookup
+            .list_offsets_with_retries(partitions, Offset::End)
+            .map_err(|code| read_failure(attempt, code))?;
+        let is_hidden = |range: &&Range| stable[&range.partition] < range.end;
+        let Some(Range { partition, .. }) = ranges.iter().find(is_hidden) else {
+            return Ok(());
+        };
+        let waiting = format!(
+            "{attempt}: a producer's open transaction hides the records from offset {} of \
+             partition {} of topic {:?}",
+            stable[partition], partition.1, partition.0
+        );
+        if began.elapsed() > STALL_TIMEOUT {
+            return Err(Failure::retriable(waiting));
+        }
+        if began.elapsed() > LOG_OPEN_TRANSACTION_AFTER && !std::mem::replace(&mut logged, true) {
+            tracing::info!("{waiting}; waiting for it to end");
+        }
+        std::thread::sleep(RETRY_INTERVAL);
     }
 }
 
@@ -173,7 +189,9 @@ pub(super) fn check_cancelled(cancel: &CancellationToken, attempt: &str) -> Resu
 
 /// One assignment of the consumer.
 struct Pass<'a> {
-    scan: &'a Scan<'a>,
+    consumer: &'a Consumer,
+    attempt: &'a str,
+    cancel: &'a CancellationToken,
     /// The assigned partitions, sorted. A partition is unassigned once it is fully read.
     ranges: Vec<Range>,
     /// The index of the latest record's range. Records arrive in long runs of one partition.
@@ -188,13 +206,21 @@ struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    fn assign(scan: &'a Scan<'a>, ranges: Vec<Range>, eof_is_proof: bool) -> Result<Self, Failure> {
+    fn assign(
+        consumer: &'a Consumer,
+        ranges: Vec<Range>,
+        eof_is_proof: bool,
+        attempt: &'a str,
+        cancel: &'a CancellationToken,
+    ) -> Result<Self, Failure> {
         let start = |range: &Range| (range.partition.clone(), Offset::Offset(range.next));
         let assignment: TopicPartitionList = ranges.iter().map(start).collect();
-        let assigned = scan.consumer.assign(&assignment);
-        assigned.map_err(|error| scan.failed(&error))?;
+        let assigned = consumer.assign(&assignment);
+        assigned.map_err(|error| failed(attempt, &error))?;
         Ok(Self {
-            scan,
+            consumer,
+            attempt,
+            cancel,
             ranges,
             latest: 0,
             eof_is_proof,
@@ -209,11 +235,7 @@ impl<'a> Pass<'a> {
         &mut self,
         on_record: &mut impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
-        let Scan {
-            consumer,
-            attempt,
-            cancel,
-        } = self.scan;
+        let (consumer, attempt, cancel) = (self.consumer, self.attempt, self.cancel);
         let mut timeout = POLL_TIMEOUT;
         while !self.ranges.is_empty() {
             check_cancelled(cancel, attempt)?;
@@ -266,7 +288,7 @@ impl<'a> Pass<'a> {
         if offset < range.next {
             return Err(Failure::retriable(format!(
                 "{}: partition {} of topic {:?} was truncated or recreated meanwhile",
-                self.scan.attempt, range.partition.1, range.partition.0
+                self.attempt, range.partition.1, range.partition.0
             )));
         }
         (self.has_read, self.idle_since) = (true, None);
@@ -295,9 +317,9 @@ impl<'a> Pass<'a> {
     /// Advances the ranges to the consumer's positions, which also pass transaction markers, and
     /// with them aborted records.
     fn advance_to_positions(&mut self) -> Result<(), Failure> {
-        let positions = self.scan.consumer.position();
+        let positions = self.consumer.position();
         for at in positions
-            .map_err(|error| self.scan.failed(&error))?
+            .map_err(|error| failed(self.attempt, &error))?
             .elements()
         {
             let Some(index) = self.find(at.topic(), at.partition()) else {
@@ -327,7 +349,7 @@ impl<'a> Pass<'a> {
             finished.iter().map(|range| &range.partition),
             Offset::Invalid,
         );
-        let unassigned = self.scan.consumer.incremental_unassign(&list);
-        unassigned.map_err(|error| self.scan.failed(&error))
+        let unassigned = self.consumer.incremental_unassign(&list);
+        unassigned.map_err(|error| failed(self.attempt, &error))
     }
 }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use rdkafka::Offset;
-use rdkafka::consumer::Consumer as _;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::BorrowedMessage;
 use tokio_util::sync::CancellationToken;
 
-use super::offsets::list_offsets_with_retries;
 use super::scan::{Scan, ranges};
-use super::{Consumer, READ_UNCOMMITTED, REQUEST_TIMEOUT, read_failure, retry_on_stale_metadata};
+use super::{
+    LookupClient, READ_UNCOMMITTED, REQUEST_TIMEOUT, read_failure, retry_on_stale_metadata,
+};
 use crate::error::Failure;
 use crate::kafka::{Settings, code_of};
 
@@ -67,8 +67,8 @@ pub(crate) fn read_topic_to(
 ) -> Result<EndOffsets, Failure> {
     let attempt = format!("read {what} {topic:?}");
     let failed = |code| read_failure(&attempt, code);
-    let lookup =
-        settings.create_reader((end == ReadEnd::HighWatermark).then_some(READ_UNCOMMITTED))?;
+    let isolation = (end == ReadEnd::HighWatermark).then_some(READ_UNCOMMITTED);
+    let lookup = LookupClient::new(&settings.for_reader(isolation))?;
     let never = CancellationToken::new();
     // Created first, so that both clients connect at the same time.
     let scan = Scan::new(&settings, &[("group.id", group)], &attempt, &never)?;
@@ -80,7 +80,11 @@ pub(crate) fn read_topic_to(
         .into_iter()
         .map(|id| (topic.to_owned(), id))
         .collect();
-    let list = |at| list_offsets_with_retries(&lookup, &partitions, at).map_err(failed);
+    let list = |at| {
+        lookup
+            .list_offsets_with_retries(&partitions, at)
+            .map_err(failed)
+    };
     let (starts, ends) = (list(Offset::Beginning)?, list(Offset::End)?);
     scan.read_all(ranges(&starts, &ends), on_record)?;
     Ok(ends.into_iter().map(|((_, id), end)| (id, end)).collect())
@@ -88,11 +92,11 @@ pub(crate) fn read_topic_to(
 
 /// The partitions of a topic. Metadata with a topic-level error lists none, which is not "empty".
 fn fetch_partition_ids(
-    consumer: &Consumer,
+    lookup: &LookupClient,
     topic: &str,
     if_missing: IfMissing,
 ) -> Result<Vec<i32>, Code> {
-    let metadata = consumer.fetch_metadata(Some(topic), REQUEST_TIMEOUT);
+    let metadata = lookup.client().fetch_metadata(Some(topic), REQUEST_TIMEOUT);
     let metadata = metadata.map_err(|error| code_of(&error))?;
     let found = metadata.topics().first().ok_or(Code::LeaderNotAvailable)?;
     match found.error().map(Code::from) {
