@@ -21,6 +21,9 @@ mod event_id;
 mod file;
 pub mod fleet;
 pub mod foreign;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod herder;
 pub mod http;
 mod http_client;

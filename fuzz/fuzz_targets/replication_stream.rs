@@ -2,8 +2,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use walpost::source::pgoutput::parse;
 use walpost::postgres::protocol::{ReplicationFrame, parse_frame, split_message};
+use walpost::source::pgoutput::parse;
 
 fuzz_target!(|bytes: &[u8]| {
     let mut rest = bytes;

@@ -9,7 +9,9 @@ use walpost::config::{self, SourceConnector, WorkerPairs};
 use walpost::lsn::{CommitInfo, Lsn};
 use walpost::outbox::Outbox;
 use walpost::postgres::row::{Column, Span, Tuple};
-use walpost::source::row::{Change, ColumnFacts, Operation, PgType, PgTypeKind, Relation, TableFacts};
+use walpost::source::row::{
+    Change, ColumnFacts, Operation, PgType, PgTypeKind, Relation, TableFacts,
+};
 
 /// Name, type and its oid; those after the payload go into the envelope.
 const COLUMNS: [(&str, &str, u32); 22] = [

@@ -4,7 +4,7 @@ mod decode;
 mod encode;
 mod evolution;
 pub(crate) mod frame;
-mod number;
+pub(crate) mod number;
 mod schema;
 mod time;
 

@@ -90,7 +90,7 @@ impl<'t> Digits<'t> {
     }
 }
 
-pub(super) fn integer(text: &str) -> Result<i64, &'static str> {
+pub(crate) fn integer(text: &str) -> Result<i64, &'static str> {
     let digits = Digits::parse(text).ok_or(OUT_OF_RANGE)?;
     let zeros = digits.zeros(0).ok_or("the number is not an integer")?;
     let number = digits.unscaled(zeros).and_then(|wide| wide.try_into().ok());
@@ -98,7 +98,7 @@ pub(super) fn integer(text: &str) -> Result<i64, &'static str> {
 }
 
 /// The unscaled integer, in the shortest big-endian two's complement.
-pub(super) fn decimal(
+pub(crate) fn decimal(
     text: &str,
     scale: i32,
     precision: Option<u64>,
@@ -135,7 +135,7 @@ pub(super) fn check_unscaled(bytes: &[u8], precision: Option<u64>) -> Result<(),
 }
 
 /// The nearest `f32` or `f64`. Only a fraction, or a number with an exponent, may be rounded.
-pub(super) fn float<F>(text: &str) -> Result<F, &'static str>
+pub(crate) fn float<F>(text: &str) -> Result<F, &'static str>
 where
     F: Copy + FromStr + LowerExp + Into<f64>,
 {

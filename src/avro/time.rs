@@ -29,7 +29,7 @@ enum Kind {
 
 impl TimeUnit {
     /// The unit of an `int` or `long` type. Avro ignores a logical type on the wrong base type.
-    pub(super) fn of_type(base: &str, json: &Value) -> Option<Self> {
+    pub(crate) fn of_type(base: &str, json: &Value) -> Option<Self> {
         let (kind, nanos) = match (base, json["logicalType"].as_str().unwrap_or_default()) {
             ("int", "date") => (Kind::Date, DAY),
             ("int", "time-millis") => (Kind::Time, MILLI),
@@ -86,7 +86,7 @@ impl TimeUnit {
     }
 
     /// Converts ISO 8601 text.
-    pub(super) fn parse(self, text: &str) -> Result<i64, &'static str> {
+    pub(crate) fn parse(self, text: &str) -> Result<i64, &'static str> {
         // Debezium ends its dates and times with `Z`.
         let unzoned = text.strip_suffix('Z').unwrap_or(text);
         let nanos = match self.kind {

@@ -3,7 +3,7 @@
 //! Requests to issuers run on one background thread, which starts at the first of them, and their
 //! results are cached for all connectors. An unreachable issuer is a retriable error.
 
-mod aws;
+pub(crate) mod aws;
 mod cache;
 mod kubernetes;
 mod providers;

@@ -61,6 +61,8 @@ pub(crate) use offsets::{
     NewOffset, PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets,
     show as show_offsets,
 };
+#[cfg(feature = "fuzzing")]
+pub use position::check_commit_metadata;
 use progress::Progress;
 pub(crate) use rename::adopt as adopt_offsets;
 pub(crate) use retention::describe_inbox_retention;

@@ -353,6 +353,22 @@ pub(super) fn resume(
     (Checkpoint { position, start }, reason)
 }
 
+/// Panics unless a commit with this metadata resumes within the log, at a checkpoint that reads back.
+#[cfg(feature = "fuzzing")]
+pub fn check_commit_metadata(metadata: &str) {
+    let log = PartitionLog {
+        topic_id: TopicId(0xa),
+        partitions: 1,
+        first: 2,
+        end: 30,
+        commit: Some(Commit::parse(20, metadata)),
+    };
+    let (checkpoint, _) = resume(None, &log, &InboxEvidence::default(), None);
+    assert!(checkpoint.position.next <= log.end);
+    let again = Commit::parse(checkpoint.position.next, &checkpoint.to_metadata());
+    assert_eq!(again, Commit::Checkpointed(checkpoint));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,7 @@
 //! a list that the caller reuses. Every count is checked before it is trusted, every offset of an
 //! error is real, and no error shows content.
 
-pub(super) mod streamed;
+pub(crate) mod streamed;
 
 use std::ops::Range;
 

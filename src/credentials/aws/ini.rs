@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// No `Debug`: values are secrets.
-pub(super) struct Section {
+pub(crate) struct Section {
     /// The text between the brackets.
     pub(super) header: String,
     /// By name in lower case. The last of a repeated name applies.
@@ -20,7 +20,7 @@ pub(super) struct Setting {
 }
 
 /// The sections in the order of the file. An error names a line and never quotes it.
-pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Section>, String> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<Section>, String> {
     // Comments may be in any encoding.
     let text = String::from_utf8_lossy(bytes).replace("\r\n", "\n");
     let mut parser = Parser::default();

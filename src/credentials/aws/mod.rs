@@ -1,7 +1,7 @@
 //! AWS access keys and regions, and the tokens and requests that are signed with them.
 
 mod context;
-mod ini;
+pub(crate) mod ini;
 pub(super) mod msk;
 mod profile;
 pub(super) mod rds;

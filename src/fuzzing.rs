@@ -1,0 +1,66 @@
+//! The private parsers that the targets in `fuzz/` call. It is no part of the API.
+
+use crate::avro::{Digits, TimeUnit, number};
+pub use crate::sink::check_commit_metadata;
+use crate::source::pgoutput::streamed::{self, StreamMessage};
+
+pub fn is_same_number(one: &str, other: &str) -> bool {
+    Digits::parse(one).is_some_and(|digits| digits.equals(other))
+}
+
+pub fn avro_integer(text: &str) -> Option<i64> {
+    number::integer(text).ok()
+}
+
+pub fn avro_decimal(text: &str, scale: i32, precision: u64) -> Option<Vec<u8>> {
+    number::decimal(text, scale, Some(precision)).ok()
+}
+
+pub fn avro_floats(text: &str) -> (Option<f32>, Option<f64>) {
+    (number::float(text).ok(), number::float(text).ok())
+}
+
+pub fn avro_time(base: &str, logical_type: &str, text: &str) -> Option<i64> {
+    let unit = TimeUnit::of_type(base, &serde_json::json!({ "logicalType": logical_type }));
+    unit.expect("a logical type").parse(text).ok()
+}
+
+pub fn count_aws_profile_sections(bytes: &[u8]) -> Result<usize, String> {
+    crate::credentials::aws::ini::parse(bytes).map(|sections| sections.len())
+}
+
+/// A message of pgoutput's protocol version 2, with its translation to version 1.
+pub enum Streamed {
+    Table(Vec<u8>),
+    Row {
+        relation: u32,
+        message: Vec<u8>,
+    },
+    Commit {
+        xid: u32,
+        commit_lsn: u64,
+        end_lsn: u64,
+        time: i64,
+        begin_and_commit: [Vec<u8>; 2],
+    },
+}
+
+pub fn parse_streamed(bytes: &[u8], in_block: bool) -> Option<Streamed> {
+    Some(match streamed::parse(bytes, in_block).ok()?? {
+        StreamMessage::Relation(message) | StreamMessage::Truncate(message) => {
+            Streamed::Table(message.to_version_1())
+        }
+        StreamMessage::Row { relation, message } => Streamed::Row {
+            relation,
+            message: message.to_version_1(),
+        },
+        StreamMessage::Commit(commit) => Streamed::Commit {
+            xid: commit.xid,
+            commit_lsn: commit.commit_lsn,
+            end_lsn: commit.end_lsn,
+            time: commit.time,
+            begin_and_commit: [commit.begin_message(), commit.commit_message()],
+        },
+        _ => return None,
+    })
+}
