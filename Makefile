@@ -37,7 +37,7 @@ export ROUNDS SEED FROM MODE BROKER_FAULTS RECOVERY EVERY SOAK_SECONDS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build image manifests demo demo-takeover test test-extended test-all semver torture torture-check mutants soak test-matrix bench lint deny fuzz fuzz-keep sbom release services clean
+.PHONY: help build image manifests demo demo-takeover test test-extended test-all semver torture torture-check mutants mutants-check soak test-matrix bench lint deny fuzz fuzz-check sbom release services clean
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -88,7 +88,10 @@ torture-check: ## verify that the tests detect injected bugs (ROUNDS for longer)
 	@$(if $(filter sink,$(MODE)),,$(SABOTAGED) --test it -- --nocapture sabotage::)
 
 mutants: ## mutation tests of the modules behind the delivery guarantees (MUTANTS="--shard 0/4")
-	nice tests/mutants/run $(MUTANTS)
+	@CARGO=$(CARGO) nice tests/mutants/run $(FEATURES) $(MUTANTS)
+
+mutants-check: ## verify that every module of `make mutants` exists and has unit tests
+	@CARGO=$(CARGO) tests/mutants/run --check $(FEATURES)
 
 soak: ## steady load with reconnects for SOAK_SECONDS; memory and descriptors stay flat
 	$(INSTALL)
@@ -117,18 +120,11 @@ lint: ## format, clippy, documentation, and dependencies when cargo-deny is inst
 deny: ## licences, sources and bans of all dependencies
 	$(CARGO) deny --locked check bans licenses sources
 
-fuzz: ## every fuzz target for FUZZ_SECONDS each; needs cargo-fuzz and a nightly toolchain
-	@set -e; for target in $$($(CARGO) +nightly fuzz list); do \
-	    echo "== fuzz $$target"; mkdir -p "fuzz/found/$$target"; \
-	    $(CARGO) +nightly fuzz run "$$target" "fuzz/found/$$target" "fuzz/corpus/$$target" -- \
-	        -max_total_time=$(FUZZ_SECONDS) -verbosity=0; \
-	done
+fuzz: ## every fuzz target for FUZZ_SECONDS each (FUZZ_TARGETS="avro pgoutput"); needs a nightly toolchain
+	@CARGO=$(CARGO) fuzz/run $(FUZZ_SECONDS) $(FUZZ_TARGETS)
 
-fuzz-keep: ## merge new fuzz inputs into fuzz/corpus
-	@set -e; for target in $$($(CARGO) +nightly fuzz list); do \
-	    mkdir -p "fuzz/found/$$target"; \
-	    $(CARGO) +nightly fuzz run "$$target" "fuzz/corpus/$$target" "fuzz/found/$$target" -- -merge=1; \
-	done; du -sh fuzz/corpus
+fuzz-check: ## type-check the fuzz targets on the stable toolchain
+	@CARGO=$(CARGO) fuzz/run --check
 
 sbom: ## what is linked into the binary, as CycloneDX: walpost.cdx.json
 	@$(CARGO) cyclonedx --version 2>/dev/null | grep -qF "$(CYCLONEDX_VERSION)" || \
