@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # Builds the release binary and measures: first the router alone, then the whole, between a real
-# Postgres and a real Kafka that are started for it. docs/benchmarks.md says how to read the output.
-#
-# It also lists the BENCH_* variables.
+# Postgres and a real Kafka that are started for it. benches/README.md says how to read the output,
+# and lists the BENCH_* variables.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

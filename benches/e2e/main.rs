@@ -2,7 +2,7 @@
 //!
 //! Every contender reads the same backlog of the same server, through slots that were created
 //! before the backlog was written, in the same run. What is read back from Kafka is checked before
-//! a figure counts. `docs/benchmarks.md` says how to read the output.
+//! a figure counts. `benches/README.md` says how to read the output.
 
 #![allow(
     clippy::unwrap_used,
