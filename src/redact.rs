@@ -2,6 +2,10 @@
 //!
 //! Postgres, librdkafka, OpenSSL and HTTP servers quote a setting whole, truncated or word by word, so
 //! no type can keep it out of their errors. `config` decides what is secret and registers it here.
+//!
+//! Ordinary words are replaced only where quoted, and a value that the configuration also shows in
+//! clear is left alone, since replacing it would give it away. Log targets, and the names of all
+//! connectors and slots of the process, are left alone too.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,9 @@
 //! The current credentials and addresses of a connector or worker. All its other settings stay as
 //! they were at the start.
+//!
+//! A definition is validated again only when a placeholder's value has changed, or every 5 s while
+//! it is invalid. Placeholder files are reread on a separate thread, which callers await for at
+//! most 500 ms, because a mount may hang.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

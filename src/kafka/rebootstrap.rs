@@ -11,6 +11,9 @@
 //! down. librdkafka's own rebootstrap is disabled because it runs whenever the last connection is
 //! lost and discards all metadata. After a broker restart the client then requested unchanged
 //! leaders only once a second, and the transaction coordinator every half second.
+//!
+//! A disconnected client instead keeps its metadata and retries every 250 ms. It gets
+//! `bootstrap.servers` again after 10 s, or after an empty broker list.
 
 use std::ffi::CString;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,6 +2,9 @@
 //!
 //! Debezium's decoding makes their payload a struct, which `StringConverter` prints as `Struct{…}`.
 //! Where a struct is of no use, the payload is instead read like a `jsonb` column.
+//!
+//! The message itself keeps its payload as a JSON value, which Debezium and `JsonConverter` need.
+//! Other messages keep Debezium's bytes.
 
 use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};

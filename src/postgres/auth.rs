@@ -1,5 +1,8 @@
 //! Enforces `channel_binding` and `require_auth` on the server's authentication requests, before the
 //! client answers them with a password.
+//!
+//! tokio-postgres has no hook for `require_auth`, so the server's messages are checked on their way
+//! to it.
 
 use std::io;
 use std::pin::Pin;

@@ -5,6 +5,8 @@
 //! in which the kernel collects hundreds of messages; they are then taken in few reads and parsed
 //! in place. While rows pour in the nap is longer: whatever follows a read, down to the requests
 //! that a broker serves, is then done for as many more rows at once.
+//!
+//! The delay is 1 ms, or 24 ms above 16 MB/s on TCP.
 
 use std::future::poll_fn;
 use std::io;

@@ -1,4 +1,6 @@
 //! Detects a pooler that gives a client another server connection for each transaction.
+//!
+//! Two connections compare their backend PIDs, before any session state is set.
 
 use super::Session;
 use crate::config::{Database, Host};

@@ -2,6 +2,8 @@
 //!
 //! Every transaction brings its own settings. Named statements and temporary functions are used only
 //! when the peer is the Postgres backend itself.
+//!
+//! A peer whose BackendKeyData differs from `pg_backend_pid()` is a pooler.
 
 use std::fmt::Write as _;
 use std::io::Cursor;

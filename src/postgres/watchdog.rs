@@ -1,5 +1,8 @@
 //! Detects a connection that has gone silent while a proxy keeps it open. A fixed timeout would also
 //! end statements that may take any time, such as a slot's creation or a sorted snapshot.
+//!
+//! After a silent query timeout, a second session therefore asks whether the backend is still
+//! working.
 
 use std::sync::Arc;
 

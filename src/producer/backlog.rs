@@ -2,6 +2,8 @@
 //!
 //! Sending each of many partitions as soon as possible takes thousands of small requests per second,
 //! which costs both sides more CPU time than the records do.
+//!
+//! During a backlog or snapshot, many partitions therefore linger for up to 100 ms.
 
 use std::time::Duration;
 

@@ -3,6 +3,8 @@
 //! librdkafka queues records, sends them in order per partition, retries by itself, and gives
 //! exactly one delivery report per record when polled. A rejected record fails its batch and the
 //! producer, so that no record overtakes it. The next attempt reads it again.
+//!
+//! Java's `batch.size=16384` is not applied, because it would cost most of the throughput.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -2,6 +2,9 @@
 //!
 //! Records wait here until librdkafka can send them. Inside librdkafka they would be tied to one client,
 //! their partitions would be served in no fair order, and its broker thread would busy-poll.
+//!
+//! The oldest partition is sent first. A partition that is more than 50 ms behind gets several
+//! requests' worth at once, for which librdkafka still busy-polls.
 
 mod metadata;
 

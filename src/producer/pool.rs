@@ -2,6 +2,9 @@
 //!
 //! librdkafka sends one partition per Produce request and at most five requests per connection. Once
 //! it batches partitions (<https://github.com/confluentinc/librdkafka/issues/1700>), one client will do.
+//!
+//! A client joins once it has reached every leader, a partition changes client only with nothing in
+//! flight, and one failure stops all clients.
 
 use std::collections::HashSet;
 use std::future::pending;

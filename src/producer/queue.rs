@@ -4,6 +4,8 @@
 //! because of the gap in their sequence numbers. From a new or expired producer id it accepts any
 //! sequence number. So a record is sent alone unless the partition has recently acknowledged one
 //! from the same client, and a partition changes client only while nothing is in flight.
+//!
+//! Recently means within the last second. Only order depends on these rules, not delivery.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -2,6 +2,11 @@
 //!
 //! Kafka applies `retention.ms` to record timestamps. After a long outage a record that carries its
 //! commit time would be deleted on arrival, or rejected for `message.timestamp.before.max.ms`.
+//!
+//! For a record that is older than 2 s, the topic's retention is looked up, and a commit time older
+//! than half of it is replaced by the current time. Records that have waited that long for their
+//! acknowledgement end the attempt instead, and are sent again, within a window like that of a
+//! transaction.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -2,6 +2,10 @@
 //!
 //! librdkafka retries forever, even with stale metadata. New clients cause duplicates and do not
 //! help during an outage, so the timeouts are generous.
+//!
+//! An attempt whose records get no acknowledgement ends after 60 s while metadata requests succeed,
+//! and after 10 minutes otherwise. The first limit doubles while stalls recur, because each new
+//! attempt causes duplicates.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! [`Transactions::commit`], after which nothing can be produced until Kafka has responded. A
 //! producer does not continue after a failure. The next producer fences it, and reads the outcome
 //! from the offsets topic.
+//!
+//! Transaction commits block, so they run on a separate thread while producing pauses. They first
+//! await all delivery reports, since librdkafka's flush waits in 100 ms steps.
 
 use std::sync::Arc;
 use std::time::Duration;

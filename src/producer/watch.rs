@@ -5,6 +5,10 @@
 //! new leaders if their epochs are lower. So busy topics are described in the background, and the
 //! first records after a pause wait for one lookup. A commit also waits for a lookup if the
 //! acknowledged offsets could come from a recreated topic.
+//!
+//! Produce requests name a topic, not its id. Busy topics are described every 125 ms, in one
+//! request, and metadata counts as fresh for 250 ms. A missing topic or a new topic id ends the
+//! attempt.
 
 use std::future::pending;
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //! A commit waits for all of them while its transaction times out, and a record's timestamp expires.
 //! Under a quota or on a slow link the memory limit would allow too many, so the limit follows the
 //! measured throughput.
+//!
+//! A transaction may have as many bytes unacknowledged as Kafka acknowledged in the last eighth of
+//! its timeout, plus an initial 16 KiB per second of that timeout. Each timeout divides this window
+//! by 8, and each fast commit undoes one division.
 
 use std::time::Duration;
 

@@ -1,6 +1,9 @@
 //! Monitors the server and the slot while the connector runs, also between attempts: lag, retained
 //! WAL and the `slot.retained.wal.*` thresholds. It never advances an offset. Its only change to
 //! the slot is to drop it at `slot.retained.wal.drop.bytes`.
+//!
+//! WAL accumulates between attempts. The monitor shares the catalog session while streaming, and
+//! has its own during setup, which can block on locks.
 
 mod retained_wal;
 

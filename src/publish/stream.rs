@@ -1,4 +1,6 @@
 //! The loop of a running stream: read, deliver, store, confirm.
+//!
+//! Read bursts end after 50 ms, because timers fire late under load.
 
 use std::time::Duration;
 

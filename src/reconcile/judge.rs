@@ -1,5 +1,8 @@
 //! From suspects to findings. Each is looked at again by its key, whenever it changed; where the read model
 //! differs, again after all that is committed by then has reached it.
+//!
+//! A read model that is ahead must stay so across another marker: a commit waiting for a standby is
+//! published before it is visible.
 
 use super::compare::Suspect;
 use super::cutoff::Cutoff;

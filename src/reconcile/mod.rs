@@ -4,6 +4,10 @@
 //! alone would mend it, a key in a log line. A run compares all sides in one pass (`compare`), looks again at
 //! each key that seems to differ (`judge`), where the read model is behind only after everything committed by
 //! then has reached it (`pipeline`), and keeps a report.
+//!
+//! The first pass merges sorted streams in constant memory. The second rechecks suspects by key, in
+//! batches, so window boundaries cause no false differences. Keys keep their native type to use
+//! indexes.
 
 mod check;
 mod compare;

@@ -1,4 +1,6 @@
 //! The way of an event to the read model, by positions: whether something can still arrive.
+//!
+//! Each timeout halves the next, so a stalled connector costs at most two full waits.
 
 use std::time::Duration;
 

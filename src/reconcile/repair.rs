@@ -1,5 +1,7 @@
 //! The operator's own statements, run for what was found. Each is a transaction of its own: whatever ends the
 //! run, the keys done are done.
+//!
+//! Repairs commit asynchronously, with one synchronous commit per batch.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

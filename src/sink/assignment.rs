@@ -2,6 +2,11 @@
 //!
 //! A partition is either unresolved (paused, without an offset) or active. Every interruption makes all
 //! partitions unresolved, so there is one way to resume: from the database.
+//!
+//! Partitions are assigned paused, and seek to the stored offset. The client never resets an
+//! offset, and never gets a logical one, whose lookup could undo a seek.
+//!
+//! A batch ends at 2 MiB of decoded events, because Avro can expand many times over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Lists, replays and discards a sink's dead-letter records for `walpost dlq`.
+//!
+//! A replayed dead-letter record counts as pending while the inbox lacks its event, unless cleanup
+//! can explain that.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};

@@ -2,6 +2,9 @@
 //!
 //! Blocked partitions announce themselves in the database, because other tasks and processes own the
 //! partitions that may hold the parent.
+//!
+//! That announcement is a row, which changes with each attempt. A record is rejected only after
+//! every other blocked partition has failed an attempt that began after the rest had caught up.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,7 @@
 //! A task's consumer: its membership in the consumer group, its fetch positions and its commits.
+//!
+//! librdkafka partition lists reference their client and block its shutdown, so none outlives its
+//! call.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, mpsc};

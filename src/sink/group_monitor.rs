@@ -1,5 +1,9 @@
 //! Compares the consumer group's offsets with the database. They differ for long only if a commit was
 //! rejected, or if a member of the group applies its partitions somewhere else.
+//!
+//! A copy of a database has all its rows, and a moved database has a new identity, so no identity
+//! can reveal a second database. The evidence is a group offset that stays ahead of the database in
+//! another member's partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

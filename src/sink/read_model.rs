@@ -1,5 +1,10 @@
 //! One transaction: the offsets advance, the inbox selects the events to apply, and `apply.statement`
 //! applies them. On a direct connection that is one round trip, and the commit another.
+//!
+//! Each statement ends with Sync, so that `idle_in_transaction_session_timeout` applies.
+//!
+//! A temporary function applies a whole batch. Events get individual statements in a session's
+//! first transaction, after a slow or failed one, and without the `TEMPORARY` privilege.
 
 use std::borrow::Cow;
 use std::collections::HashSet;

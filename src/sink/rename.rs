@@ -1,5 +1,8 @@
 //! A sink's inbox rows are stored under its name. After a rename it must adopt them, or it would apply
 //! its topics again.
+//!
+//! A renamed sink is rejected instead of adopting its rows automatically, because a predecessor
+//! that still runs would take their loss for a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 

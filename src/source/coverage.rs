@@ -1,4 +1,9 @@
 //! Where the publication and the outbox tables differ, and the statements that bring them together.
+//!
+//! One query sums the `xmin` of the catalog rows involved; the comparison runs only if that sum has
+//! changed or a problem is open. A missing table is added in a separate session with a lock
+//! timeout, and only if it has its router's columns, since its first row would otherwise stop the
+//! connector.
 
 use tracing::info;
 

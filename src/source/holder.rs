@@ -1,5 +1,7 @@
 //! Which connector holds a slot. Its walsender carries a shared advisory lock that is derived from
 //! the connector's offset key: every role can read `pg_locks`, and the lock ends with the connection.
+//!
+//! A lock also leaves `application_name` stable.
 
 use sha2::{Digest, Sha256};
 

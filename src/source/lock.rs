@@ -1,6 +1,8 @@
 //! The lock of whoever sets up a slot. A host can vanish without a word to the server, which then
 //! keeps its sessions for as long as TCP does, two hours as a rule, or for ever when something in
 //! between goes on answering for it. So the session with the lock has to be heard of.
+//!
+//! That session therefore sets `idle_session_timeout` and pings every 4 s.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //! be done. It shows what `/status` says of each connector, whichever process has it.
 //!
 //! Owns: the order, the words and the look. Never: a figure of its own, or what an action does.
+//!
+//! It is rendered on the server, and its script patches the DOM to preserve focus.
 
 mod actions;
 mod chart;

@@ -1,4 +1,6 @@
 //! Keeps a task's consumer consistent with the offsets in the database and with the topics.
+//!
+//! Records carry no topic id, so a batch is applied only within 200 ms of a lookup of the ids.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

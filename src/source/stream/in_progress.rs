@@ -1,5 +1,9 @@
 //! How a [`Source`] receives in-progress transactions, replays them at their commit, and changes
 //! its protocol. [`crate::source::streaming`] explains the design.
+//!
+//! Rows of other tables are discarded on arrival. That decision takes no table lock and stores
+//! nothing, since the transaction may hold locks or abort. The replay repeats it before the
+//! transaction's first event.
 
 use std::ops::Range;
 use std::sync::Arc;

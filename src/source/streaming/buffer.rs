@@ -1,4 +1,7 @@
 //! The messages of in-progress transactions, until they commit or abort. No I/O.
+//!
+//! A transaction in which a logical message shares its LSN with a row is always read with version
+//! 1, because the order of the two depends on how the transaction was decoded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,4 +1,14 @@
 //! Asks the server whether a committed transaction was streamed as version 1 would have sent it.
+//!
+//! Stream Abort is not reliable. Postgres can omit it for a subtransaction that it has read back
+//! from a spill file in several batches. So `pg_xact_status` must confirm every subtransaction that
+//! has buffered rows. A logical message carries only the top-level transaction id, and can never be
+//! confirmed.
+//!
+//! A streamed transaction can be decoded without its own DDL, because transactions between its
+//! blocks refill the walsender's caches. Rows can then be missing or wrong, and the stream does not
+//! show it. Each commit, even an empty one, therefore waits until it is visible, and falls back if
+//! a relevant catalog row is as new as the transaction.
 
 use std::time::Duration;
 

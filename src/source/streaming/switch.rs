@@ -1,4 +1,13 @@
 //! Chooses the protocol version, and replaces the replication connection to change it.
+//!
+//! A fallback outlasts the attempt, and ends when the slot's `restart_lsn` has passed the
+//! transaction. That covers an abort, which version 1 never reports, and keeps the next walsender
+//! from decoding the transaction again.
+//!
+//! Streaming needs the minor releases of August 2025 (14.19, 15.14, 16.10, 17.6). The release notes
+//! of 15.2 report that crashed transactions were never aborted in the stream. Those of 15.14
+//! complete the fix for stale catalog data in concurrent transactions, which streaming decodes in
+//! turns. Earlier releases are not tested with streaming.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -66,7 +75,7 @@ impl Streaming {
     }
 }
 
-/// Whether a `server_version_num` has the fixes that `docs/architecture.md` lists under Streaming.
+/// Whether a `server_version_num` has the fixes that this module's comment lists.
 pub(super) fn has_streaming_fixes(version: u32) -> bool {
     let minor = version % 10_000;
     match version / 10_000 {
