@@ -11,7 +11,7 @@ spec:
   config:
     database.hostname: localhost
     database.user: debezium
-    database.password: ${env:DEBEZIUM_PASSWORD}
+    database.password: ${env:WALPOST_DB_PASSWORD}
     database.dbname: shop
     plugin.name: pgoutput
     topic.prefix: shop

@@ -85,7 +85,7 @@ services:
       CONNECT_OFFSET_STORAGE_TOPIC: walpost-offsets
       CONNECT_OFFSET_STORAGE_REPLICATION_FACTOR: "1"
       CONNECT_LISTENERS: http://:8083
-      DATABASE_PASSWORD: walpost
+      WALPOST_DB_PASSWORD: walpost
     volumes:
       - ./connector.json:/etc/walpost/connector.json:ro
     ports:

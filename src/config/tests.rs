@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::properties::{Kind, Status, families};
 use super::*;
 
-const PASSWORDS: [(&str, &str); 2] = [("WALPOST_DB_PASSWORD", "p"), ("DEBEZIUM_PASSWORD", "p")];
+const PASSWORDS: [(&str, &str); 1] = [("WALPOST_DB_PASSWORD", "p")];
 
 /// Says how to reach Postgres.
 const DATABASE: &str = "database.hostname=h\ndatabase.user=u\ndatabase.dbname=d\n";

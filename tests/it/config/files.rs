@@ -15,7 +15,7 @@ pub(crate) const MINIMAL: &str =
     "database.hostname=db\ndatabase.user=u\ndatabase.dbname=d\ntable.include.list=public.outbox\n";
 const DEBEZIUM: &str =
     "connector.class=PostgresConnector\ntransforms=outbox\ntransforms.outbox.type=EventRouter\n";
-const PASSWORD: (&str, &str) = ("DEBEZIUM_PASSWORD", postgres::PASSWORD);
+const PASSWORD: (&str, &str) = ("WALPOST_DB_PASSWORD", postgres::PASSWORD);
 
 pub(crate) fn write(content: impl AsRef<[u8]>) -> String {
     let path = cleanup::folder("file").join("orders");

@@ -16,7 +16,7 @@ fn validates_in_one_gigabyte(content: &str, code: i32, text: &str) {
         .args(["-c", "ulimit -v 1000000 && exec \"$@\"", "sh"])
         .arg(binary())
         .args(["validate", &write(content)])
-        .env("DEBEZIUM_PASSWORD", "unused")
+        .env("WALPOST_DB_PASSWORD", "unused")
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

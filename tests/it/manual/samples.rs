@@ -15,7 +15,7 @@ use crate::support::{Kafka, Postgres, Record, Scene, Tail, Walpost, cleanup, pos
 const KAFKA_PASSWORD: &str = "planted-manual-password";
 
 const ENVIRONMENT: [(&str, &str); 3] = [
-    ("DATABASE_PASSWORD", postgres::PASSWORD),
+    ("WALPOST_DB_PASSWORD", postgres::PASSWORD),
     ("KAFKA_PASSWORD", KAFKA_PASSWORD),
     ("CONNECT_LISTENERS", "http://127.0.0.1:0"),
 ];

@@ -91,7 +91,7 @@ fn run(image: &Image, scene: &Scene, port: u16) -> Command {
         ("CONNECT_OFFSET_STORAGE_PARTITIONS", "1"),
         ("CONNECT_OFFSET_STORAGE_REPLICATION_FACTOR", "1"),
         ("CONNECT_LISTENERS", &format!("http://:{port}")),
-        ("DATABASE_PASSWORD", "walpost"),
+        ("WALPOST_DB_PASSWORD", "walpost"),
     ]
     .map(|(name, value)| (name.to_owned(), value.to_owned()));
     image.container(&[(connector(scene), target)], &variables, &command)

@@ -65,7 +65,6 @@ impl Site {
         let environment = vec![
             ("CONNECT_LISTENERS", "http://127.0.0.1:0".to_owned()),
             ("WALPOST_DB_PASSWORD", PASSWORD.to_owned()),
-            ("DEBEZIUM_PASSWORD", PASSWORD.to_owned()),
         ];
         Self {
             postgres,
