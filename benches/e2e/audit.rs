@@ -72,6 +72,7 @@ impl Lookup {
             let mut list = TopicPartitionList::new();
             list.add_partition_range(topic, 0, partitions - 1);
             list.set_all_offsets(Offset::End).unwrap();
+            #[expect(clippy::disallowed_methods, reason = "this client cannot fetch")]
             let ends = self.0.offsets_for_times(list, wait::SOON).ok()?;
             let ends = ends.elements().into_iter();
             ends.map(|end| end.offset().to_raw().filter(|end| *end >= 0))

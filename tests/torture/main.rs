@@ -20,6 +20,7 @@ mod broker_faults;
 mod brokers;
 mod check;
 mod effects;
+mod group;
 mod load;
 mod marking;
 mod plan;

@@ -5,12 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use rdkafka::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
 use crate::act::Act;
 use crate::effects::{Effect, Judge, Offsets, Verdict, Versions};
+use crate::group::GroupClient;
 use crate::plan::{Fault, Link, Plan, Side, generator};
 use crate::records::{self, Writer};
 use crate::relocation::{RecentRecords, Relocation};
@@ -41,8 +40,7 @@ pub(crate) struct Sink {
     /// How far the judge has the log. A new tail begins at its start again.
     judged: Offsets,
     writer: Arc<Mutex<Writer>>,
-    /// Asks for the group's offsets.
-    group: BaseConsumer,
+    group: GroupClient,
     /// The last effect of the former rounds.
     settled: i64,
     seed: u64,
@@ -112,13 +110,7 @@ impl Sink {
             tail: Tail::new(&direct, &names),
             judge: Judge::new(versions),
             writer: Arc::new(Mutex::new(Writer::new(&direct, &name, versions))),
-            group: ClientConfig::new()
-                .set("bootstrap.servers", &direct)
-                .set("group.id", format!("connect-{name}"))
-                .set("reconnect.backoff.max.ms", "500")
-                .set("log_level", "2")
-                .create()
-                .unwrap(),
+            group: GroupClient::new(&direct, &format!("connect-{name}")),
             settled: 0,
             judged: Offsets::new(),
             partitions: PARTITIONS,
@@ -222,7 +214,7 @@ impl Sink {
         let mut partitions = TopicPartitionList::new();
         partitions.add_partition_range(topic, 0, self.partitions - 1);
         let marks = wait::value("the group's offsets", wait::SOON, || {
-            self.group.committed_offsets(partitions.clone(), LOOK).ok()
+            self.group.committed(partitions.clone(), LOOK).ok()
         });
         let mut translated = TopicPartitionList::new();
         for mark in marks
@@ -239,7 +231,7 @@ impl Sink {
         }
         let ends = self.recent.mirror(kafka, topic, self.partitions);
         wait::until("the offsets are translated", wait::SOON, || {
-            translated.count() == 0 || self.group.commit(&translated, CommitMode::Sync).is_ok()
+            translated.count() == 0 || self.group.commit(&translated).is_ok()
         });
         drop(marks);
         self.follow_from(&ends);
@@ -281,10 +273,7 @@ impl Sink {
         self.stored()
             .into_iter()
             .find_map(|((topic, partition), next)| {
-                let end = self
-                    .group
-                    .fetch_watermarks(&topic, partition, LOOK)
-                    .map(|(_, end)| end);
+                let end = self.group.end_offset(&topic, partition);
                 end.is_ok_and(|end| next > end)
                     .then(|| format!("the group is past the end of {topic}:{partition}"))
             })
@@ -296,9 +285,7 @@ impl Sink {
         for topic in &self.topics {
             partitions.add_partition_range(topic, 0, self.partitions - 1);
         }
-        let stored = self
-            .group
-            .committed_offsets(partitions, Duration::from_secs(2));
+        let stored = self.group.committed(partitions, Duration::from_secs(2));
         let stored = stored.map(|list| {
             let elements = list.elements();
             let known = elements.iter().filter_map(|at| match at.offset() {

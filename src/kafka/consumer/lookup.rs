@@ -97,6 +97,7 @@ impl LookupClient {
         let Some(&(_, at)) = targets.peek() else {
             return Ok(offsets);
         };
+        #[expect(clippy::disallowed_methods, reason = "this client cannot fetch")]
         let response = self.0.offsets_for_times(targets.collect(), timeout);
         for found in response.map_err(|error| code_of(&error))?.elements() {
             found.error().map_err(|error| code_of(&error))?;

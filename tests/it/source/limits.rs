@@ -17,6 +17,10 @@ fn wait_confirmed(scene: &mut Scene, limit: Duration) {
 
 /// `WALPOST_TEST_ROWS=5000000` runs the full size.
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a client without a group cannot fetch"
+)]
 fn one_large_transaction_passes_through_in_little_memory() {
     let rows: i64 =
         std::env::var("WALPOST_TEST_ROWS").map_or(500_000, |rows| rows.parse().unwrap());

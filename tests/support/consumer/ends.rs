@@ -140,6 +140,7 @@ impl EndLookup {
             return Some(request);
         }
         hold(self.client.client(), &self.bootstrap);
+        #[expect(clippy::disallowed_methods, reason = "this client cannot fetch")]
         let ends = self
             .client
             .offsets_for_times(request, Duration::from_secs(2))
