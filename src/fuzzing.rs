@@ -13,7 +13,8 @@ pub fn avro_integer(text: &str) -> Option<i64> {
 }
 
 pub fn avro_decimal(text: &str, scale: i32, precision: u64) -> Option<Vec<u8>> {
-    number::decimal(text, scale, Some(precision)).ok()
+    let bytes = number::decimal(text, scale, Some(precision)).ok()?;
+    Some(bytes.to_vec())
 }
 
 pub fn avro_floats(text: &str) -> (Option<f32>, Option<f64>) {
