@@ -60,6 +60,9 @@ struct TextRecord {
     key: Option<String>,
     value: Option<String>,
     headers: Vec<(String, Option<String>)>,
+    /// Part of a sink's record history.
+    #[serde(default)]
+    timestamp: Option<i64>,
 }
 
 impl From<Record> for TextRecord {
@@ -70,6 +73,7 @@ impl From<Record> for TextRecord {
             key: text(record.key),
             value: text(record.value),
             headers: headers.map(|(name, value)| (name, text(value))).collect(),
+            timestamp: record.timestamp,
         }
     }
 }
@@ -182,6 +186,7 @@ pub(super) fn produce_missing_version(scene: &Scene) {
         key: Some("A".into()),
         value: Some("{}".into()),
         headers: headers.into(),
+        timestamp: None,
     };
     produce(scene, &scene.topic("loan"), &[record]);
 }
@@ -204,6 +209,7 @@ fn produce(scene: &Scene, topic: &str, records: &[TextRecord]) {
             });
         let mut record = BaseRecord::<str, str>::to(topic).headers(headers);
         (record.key, record.payload) = (saved.key.as_deref(), saved.value.as_deref());
+        record.timestamp = saved.timestamp;
         producer.send(record).map_err(|(error, _)| error).unwrap();
     }
     producer.flush(wait::SOON).unwrap();

@@ -20,7 +20,7 @@ fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(root().join("tests/releases")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
-    assert!(releases.len() >= 3);
+    assert!(releases.len() >= 4);
     releases
 }
 
@@ -36,5 +36,6 @@ fn record_a_release() {
     fs::write(release.join("surface.txt"), text).unwrap();
     deployment.walpost.stop();
     scenario::run_other_stores(&mut deployment.scene, &release);
+    scenario::interrupt_a_recovery(&mut deployment.scene, &release);
     fixtures::save(&mut deployment.scene, &release);
 }

@@ -235,3 +235,36 @@ pub(super) fn run_other_stores(scene: &mut Scene, release: &Path) {
         walpost.stop();
     }
 }
+
+/// An offsets file with a horizon, a witness and the mark of a recovery.
+pub(super) const RECOVERING: &str = "offsets-recovering";
+
+pub(super) fn recovering_source(scene: &Scene) -> Connector {
+    other_source(scene, "recovering")
+        .set("snapshot.mode", "no_data")
+        .set("offset.gap.strategy", "recover")
+}
+
+/// Kills a recovery while it waits for its new slot, and writes its offsets file into `release`.
+pub(super) fn interrupt_a_recovery(scene: &mut Scene, release: &Path) {
+    let file = cleanup::folder("offsets").join("offsets");
+    let source = recovering_source(scene);
+    let mut walpost = Walpost::start(&scene.worker().positions_in(&file), &[&source]).allowing("");
+    walpost.wait_streaming();
+    scene.event("d", 6);
+    scene.tail("recovering").at_least(1);
+    walpost.stop();
+    wait::until("the slot can be dropped", wait::SOON, || {
+        let drop = format!("select pg_drop_replication_slot('{}')", source.name);
+        scene.client().batch_execute(&drop).is_ok()
+    });
+    let mut blocker = scene.connect();
+    blocker
+        .batch_execute("begin; select txid_current()")
+        .unwrap();
+    let mut walpost = walpost.again();
+    scene.wait_blocked(1);
+    walpost.kill();
+    assert!(fs::read_to_string(&file).unwrap().contains("slot_lost"));
+    fs::copy(file, release.join(RECOVERING)).unwrap();
+}

@@ -39,6 +39,9 @@ fn stored_state_of_every_release_is_resumed() {
             consumer_group_mark(&mut scene, &release);
             cleanup_cutoff(&scene, &release);
         }
+        if release.join(scenario::RECOVERING).exists() {
+            recovery_mark(&mut scene, &release);
+        }
     }
 }
 
@@ -165,6 +168,21 @@ fn cleanup_cutoff(scene: &Scene, release: &Path) {
             "2 keys, 1 difference, 0 in flight, 1 unknown (older than the outbox cleanup)",
         ],
     );
+}
+
+/// The slot is ahead of the offset. Only the mark reveals that a recovery created it in place of a lost one.
+fn recovery_mark(scene: &mut Scene, release: &Path) {
+    let file = cleanup::folder("offsets").join("offsets");
+    std::fs::copy(release.join(scenario::RECOVERING), &file).unwrap();
+    let source = scenario::recovering_source(scene);
+    scene.sql(&format!(
+        "select pg_create_logical_replication_slot('{}', 'pgoutput')",
+        source.name
+    ));
+    let words = ["recover", "--force", "--format", "json"];
+    let finished = run_files(&words, &scene.worker().positions_in(&file), &[&source]).expect(0);
+    let result: serde_json::Value = serde_json::from_str(&finished.stdout).unwrap();
+    assert_eq!(result["cause"], "slot_missing", "{result}");
 }
 
 #[test]
