@@ -37,7 +37,7 @@ export ROUNDS SEED FROM MODE BROKER_FAULTS RECOVERY EVERY SOAK_SECONDS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build image manifests demo demo-takeover test test-extended test-all semver torture torture-check mutants mutants-check soak test-matrix bench lint deny fuzz fuzz-check sbom release services clean
+.PHONY: help build image manifests demo demo-takeover test test-extended test-all test-long test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny fuzz fuzz-check sbom release services clean
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -73,6 +73,23 @@ semver: ## compare the public Rust API with the last release
 	@CARGO=$(CARGO) tests/releases/semver $(FEATURES)
 
 test-all: test test-extended semver ## all three; installs several GB of tools
+
+test-long: ## hours: 200 torture rounds per mode, the injected bugs, fuzzing and mutants
+	$(MAKE) torture ROUNDS=200
+	$(MAKE) torture ROUNDS=200 MODE=sink
+	$(MAKE) torture MODE=reconcile
+	$(MAKE) torture-check
+	$(MAKE) torture-check MODE=sink
+	$(MAKE) fuzz FUZZ_SECONDS=60 mutants
+
+# The harness reports elapsed time only with an unstable option, which the runner unlocks for it alone.
+test-times: export WALPOST_TEST_TIMES = $(CURDIR)/test-times.log
+test-times: ## `make test` with each test's time; then the tests that use the most CPU time (TESTS=--ignored: extended)
+	$(INSTALL) 17 18
+	@rm -f "$$WALPOST_TEST_TIMES"
+	@$(TEST) --lib --test it --config "target.'cfg(unix)'.runner = ['env', 'RUSTC_BOOTSTRAP=1']" -- \
+	    -Z unstable-options --report-time $(TESTS) $(filter-out --exact,$(NO_TESTS))
+	@printf 'elapsed\tCPU\ttest\n'; sort -k2 -rn "$$WALPOST_TEST_TIMES" | sed -n 1,40p
 
 torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); MODE=sink: test a sink; MODE=reconcile: reconcile under load (SEED, FROM, PROFILE=release)
 	$(INSTALL) faketime debezium pgbouncer
@@ -111,8 +128,7 @@ bench: ## throughput, CPU time, memory, latency; BENCH_DEBEZIUM=1 compares
 
 lint: ## format, clippy, documentation, and dependencies when cargo-deny is installed
 	$(CARGO) fmt --check
-	$(CARGO) clippy --locked $(FEATURES) --all-targets -- -D warnings
-	$(CARGO) clippy --locked $(FEATURES) --test demo --test torture -- -D warnings
+	$(CARGO) clippy --locked $(FEATURES) --features sabotage,fuzzing --lib --bins --benches --test '*' -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked $(FEATURES) --no-deps --document-private-items --quiet
 	@if $(CARGO) deny --version >/dev/null 2>&1; then $(MAKE) --no-print-directory deny; \
 	    else echo "lint: cargo-deny is not installed, dependencies were not checked"; fi
