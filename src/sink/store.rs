@@ -392,3 +392,30 @@ pub(super) async fn ensure_no_restore_running(db: &Transactional) -> Result<(), 
         false => Err(Failure::retriable("waiting for pg_restore to finish")),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn the_history_and_group_of_release_8b0a05c_are_read_whole() {
+        let stored: Value =
+            serde_json::from_str(include_str!("../../tests/releases/8b0a05c/stored.json")).unwrap();
+        let rows = stored["tables"]["inbox"].as_array().unwrap().iter();
+        let offsets: StoredOffsets = rows
+            .filter_map(|row| {
+                let hex = row["digest"].as_str()?.strip_prefix("\\x")?;
+                let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+                let text = String::from_utf8((0..hex.len()).step_by(2).map(byte).collect());
+                Some((row["event_id"].as_str()?.to_owned(), text.ok()?))
+            })
+            .collect();
+        let name = stored["name"].as_str().unwrap();
+        assert_eq!(offsets.group(), Some(&*format!("connect-{name}-view")));
+        let partition = (format!("{name}.loan"), 0);
+        let history = serde_json::to_string(&offsets.history(&partition)).unwrap();
+        assert!(offsets.0[&(key(&partition) + HISTORY)].ends_with(&history));
+    }
+}

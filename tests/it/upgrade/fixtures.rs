@@ -134,6 +134,8 @@ pub(super) fn restore(release: &Path) -> Scene {
     set_system_id(postgres.folder(), stored.system_id);
     postgres.start();
     let mut scene = scenario::database(postgres, &stored.name, release);
+    // Transaction ids below those of a recorded horizon would show a restore from a backup.
+    scene.sql("do $$ begin for i in 1..200 loop perform txid_current(); commit; end loop; end $$");
     for (table, rows) in &stored.tables {
         let insert = format!(
             "insert into {table} select * from json_populate_recordset(null::{table}, $1::text::json)"
