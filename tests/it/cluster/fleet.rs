@@ -66,7 +66,8 @@ fn one_is_paused_stopped_restarted_and_replaced_while_its_neighbour_streams() {
             tail.exactly(usize::try_from(n).unwrap());
         } else {
             let before = usize::try_from(n).unwrap() - 1;
-            tail.exactly(before);
+            // The neighbour's later event is the sentinel.
+            tail.exactly_so_far(before);
         }
     };
     both(&mut scene, true);

@@ -169,7 +169,10 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     topics.wait(&name, "PAUSED", Some("PAUSED"));
     assert!(holder(&mut scene).is_some(), "a paused one keeps its slot");
     scene.event("k", 3);
-    new.exactly(1);
+    // The neighbour's later event is the sentinel.
+    neighbour.event("k", 2);
+    neighbour.tail("order").exactly(2);
+    new.exactly_so_far(1);
     topics.write(
         &format!("target-state-{name}"),
         r#"{"state":"PAUSED","state.v2":"STOPPED"}"#,

@@ -332,6 +332,7 @@ fn at_a_terminal_each_question_has_an_answer_to_start_from() {
 
 /// Each printed command is run as it stands.
 #[test]
+#[ignore = "extended"]
 fn the_sample_shows_an_order_in_its_read_model() {
     // Topics of a name that others have, too.
     let kafka: Arc<Kafka> = Kafka::start(&Options::default());

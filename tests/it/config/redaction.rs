@@ -198,6 +198,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "extended"]
 fn the_rest_api_shows_the_placeholder_when_postgres_or_a_file_rejects_its_value() {
     let scene = Scene::new("redaction");
     let mut cluster = Cluster::start(&scene);

@@ -35,6 +35,7 @@ fn a_server_of_our_own_stops_and_starts_with_its_data() {
 /// Started under `nohup` in the background of a shell that hides new files, allows few open ones, has
 /// no home, and sets what each of the programs would heed.
 #[test]
+#[ignore = "extended"]
 fn what_the_run_inherits_does_not_matter() {
     let heeded = [
         ("LC_ALL", "tr_TR.nowhere"),
@@ -109,6 +110,7 @@ fn records_written_are_records_read() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_secured_cluster_lets_in_whom_it_knows() {
     let authority = Authority::new();
     let cluster = Kafka::start(&kafka::Options {

@@ -133,6 +133,7 @@ fn a_rejected_first_request_to_a_recreated_topic_loses_nothing() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn order_holds_after_the_broker_has_forgotten_an_idle_producer() {
     let kafka = Kafka::start(&Options {
         properties: &[

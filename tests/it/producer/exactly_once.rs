@@ -521,6 +521,7 @@ fn a_crowd_of_standbys_doubles_nothing() {
 
 /// Also the answer to a commit may be lost with the broker.
 #[test]
+#[ignore = "extended"]
 fn a_kafka_that_dies_and_comes_back_doubles_nothing() {
     let kafka = Kafka::start(&kafka::Options::default());
     let scene = Scene::on("once", Postgres::shared(), kafka);

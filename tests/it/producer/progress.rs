@@ -67,9 +67,13 @@ fn earlier_transactions_become_visible(last: &str, api: i16, code: i16) {
         "insert into outbox (aggregatetype, aggregateid, payload) select unnest(array[{last}]), 'k', '0'"
     ));
     let gateway = Gateway::to(&scene.kafka);
+    let (rejected, rejections) = std::sync::mpsc::channel();
     gateway.set(
         move |request| match request.api() == api && request.contains(&blocked) {
-            true => Action::Reject(blocked.clone(), code),
+            true => {
+                let _ = rejected.send(());
+                Action::Reject(blocked.clone(), code)
+            }
             false => Action::Forward,
         },
     );
@@ -78,7 +82,11 @@ fn earlier_transactions_become_visible(last: &str, api: i16, code: i16) {
         .set("bootstrap.servers", &gateway.bootstrap());
     let _walpost = Walpost::start(&worker, &[&connector]).allowing("");
     let mut tail = scene.tail("order");
-    tail.exactly(20);
+    tail.at_least(20);
+    // A further attempt at the blocked event is the sentinel.
+    rejections.try_iter().for_each(drop);
+    rejections.recv_timeout(wait::SOON).unwrap();
+    tail.exactly_so_far(20);
     gateway.set(|_| Action::Forward);
     scene.tail("blocked").at_least(1);
     tail.exactly(20 + last.matches("order").count());

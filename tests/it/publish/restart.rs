@@ -225,6 +225,7 @@ fn sigterm_is_answered_in_every_state() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_second_signal_ends_at_once() {
     let kafka = crate::support::Kafka::start(&crate::support::kafka::Options::default());
     let mut scene = Scene::on("restart", crate::support::Postgres::shared(), kafka);
@@ -254,6 +255,7 @@ fn a_second_signal_ends_at_once() {
 
 /// Kafka rejects one large event, or a batch of small ones.
 #[test]
+#[ignore = "extended"]
 fn a_survivable_rejection_during_shutdown_is_a_clean_stop() {
     let kafka = crate::support::Kafka::start(&crate::support::kafka::Options::default());
     for (tolerance, rows, hashes, delivered) in [("all", 1, 300, 2), ("none", 100, 1, 102)] {

@@ -163,6 +163,7 @@ fn mode_always_reads_the_existing_rows_at_each_start() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_large_snapshot_needs_little_memory() {
     let mut scene = Scene::new("snapshot");
     fill(&mut scene, 200_000);

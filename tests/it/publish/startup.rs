@@ -1,7 +1,5 @@
 //! Each row of the start-up table, against real servers.
 
-use std::time::Duration;
-
 use crate::reconcile::{reconcile, reconciliation};
 use crate::support::command::run_files;
 use crate::support::postgres::Shutdown;
@@ -283,9 +281,9 @@ fn check_changes_nothing_and_says_what_run_would() {
         )),
         Some(0)
     );
-    wait::throughout("no topic is made", Duration::from_millis(100), || {
-        !scene.kafka.topics().contains_key(&scene.offset_topic())
-    });
+    // The broker learns of topics in the order of their creation.
+    scene.kafka.create_topic(&scene.topic("sentinel"), 1, &[]);
+    assert!(!scene.kafka.topics().contains_key(&scene.offset_topic()));
     let wrong = scene
         .connector()
         .set("database.password", "planted-wrong-password");

@@ -165,6 +165,7 @@ fn a_table_that_begins_to_match_is_added_while_running_and_at_startup() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_table_that_cannot_be_added_fails_readiness_and_stops_no_other() {
     for (mode, privileged, filter) in [
         ("all_tables", false, ""),

@@ -94,6 +94,7 @@ fn postgres_client_certificates_let_in_and_their_absence_does_not() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn postgres_version_1_certificates_and_common_names_work_in_every_mode() {
     let authority = Authority::new();
     let server = authority.sign_without_extensions("localhost");
@@ -152,6 +153,7 @@ fn postgres_reports_a_wrong_password_and_not_the_rejected_fallback() {
 
 /// The channel is bound by the digest that the certificate's own signature uses.
 #[test]
+#[ignore = "extended"]
 fn scram_with_channel_binding_works_with_every_signature() {
     for (algorithm, digest) in [
         ("rsa:2048", "sha384"),
@@ -181,6 +183,7 @@ pub(crate) fn sasl_cluster(authority: &Authority, users: &[(&str, &str)]) -> Arc
 }
 
 #[test]
+#[ignore = "extended"]
 fn kafka_sasl_over_tls_with_every_mechanism() {
     let authority = Authority::new();
     let cluster = sasl_cluster(&authority, &[]);
@@ -200,6 +203,7 @@ fn kafka_sasl_over_tls_with_every_mechanism() {
 
 /// Quotes, blanks and separators are the password's own.
 #[test]
+#[ignore = "extended"]
 fn a_password_of_any_characters_is_sent_as_it_is() {
     let authority = Authority::new();
     let odd = r#"a "b"; c\d\\e=f,'g' #h ${i} äß→ ü\"#;
@@ -222,6 +226,7 @@ fn a_password_of_any_characters_is_sent_as_it_is() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn kafka_client_certificates() {
     let authority = Authority::new();
     let cluster = Kafka::start(&Options {

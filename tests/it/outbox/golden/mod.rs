@@ -53,22 +53,20 @@ fn cases() -> Vec<Case> {
 /// The unit tests replay the cases without servers, so a sample covers the live path.
 #[test]
 fn a_sample_of_the_cases_is_written_as_debezium_wrote_it() {
-    play(15, Postgres::shared(), Kafka::shared());
+    play(15);
 }
 
 #[test]
 #[ignore = "extended"]
 fn every_case_is_written_as_debezium_wrote_it() {
-    // Thousands of partitions would slow down other tests on the shared broker.
-    let kafka = Kafka::start(&kafka::Options::default());
-    play(1, Postgres::for_many_databases(), kafka);
+    play(1);
 }
 
 /// Plays every `step`th case. It gives what Debezium gave, but for those that wait (`waiting.txt`); a listed case must
 /// not pass. A case of `differences.txt`, or of `live-differences.txt` for what only shows between
 /// servers, runs with the property that brings Debezium's behaviour back, and waits if there is
 /// none.
-fn play(step: usize, postgres: Arc<Postgres>, kafka: Arc<Kafka>) {
+fn play(step: usize) {
     let mut waiting = list("waiting.txt");
     let mut differences = list("differences.txt");
     for (name, properties) in list("live-differences.txt") {
@@ -85,6 +83,9 @@ fn play(step: usize, postgres: Arc<Postgres>, kafka: Arc<Kafka>) {
         }
     }
     let all: Vec<Case> = all.into_iter().step_by(step).collect();
+    let postgres = Postgres::for_many_databases();
+    // The cases have fixed topic names, which other tests use too.
+    let kafka = Kafka::start(&kafka::Options::default());
     let older = postgres.major() < RECORDED;
     let next = AtomicUsize::new(0);
     let played = Mutex::new(Vec::new());
