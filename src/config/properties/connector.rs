@@ -172,7 +172,7 @@ pub(in super::super) static CONNECTOR: Family = Family {
         no_effect("lsn.flush.timeout.action", Kind::Choice(&["fail", "warn", "ignore"]), "fail", "Action after an LSN flush timeout.", "confirming an LSN does not wait for a response"),
         works("offset.mismatch.strategy", Kind::Choice(&["stop", "no_validation", "trust_offset", "trust_slot", "trust_greater_lsn"]), "stop", "Action when the slot is ahead of the stored offset. Debezium's default is `no_validation`."),
         no_effect("xmin.fetch.interval.ms", Kind::Millis(0), "0", "How often xmin is read.", "xmin is not used"),
-        no_effect("read.only", Kind::Flag, "false", "Never write to the database.", "walpost writes nothing but the publication, the slot and `heartbeat.action.query`"),
+        no_effect("read.only", Kind::Flag, "false", "Never write to the database.", "walpost writes only to set up the publication and the slot, and to run `mark.sent.statement` and `heartbeat.action.query`"),
         no_effect("max.batch.size", Kind::Number(1, i32::MAX as i64), "2048", "Events per batch.", "batches are sized automatically"),
         no_effect("max.queue.size", Kind::Number(1, i32::MAX as i64), "8192", "Maximum queued events.", "memory is bounded in bytes, by `in.flight.max.bytes`"),
         works("max.queue.size.in.bytes", ANY, "0", "Maximum queued bytes; 0 uses `in.flight.max.bytes`."),

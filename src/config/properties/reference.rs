@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Family, Property, Status, families};
+use super::{CONNECTOR, DATABASE, FRAMEWORK, Family, OWN, Property, Status, WORKER, families};
 
 const HEAD: &str = "\
 # Configuration
@@ -15,8 +15,33 @@ A connector file is `{\"name\": …, \"config\": {…}}`, a flat JSON object, or
 Worker properties come from the connector file, then the worker file (`-w`), then `CONNECT_*` variables; the first one
 found applies. Connectors in one process must agree on them.
 
-Supported properties come first, followed by [ignored](#ignored-properties) and [rejected](#rejected-properties) ones.
+All supported properties follow the common ones. The page ends with [ignored](#ignored-properties) and
+[rejected](#rejected-properties) properties.
+
+## Common properties
+
+Most sources need only these. For other topics, keys or headers, see the [Event Router](#event-router); for Kafka's
+credentials, see [SASL and TLS](kafka.md#sasl-and-tls). A [sink](#sink) has its own properties.
 ";
+
+const COLUMNS: &str = "\n| Property | Type | Default | Description |\n|---|---|---|---|\n";
+
+const COMMON: [(&Family, &str); 14] = [
+    (&WORKER, "bootstrap.servers"),
+    (&DATABASE, "database.hostname"),
+    (&DATABASE, "database.port"),
+    (&DATABASE, "database.user"),
+    (&DATABASE, "database.password"),
+    (&DATABASE, "database.dbname"),
+    (&DATABASE, "database.sslmode"),
+    (&CONNECTOR, "table.include.list"),
+    (&CONNECTOR, "slot.name"),
+    (&OWN, "offset.gap.strategy"),
+    (&OWN, "verify.interval.ms"),
+    (&FRAMEWORK, "errors.tolerance"),
+    (&FRAMEWORK, "errors.deadletterqueue.topic.name"),
+    (&WORKER, "listeners"),
+];
 
 const IGNORED: &str = "
 ## Ignored properties
@@ -32,36 +57,33 @@ These are errors, unless empty or set to the value shown as allowed.
 
 /// The reference in Markdown: the content of `docs/configuration.md`.
 pub fn markdown() -> String {
-    let mut page = HEAD.to_owned();
+    let mut page = HEAD.to_owned() + COLUMNS;
+    page.extend((COMMON.iter()).filter_map(|(family, name)| Some(row(family, family.find(name)?))));
     page.extend(families().map(supported));
     page + IGNORED + &by_reason(ignored) + REJECTED + &by_reason(rejected)
 }
 
 /// A family's section, with the properties that work.
 fn supported(family: &Family) -> String {
-    let mut section = format!("\n## {}\n\n{}\n", family.title, family.intro);
     let properties = family.properties.iter();
-    let working: Vec<_> = properties
-        .filter(|property| property.status == Status::Works)
-        .collect();
-    if !working.is_empty() {
-        section.push_str("\n| Property | Type | Default | Description |\n|---|---|---|---|\n");
+    let working = properties.filter(|property| property.status == Status::Works);
+    let rows: String = working.map(|property| row(family, property)).collect();
+    let columns = if rows.is_empty() { "" } else { COLUMNS };
+    format!("\n## {}\n\n{}\n{columns}{rows}", family.title, family.intro)
+}
+
+fn row(family: &Family, property: &Property) -> String {
+    let mut description = escape(property.doc);
+    // Writing to a String cannot fail.
+    for (value, reason) in property.refused_values {
+        let _ = write!(description, " `{value}` is rejected: {}.", escape(reason));
     }
-    for property in working {
-        let mut description = escape(property.doc);
-        // Writing to a String cannot fail.
-        for (value, reason) in property.refused_values {
-            let _ = write!(description, " `{value}` is rejected: {}.", escape(reason));
-        }
-        let _ = writeln!(
-            section,
-            "| {} | {} | {} | {description} |",
-            code(&full_name(family, property)),
-            escape(&property.kind.describe()),
-            code(property.default),
-        );
-    }
-    section
+    format!(
+        "| {} | {} | {} | {description} |\n",
+        code(&full_name(family, property)),
+        escape(&property.kind.describe()),
+        code(property.default),
+    )
 }
 
 /// The reason why a property is listed, and its entry in the list.
