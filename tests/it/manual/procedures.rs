@@ -2,6 +2,7 @@
 //! event in Kafka once, and each key in order.
 
 mod failover;
+mod getting_started;
 mod polling;
 mod steps;
 mod upgrades;

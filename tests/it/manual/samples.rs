@@ -21,7 +21,7 @@ const ENVIRONMENT: [(&str, &str); 3] = [
 ];
 
 /// The first code block in `language` on `page`.
-fn sample(page: &str, language: &str) -> String {
+pub(super) fn sample(page: &str, language: &str) -> String {
     let page = read(page);
     let (_, rest) = page.split_once(&format!("```{language}\n")).unwrap();
     rest.split_once("```").unwrap().0.to_owned()
@@ -111,6 +111,31 @@ fn the_snapshot_query_sorts_rows() {
     let mut tail = scene.tail("order");
     let values: Vec<_> = tail.at_least(3).iter().map(Record::value_text).collect();
     assert_eq!(values, ["1", "2", "3"]);
+}
+
+#[test]
+fn the_sink_statements_delete_on_a_tombstone_and_handle_two_types() {
+    let page = read("docs/sink.md");
+    let blocks = page.split("```sql\n").skip(1);
+    let statements: Vec<_> = blocks.filter_map(|rest| rest.split("```").next()).collect();
+    let mut scene = Scene::bare("statements", Postgres::shared(), Kafka::shared());
+    scene.sql("CREATE TABLE order_view (id text PRIMARY KEY, state text)");
+    let mut apply = |statement: usize, key: &str, kind: &str, payload: &str| {
+        let sql = (statements[statement].replace(":key", &format!("'{key}'")))
+            .replace(":type", &format!("'{kind}'"))
+            .replace(":payload", &format!("{payload}::jsonb"));
+        scene.sql(&sql);
+        let rows =
+            "SELECT coalesce(string_agg(id || ' ' || state, ', ' ORDER BY id), '') FROM order_view";
+        let row = scene.client().query_one(rows, &[]).unwrap();
+        row.get::<_, String>(0)
+    };
+    assert_eq!(apply(0, "a", "", r#"'{"state": "new"}'"#), "a new");
+    assert_eq!(apply(0, "a", "", r#"'{"state": "paid"}'"#), "a paid");
+    assert_eq!(apply(0, "a", "", "NULL"), "");
+    assert_eq!(apply(1, "b", "OrderPlaced", "'{}'"), "b placed");
+    assert_eq!(apply(1, "b", "OrderViewed", "'{}'"), "b placed");
+    assert_eq!(apply(1, "b", "OrderPaid", "'{}'"), "b paid");
 }
 
 #[test]

@@ -80,7 +80,7 @@ fn cut_over_and_roll_back(column: &str, unsent: &str, sent: &str) {
     cut_over.run(2, &outbox);
     let mut polled_rows = poller.stop();
     write_more();
-    let mut walpost = cut_over.start_with_own_file(4);
+    let mut walpost = cut_over.start_with_own_file(4, &outbox);
     write_more();
     cut_over.run(5, &outbox);
     cut_over.run(6, &outbox);

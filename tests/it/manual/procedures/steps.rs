@@ -21,6 +21,8 @@ use crate::support::{Postgres, Walpost, cleanup, command, wait};
 
 const START: &str = "walpost run shop.json &";
 
+const ANY_PORT: [(&str, &str); 1] = [("CONNECT_LISTENERS", "http://127.0.0.1:0")];
+
 /// Each try starts programs.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -42,6 +44,7 @@ pub(super) struct Procedure {
     /// The page's text, and what the test uses in its place.
     replacements: Vec<(String, String)>,
     directory: PathBuf,
+    is_terminal: bool,
 }
 
 impl Procedure {
@@ -56,7 +59,19 @@ impl Procedure {
             steps,
             replacements: Vec::new(),
             directory,
+            is_terminal: false,
         }
+    }
+
+    /// The page writes its own `shop.json`, and its output includes stderr, except for INFO lines.
+    pub(super) fn as_in_a_terminal(mut self) -> Self {
+        self.is_terminal = true;
+        self
+    }
+
+    /// A file that a step has written.
+    pub(super) fn file(&self, name: &str, outbox: &Outbox) -> PathBuf {
+        self.directory.join(self.adapt(name, outbox))
     }
 
     pub(super) fn replace(&mut self, text: &str, with: impl ToString) {
@@ -102,15 +117,14 @@ impl Procedure {
     }
 
     /// As [`Procedure::start`], with the file that an earlier step has written.
-    pub(super) fn start_with_own_file(&mut self, number: usize) -> Walpost {
+    pub(super) fn start_with_own_file(&mut self, number: usize, outbox: &Outbox) -> Walpost {
         let [example] = &self.steps[number - 1].commands[..] else {
             panic!("step {number} has one command");
         };
         let file = example.command.strip_prefix("walpost run ").unwrap();
-        let file = self.directory.join(file.strip_suffix(" &").unwrap());
+        let file = self.file(file.trim_end_matches(" &"), outbox);
         self.remaining.remove(&number);
-        let any_port = [("CONNECT_LISTENERS", "http://127.0.0.1:0")];
-        let mut walpost = Walpost::start_files(vec![file.display().to_string()], &any_port);
+        let mut walpost = Walpost::start_files(vec![file.display().to_string()], &ANY_PORT);
         walpost.wait_streaming();
         walpost
     }
@@ -140,9 +154,11 @@ impl Procedure {
             false => plain(bash),
         };
         let server = &outbox.scene.postgres;
+        let redirect = if self.is_terminal { "exec 2>&1; " } else { "" };
         let finished = shell
             .args(["-o", "pipefail", "-c"])
-            .arg(self.adapt(&example.command, outbox))
+            .arg(redirect.to_owned() + &self.adapt(&example.command, outbox))
+            .envs(ANY_PORT)
             .env("PGHOST", server.socket_folder())
             .env("PGPORT", server.port().to_string())
             .env("PGUSER", USER)
@@ -152,6 +168,8 @@ impl Procedure {
             .output()
             .unwrap();
         let printed = String::from_utf8_lossy(&finished.stdout);
+        let is_shown = |line: &&str| !(self.is_terminal && line.contains(" INFO "));
+        let printed: String = printed.split_inclusive('\n').filter(is_shown).collect();
         let expected = self.adapt(&example.output, outbox);
         if finished.status.code() == Some(code) && matches(&expected, &printed) {
             return Ok(());
@@ -166,8 +184,11 @@ impl Procedure {
 
     /// Puts in the test's files and names. Its slot is named after its database.
     fn adapt(&self, text: &str, outbox: &Outbox) -> String {
-        let files = write_files(&outbox.worker, &[&outbox.connector]).join(" ");
         let name = &outbox.scene.name;
+        let files = match self.is_terminal {
+            true => format!("{name}.json"),
+            false => write_files(&outbox.worker, &[&outbox.connector]).join(" "),
+        };
         let mut text = (text.replace("shop.json", "\0"))
             .replace("shop", name)
             .replace("debezium", name)
