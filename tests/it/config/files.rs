@@ -255,7 +255,7 @@ fn debezium_server_expressions_follow_quarkus() {
         ("${no:${nor:x:y}}z", "x:yz"),
         ("$${role}$1", "${role}$1"),
         (r"\\${role}", "${role}"),
-        ("${debezium.password}", PASSWORD.1),
+        ("${walpost.db.password}", PASSWORD.1),
     ] {
         assert_eq!(source(with(written)).database.user, value);
     }
