@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::Ids;
 use super::insert_guard::InsertGuard;
 use super::tables::{
-    checked_tables, find_partition_key_in, find_table_without_unique_ids, verify_distinct_ids,
+    checked_tables, find_partition_key_in, find_table_without_unique_ids, may_share_ids, verify_distinct_ids,
     verify_locked_by_statement,
 };
 use crate::config::{RecoveryOptions, SourceConnector};
@@ -96,8 +96,7 @@ impl MarkSession {
         let tables = checked_tables(&session, connector, options).await?;
         verify_distinct_ids(&tables)?;
         let guard = InsertGuard::new(&session, &tables).await?;
-        let may_share_ids =
-            tables.len() > 1 || (find_table_without_unique_ids(&session, &tables).await?).is_some();
+        let may_share_ids = may_share_ids(&session, &tables).await?;
         if options.unsent_condition.is_none() {
             // Nothing else would show that a policy hides rows from the statement.
             (session.run("configure the session", "SET row_security = off")).await?;

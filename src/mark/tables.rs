@@ -91,32 +91,55 @@ pub(super) async fn verify_locked_by_statement(
     Ok(())
 }
 
-/// The label of a table whose rows may share an id. A UUID or a sequence is trusted as part of a
-/// composite key, which partitioned tables need; other ids may be counted per tenant.
+/// An SQL expression for the column `a` of the table `c`: the number of columns in its narrowest unique
+/// index that has no other column than those of the partition key, which Postgres requires in it. NULL
+/// without such an index. Only 1 rules out that two rows have the same value.
+pub(crate) const ID_INDEX_COLUMNS: &str = "(SELECT min(indnkeyatts) FROM pg_index, \
+    LATERAL (SELECT (indkey::int2[])[0:indnkeyatts - 1]) i (keys) \
+    WHERE indrelid = c.oid AND indisunique AND indisvalid AND indpred IS NULL AND a.attnum = ANY (keys) \
+    AND keys <@ (a.attnum || ARRAY(SELECT own.attnum FROM pg_partitioned_table \
+    JOIN pg_attribute part ON part.attrelid = partrelid AND part.attnum = ANY (partattrs) \
+    JOIN pg_attribute own ON own.attrelid = c.oid AND own.attname = part.attname \
+    WHERE partrelid IN (SELECT relid FROM pg_partition_tree(c.oid) UNION SELECT pg_partition_ancestors(c.oid)))))";
+
+/// The label of a table that lacks an index of [`ID_INDEX_COLUMNS`] for its id.
 pub(crate) async fn find_table_without_unique_ids<'t>(
     session: &Session,
     tables: &'t [ComparedTable],
 ) -> Result<Option<&'t str>, Failure> {
     for table in tables {
-        let sql = format!(
-            "SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey) \
-             LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum) \
-             WHERE indrelid = {} AND indisunique AND indisvalid AND indpred IS NULL AND attname = {} \
-             AND (indnkeyatts = 1 AND attnum = indkey[0] OR {} OR attidentity <> '' \
-             OR pg_get_expr(adbin, adrelid) LIKE 'nextval(%')",
-            table.oid(),
-            literal(table.columns.id.as_deref().unwrap_or_default()),
-            table.columns.has_uuid_ids()
-        );
-        if session
-            .rows("read the outbox's indexes", &sql)
-            .await?
-            .is_empty()
-        {
+        if !id_column_meets(session, table, &format!("{ID_INDEX_COLUMNS} > 0")).await? {
             return Ok(Some(&table.label));
         }
     }
     Ok(None)
+}
+
+/// Whether Postgres allows two rows with one id. An index covers neither other tables nor children.
+pub(super) async fn may_share_ids(
+    session: &Session,
+    tables: &[ComparedTable],
+) -> Result<bool, Failure> {
+    let is_enforced = format!("{ID_INDEX_COLUMNS} = 1 AND (relkind = 'p' OR NOT relhassubclass)");
+    match tables {
+        [table] => Ok(!id_column_meets(session, table, &is_enforced).await?),
+        _ => Ok(true),
+    }
+}
+
+async fn id_column_meets(
+    session: &Session,
+    table: &ComparedTable,
+    condition: &str,
+) -> Result<bool, Failure> {
+    let sql = format!(
+        "SELECT FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
+         WHERE c.oid = {} AND a.attname = {} AND {condition}",
+        table.oid(),
+        literal(table.columns.id.as_deref().unwrap_or_default()),
+    );
+    let rows = session.rows("read the outbox's indexes", &sql).await?;
+    Ok(!rows.is_empty())
 }
 
 /// A query for the column `oid` of the tables, and of their current partitions and children.

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 
 use crate::error::Failure;
+use crate::mark::ID_INDEX_COLUMNS;
 use crate::postgres::{Session, literal};
 
 /// The types that matter for a column's role. A domain has the kind of its base type.
@@ -45,8 +46,8 @@ pub(super) struct Column {
     pub(super) primary: bool,
     /// It is the first column of an index.
     pub(super) indexed: bool,
-    /// It is part of a unique index.
-    pub(super) unique: bool,
+    /// It can serve as the event id for marking.
+    pub(super) identifies_row: bool,
     /// It alone has a unique index.
     pub(super) distinct: bool,
     /// The columns of the unique indexes that it is part of.
@@ -60,11 +61,6 @@ pub(super) struct Column {
 }
 
 impl Column {
-    /// A UUID or a sequence is trusted as part of a composite key, which partitioned tables need.
-    pub(super) fn identifies_row(&self) -> bool {
-        self.distinct || (self.unique && (self.serial || self.kind == Kind::Uuid))
-    }
-
     /// The words of the name in lower case: `sent_at`, `sentAt` and `SENT_AT` give the same.
     pub(super) fn words(&self) -> Vec<String> {
         let mut spaced = String::new();
@@ -158,8 +154,7 @@ const TABLES: &str = "SELECT json_build_object('schema', n.nspname, 'name', c.re
     'primary', EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p' \
         AND conkey = ARRAY[a.attnum]), \
     'indexed', EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indkey[0] = a.attnum), \
-    'unique', EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indisunique \
-        AND a.attnum = ANY (indkey)), \
+    'identifies_row', {id_index_columns} IS NOT NULL, \
     'distinct', EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indisunique \
         AND indnkeyatts = 1 AND indkey[0] = a.attnum AND indpred IS NULL), \
     'unique_with', ARRAY(SELECT k.attname FROM pg_index JOIN pg_attribute k ON k.attrelid = indrelid \
@@ -201,8 +196,9 @@ pub(super) async fn plausible(session: &Session) -> Result<Vec<Table>, Failure> 
 
 async fn tables(session: &Session, condition: &str) -> Result<Vec<Table>, Failure> {
     const ATTEMPT: &str = "read the columns of outbox tables";
+    let tables = TABLES.replace("{id_index_columns}", ID_INDEX_COLUMNS);
     let sql = format!(
-        "{TABLES} AND {condition} GROUP BY n.nspname, c.relname ORDER BY n.nspname, c.relname"
+        "{tables} AND {condition} GROUP BY n.nspname, c.relname ORDER BY n.nspname, c.relname"
     );
     let rows = session.rows(ATTEMPT, &sql).await?;
     let tables = rows.iter().map(|row| {

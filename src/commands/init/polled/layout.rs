@@ -206,7 +206,7 @@ impl<'t> Layout<'t> {
                 "without a marker the snapshot publishes every existing row; set \
                  snapshot.mode=no_data to publish only new ones",
             ),
-            _ if !self.id.identifies_row() => questions.warn(format!(
+            _ if !self.id.identifies_row => questions.warn(format!(
                 "{id} has no unique index of its own, and marking fails if rows share an {id}; create \
                  one, or give --id-column"
             )),
