@@ -184,8 +184,10 @@ async fn preflight_and_open_store(
         // An invalid configuration must not create anything, not even the offsets topic.
         (checking.await?, opening.await)
     };
+    let recovers = context.options.recovers_gaps || context.recover_once.is_some();
     let store = opened.map_err(|failure| {
-        let slot = preflight.slot.clone();
+        // A recovery can replace an invalidated slot once Kafka is back.
+        let slot = preflight.slot.clone().filter(|_| !recovers);
         prefer_invalidation_error(failure, slot, &preflight.identity, &policy(context))
     })?;
     if matches!(context.worker.offsets, OffsetStorage::Topic(_))
