@@ -27,8 +27,9 @@ pub(crate) async fn dry_run(
 ) -> Result<Recovered, Failure> {
     let configured = super::single_source(config, "recover")?;
     let (session, connector) = connect(config, configured, "recover").await?;
-    let facts = Facts::read(&config.worker, &connector, &session).await?;
+    let mut facts = Facts::read(&config.worker, &connector, &session).await?;
     facts.verify(&connector)?;
+    facts.probe_publication(&connector, &session).await?;
     let late_tables = stored_late_tables(
         &connector,
         config.definition.recovery_options(configured),

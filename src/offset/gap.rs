@@ -9,6 +9,8 @@ pub(crate) enum Gap {
     NoSlot,
     /// The server invalidated the slot, for this reason.
     Invalidated(String),
+    /// The slot has changes from a time without the publication, which Postgres cannot decode.
+    NoPublication,
     /// The slot is confirmed up to this LSN, which is past the stored offset.
     SlotAhead(Lsn),
     /// The stored offset is past the end of the server's WAL.
@@ -33,7 +35,7 @@ impl Gap {
                  offset.mismatch.strategy=trust_slot or \"walpost offsets set\", or publish every row \
                  again with snapshot.mode=when_needed"
             }
-            Gap::NoSlot | Gap::Invalidated(_) => {
+            Gap::NoSlot | Gap::Invalidated(_) | Gap::NoPublication => {
                 "publish the rows that Kafka lacks with \"walpost recover\" or \
                  offset.gap.strategy=recover; otherwise publish every row again with \
                  snapshot.mode=when_needed, or accept the gap: drop the slot if it exists, then use \
@@ -77,6 +79,11 @@ impl Gap {
             Gap::Invalidated(reason) => format!(
                 "slot {slot:?} was invalidated by the server ({reason}); {stored}, the server is \
                  at {server}, {}; see max_slot_wal_keep_size and idle_replication_slot_timeout",
+                missing(server)
+            ),
+            Gap::NoPublication => format!(
+                "slot {slot:?} has changes that were written while the publication did not exist, and \
+                 Postgres cannot decode them; {stored}, the server is at {server}, {}",
                 missing(server)
             ),
             Gap::SlotAhead(confirmed) => format!(

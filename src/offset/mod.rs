@@ -24,7 +24,7 @@ pub(crate) use gap::Gap;
 use kafka::KafkaStore;
 pub(crate) use ownership::is_complete;
 pub use ownership::{Own, OwnTables, Ownership};
-pub(crate) use startup::find_gap;
+pub(crate) use startup::{decide_without_publication, find_gap};
 pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
 pub(crate) use takeover::verify_takeover;
 use value::OffsetMetadata;

@@ -193,6 +193,28 @@ pub(crate) fn find_gap(
     Ok((gap, case.slot_fate()))
 }
 
+/// The decision for [`Gap::NoPublication`]. The slot is intact, but can only continue after a snapshot.
+pub(crate) fn decide_without_publication(
+    stored: Option<&StoredOffset>,
+    server: &ServerFacts,
+    policy: &Policy,
+) -> Decision {
+    let case = StartupState {
+        stored,
+        slot: None,
+        server,
+        policy,
+    };
+    let at = stored.and_then(|stored| stored.position);
+    match case.snapshot_or_fail(Gap::NoPublication, at) {
+        Ok(Decision::SnapshotAgain { reason, .. }) => Decision::SnapshotAgain {
+            slot: SlotFate::PassOver,
+            reason,
+        },
+        decision => decision.unwrap_or_else(Decision::Stop),
+    }
+}
+
 struct StartupState<'a> {
     stored: Option<&'a StoredOffset>,
     slot: Option<&'a SlotFacts>,

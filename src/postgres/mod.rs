@@ -33,7 +33,7 @@ pub use prepared::Prepared;
 pub(crate) use prepared::Rows;
 pub(crate) use session::number;
 pub use session::{ServerIdentity, Session};
-pub(crate) use sqlstate::{Doing, is_refusal, sqlstate};
+pub(crate) use sqlstate::{Doing, is_missing_publication, is_refusal, sqlstate};
 pub(crate) use transactional::{Query, Transactional};
 
 /// Settings that decide what values look like as text, limits that must not end our sessions, and how

@@ -141,6 +141,11 @@ pub(crate) fn is_refusal(failure: &Failure) -> bool {
     failure.is_caused_by::<ServerError>()
 }
 
+/// Whether a running stream has ended at a change from a time without its publication.
+pub(crate) fn is_missing_publication(failure: &Failure) -> bool {
+    failure.class() == Class::Retriable && matches!(sqlstate(failure), Some("42704" | "55000"))
+}
+
 /// The SQLSTATE with which the server caused `failure`.
 pub(crate) fn sqlstate(failure: &Failure) -> Option<&str> {
     failure
@@ -223,8 +228,8 @@ static RULES: &[Rule] = &[
         "42704",
         Class::Retriable,
         "the publication or the slot does not exist at the slot's LSN. Changes written before the \
-         publication was created cannot be decoded, even if it exists now: drop the slot and take \
-         a new snapshot, or wait if the publication was just created elsewhere",
+         publication was created cannot be decoded, even if it exists now: stop the connector and \
+         run \"walpost recover\", or drop the slot and take a new snapshot",
     ),
     during(
         Doing::Streaming,

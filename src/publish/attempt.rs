@@ -379,6 +379,7 @@ impl<'c> Attempt<'c> {
         let served = (source.backend_pid(), &ready.session);
         self.context.monitor.set_stream(Some(served));
         log_stream_start(&connector.slot, at.lsn(), slot);
+        self.context.lacked_publication = false;
         if std::mem::replace(&mut self.context.has_streamed, true) {
             self.context.telemetry.reconnected();
         }

@@ -5,7 +5,7 @@ use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{
     Decision, Gap, Horizon, OffsetStore, Policy, ServerFacts, SlotFacts, SlotFate, StoredOffset,
-    decide, find_gap, verify_takeover,
+    decide, decide_without_publication, find_gap, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{Replication, SlotState};
@@ -17,6 +17,8 @@ pub(crate) struct Facts {
     pub(crate) server: ServerIdentity,
     /// Each earlier timeline and its end, if the server was promoted since the offset was stored.
     past_timelines: Vec<(u32, Lsn)>,
+    /// See [`Facts::probe_publication`].
+    lacks_publication: bool,
 }
 
 impl Facts {
@@ -41,6 +43,7 @@ impl Facts {
             slot,
             server,
             past_timelines,
+            lacks_publication: false,
         })
     }
 
@@ -67,7 +70,25 @@ impl Facts {
         verify_takeover(connector, self.stored.as_ref(), self.slot.is_some())
     }
 
+    /// Finds out whether the slot has changes from a time without the publication, which is a gap.
+    pub(crate) async fn probe_publication(
+        &mut self,
+        connector: &SourceConnector,
+        session: &Session,
+    ) -> Result<(), Failure> {
+        if let (Some(at), false) = (self.offset(), self.is_slot_active())
+            && self.gap(&Policy::of(connector))?.0.is_none()
+        {
+            let range = at..self.server.wal_position;
+            self.lacks_publication = session.slot_lacks_publication(connector, range).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn decide(&self, policy: &Policy) -> Decision {
+        if self.lacks_publication {
+            return decide_without_publication(self.stored.as_ref(), &self.server_facts(), policy);
+        }
         let slot = self.slot.clone().map(slot_facts);
         decide(
             self.stored.as_ref(),
@@ -88,7 +109,8 @@ impl Facts {
         )?;
         // A running connector has confirmed the slot since its offset was read.
         let is_real = |gap: &Gap| !(matches!(gap, Gap::SlotAhead(_)) && self.is_slot_active());
-        Ok((gap.filter(is_real), fate))
+        let undecodable = self.lacks_publication.then_some(Gap::NoPublication);
+        Ok((gap.filter(is_real).or(undecodable), fate))
     }
 
     pub(crate) fn offset(&self) -> Option<Lsn> {

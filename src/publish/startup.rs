@@ -255,7 +255,7 @@ async fn load_and_decide(
     store.identify(identity(connector, &server));
     store.recall(context.ownership.clone(), stored.as_ref());
     let horizon = stored.as_ref().map(|_| store.loaded_horizon());
-    let facts = Facts::new(
+    let mut facts = Facts::new(
         connector,
         (stored, horizon.unwrap_or_default()),
         slot,
@@ -266,6 +266,9 @@ async fn load_and_decide(
     store.track_horizon(context.horizon.clone());
     if !held {
         facts.verify(connector)?;
+        if needs_publication_probe(context, session, &facts).await? {
+            facts.probe_publication(connector, session).await?;
+        }
     }
     let policy = policy(context);
     let mut decision = facts.decide(&policy);
@@ -286,6 +289,22 @@ async fn load_and_decide(
         server: facts.server,
     };
     Ok((decision, observed))
+}
+
+/// Whether to find out now if the slot can be decoded, because the last stream has failed or a recovery
+/// may follow. Otherwise the stream first delivers what precedes a dropped publication.
+async fn needs_publication_probe(
+    context: &Context,
+    session: &Session,
+    facts: &Facts,
+) -> Result<bool, Failure> {
+    let horizon = &facts.horizon;
+    if context.recover_once.is_some() || horizon.recovering.is_some() || context.lacked_publication {
+        return Ok(true);
+    }
+    let name = &context.connector.publication.name;
+    let members = session.publication_checksum(name, facts.server.version);
+    Ok(context.options.recovers_gaps && members.await? != horizon.members)
 }
 
 /// Replaces an offset store `failure` with a gap error if the slot is invalidated. Kafka may be

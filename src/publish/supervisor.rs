@@ -29,7 +29,7 @@ use crate::lsn::Lsn;
 use crate::mark::{MarkQueue, Marker, MarkerOptions};
 use crate::observability::{About, Direction, Observability, State, Telemetry};
 use crate::offset::{HorizonTracker, Ownership};
-use crate::postgres::is_refusal;
+use crate::postgres::{is_missing_publication, is_refusal};
 use crate::producer::BatchSize;
 use crate::source::Streaming;
 
@@ -83,6 +83,8 @@ pub(crate) struct Context {
     pub(crate) horizon: HorizonTracker,
     /// The offset at which the server last reported a gap.
     server_gap_at: Option<Option<Lsn>>,
+    /// The last stream has failed at a change from a time without the publication.
+    pub(super) lacked_publication: bool,
     pub(super) verifier: Arc<tokio::sync::Mutex<VerifierState>>,
     /// Set for `walpost recover`, which does not stream.
     pub(super) recover_once: Option<RecoverOnce>,
@@ -256,6 +258,7 @@ fn new_context(
         options,
         horizon: HorizonTracker::default(),
         server_gap_at: None,
+        lacked_publication: false,
         verifier: Arc::default(),
         recover_once: None,
         marker: None,
@@ -322,6 +325,7 @@ async fn run_attempts(context: &mut Context) -> Result<(), Failure> {
             Err(failure) => with_kafka_user(context, classify_access_failure(context, failure)),
         };
         context.telemetry.error(failure.class());
+        context.lacked_publication |= is_missing_publication(&failure);
         if context.stored.get() > stored || began.elapsed() > BACKOFF_RESET_AFTER {
             backoff.reset();
         }

@@ -145,6 +145,7 @@ impl Recovery {
         (self.cause, self.request.history) = match gap {
             Gap::NoSlot => ("slot_missing", History::Same),
             Gap::Invalidated(_) => ("slot_invalidated", History::Same),
+            Gap::NoPublication => ("publication_missing", History::Same),
             Gap::SlotAhead(_) if mark.slot_lost => ("slot_missing", History::Same),
             Gap::SlotAhead(_) => ("slot_ahead", History::Same),
             Gap::TimelineForked(fork) => ("timeline_fork", History::Forked(*fork)),

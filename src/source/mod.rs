@@ -16,6 +16,7 @@ mod partitions;
 pub mod pgoutput;
 mod preflight;
 mod publication;
+mod publication_probe;
 mod relation;
 mod replication;
 pub mod row;
