@@ -83,19 +83,29 @@ impl TableLog {
     }
 
     /// Counts each outbox table that has entered the publication late, also if an operator added it.
-    fn report_late(&self, tables: &[LateTable], ownership: &Ownership, telemetry: &Telemetry) {
+    async fn report_late(
+        &self,
+        session: &Session,
+        connector: &SourceConnector,
+        ownership: &Ownership,
+        telemetry: &Telemetry,
+    ) -> Result<(), Failure> {
         let key = |table: &LateTable| (table.membership, table.oid);
-        let logged = &mut *self.logged();
-        let earlier = tables.iter().filter(|table| !table.recent);
-        let known = logged
-            .late
-            .get_or_insert_with(|| earlier.map(key).collect());
-        for table in tables {
-            if ownership.find(table.oid).is_none() || !known.insert(key(table)) {
+        let tables = session.late_tables(connector).await?;
+        let earlier = tables.iter().filter(|table| !table.recent).map(key);
+        let known = (self.logged().late.get_or_insert_with(|| earlier.collect())).clone();
+        for table in &tables {
+            if ownership.find(table.oid).is_none() || known.contains(&key(table)) {
+                continue;
+            }
+            let was_reported = self.logged().unpublished.remove(&table.oid);
+            let is_late = was_reported || session.may_have_missed_rows(table).await?;
+            let is_new = (self.logged().late.get_or_insert_default()).insert(key(table));
+            if !(is_late && is_new) {
                 continue;
             }
             telemetry.late_table();
-            if !logged.unpublished.remove(&table.oid) {
+            if !was_reported {
                 warn!(
                     "{} existed before it was added to the publication. Unless it had no events or only its \
                      column list or row filter was changed, {}",
@@ -103,6 +113,7 @@ impl TableLog {
                 );
             }
         }
+        Ok(())
     }
 
     fn logged(&self) -> MutexGuard<'_, Logged> {
@@ -118,8 +129,7 @@ pub(super) async fn prepare(
     let (report, coverage) = session.prepare_publication(&context.connector).await?;
     let (log, telemetry) = (&context.table_log, &context.telemetry);
     log.report(&coverage, telemetry);
-    let late = session.late_tables(&context.connector).await?;
-    log.report_late(&late, &context.ownership, telemetry);
+    (log.report_late(session, &context.connector, &context.ownership, telemetry)).await?;
     Ok(report)
 }
 
@@ -144,6 +154,6 @@ pub(super) async fn refresh(
     let outcome: Result<(), Failure> = alter.await;
     log.report(&coverage, telemetry);
     outcome?;
-    log.report_late(&session.late_tables(connector).await?, ownership, telemetry);
+    (log.report_late(session, connector, ownership, telemetry)).await?;
     Ok(coverage.problems().is_empty())
 }

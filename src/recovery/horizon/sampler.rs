@@ -65,8 +65,16 @@ impl LateTables {
             self.horizon.update(|horizon| horizon.members = members);
             return Ok(());
         };
-        let mut added = session.late_tables(&self.connector).await?;
-        added.retain(|table| table.xid.wrapping_sub(newest.xmin as u32) < 1 << 30);
+        let is_new = |xid: u32| xid.wrapping_sub(newest.xmin as u32) < 1 << 30;
+        let mut added = Vec::new();
+        for table in session.late_tables(&self.connector).await? {
+            // A sample between the two transaction ids proves that they are not one transaction.
+            if is_new(table.xid)
+                && (!is_new(table.created_by) || session.may_have_missed_rows(&table).await?)
+            {
+                added.push(table);
+            }
+        }
         let tables = outbox_tables(session, &self.connector, &self.options).await?;
         self.horizon.update(|horizon| {
             for table in tables {
