@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use super::Ids;
 use super::insert_guard::InsertGuard;
 use super::tables::{
-    checked_tables, find_partition_key_in, find_table_without_unique_ids, may_share_ids, verify_distinct_ids,
-    verify_locked_by_statement,
+    checked_tables, find_partition_key_in, find_table_without_unique_ids, may_share_ids,
+    verify_distinct_ids, verify_locked_by_statement,
 };
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::error::Failure;

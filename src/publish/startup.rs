@@ -299,7 +299,8 @@ async fn needs_publication_probe(
     facts: &Facts,
 ) -> Result<bool, Failure> {
     let horizon = &facts.horizon;
-    if context.recover_once.is_some() || horizon.recovering.is_some() || context.lacked_publication {
+    if context.recover_once.is_some() || horizon.recovering.is_some() || context.lacked_publication
+    {
         return Ok(true);
     }
     let name = &context.connector.publication.name;

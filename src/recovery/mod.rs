@@ -89,7 +89,11 @@ impl Comparison {
         }
         let at = exported.map_or(ResumePoint::slot_start(Lsn::MIN), |(_, at)| at);
         let reader = OutboxReader::open(&connector.database, exported.map(|(name, _)| name), at);
-        let reader = reader.await?;
+        let mut reader = reader.await?;
+        // A recovery keeps its locks, so that no partition with rows of the gap is dropped under it.
+        if exported.is_none() {
+            reader.yield_to_locks(session).await?;
+        }
         Ok(Self {
             topics: Topics::open(&connector, header.clone(), reader.time_ms)?,
             router: RowRouter::new(session, &connector, header, reader),

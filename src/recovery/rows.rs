@@ -176,8 +176,6 @@ pub(super) struct RowRouter {
     publishes_inserts: bool,
     has_letters: bool,
     records: RecordDigester,
-    /// Unlock the tables after each read, so that a migration need not wait for a scan of the topics.
-    pub(super) releases_locks: bool,
     /// Counts the rows that are read.
     pub(super) progress: Arc<AtomicU64>,
 }
@@ -205,7 +203,6 @@ impl RowRouter {
             outbox,
             resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
             publishes_inserts: connector.routing.insert_events,
-            releases_locks: false,
             progress: Arc::default(),
             has_letters: connector.errors.dead_letters.is_some(),
             records: RecordDigester {
@@ -240,9 +237,6 @@ impl RowRouter {
     ) -> Result<(), Failure> {
         let id_positions = selections.iter().map(|one| one.table.id_position());
         let id_positions: Vec<_> = id_positions.collect();
-        if self.releases_locks {
-            self.reader.set_savepoint().await?;
-        }
         self.reader.select(selections);
         let now_ms = wall_clock_ms();
         while self.reader.ask().await? {
@@ -299,9 +293,6 @@ impl RowRouter {
             let rejection = completing.await?.err();
             let is_poison = rejection.is_some_and(|why| !why.reason.contains(NOT_REGISTERED_YET));
             self.records.digest(&record, is_poison, emit);
-        }
-        if self.releases_locks {
-            self.reader.roll_back_to_savepoint().await?;
         }
         Ok(())
     }

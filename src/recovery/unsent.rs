@@ -28,7 +28,6 @@ impl Comparison {
         horizon: &Horizon,
         mut visit: impl FnMut(&str),
     ) -> Result<(), Failure> {
-        self.router.releases_locks = true;
         (self.selections, self.cache) = (self.in_every_table(condition), None);
         let table_rules = self.tables.iter().map(|table| TableRules {
             time_is_local: table.columns.time_is_local,

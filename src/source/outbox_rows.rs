@@ -17,8 +17,8 @@ use super::snapshot::{SnapshotReader, Step};
 use crate::config::Database;
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
-use crate::postgres::number;
 use crate::postgres::row::{Cell, Tuple};
+use crate::postgres::{Session, number};
 use crate::record::FastMap;
 pub(crate) use columns::RowColumns;
 pub(crate) use query::Condition;
@@ -127,17 +127,9 @@ impl OutboxReader {
         xid > self.xmax
     }
 
-    pub(crate) async fn set_savepoint(&mut self) -> Result<(), Failure> {
-        let setting = self.snapshot.query("set a savepoint", "SAVEPOINT reading");
-        setting.await.map(drop)
-    }
-
-    /// Releases the table locks that were taken since the savepoint, and keeps the snapshot.
-    pub(crate) async fn roll_back_to_savepoint(&mut self) -> Result<(), Failure> {
-        let releasing = self
-            .snapshot
-            .query("release table locks", "ROLLBACK TO reading");
-        releasing.await.map(drop)
+    /// See [`SnapshotReader::yield_to_locks`].
+    pub(crate) async fn yield_to_locks(&mut self, session: &Session) -> Result<(), Failure> {
+        self.snapshot.yield_to_locks(session).await
     }
 
     /// Starts reading `selections`, in no particular order. The previous ones must be read to their end.

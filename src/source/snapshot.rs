@@ -9,6 +9,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::lock_watch::{BACKEND, LockWatch};
+use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
 use super::tables::{Published, PublishedTable, TableState};
 use crate::config::{Database, SourceConnector};
@@ -30,6 +32,8 @@ pub struct SnapshotReader {
     progress: SnapshotProgress,
     /// The OID of the table that was read last, until it has been checked for a rewrite.
     unchecked: Option<u32>,
+    /// See [`SnapshotReader::yield_to_locks`].
+    lock_watch: Option<LockWatch>,
 }
 
 /// How far a snapshot has come.
@@ -135,7 +139,25 @@ impl SnapshotReader {
             spans: Vec::new(),
             progress: SnapshotProgress::default(),
             unchecked: None,
+            lock_watch: None,
         })
+    }
+
+    /// From now on, releases its table locks after each statement, and ends the transaction if another
+    /// session waits for it nevertheless.
+    pub(super) async fn yield_to_locks(&mut self, session: &Session) -> Result<(), Failure> {
+        let sql = format!("{BACKEND}; SAVEPOINT unlocked");
+        let rows = self.query("set a savepoint", &sql).await?;
+        let backend = first(&rows, 0).unwrap_or_default();
+        self.lock_watch = Some(LockWatch::start(session.clone(), backend));
+        Ok(())
+    }
+
+    fn explain(&self, failure: Failure) -> Failure {
+        match &self.lock_watch {
+            Some(watch) => watch.explain(failure),
+            None => failure,
+        }
     }
 
     /// Sets the statements to read next, each with its table.
@@ -156,7 +178,12 @@ impl SnapshotReader {
         attempt: &str,
         sql: &str,
     ) -> Result<Vec<TextRow>, Failure> {
-        self.connection.query(attempt, Doing::Anything, sql).await
+        let sql = match self.lock_watch {
+            Some(_) => &format!("{sql}; ROLLBACK TO unlocked"),
+            None => sql,
+        };
+        let rows = self.connection.query(attempt, Doing::Anything, sql).await;
+        rows.map_err(|failure| self.explain(failure))
     }
 
     /// The row that [`SnapshotReader::step`] has just returned.
@@ -175,10 +202,11 @@ impl SnapshotReader {
     /// # Errors
     /// The connection broke.
     pub async fn fill(&mut self) -> Result<(), Failure> {
-        match self.state {
+        let filled = match self.state {
             State::Between => Ok(()),
             State::Asked(_) | State::Reading(_) => self.connection.fill_response().await,
-        }
+        };
+        filled.map_err(|failure| self.explain(failure))
     }
 
     /// Asks for the next table unless a statement is running; `false` when all rows of all tables
@@ -204,8 +232,8 @@ impl SnapshotReader {
         let sql = format!("SET LOCAL row_security = {row_security}; {}", next.sql);
         self.unchecked = Some(next.state.oid);
         self.state = State::Asked(Box::new(next.state));
-        self.connection.send_query(&sql).await?;
-        Ok(true)
+        let sent = self.connection.send_query(&sql).await;
+        sent.map(|()| true).map_err(|failure| self.explain(failure))
     }
 
     /// Fails if the table, a partition or a child has got a new file since the snapshot was taken. After
@@ -272,7 +300,7 @@ impl SnapshotReader {
                 b'T' => return self.describe(frame.body).map(Some),
                 b'E' => {
                     let error = self.connection.error(&frame)?;
-                    return Err(error.into_failure(&self.attempt(), Doing::Anything));
+                    return Err(self.explain(error.into_failure(&self.attempt(), Doing::Anything)));
                 }
                 b'Z' => {
                     self.state = State::Between;
