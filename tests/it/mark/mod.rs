@@ -1,3 +1,4 @@
 //! Marking delivered rows as sent.
 
 mod marking;
+mod shared_ids;

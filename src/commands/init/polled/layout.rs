@@ -201,19 +201,22 @@ impl<'t> Layout<'t> {
             ));
         }
         let id = &self.id.name;
-        match self.marker {
-            Marker::None => questions.warn(
+        if matches!(self.marker, Marker::None) {
+            return questions.warn(
                 "without a marker the snapshot publishes every existing row; set \
                  snapshot.mode=no_data to publish only new ones",
-            ),
-            _ if !self.id.identifies_row => questions.warn(format!(
+            );
+        }
+        if !self.id.identifies_row {
+            questions.warn(format!(
                 "{id} has no unique index of its own, and marking fails if rows share an {id}; create \
                  one, or give --id-column"
-            )),
-            _ if !self.id.indexed => questions.warn(format!(
+            ));
+        }
+        if !self.id.indexed {
+            questions.warn(format!(
                 "no index starts with {id}, so marking is slow; create one"
-            )),
-            _ => {}
+            ));
         }
     }
 

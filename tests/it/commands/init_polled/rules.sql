@@ -305,7 +305,7 @@ insert into outbox (status) values ('NEW'), ('RETRY');
 
 -- case: a sequence as the second column of the primary key
 -- options: --key-column tenant_id
--- says: no index starts with id
+-- says: no index starts with id | id has no unique index of its own
 create table outbox (tenant_id int, id serial, topic text, payload text, sent bool, primary key (tenant_id, id));
 
 -- case: ids that are counted per tenant
