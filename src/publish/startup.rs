@@ -299,8 +299,12 @@ async fn needs_publication_probe(
     facts: &Facts,
 ) -> Result<bool, Failure> {
     let horizon = &facts.horizon;
-    if context.recover_once.is_some() || horizon.recovering.is_some() || context.lacked_publication
-    {
+    // A prepared slot that is older than its publication has no delivered event to continue from.
+    let position = facts.stored.as_ref().and_then(|stored| stored.position);
+    let has_delivered =
+        position.and_then(ResumePoint::commit).is_some() || !horizon.samples.is_empty();
+    let has_failed = context.lacked_publication && has_delivered;
+    if has_failed || context.recover_once.is_some() || horizon.recovering.is_some() {
         return Ok(true);
     }
     let name = &context.connector.publication.name;
