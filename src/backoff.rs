@@ -1,5 +1,8 @@
 //! Attempts that fail one after the other: how long to wait before the next, when to give up, what
 //! of it is worth a warning.
+//!
+//! Backoff is exponential with jitter, and resets once a newer offset is stored. A cheap probe
+//! about every 150 ms ends the wait early. An outage logs one warning.
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Moves the fleet to what the cluster's topic asks for, each connector by itself.
+//!
+//! Each connector has its own control task, so a slow shutdown blocks no other.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -6,6 +6,8 @@
 //!
 //! A sink runs on every worker, and a killed worker cannot withdraw its record. The survivors therefore
 //! publish under their own ids after each rebalance, and a local failure outranks another worker's RUNNING.
+//!
+//! Errors are reported on the Connect task, where tools look for them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -2,6 +2,9 @@
 //!
 //! Memory grows with the letters that wait, by some tens of bytes each, and is bounded by
 //! [`LETTERS_MAX`].
+//!
+//! A record carries the LSN before its transaction, so after a restart it blocks its aggregate only
+//! from that event on.
 
 use std::collections::HashMap;
 

@@ -4,6 +4,8 @@
 //! the transforms around it, converters, topic names. Byte for byte it is what Debezium's Outbox
 //! Event Router on Kafka Connect would have produced; where that has no defined result, or would
 //! hide a loss, the event is [`Poison`]. Never: a connection, a position, a retry.
+//!
+//! Columns are resolved once per Relation message, and routing allocates only headers.
 
 mod bound;
 mod columns;

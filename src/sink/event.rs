@@ -1,4 +1,7 @@
 //! Decodes a Kafka record into an event, reversing the converters that wrote it.
+//!
+//! The key is compared through the separate column `key_hash`, because digests never change. A
+//! `:type` from the record's name is digested only with `delta`, where events wait.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,8 @@
 //! The last records that a sink has applied in a partition. They identify its position in a log
 //! whose offsets have changed.
+//!
+//! A partition starts by reading the last of them again, which verifies the log without another
+//! client, and gives librdkafka the leader epoch that it needs to detect a later truncation.
 
 use std::fmt;
 

@@ -1,4 +1,10 @@
 //! Where a partition resumes: one pure decision from the database, the consumer group and the log.
+//!
+//! Commits to the consumer group carry a marker in their metadata. With a marker, the sink resumes
+//! from the database or, without a row there, from the marker's starting offset. An older version's
+//! commit history is verified, adopted, and kept in the marker for older backups. Any other offset
+//! was set deliberately, unless the topic id has changed, and is marked before the first effect.
+//! `offsets set` has its own marker, which always counts.
 
 use std::fmt;
 

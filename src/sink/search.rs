@@ -1,5 +1,10 @@
 //! Finds a sink's position by its last applied records, in a log that was mirrored, recreated or
 //! truncated. This file collects the evidence, and `finding` interprets it.
+//!
+//! A mismatch or a new topic id starts a search. With ids it resumes at the first record from the
+//! remembered timestamps on that is not a remembered one, or earlier if the inbox lacks one: a
+//! match may be a resent event, and timestamps may go back. Within a topic, offset and leader epoch
+//! serve as ids. A copy without ids needs a unique match.
 
 mod finding;
 

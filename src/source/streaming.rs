@@ -7,6 +7,9 @@
 //!
 //! Whenever the buffer cannot reproduce a transaction exactly, the source falls back: it reconnects
 //! with version 1 after the last commit that it has yielded.
+//!
+//! The buffer holds up to 8 MiB in total. The source falls back at once, because waiting for the
+//! commit would have the server send everything twice.
 
 mod buffer;
 mod commit_check;

@@ -3,6 +3,10 @@
 //! Off unless the environment names a collector, in OpenTelemetry's own variables. A span is made of a
 //! Kafka record and the context in its headers. They stay as they are: by the conventions nobody changes
 //! a context that the application gave its message. Never: a key, a payload, a wait for the collector.
+//!
+//! Spans are built from delivery reports. A changed `traceparent` would orphan the consumer's span
+//! whenever ours is dropped. Export reuses the existing HTTP stack, and invalid tracing settings
+//! never stop events.
 
 mod collector;
 mod queue;

@@ -194,7 +194,10 @@ impl Procedure {
             .replace("debezium", name)
             .replace('\0', &files);
         if let Some(arguments) = text.strip_prefix("walpost ") {
-            text = format!("'{}' {arguments}", command::binary().display());
+            text = format!(
+                "exec -a walpost '{}' {arguments}",
+                command::binary().display()
+            );
         }
         let replace = |text: String, (from, to): &(String, String)| text.replace(from, to);
         self.replacements.iter().fold(text, replace)
