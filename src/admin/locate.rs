@@ -22,7 +22,7 @@ pub(crate) async fn locate(config: &Config, target: &Target) -> Result<Vec<Locat
     let (facts, pending_from) = await_snapshot(&config.worker, &connector, &session).await?;
     let request = LocateRequest {
         target,
-        scope: facts.horizon.scope,
+        horizon: &facts.horizon,
         pending_from,
         subscriptions: sinks.iter().map(|sink| &sink.topics).collect(),
     };

@@ -7,7 +7,7 @@ use super::recover::connect;
 use crate::config::{Config, SnapshotMode, SourceConnector, Worker};
 use crate::error::{Class, Failure};
 use crate::lsn::Lsn;
-use crate::offset::{Policy, Scope, SnapshotState};
+use crate::offset::{Gap, Policy, Scope, SnapshotState};
 use crate::outbox::{Item, Outbox, Outcome};
 use crate::postgres::Session;
 use crate::publish::Facts;
@@ -42,6 +42,7 @@ pub(crate) async fn verify(
         since_ms,
         horizon: &facts.horizon,
         pending_from,
+        has_gap: facts.gap(&Policy::of(&connector))?.0.is_some(),
         repairs,
     };
     let report = comparison
@@ -81,6 +82,9 @@ pub(super) async fn await_snapshot(
     wait_for_connector(end, confirmed).await?;
     let mut facts = Facts::read(worker, connector, session).await?;
     let (gap, _) = facts.gap(&Policy::of(connector))?;
+    if matches!(gap, Some(Gap::Foreign { .. })) {
+        facts.horizon.forget_transaction_ids();
+    }
     // An interrupted recovery leaves its mark in the offset, but nothing delivers its rows.
     let is_recovering =
         facts.horizon.recovering.is_some() && session.is_setup_locked(&connector.slot.name).await?;

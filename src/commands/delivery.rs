@@ -11,6 +11,7 @@ use crate::recovery::{Report, State};
 
 /// The most ids in a text result.
 const SHOWN_IDS: usize = 20;
+const SHOWN_UNKNOWN_IDS: usize = 3;
 
 /// The options of [`recover`].
 #[derive(Debug, Clone, Copy, Default)]
@@ -64,7 +65,7 @@ pub async fn recover(
         );
     }
     let rows = report.count(State::Missing);
-    text += &overtaken_lines(report);
+    text += &(unknown_lines(report) + &overtaken_lines(report));
     text += &match request.dry_run {
         true => format!("would publish {rows} rows; nothing was changed\n"),
         false => format!("published {rows} rows; the connector can be started\n"),
@@ -92,7 +93,9 @@ pub async fn verify(
     if format == ListFormat::Json {
         return Ok((json_line(report, json!({"repaired": repaired})), code));
     }
-    let mut text = count_lines(report) + &id_lines("missing", &report.missing_ids, missing);
+    let mut text = count_lines(report)
+        + &unknown_lines(report)
+        + &id_lines("missing", &report.missing_ids, missing);
     if request.repair {
         text += &format!("{}repaired {repaired} events\n", overtaken_lines(report));
     } else if missing > 0 {
@@ -107,6 +110,14 @@ fn json_line(report: &Report, more: Value) -> String {
     object.insert("missing_ids".to_owned(), json!(report.missing_ids));
     object.insert("out_of_order".to_owned(), json!(report.overtaken));
     object.insert("out_of_order_ids".to_owned(), json!(report.overtaken_ids));
+    let reasons = report.unknown.iter().map(|(reason, rows)| {
+        let rows = json!({"count": rows.count, "ids": rows.ids});
+        (reason.label().to_owned(), rows)
+    });
+    object.insert(
+        "unknown_reasons".to_owned(),
+        Value::Object(reasons.collect()),
+    );
     object.insert("left_out".to_owned(), json!(report.superseded));
     if let Value::Object(more) = more {
         object.extend(more);
@@ -117,6 +128,22 @@ fn json_line(report: &Report, more: Value) -> String {
 fn count_lines(report: &Report) -> String {
     let line = |state: State| format!("{:<15}{}\n", state.label(), report.count(state));
     State::ALL.into_iter().map(line).collect()
+}
+
+fn unknown_lines(report: &Report) -> String {
+    let mut text = String::new();
+    for (reason, rows) in &report.unknown {
+        let ids = rows.ids.iter().take(SHOWN_UNKNOWN_IDS);
+        let ids: Vec<_> = ids.map(|id| printable(id)).collect();
+        text += &format!(
+            "unknown: {} rows that {} ({}), such as {}\n",
+            rows.count,
+            reason.explanation(),
+            reason.label(),
+            ids.join(", ")
+        );
+    }
+    text
 }
 
 fn overtaken_lines(report: &Report) -> String {

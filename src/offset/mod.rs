@@ -329,6 +329,19 @@ impl OffsetStore {
     /// The offset may not be stored.
     pub async fn set(&mut self, at: Lsn) -> Result<(), Failure> {
         let at = ResumePoint::restored(at, None);
+        // The checkpoints let a verification find the events that the new offset skips.
+        let loaded = self
+            .loaded
+            .as_ref()
+            .and_then(|members| StoredOffset::decode(members).ok());
+        if loaded.is_some_and(|loaded| loaded.identity == self.metadata.identity) {
+            let checkpoints = self.loaded_horizon().checkpoints;
+            let horizon = Horizon {
+                checkpoints,
+                ..Horizon::default()
+            };
+            self.metadata.horizon.reset(horizon, None);
+        }
         self.write(Some(value::encode(at, None, &self.metadata)))
             .await
     }

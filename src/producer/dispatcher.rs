@@ -26,7 +26,7 @@ use super::queued::QueuedRecord;
 use super::stall::StallDetector;
 use super::watch::TopicWatch;
 use crate::error::Failure;
-use crate::kafka::Settings;
+use crate::kafka::{Settings, WrittenEnds};
 use crate::record::Record;
 
 /// librdkafka's share of `linger.ms`: the time to hand over a batch before its first request is built.
@@ -99,6 +99,7 @@ pub(super) struct Dispatcher {
     pub(super) deleted_in_flight: Vec<String>,
     /// Topics whose records have waited long enough to become late, and the longest wait.
     pub(super) delayed: BTreeMap<Arc<str>, Duration>,
+    pub(super) ends: WrittenEnds,
     watch: TopicWatch,
     stall: StallDetector,
     acks: Arc<Acks>,
@@ -149,6 +150,7 @@ impl Dispatcher {
             failure: None,
             deleted_in_flight: Vec::new(),
             delayed: BTreeMap::new(),
+            ends: WrittenEnds::default(),
             watch: TopicWatch::new(),
             stall,
             acks,
@@ -282,6 +284,8 @@ impl Dispatcher {
         let index = *topic.queues.get(partition as usize)?;
         let queue = &mut self.queues[index];
         let (batch, is_contiguous) = queue.acknowledged(offset)?;
+        self.ends
+            .set_partition(&queue.topic, partition as usize, queue.end);
         metadata::record_wait(&mut self.delayed, &queue.topic, now - batch.queued_at);
         if !is_contiguous {
             self.watch.mark_unverified_ack(topic.watched, now);
@@ -293,6 +297,15 @@ impl Dispatcher {
         self.stall.acknowledged(batch.sent_at, now);
         self.schedule(index);
         Some(())
+    }
+
+    pub(super) fn on_commit(&mut self) {
+        for queue in &mut self.queues {
+            if queue.on_commit() {
+                self.ends
+                    .set_partition(&queue.topic, queue.partition as usize, queue.end);
+            }
+        }
     }
 
     /// Whether the clients hold less than [`MAX_SENT_BYTES`] and none has failed.

@@ -184,6 +184,10 @@ impl Producer {
         })
     }
 
+    pub(crate) fn end_offsets(&self) -> crate::kafka::WrittenEnds {
+        self.dispatcher.ends.clone()
+    }
+
     /// Whether another record may be enqueued.
     pub fn has_room(&self) -> bool {
         let fits = |window: &Window| self.tracker.outstanding().1 < window.bytes();
@@ -295,6 +299,7 @@ impl Producer {
             return match transactions.wait_for_commit(&self.client).await {
                 Ok(committed) => {
                     self.tracker.advance();
+                    self.dispatcher.on_commit();
                     Ok(Moved::Committed(committed))
                 }
                 Err(CommitError::Rejected(failure) | CommitError::Unknown(failure)) => Err(failure),

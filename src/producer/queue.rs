@@ -77,6 +77,8 @@ pub(super) struct PartitionQueue {
     acknowledged_at: Vec<Option<Instant>>,
     /// The timestamp of the last record that was sent is older than [`OLD_TIMESTAMP_MS`].
     has_old_timestamp: bool,
+    /// The log has reached this offset, including the marker of a committed transaction.
+    pub(super) end: i64,
     /// The offset of the last acknowledged record.
     last_offset: Option<i64>,
 }
@@ -94,6 +96,7 @@ impl PartitionQueue {
             in_flight: VecDeque::new(),
             acknowledged_at: Vec::new(),
             has_old_timestamp: false,
+            end: 0,
             last_offset: None,
         }
     }
@@ -202,11 +205,18 @@ impl PartitionQueue {
         batch.bytes
     }
 
+    /// Counts the marker that follows the records of a committed transaction. Returns whether it is new.
+    pub(super) fn on_commit(&mut self) -> bool {
+        let end = self.last_offset.map_or(0, |offset| offset + 2);
+        std::mem::replace(&mut self.end, end) != end
+    }
+
     /// Removes and returns the oldest in-flight batch, whose last record was acknowledged at
     /// `offset`. Also returns whether the batch follows the previous one in the log, as it would
     /// not in a recreated topic.
     pub(super) fn acknowledged(&mut self, offset: i64) -> Option<(Batch, bool)> {
         let batch = self.in_flight.pop_front()?;
+        self.end = offset + 1;
         let previous = self.last_offset.replace(offset);
         let follows = previous.is_some_and(|previous| offset - previous >= batch.records as i64);
         let clients = self.acknowledged_at.len().max(batch.client + 1);

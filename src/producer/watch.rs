@@ -163,6 +163,11 @@ impl TopicWatch {
         self.topics[index].unverified_ack_at.is_some()
     }
 
+    /// `None` before the first lookup, and if the brokers have no topic ids.
+    pub(super) fn topic_id(&self, index: usize) -> Option<u128> {
+        self.topics[index].id.filter(|id| *id != 0)
+    }
+
     pub(super) fn has_unverified_acks(&self) -> bool {
         self.topics
             .iter()

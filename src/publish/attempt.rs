@@ -392,8 +392,12 @@ impl<'c> Attempt<'c> {
         Ok(Some(RunningStream {
             context,
             reader,
+            sampler: (ready.sampler).spawn(
+                context,
+                ready.session.clone(),
+                ready.transfer.end_offsets(),
+            ),
             transfer: ready.transfer,
-            sampler: ready.sampler.spawn(context, ready.session.clone()),
             _verifier: verifier::start(context)?,
             session: ready.session,
             heartbeat: ready.heartbeat,

@@ -16,7 +16,7 @@ use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::Session;
 use crate::recovery::horizon::LateTables;
-use crate::recovery::{Comparison, History, Recovery, Report, State};
+use crate::recovery::{Comparison, History, Reason, Recovery, Report, State};
 use crate::source::{CreatedSlot, Replication};
 
 /// A finished recovery, or one that a dry run would make.
@@ -176,6 +176,7 @@ impl Recovery {
         let mut horizon = self.request.horizon.clone();
         let late = std::mem::take(&mut horizon.late);
         horizon.scope = self.request.scope();
+        horizon.checkpoints = self.request.checkpoints().to_vec();
         (horizon.held).retain(|table, _| late.iter().all(|late| late.table != *table));
         match self.resume {
             Some(_) => horizon
@@ -211,10 +212,9 @@ fn log_result(cause: &str, report: &Report, rows_in_uncertain_order: u64, at: Re
              commit timestamps; set outbox.version.column, or enable track_commit_timestamp"
         );
     }
-    if report.count(State::Unknown) > report.superseded {
-        let rows = report.count(State::Unknown) - report.superseded;
+    if let Some(rows) = report.unknown.get(&Reason::BeforeGap) {
         warn!(
-            rows,
+            rows = rows.count,
             "left out rows that Kafka lacks, because they are dated before the gap"
         );
     }
@@ -227,7 +227,7 @@ fn log_result(cause: &str, report: &Report, rows_in_uncertain_order: u64, at: Re
         let events = report.overtaken - report.superseded;
         warn!(
             events,
-            "recovered events follow a later event of their key that Kafka already had"
+            "recovered events may follow a later event of their key that Kafka already had"
         );
     }
     if report.removed_rows > 0 {

@@ -164,6 +164,10 @@ impl Transfer {
         }
     }
 
+    pub(super) fn end_offsets(&self) -> crate::kafka::WrittenEnds {
+        self.producer.end_offsets()
+    }
+
     /// Processes buffered events until the buffer is empty, the producer is full or the time slice
     /// ends, and then returns `None`. Returns earlier if a lookup is needed. `to_commit` stops at
     /// the first commit.

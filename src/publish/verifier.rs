@@ -87,6 +87,7 @@ impl Verifier {
             since_ms: Some(since_ms.min(horizon.missing_since_ms.unwrap_or(i64::MAX))),
             horizon: &horizon,
             pending_from: (offset < Some(end)).then_some(unread),
+            has_gap: false,
             repairs: false,
         };
         let report = comparison.verify(&request, missing).await?;

@@ -10,9 +10,10 @@ use foldhash::quality::FixedState;
 use rdkafka::Message as _;
 
 use super::Comparison;
+use super::decision::{Rules, TableRules};
 use super::fingerprints::{Fingerprints, is_uuid};
 use super::rows::{Row, topic_and_key};
-use super::state::{Rules, State, TableRules, Verdict};
+use super::verdict::{Reason, State, Verdict};
 use crate::error::Failure;
 use crate::source::RowId;
 
@@ -65,8 +66,8 @@ impl Comparison {
             };
             let inserted_ms = table.inserted_ms(row);
             let inserted_ms = inserted_ms.filter(|_| has_dates && !table.time_is_local);
-            let witness_ms = table.witness_time_us.map(|us| us.div_euclid(1_000));
-            let is_new = inserted_ms > witness_ms.max(table.witness_commit_ms);
+            let witness_ms = table.gap.witness_time_us.map(|us| us.div_euclid(1_000));
+            let is_new = inserted_ms > witness_ms.max(table.gap.witness_commit_ms);
             if is_new && inserted_ms > Some(record_ms.saturating_add(CLOCK_SKEW_MS)) {
                 return;
             }
@@ -74,7 +75,7 @@ impl Comparison {
             let verdict = match existed && is_only_table {
                 true => State::Published.into(),
                 false if rules.force => return,
-                false => Verdict::needing_force(),
+                false => Verdict::needing_force(Reason::MayBeEdited),
             };
             verdicts.insert(row.id, verdict);
         })

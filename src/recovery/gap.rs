@@ -7,9 +7,10 @@ mod restore;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::decision::Rules;
 use super::fingerprints::is_uuid;
-use super::state::Rules;
-use super::{Comparison, Report, State};
+use super::horizon::Checkpoint;
+use super::{Comparison, Report};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{Horizon, Scope, Witness};
@@ -78,11 +79,11 @@ impl Comparison {
         }
         let (mut tables, mut witnesses, mut from_ms) = (Vec::new(), BTreeMap::new(), i64::MAX);
         for table in self.tables.clone() {
-            let bound = self.bound(&table, request).await?;
-            let has_gap = !has_slot || bound.is_late || !bound.late_members.is_empty();
+            let (bound, late) = self.bound(&table, request).await?;
+            let has_gap = !has_slot || late.is_any();
             if has_gap
                 && needs_evidence
-                && let Some(reason) = self.find_deletes(&table, &bound, request).await?
+                && let Some(reason) = self.find_deletes(&table, (&bound, &late), request).await?
             {
                 let label = &table.label;
                 refuse_unless_forced(
@@ -102,7 +103,7 @@ impl Comparison {
             }
             from_ms = from_ms.min(bound.sample.map_or(0, |sample| sample.began_ms));
             if has_gap || request.all_tables {
-                let (conditions, mut rules) = self.select_gap(&table, &bound, request);
+                let (conditions, mut rules) = self.select_gap(&table, (&bound, &late), request);
                 rules.pending_from = request.slot_provides_from.filter(|_| !has_gap);
                 let table = Arc::new(table);
                 tables.push((Selection { table, conditions }, rules));
@@ -115,6 +116,7 @@ impl Comparison {
         }
         let rules = Rules {
             scope: request.scope(),
+            checkpoints: request.checkpoints().to_vec(),
             publishes: true,
             is_recovery: true,
             force: request.force,
@@ -126,15 +128,22 @@ impl Comparison {
         if request.horizon.samples.is_empty()
             && !has_slot
             && needs_evidence
-            && report.count(State::Published) == 0
-            && let Some(reason) = self.find_cleanup_after(request.offset_time_ms).await?
+            && let Some(reason) = self
+                .find_cleanup_after(request.offset_time_ms, &report)
+                .await?
         {
             refuse_unless_forced(request, &reason)?;
         }
-        if let Some((rows, id)) = &report.needing_force {
+        if !report.needing_force.is_empty() {
+            let doubts = report.needing_force.iter().map(|(reason, (rows, id))| {
+                format!(
+                    "{rows} rows that {}, such as event {id:?}",
+                    reason.explanation()
+                )
+            });
             return Err(Failure::gap(format!(
-                "Kafka lacks {rows} rows that may have been delivered and removed since, or predate the \
-                 connector, such as event {id:?}; {FORCE} publishes them"
+                "Kafka lacks {}; {FORCE} publishes them",
+                Vec::from_iter(doubts).join(", and ")
             )));
         }
         report.removed_rows = self.count_records_without_row().await?;
@@ -157,6 +166,14 @@ impl Comparison {
 }
 
 impl GapRequest {
+    /// Those whose transaction ids hold on this server.
+    pub(crate) fn checkpoints(&self) -> &[Checkpoint] {
+        match self.history {
+            History::OtherCluster => &[],
+            _ => &self.horizon.checkpoints,
+        }
+    }
+
     /// The horizon's scope in terms of this server.
     pub(crate) fn scope(&self) -> Scope {
         match (self.horizon.scope, self.history) {

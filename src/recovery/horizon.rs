@@ -1,5 +1,6 @@
 //! What an offset says about rows, so that it stays useful without its slot.
 
+mod checkpoints;
 mod encoding;
 mod reading;
 mod sampler;
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::lsn::Lsn;
+pub(crate) use checkpoints::Checkpoint;
 pub(crate) use sampler::{LateTables, Sampler, SamplerTask};
 pub(crate) use tracker::HorizonTracker;
 pub(crate) use witnesses::Witnesses;
@@ -97,6 +99,8 @@ pub(crate) struct Horizon {
     /// By outbox table, oldest first.
     pub(crate) witnesses: BTreeMap<String, Vec<Witness>>,
     pub(crate) scope: Scope,
+    /// Oldest first. They say nothing about delivery, so they outlast `offsets set`.
+    pub(crate) checkpoints: Vec<Checkpoint>,
     /// A checksum of the publication's members, all of which were examined for `late`.
     pub(crate) members: u64,
     pub(crate) late: Vec<LateJoin>,
@@ -128,6 +132,15 @@ impl Horizon {
     /// Whether a table without a witness has had no event.
     pub(crate) fn has_all_witnesses(&self) -> bool {
         self.witnesses.len() < TABLES_WITH_WITNESS
+    }
+
+    /// For another cluster, whose transaction ids are unrelated.
+    pub(crate) fn forget_transaction_ids(&mut self) {
+        self.samples.clear();
+        self.checkpoints.clear();
+        if let Scope::From(xid, _) = &mut self.scope {
+            *xid = 0;
+        }
     }
 
     fn add_sample(&mut self, sample: Sample) {

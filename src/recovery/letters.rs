@@ -6,9 +6,9 @@ use std::hash::BuildHasher as _;
 use foldhash::quality::FixedState;
 
 use super::State;
+use super::decision::TableRules;
 use super::fingerprints::is_uuid;
 use super::rows::Row;
-use super::state::TableRules;
 use super::topics::explain_missing_acl;
 use crate::config::SourceConnector;
 use crate::deadletter::{Action, Body, Letter, Log};

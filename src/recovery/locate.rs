@@ -6,20 +6,20 @@ use rdkafka::Message as _;
 use rdkafka::message::OwnedMessage;
 use tracing::warn;
 
+use super::decision::{Rules, TableRules};
 use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use super::letters::LetteredEvent;
 use super::rows::Row;
 use super::search::{FoundRecord, RecordSearch, Target, may_publish_to};
-use super::state::{Rules, TableRules};
 use super::{Comparison, SCAN_MARGIN_MS, State, letters};
 use crate::config::Topics as Subscription;
 use crate::error::{Class, Failure};
-use crate::offset::Scope;
+use crate::offset::Horizon;
 use crate::source::Condition;
 
 pub(crate) struct LocateRequest<'a> {
     pub(crate) target: &'a Target,
-    pub(crate) scope: Scope,
+    pub(crate) horizon: &'a Horizon,
     /// The connector has yet to read the rows of this transaction and later ones.
     pub(crate) pending_from: Option<u64>,
     /// The sinks' topics, which are searched for events without a row.
@@ -171,16 +171,15 @@ impl Comparison {
         tails_first: bool,
     ) -> Result<(Vec<State>, Records), Failure> {
         let rules = Rules {
-            scope: request.scope,
+            scope: request.horizon.scope,
+            checkpoints: request.horizon.checkpoints.clone(),
             reads_from_start: true,
             ..Rules::default()
         };
-        let table_rules = self.tables.iter().map(|table| TableRules {
-            pending_from: request.pending_from,
-            time_is_local: table.columns.time_is_local,
-            ..TableRules::default()
-        });
-        let tables: Vec<_> = table_rules.collect();
+        let mut tables = Vec::new();
+        for table in self.tables.clone() {
+            tables.push((self.table_rules(&table, request.horizon, request.pending_from)).await?);
+        }
         let earliest = (rows.iter()).map(|(row, _)| tables[row.table].earliest_record_ms(row));
         let mut from_ms = (earliest.min().flatten().filter(|_| tails_first))
             .map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
@@ -238,7 +237,7 @@ impl Comparison {
         let evidence = self.gather_evidence(absent, tables, rules).await?;
         let state = |(row, _): &(Row, String)| match row.is_published(absent) {
             true => State::Published,
-            false => evidence.explain(row, &tables[row.table], rules).state,
+            false => evidence.decide(row, tables, rules).state,
         };
         Ok(rows.iter().map(state).collect())
     }

@@ -4,7 +4,9 @@
 //! Rows are routed with the connector's configuration and reduced to fingerprints, which one scan of
 //! the topics ticks off. Only if some remain are the rows read again, to explain each absence.
 
+mod decision;
 mod edited;
+mod evidence;
 mod fingerprints;
 mod gap;
 pub(crate) mod horizon;
@@ -14,9 +16,9 @@ mod plan;
 mod report;
 mod rows;
 mod search;
-mod state;
 mod topics;
 mod unsent;
+mod verdict;
 mod verify;
 
 use std::collections::{HashMap, HashSet};
@@ -28,6 +30,7 @@ use crate::lsn::{Lsn, ResumePoint};
 use crate::outbox::router_of;
 use crate::postgres::Session;
 use crate::source::{ComparedTable, Condition, OutboxReader, RowId, Selection};
+use decision::{Rules, TableRules};
 use fingerprints::{Fingerprint, Fingerprints};
 pub(crate) use gap::{GapRequest, History};
 pub(crate) use letters::blocked_aggregates;
@@ -38,9 +41,8 @@ pub(crate) use rows::id_header;
 use rows::{Routed, Row, RowRouter};
 pub use search::Target;
 pub(crate) use search::may_publish_to;
-pub(crate) use state::State;
-use state::{Evidence, Rules, TableRules};
 use topics::Topics;
+pub(crate) use verdict::{Reason, State};
 pub(crate) use verify::{KnownMissing, VerifyRequest, wait_for_connector};
 
 /// Up to this many rows are kept in memory instead of being read again.
@@ -144,20 +146,25 @@ impl Comparison {
         (self.selections, self.cache) = (selections, None);
         self.to_publish.clear();
         let mut report = Report::default();
-        let (rows, absent) = self.find_absent(&table_rules, rules).await?;
+        let (mut rows, mut absent) = self.find_absent(&table_rules, rules).await?;
+        while self.has_missed_topic(&absent, &table_rules).await? {
+            (rows, absent) = self.find_absent(&table_rules, rules).await?;
+        }
         if rows.unrouted == 0 && absent.is_empty() {
             report.add_count(State::Published, rows.total - rows.dropped);
             report.add_count(State::Dropped, rows.dropped);
+            report.tables_with_published = rows.tables_with_records;
             return Ok(report);
         }
         let edited = self.find_edited(&absent, &table_rules, rules).await?;
         let evidence = self.gather_evidence(&absent, &table_rules, rules).await?;
+        report.tables_with_published = evidence.published.iter().map(Option::is_some).collect();
         let (mut to_publish, mut key_tables) = (HashSet::new(), HashMap::new());
         self.for_each_row(|row, id| {
             let verdict = match row.is_published(&absent) {
                 true => State::Published.into(),
                 false => {
-                    let verdict = evidence.explain(row, &table_rules[row.table], rules);
+                    let verdict = evidence.decide(row, &table_rules, rules);
                     let is_open = verdict.state == State::Missing || verdict.needs_force;
                     *edited.get(&row.id).filter(|_| is_open).unwrap_or(&verdict)
                 }
@@ -202,6 +209,8 @@ impl Comparison {
                     Routed::Poison => counts.unrouted += 1,
                     Routed::Record(record) => {
                         expected.add(record.fingerprint);
+                        counts.tables_with_records.resize(table_rules.len(), false);
+                        counts.tables_with_records[row.table] = true;
                         from_ms = from_ms.min(table_rules[row.table].earliest_record_ms(row));
                     }
                 }
@@ -218,27 +227,6 @@ impl Comparison {
             next = scan.await?.move_unseen_to(&mut absent);
         }
         Ok((counts, absent))
-    }
-
-    async fn gather_evidence(
-        &mut self,
-        absent: &Fingerprints,
-        table_rules: &[TableRules],
-        rules: &Rules,
-    ) -> Result<Evidence, Failure> {
-        let topics = self.topics.describe(self.router.topic_names()).await?;
-        let letters = letters::read(&self.connector, &self.tables).await?;
-        let mut evidence = Evidence::new(&self.connector, topics, letters, table_rules.len());
-        self.for_each_row(|row, _| match row.is_published(absent) {
-            true => evidence.add_published(row),
-            false => evidence.add_absent(row, &table_rules[row.table], rules),
-        })
-        .await?;
-        if evidence.needs_later_events() {
-            self.for_each_row(|row, _| evidence.add_later_event(row, row.is_published(absent)))
-                .await?;
-        }
-        Ok(evidence)
     }
 
     /// Counts the records that the last scan has collected and that belong to no row.
@@ -282,4 +270,6 @@ struct RowCounts {
     dropped: u64,
     /// Poison rows, which have no topic.
     unrouted: u64,
+    /// By selection.
+    tables_with_records: Vec<bool>,
 }

@@ -1,10 +1,10 @@
 //! The result of a comparison.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use super::fingerprints::Fingerprint;
 use super::rows::Row;
-use super::state::{State, Verdict};
+use super::verdict::{Reason, State, Verdict};
 
 /// The most ids in a list.
 const LISTED_IDS: usize = 1_000;
@@ -25,13 +25,21 @@ pub(crate) struct Report {
     pub(crate) removed_rows: u64,
     /// A key has missing events in several tables, which are published one after the other.
     pub(crate) has_key_in_several_tables: bool,
-    /// Some rows are unknown because they may be older than the connector.
-    pub(super) may_predate: bool,
-    /// Unknown rows that may belong to a gap, with the id of one.
-    pub(super) needing_force: Option<(u64, String)>,
+    pub(crate) unknown: BTreeMap<Reason, UnknownRows>,
+    /// Unknown rows that stop a recovery: their number, and the id of one.
+    pub(super) needing_force: BTreeMap<Reason, (u64, String)>,
+    /// By selection.
+    pub(super) tables_with_published: Vec<bool>,
     pub(super) missing: HashSet<Fingerprint>,
     /// The lowest transaction id and time column among the missing rows.
     pub(super) oldest_missing: Option<(u64, Option<i64>)>,
+}
+
+/// The rows that are unknown for one reason.
+#[derive(Debug, Default)]
+pub(crate) struct UnknownRows {
+    pub(crate) count: u64,
+    pub(crate) ids: Vec<String>,
 }
 
 impl Report {
@@ -53,11 +61,16 @@ impl Report {
             self.superseded += u64::from(verdict.is_superseded);
             list(&mut self.overtaken_ids);
         }
-        self.may_predate |= verdict.may_predate;
-        if verdict.needs_force {
-            self.needing_force
-                .get_or_insert_with(|| (0, id.to_owned()))
-                .0 += 1;
+        if let Some(reason) = verdict.reason {
+            let rows = self.unknown.entry(reason).or_default();
+            rows.count += 1;
+            list(&mut rows.ids);
+            if verdict.needs_force {
+                self.needing_force
+                    .entry(reason)
+                    .or_insert_with(|| (0, id.to_owned()))
+                    .0 += 1;
+            }
         }
         if !is_missing {
             return;

@@ -22,7 +22,7 @@ use crate::source::row::{Change, Operation};
 use crate::source::{OutboxReader, RowDetails, RowEvent, RowId, Selection};
 
 #[derive(Debug, Clone)]
-pub(super) struct Row {
+pub(crate) struct Row {
     pub(super) id: RowId,
     /// The index of its selection.
     pub(super) table: usize,
@@ -30,19 +30,17 @@ pub(super) struct Row {
     /// See [`letter_key`]; 0 without a dead-letter queue.
     pub(super) letter_key: u64,
     pub(super) routed: Routed,
-    /// It does not meet `mark.unsent.condition`.
-    pub(super) is_sent: bool,
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Routed {
+pub(crate) enum Routed {
     Record(RoutedRecord),
     Dropped,
     Poison,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct RoutedRecord {
+pub(crate) struct RoutedRecord {
     pub(super) fingerprint: Fingerprint,
     /// An index into [`RowRouter::topic_names`].
     pub(super) topic: usize,
@@ -51,14 +49,15 @@ pub(super) struct RoutedRecord {
     /// Its partition, modulo their number.
     pub(super) partition: Option<u32>,
     pub(super) size: usize,
-    pub(super) is_tombstone: bool,
+    /// Its timestamp, if a column sets it.
+    pub(super) column_timestamp_ms: Option<i64>,
     /// Its Avro converter rejects it.
     pub(super) is_poison: bool,
 }
 
 /// What tells when a row was written.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Order {
+pub(crate) struct Order {
     pub(super) version: Option<i64>,
     pub(super) commit_us: Option<i64>,
     pub(super) sequence: Option<i64>,
@@ -66,39 +65,16 @@ pub(super) struct Order {
     pub(super) xid: u64,
     /// `cmin`, and the block and item of `ctid`.
     pub(super) place: (u32, u32, u16),
+    /// It does not meet `mark.unsent.condition`.
+    pub(super) is_sent: bool,
 }
 
 impl Order {
-    /// For two events of one key, by the same columns that order a recovery.
-    pub(super) fn precedes(&self, other: &Self) -> bool {
-        let order = compare(self.version, other.version)
-            .then(compare(self.commit_us, other.commit_us))
-            .then(compare(self.sequence, other.sequence))
-            .then(compare(self.time_us, other.time_us));
-        order
-            .then((self.xid, self.place).cmp(&(other.xid, other.place)))
-            .is_lt()
-    }
-
-    /// Whether this is the later event by its version or commit time, or by everything else at once.
-    pub(super) fn clearly_follows(&self, other: &Self) -> bool {
-        let certain =
-            compare(self.version, other.version).then(compare(self.commit_us, other.commit_us));
-        // The rows of one statement may fill free space in any order.
-        let signs = [
-            compare(self.sequence, other.sequence),
-            compare(self.time_us, other.time_us),
-            (self.xid, self.place.0).cmp(&(other.xid, other.place.0)),
-        ];
-        let all_agree =
-            signs.iter().all(|sign| sign.is_ge()) && signs.iter().any(|sign| sign.is_gt());
-        certain.is_gt() || (certain.is_eq() && all_agree)
-    }
-
-    /// For any two rows of a table.
-    pub(super) fn is_older_than(&self, other: &Self) -> bool {
-        let order = compare(self.sequence, other.sequence).then(self.xid.cmp(&other.xid));
-        order.then(compare(self.time_us, other.time_us)).is_lt()
+    /// A hint for any two rows of a table. It is not commit order.
+    pub(super) fn seems_older_than(&self, other: &Self) -> bool {
+        let order =
+            compare(self.sequence, other.sequence).then(compare(self.time_us, other.time_us));
+        order.then(self.xid.cmp(&other.xid)).is_lt()
     }
 }
 
@@ -107,7 +83,8 @@ pub(super) fn topic_and_key(topic: &str, key: &[u8]) -> u64 {
     FixedState::default().hash_one((topic, key))
 }
 
-fn compare(one: Option<i64>, other: Option<i64>) -> Ordering {
+/// `Equal` unless both are set.
+pub(super) fn compare(one: Option<i64>, other: Option<i64>) -> Ordering {
     one.zip(other)
         .map_or(Ordering::Equal, |(one, other)| one.cmp(&other))
 }
@@ -184,6 +161,8 @@ pub(super) struct RowRouter {
 struct RecordDigester {
     id_header: String,
     partitioner: KeyPartitioner,
+    /// The timestamp of the records that get none from a column.
+    now_ms: i64,
     topic_names: Vec<String>,
     topics: FastMap<String, usize>,
 }
@@ -208,6 +187,7 @@ impl RowRouter {
             records: RecordDigester {
                 id_header,
                 partitioner: KeyPartitioner::of(&connector.delivery.producer),
+                now_ms: wall_clock_ms(),
                 topic_names: Vec::new(),
                 topics: FastMap::default(),
             },
@@ -238,7 +218,7 @@ impl RowRouter {
         let id_positions = selections.iter().map(|one| one.table.id_position());
         let id_positions: Vec<_> = id_positions.collect();
         self.reader.select(selections);
-        let now_ms = wall_clock_ms();
+        let now_ms = self.records.now_ms;
         while self.reader.ask().await? {
             let (change, details) = match self.reader.next_row()? {
                 Some(RowEvent::Row(change, details)) => (change, details),
@@ -318,9 +298,9 @@ fn row(details: &RowDetails<'_>, letter_key: u64, routed: Routed) -> Row {
             time_us: details.time.and_then(timestamp_micros),
             xid: details.xid,
             place: details.place,
+            is_sent: details.is_sent,
         },
         routed,
-        is_sent: details.is_sent,
     }
 }
 
@@ -343,7 +323,7 @@ impl RecordDigester {
             key: key.map(|key| topic_and_key(topic, key)),
             partition: (record.partition.map(i32::unsigned_abs)).or(by_key),
             size: record.size(),
-            is_tombstone: record.value.is_none(),
+            column_timestamp_ms: record.timestamp_ms.filter(|ms| *ms != self.now_ms),
             is_poison,
         };
         emit(Routed::Record(routed), &id);

@@ -1,26 +1,38 @@
 //! The Kafka side of a comparison: which records are there, and what may have removed others.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 use rdkafka::Message as _;
 use rdkafka::admin::ConfigResource;
 use rdkafka::message::{BorrowedMessage, Headers as _};
 use tokio_util::sync::CancellationToken;
 
+use super::decision::{LastRecord, Partition, Topic};
 use super::fingerprints::{Fingerprint, Fingerprints};
+use super::horizon::Checkpoint;
+use super::rows::topic_and_key;
 use crate::config::{KafkaProperties, SourceConnector, TransformKind};
 use crate::error::Failure;
 use crate::event_id::decode_event_id;
 use crate::kafka::{
     Admin, ScanStart, ScannedPartition, TopicReader, config_number, config_text, failed_with,
-    spawn_detached,
+    short_topic_id, spawn_detached,
 };
 use crate::record::wall_clock_ms;
 
 /// Bounds the memory for records that belong to no selected row.
 const UNMATCHED_MAX: usize = 100_000;
+
+/// A broker that has just started, or has stale metadata, calls an existing topic unknown for a while.
+const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_secs(5);
+const UNKNOWN_TOPIC_POLL: Duration = Duration::from_millis(250);
+
+/// Kafka's default, for a topic whose configuration may not be read.
+const DELETE_RETENTION_MS: i64 = 86_400_000;
 
 pub(super) struct Topics {
     reader: Arc<TopicReader>,
@@ -35,8 +47,10 @@ pub(super) struct Topics {
     scanned: Vec<ScannedPartition>,
     /// The time from which the last scan has read; `None` is the start of the topics.
     pub(super) last_start_ms: Option<i64>,
-    /// The last scan has found a record at every offset, so nothing in its range was compacted.
-    is_contiguous: bool,
+    /// The topics that a scan has found.
+    existing: HashSet<String>,
+    /// Since when the comparison waits for unknown topics.
+    waits_since: Option<Instant>,
     unmatched: HashMap<Fingerprint, String>,
     /// The topics in which a scan has found a record without an event id.
     without_id: HashSet<String>,
@@ -44,23 +58,8 @@ pub(super) struct Topics {
     pub(super) progress: Arc<AtomicU64>,
 }
 
-/// What may have removed records from a topic.
-#[derive(Debug, Default)]
-pub(super) struct TopicState {
-    /// By partition: no record with a later timestamp was deleted. Empty if there is no such topic.
-    pub(super) complete_after_ms: Vec<i64>,
-    /// By partition, if any has lost records: when its first record was written.
-    pub(super) first_record_ms: Vec<i64>,
-    /// The same according to `retention.ms`, which does not know about `DeleteRecords`.
-    pub(super) retained_after_ms: Option<i64>,
-    /// `None` if the topic's configuration may not be read.
-    pub(super) is_compacted: Option<bool>,
-    /// Tombstones before this time may have been removed.
-    pub(super) tombstones_after_ms: i64,
-    pub(super) max_record_bytes: Option<usize>,
-    /// Another producer, such as a polling relay, has written to it.
-    pub(super) has_records_without_id: bool,
-}
+/// The hash of a key, its last record in one partition, and the id and fingerprint of that record.
+pub(super) type KeyRecord = (u64, LastRecord, Option<(String, Fingerprint)>);
 
 impl Topics {
     pub(super) fn open(
@@ -82,7 +81,8 @@ impl Topics {
             clock_lag_ms: (server_time_ms - wall_clock_ms()).max(0),
             scanned: Vec::new(),
             last_start_ms: None,
-            is_contiguous: true,
+            existing: HashSet::new(),
+            waits_since: None,
             unmatched: HashMap::new(),
             without_id: HashSet::new(),
             progress: Arc::default(),
@@ -134,36 +134,27 @@ impl Topics {
         mut state: T,
         visit: impl Fn(&mut T, &BorrowedMessage<'_>, &str, Fingerprint) + Send + 'static,
     ) -> Result<T, Failure> {
-        let start = match from_ms.filter(|_| !self.has_column_timestamps) {
-            Some(ms) => ScanStart::Time(ms.saturating_sub(self.clock_lag_ms)),
-            None => ScanStart::Earliest,
-        };
+        let start = self.start_at(from_ms);
         let (id_header, progress) = (self.id_header.clone(), Arc::clone(&self.progress));
         let scan = self.blocking(move |reader, cancel| {
-            let (mut records, mut without_id) = (0, HashSet::new());
+            let mut without_id = HashSet::new();
             let scanned = reader.scan(&topics, &start, cancel, |record| {
-                records += 1;
                 progress.fetch_add(1, Relaxed);
-                let headers = record
-                    .headers()
-                    .into_iter()
-                    .flat_map(|headers| headers.iter());
-                let Some(header) = headers.filter(|header| header.key == id_header).last() else {
+                let Some(id) = event_id(record, &id_header) else {
                     if !without_id.contains(record.topic()) {
                         without_id.insert(record.topic().to_owned());
                     }
                     return;
                 };
-                let id = decode_event_id(header.value.unwrap_or_default());
                 let fingerprint =
                     Fingerprint::of(record.topic(), &id, record.key(), record.payload());
                 visit(&mut state, record, &id, fingerprint);
             })?;
-            Ok((state, scanned, records, without_id))
+            Ok((state, scanned, without_id, topics))
         });
-        let (state, scanned, records, without_id) = scan.await?;
+        let (state, scanned, without_id, topics) = scan.await?;
         self.without_id.extend(without_id);
-        self.is_contiguous = records == scanned.iter().map(|one| one.end - one.from).sum::<i64>();
+        self.note_existing(&topics, &scanned)?;
         (self.scanned, self.last_start_ms) = (scanned, from_ms);
         Ok(state)
     }
@@ -183,70 +174,197 @@ impl Topics {
         std::mem::take(&mut self.unmatched)
     }
 
-    /// The state of `topics` after the last scan, in their order.
-    pub(super) async fn describe(&self, topics: &[String]) -> Result<Vec<TopicState>, Failure> {
-        let truncated = self.scanned.iter().filter(|one| one.log_start > 0);
-        let truncated: HashSet<&str> = truncated.map(|one| one.topic.as_str()).collect();
-        let truncated = self
-            .scanned
+    pub(super) fn exists(&self, topic: &str) -> bool {
+        self.existing.contains(topic)
+    }
+
+    /// Fails if a scan has not found a topic that is known to exist, since all its records look absent.
+    fn note_existing(
+        &mut self,
+        asked: &[String],
+        found: &[ScannedPartition],
+    ) -> Result<(), Failure> {
+        let found: HashSet<String> = found.iter().map(|one| one.topic.clone()).collect();
+        if let Some(topic) = asked
             .iter()
-            .filter(|one| truncated.contains(one.topic.as_str()));
-        let truncated: Vec<_> = truncated
-            .map(|one| (one.topic.clone(), one.partition))
-            .collect();
-        let first = self.blocking(move |reader, _| reader.first_timestamps(&truncated));
-        let first = first.await?;
-        let mut states: HashMap<String, TopicState> = HashMap::new();
-        for one in &self.scanned {
-            let first = first.get(&(one.topic.clone(), one.partition));
-            let first = first.filter(|_| !self.has_column_timestamps);
-            let first_ms = first.map_or(i64::MAX, |ms| ms.saturating_add(self.clock_lag_ms));
-            let state = states.entry(one.topic.clone()).or_default();
-            state.has_records_without_id = self.without_id.contains(&one.topic);
-            state.first_record_ms.push(first_ms);
-            (state.complete_after_ms).push(if one.log_start == 0 {
-                i64::MIN
-            } else {
-                first_ms
-            });
+            .find(|one| self.exists(one) && !found.contains(*one))
+        {
+            return Err(Failure::retriable(format!(
+                "read topic {topic:?}: it was deleted during the comparison, or a broker has stale metadata"
+            )));
         }
-        let existing: Vec<String> = states.keys().cloned().collect();
+        self.existing.extend(found);
+        Ok(())
+    }
+
+    /// Whether one of the `unknown` topics turns out to exist.
+    pub(super) async fn wait_for_any(&mut self, unknown: Vec<String>) -> Result<bool, Failure> {
+        if unknown.is_empty() {
+            return Ok(false);
+        }
+        let since = *self.waits_since.get_or_insert_with(Instant::now);
+        while since.elapsed() < UNKNOWN_TOPIC_WAIT {
+            tokio::time::sleep(UNKNOWN_TOPIC_POLL).await;
+            let unknown = unknown.clone();
+            let found = self
+                .blocking(move |reader, _| reader.topic_ids(&unknown))
+                .await?;
+            if !found.is_empty() {
+                self.existing.extend(found.into_keys());
+                // The next scan takes time, in which no other topic is asked for.
+                self.waits_since = None;
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The last records of `keys` in `topics`, of any producer, from the server's time `from_ms` on.
+    pub(super) async fn last_records(
+        &mut self,
+        topics: Vec<String>,
+        from_ms: Option<i64>,
+        keys: HashSet<u64>,
+    ) -> Result<Vec<KeyRecord>, Failure> {
+        let start = self.start_at(from_ms);
+        let (id_header, progress) = (self.id_header.clone(), Arc::clone(&self.progress));
+        let clock_lag_ms = self.clock_lag_ms;
+        let scan = self.blocking(move |reader, cancel| {
+            // By topic and partition: the next offset, and the latest timestamp after a hole.
+            let (mut positions, mut found) = (HashMap::new(), HashMap::new());
+            let scanned = reader.scan(&topics, &start, cancel, |record| {
+                progress.fetch_add(1, Relaxed);
+                let (topic, partition) = (record.topic(), record.partition());
+                let timestamp_ms = record
+                    .timestamp()
+                    .to_millis()
+                    .map(|ms| ms.saturating_add(clock_lag_ms));
+                let position = positions.entry((topic_and_key(topic, &[]), partition));
+                let (next, after_hole_ms) = position.or_insert((0, None));
+                if std::mem::replace(next, record.offset() + 1) != record.offset() {
+                    *after_hole_ms = timestamp_ms.or(Some(i64::MAX)).max(*after_hole_ms);
+                }
+                let key = record.key().map(|key| topic_and_key(topic, key));
+                let Some(key) = key.filter(|key| keys.contains(key)) else {
+                    return;
+                };
+                let last = LastRecord {
+                    partition: partition as usize,
+                    offset: record.offset(),
+                    timestamp_ms,
+                    after_hole_ms: *after_hole_ms,
+                    row: None,
+                };
+                let event = event_id(record, &id_header).map(|id| {
+                    let fingerprint = Fingerprint::of(topic, &id, record.key(), record.payload());
+                    (id.into_owned(), fingerprint)
+                });
+                found.insert((key, partition), (key, last, event));
+            })?;
+            Ok((found, scanned, topics))
+        });
+        let (found, scanned, topics) = scan.await?;
+        self.note_existing(&topics, &scanned)?;
+        Ok(found.into_values().collect())
+    }
+
+    fn start_at(&self, from_ms: Option<i64>) -> ScanStart {
+        match from_ms.filter(|_| !self.has_column_timestamps) {
+            Some(ms) => ScanStart::Time(ms.saturating_sub(self.clock_lag_ms)),
+            None => ScanStart::Earliest,
+        }
+    }
+
+    /// The state of `topics` after the last scan, in their order.
+    pub(super) async fn describe(
+        &self,
+        topics: &[String],
+        checkpoints: &[Checkpoint],
+    ) -> Result<Vec<Topic>, Failure> {
+        let mut existing: Vec<String> = self.scanned.iter().map(|one| one.topic.clone()).collect();
+        existing.dedup();
+        let mut states: HashMap<String, Topic> = HashMap::new();
         if !existing.is_empty() {
             let admin = Admin::start(&self.properties, &self.client_id)?;
             let configs = admin.settings_of_topics(&existing).await;
             let configs = configs.map_err(|code| failed_with("describe the event topics", code))?;
-            for (topic, config) in existing.into_iter().zip(&configs) {
-                self.apply_config(&topic, config, states.entry(topic.clone()).or_default());
-            }
+            let configured =
+                |(name, config): (&String, _)| (name.clone(), self.configured(name, config));
+            states.extend(existing.iter().zip(&configs).map(configured));
         }
-        let absent = || TopicState {
-            is_compacted: Some(false),
-            ..TopicState::default()
-        };
-        let states = topics
+        // A log that starts at 0 needs no timestamps, if its retention is known.
+        let truncated = self.scanned.iter().filter(|one| {
+            one.log_start > 0
+                || states
+                    .get(&one.topic)
+                    .is_some_and(|topic| topic.expired_ms.is_none())
+        });
+        let truncated: HashSet<&str> = truncated.map(|one| one.topic.as_str()).collect();
+        let dated = self
+            .scanned
             .iter()
-            .map(|topic| states.remove(topic).unwrap_or_else(absent));
-        Ok(states.collect())
+            .filter(|one| truncated.contains(one.topic.as_str()));
+        let dated: Vec<_> = dated
+            .map(|one| (one.topic.clone(), one.partition))
+            .collect();
+        let lookups = self.blocking(move |reader, _| {
+            Ok((
+                reader.first_timestamps(&dated)?,
+                reader.topic_ids(&existing)?,
+            ))
+        });
+        let (first, ids) = lookups.await?;
+        for one in &self.scanned {
+            let first_ms = first.get(&(one.topic.clone(), one.partition));
+            states
+                .entry(one.topic.clone())
+                .or_default()
+                .partitions
+                .push(Partition {
+                    log_start: one.log_start,
+                    end: one.end,
+                    first_ms: first_ms.map(|ms| ms.saturating_add(self.clock_lag_ms)),
+                });
+        }
+        let state = |name: &String| {
+            let mut topic = states.remove(name).unwrap_or_default();
+            topic.recall(
+                name,
+                ids.get(name).map_or(0, |id| short_topic_id(*id)),
+                checkpoints,
+            );
+            topic
+        };
+        Ok(topics.iter().map(state).collect())
     }
 
-    fn apply_config(&self, topic: &str, config: &ConfigResource, state: &mut TopicState) {
+    fn configured(&self, name: &str, config: &ConfigResource) -> Topic {
         let number = |name| config_number::<i64>(config, name);
         let ago = |ms: i64| self.server_time_ms.saturating_sub(ms);
-        state.is_compacted =
-            config_text(config, "cleanup.policy").map(|policy| policy.contains("compact"));
-        if state.is_compacted.is_none() && self.is_contiguous {
-            state.is_compacted = Some(false);
-        } else if state.is_compacted.is_none() {
+        let policy = config_text(config, "cleanup.policy");
+        if policy.is_none() {
             tracing::warn!(
-                topic,
+                topic = name,
                 "cannot tell whether the topic is compacted; grant DescribeConfigs on it"
             );
         }
-        state.tombstones_after_ms = number("delete.retention.ms").map_or(i64::MAX, ago);
-        state.max_record_bytes = config_number(config, "max.message.bytes");
-        state.retained_after_ms = number("retention.ms")
-            .filter(|_| number("retention.bytes") == Some(-1) && !self.has_column_timestamps)
-            .map(|ms| if ms < 0 { i64::MIN } else { ago(ms) });
+        let deletes = policy.is_none_or(|policy| policy.contains("delete"));
+        let is_appended = config_text(config, "message.timestamp.type") == Some("LogAppendTime");
+        Topic {
+            expired_ms: number("retention.ms").map(|ms| {
+                if ms < 0 || !deletes {
+                    i64::MIN
+                } else {
+                    ago(ms)
+                }
+            }),
+            tombstones_expired_ms: ago(number("delete.retention.ms").unwrap_or(DELETE_RETENTION_MS)),
+            is_compacted: policy.map(|policy| policy.contains("compact")),
+            max_record_bytes: config_number(config, "max.message.bytes"),
+            has_column_timestamps: self.has_column_timestamps && !is_appended,
+            has_records_without_id: self.without_id.contains(name),
+            ..Topic::default()
+        }
     }
 
     /// Runs `work` on its own thread, and cancels it if the caller is cancelled.
@@ -261,6 +379,15 @@ impl Topics {
             outcome.map_err(|error| Failure::internal("read the event topics").caused_by(error));
         outcome?.map_err(explain_missing_acl)
     }
+}
+
+fn event_id<'r>(record: &'r BorrowedMessage<'_>, header: &str) -> Option<Cow<'r, str>> {
+    let last = record
+        .headers()?
+        .iter()
+        .filter(|one| one.key == header)
+        .last()?;
+    Some(decode_event_id(last.value.unwrap_or_default()))
 }
 
 /// Producing waits for an ACL, but a source has never needed this one.

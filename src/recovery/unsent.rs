@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use super::Comparison;
-use super::state::{Rules, TableRules};
+use super::decision::{Rules, TableRules};
 use crate::error::Failure;
 use crate::offset::Horizon;
 use crate::source::Condition;
@@ -30,9 +30,10 @@ impl Comparison {
     ) -> Result<(), Failure> {
         (self.selections, self.cache) = (self.in_every_table(condition), None);
         let table_rules = self.tables.iter().map(|table| TableRules {
-            time_is_local: table.columns.time_is_local,
-            unsent_samples: Some(horizon.samples.clone()),
-            ..TableRules::default()
+            samples: horizon.samples.clone(),
+            has_updates: true,
+            scans_once: true,
+            ..TableRules::of(table)
         });
         let table_rules: Vec<_> = table_rules.collect();
         let (rows, absent) = self.find_absent(&table_rules, &Rules::default()).await?;

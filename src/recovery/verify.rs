@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::decision::{MAX_ZONE_OFFSET_MS, Rules, TableRules};
 use super::fingerprints::Fingerprint;
-use super::state::{MAX_ZONE_OFFSET_MS, Rules, TableRules};
-use super::{Comparison, Report, State};
+use super::{Comparison, Reason, Report, State};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{Horizon, Scope};
@@ -25,6 +25,8 @@ pub(crate) struct VerifyRequest<'a> {
     pub(crate) horizon: &'a Horizon,
     /// The connector has yet to read the rows of this transaction and later ones.
     pub(crate) pending_from: Option<u64>,
+    /// The slot cannot provide the rows above the horizon.
+    pub(crate) has_gap: bool,
     pub(crate) repairs: bool,
 }
 
@@ -67,34 +69,30 @@ impl Comparison {
                 "no table matches table.include.list and a router; logical messages cannot be verified",
             ));
         }
-        let plan = |table: &ComparedTable| {
-            let since = request
-                .since_ms
-                .and_then(|ms| self.rows_since(table, ms, request.horizon));
-            let (mut conditions, mut selected_from_ms) =
-                since.unwrap_or((vec![Condition::All], None));
-            if let Some(xid) = known.oldest_xid.filter(|_| table.columns.time.is_none()) {
-                conditions.push(Condition::XidFrom(xid));
-                selected_from_ms = None;
-            }
-            let rules = TableRules {
-                pending_from: request.pending_from,
-                selected_from_ms,
-                time_is_local: table.columns.time_is_local,
-                ..TableRules::default()
-            };
-            let table = Arc::new(table.clone());
-            (Selection { table, conditions }, rules)
-        };
-        let tables: Vec<_> = self.tables.iter().map(plan).collect();
+        let (horizon, mut tables) = (request.horizon, Vec::new());
+        for table in self.tables.clone() {
+            let since = (request.since_ms).and_then(|ms| self.rows_since(&table, ms, horizon));
+            let mut conditions = since.unwrap_or(vec![Condition::All]);
+            let oldest_missing = known.oldest_xid.filter(|_| table.columns.time.is_none());
+            conditions.extend(oldest_missing.map(Condition::XidFrom));
+            let mut rules = self
+                .table_rules(&table, horizon, request.pending_from)
+                .await?;
+            let newest = horizon.samples.last().filter(|_| request.has_gap);
+            rules.gap.from_xid = newest.map(|sample| sample.xmin);
+            let table = Arc::new(table);
+            tables.push((Selection { table, conditions }, rules));
+        }
         let mut rules = Rules {
             scope: request.horizon.scope,
+            checkpoints: request.horizon.checkpoints.clone(),
             publishes: request.repairs,
             known_missing: known.fingerprints.clone(),
             ..Rules::default()
         };
         let mut report = self.run(tables.clone(), &rules).await?;
-        if let Some(since_ms) = request.since_ms.filter(|_| report.may_predate) {
+        let may_predate = report.unknown.contains_key(&Reason::BeforeConnector);
+        if let Some(since_ms) = request.since_ms.filter(|_| may_predate) {
             if self.has_published_before(since_ms).await? {
                 rules.scope = Scope::All;
             }
@@ -119,10 +117,7 @@ impl Comparison {
         let selections =
             self.in_every_table(&Condition::LastBefore(since_ms.saturating_mul(1_000)));
         let with_rules = |selection: Selection| {
-            let rules = TableRules {
-                time_is_local: selection.table.columns.time_is_local,
-                ..TableRules::default()
-            };
+            let rules = TableRules::of(&selection.table);
             (selection, rules)
         };
         let report = self
@@ -134,14 +129,13 @@ impl Comparison {
         Ok(report.count(State::Published) > 0)
     }
 
-    /// Selects at least the rows since a time, and says when those were inserted at the earliest.
-    /// `None` if nothing dates the table's rows.
+    /// Selects at least the rows since a time. `None` if nothing dates the table's rows.
     pub(super) fn rows_since(
         &self,
         table: &ComparedTable,
         since_ms: i64,
         horizon: &Horizon,
-    ) -> Option<(Vec<Condition>, Option<i64>)> {
+    ) -> Option<Vec<Condition>> {
         if table.columns.time.is_some() {
             let zone_ms = if table.columns.time_is_local {
                 MAX_ZONE_OFFSET_MS
@@ -149,14 +143,14 @@ impl Comparison {
                 0
             };
             let since_us = since_ms.saturating_sub(zone_ms).saturating_mul(1_000);
-            return Some((vec![Condition::TimeFrom(since_us), Condition::NoTime], None));
+            return Some(vec![Condition::TimeFrom(since_us), Condition::NoTime]);
         }
         if self.router.reader.has_commit_times {
             let condition = Condition::CommitTimeFrom(since_ms.saturating_mul(1_000));
-            return Some((vec![condition], Some(since_ms)));
+            return Some(vec![condition]);
         }
         let sample = (horizon.samples.iter()).rfind(|sample| sample.time_ms <= since_ms)?;
         let is_usable = self.router.reader.is_recent_xid(sample.xmin);
-        is_usable.then(|| (vec![Condition::XidFrom(sample.xmin)], Some(sample.began_ms)))
+        is_usable.then(|| vec![Condition::XidFrom(sample.xmin)])
     }
 }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::config::KafkaProperties;
 use crate::error::Failure;
-use crate::foreign::describe_topics_with_acls;
+use crate::foreign::{TopicDescription, describe_topics_with_acls};
 use crate::kafka::{Role, Settings, code_of, failed_with};
 
 /// librdkafka fetches only with a group id. The group is never joined.
@@ -155,6 +155,16 @@ impl TopicReader {
         Ok(timestamps)
     }
 
+    /// The ids of those `topics` that exist; 0 if the brokers have no topic ids.
+    pub(crate) fn topic_ids(&self, topics: &[String]) -> Result<BTreeMap<String, u128>, Failure> {
+        let topics = topics.iter().map(String::as_str).collect();
+        let described = self.readable_topics(&topics, &describe_attempt(&topics))?;
+        Ok(described
+            .into_iter()
+            .map(|one| (one.name, one.id))
+            .collect())
+    }
+
     /// The partition count of a topic, which is 0 if it does not exist. Fails without a `Read` ACL.
     pub(crate) fn readable_partition_count(&self, topic: &str) -> Result<usize, Failure> {
         let topics = BTreeSet::from([topic]);
@@ -192,6 +202,19 @@ impl TopicReader {
         topics: &BTreeSet<&str>,
         attempt: &str,
     ) -> Result<Vec<TopicPartition>, Failure> {
+        let mut partitions = Vec::new();
+        for topic in self.readable_topics(topics, attempt)? {
+            let numbers = (0..).take(topic.leaders.len());
+            partitions.extend(numbers.map(|number| (topic.name.clone(), number)));
+        }
+        Ok(partitions)
+    }
+
+    fn readable_topics(
+        &self,
+        topics: &BTreeSet<&str>,
+        attempt: &str,
+    ) -> Result<Vec<TopicDescription>, Failure> {
         if topics.is_empty() {
             return Ok(Vec::new());
         }
@@ -210,22 +233,19 @@ impl TopicReader {
         });
         let described = described.map_err(|code| self.failure(attempt, code))?;
         self.lookup.errors().clear();
-        let mut partitions = Vec::new();
+        let mut existing = Vec::new();
         for topic in described {
             let failed = |code| read_failure(&format!("read topic {:?}", topic.name), code);
             match topic.error {
                 Code::NoError if topic.is_read_denied => {
                     return Err(failed(Code::TopicAuthorizationFailed));
                 }
-                Code::NoError => {
-                    let numbers = (0..).take(topic.leaders.len());
-                    partitions.extend(numbers.map(|number| (topic.name.clone(), number)));
-                }
+                Code::NoError => existing.push(topic),
                 Code::UnknownTopicOrPartition | Code::InvalidTopic => {}
                 code => return Err(failed(code)),
             }
         }
-        Ok(partitions)
+        Ok(existing)
     }
 
     fn list(

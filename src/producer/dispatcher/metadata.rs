@@ -79,6 +79,12 @@ impl Dispatcher {
             return self.on_topic_deleted(name);
         }
         self.set_leaders(name, leaders, Instant::now());
+        if let Some(topic) = self.topics.get(name)
+            && let Some(id) = self.watch.topic_id(topic.watched)
+        {
+            let ends = topic.queues.iter().map(|&index| self.queues[index].end);
+            self.ends.set_topic(name, id, ends.collect());
+        }
         for (placement, record) in records {
             let topic = self.topics.get_mut(name);
             match topic.and_then(|topic| topic.queue_index(placement)) {

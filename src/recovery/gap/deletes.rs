@@ -3,9 +3,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::GapRequest;
-use super::bound::Bound;
+use super::bound::Late;
 use crate::error::Failure;
-use crate::recovery::Comparison;
+use crate::recovery::decision::{Bound, Deletes};
+use crate::recovery::{Comparison, Report};
 use crate::source::{ComparedTable, Condition};
 
 const ON_STANDBY: &str = " (or the server is a standby, which does not count deletes)";
@@ -15,25 +16,38 @@ impl Comparison {
     pub(super) async fn find_deletes(
         &mut self,
         table: &ComparedTable,
-        bound: &Bound<'_>,
+        (bound, late): (&Bound<'_>, &Late),
         request: &GapRequest,
     ) -> Result<Option<String>, Failure> {
         let reader = &mut self.router.reader;
-        let cutoff_us = reader.cleanup_cutoff(table).await?;
-        let gap_from_ms = (bound.sample.map(|sample| sample.began_ms))
-            .or(bound.witness.map(|witness| witness.commit_ms));
-        if let Some((cutoff_us, from_ms)) = cutoff_us.zip(gap_from_ms)
-            && cutoff_us.div_euclid(1_000) > from_ms
-        {
-            return Ok(Some(format!(
-                "the cleanup's cutoff, {}, is later than {}, when the gap's oldest transaction may have begun",
-                format_time(cutoff_us / 1_000),
-                format_time(from_ms)
-            )));
+        let unexplained = || {
+            format!("rows were deleted from it{ON_STANDBY}, and no delivered event shows how far")
+        };
+        let has_horizon = !request.horizon.samples.is_empty() || late.is_whole;
+        match (
+            bound.find_deletes(reader.cleanup_cutoff(table).await?),
+            bound.witness,
+        ) {
+            (Some(Deletes::Cutoff { cutoff_ms, gap_ms }), _) => {
+                return Ok(Some(format!(
+                    "the cleanup's cutoff, {}, is later than {}, when the gap's oldest transaction may have begun",
+                    format_time(cutoff_ms),
+                    format_time(gap_ms)
+                )));
+            }
+            (Some(Deletes::WitnessIsGone), Some(witness)) => {
+                return Ok(Some(format!(
+                    "the row of the last delivered event, {:?}, is gone, and no cutoff recorded by \
+                     sql/cleanup.sql explains that",
+                    witness.id
+                )));
+            }
+            (Some(_), _) if has_horizon => return Ok(Some(unexplained())),
+            _ => {}
         }
-        if !bound.late_members.is_empty()
+        if !late.members.is_empty()
             && reader
-                .activity(table, Some(&bound.late_members))
+                .activity(table, Some(&late.members))
                 .await?
                 .has_deletes
         {
@@ -41,44 +55,31 @@ impl Comparison {
                 "rows were deleted from a partition that was published late{ON_STANDBY}"
             )));
         }
-        if let Some(witness) = bound.witness {
-            let inserted_us = witness
-                .row_time_us
-                .unwrap_or(witness.commit_ms.saturating_mul(1_000));
-            let is_unexplained = bound.row.is_none() && cutoff_us <= Some(inserted_us);
-            return Ok(is_unexplained.then(|| {
-                format!(
-                    "the row of the last delivered event, {:?}, is gone, and no cutoff recorded by \
-                     sql/cleanup.sql explains that",
-                    witness.id
-                )
-            }));
-        }
-        if request.horizon.samples.is_empty() && !bound.is_late {
+        if bound.witness.is_some() || !has_horizon {
             return Ok(None);
         }
         let had_events = !request.horizon.witnesses_of(&table.label).is_empty();
-        let is_explained = cutoff_us.is_some() && gap_from_ms.is_some();
         let xmin = bound.sample.map(|sample| sample.xmin);
         // A rewrite keeps the older rows, and TRUNCATE does not.
         let was_truncated = match bound.activity.replaced_by.filter(|xid| Some(*xid) >= xmin) {
             Some(xid) => !reader.has_row(table, &Condition::XidBelow(xid + 1)).await?,
             None => false,
         };
-        let has_deletes = was_truncated
-            || (bound.activity.has_deletes && !is_explained)
-            || (had_events && !reader.has_row(table, &Condition::All).await?);
-        Ok(has_deletes.then(|| {
-            format!("rows were deleted from it{ON_STANDBY}, and no delivered event shows how far")
-        }))
+        let was_emptied = had_events && !reader.has_row(table, &Condition::All).await?;
+        Ok((was_truncated || was_emptied).then(unexplained))
     }
 
-    /// For an offset without a horizon, whose tables have no published row left to serve as a witness.
+    /// For an offset without a horizon, with a table that has no published row left to serve as a witness.
     pub(super) async fn find_cleanup_after(
         &mut self,
         offset_ms: Option<i64>,
+        report: &Report,
     ) -> Result<Option<String>, Failure> {
-        for table in &self.tables {
+        for (index, selection) in self.selections.iter().enumerate() {
+            if report.tables_with_published.get(index) == Some(&true) {
+                continue;
+            }
+            let table = &selection.table;
             let cutoff_us = self.router.reader.cleanup_cutoff(table).await?;
             if let Some(cutoff_ms) = cutoff_us
                 .map(|us| us / 1_000)

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Horizon, LateJoin, RecoveryMark, Sample, Scope, Witness};
+use super::{Checkpoint, Horizon, LateJoin, RecoveryMark, Sample, Scope, Witness};
+use crate::kafka::TopicEnds;
 use crate::lsn::Lsn;
 
 /// LSN, transaction id and time.
@@ -17,6 +18,9 @@ type StoredSample = (i64, i64, i64, i64);
 
 /// Id, LSN, transaction id, commit time, and the microseconds from the row's time to its commit.
 type StoredWitness = (String, i64, i32, i64, Option<i64>);
+
+/// A topic's id, its end offsets at the newest checkpoint, and how far those of older ones are below them.
+type StoredEnds = (u32, Vec<i64>, Vec<Vec<i64>>);
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -38,6 +42,11 @@ struct Stored {
     recovering: Option<RecoveryMark>,
     #[serde(skip_serializing_if = "Option::is_none")]
     marked_below: Option<u64>,
+    /// The `xmax` and time of each checkpoint, newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    checkpoints: Vec<(i64, i64)>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    ends: BTreeMap<String, StoredEnds>,
 }
 
 impl Base {
@@ -81,6 +90,51 @@ impl Base {
             row_time_us: row_time.map(|before| commit_ms.wrapping_mul(1_000).wrapping_sub(before)),
         })
     }
+
+    fn decode_checkpoints(
+        self,
+        times: &[(i64, i64)],
+        topics: &BTreeMap<String, StoredEnds>,
+    ) -> Vec<Checkpoint> {
+        let checkpoint = |(age, (xmax, time)): (usize, &(i64, i64))| {
+            let topics = topics.iter().filter_map(|(name, (id, newest, older))| {
+                let ends = match age.checked_sub(1) {
+                    Some(index) => differences(newest, older.get(index)?),
+                    None => newest.clone(),
+                };
+                Some((name.clone(), TopicEnds { id: *id, ends }))
+            });
+            Checkpoint {
+                xmax: self.1.wrapping_sub(*xmax as u64),
+                time_ms: self.2.wrapping_sub(*time),
+                topics: topics.collect(),
+            }
+        };
+        times.iter().enumerate().rev().map(checkpoint).collect()
+    }
+}
+
+fn encode_ends(checkpoints: &[Checkpoint]) -> BTreeMap<String, StoredEnds> {
+    let Some((newest, older)) = checkpoints.split_last() else {
+        return BTreeMap::new();
+    };
+    let encode = |(name, topic): (&String, &TopicEnds)| {
+        let older = older.iter().rev().map_while(|one| one.topics.get(name));
+        let older = older.map(|old| differences(&topic.ends, &old.ends));
+        (
+            name.clone(),
+            (topic.id, topic.ends.clone(), older.collect()),
+        )
+    };
+    newest.topics.iter().map(encode).collect()
+}
+
+fn differences(from: &[i64], values: &[i64]) -> Vec<i64> {
+    (from
+        .iter()
+        .zip(values)
+        .map(|(from, value)| from.wrapping_sub(*value)))
+    .collect()
 }
 
 impl Horizon {
@@ -113,6 +167,15 @@ impl Horizon {
             missing_since: self.missing_since_ms,
             recovering: self.recovering,
             marked_below: self.marked_below,
+            checkpoints: (self.checkpoints.iter().rev())
+                .map(|one| {
+                    (
+                        at.1.wrapping_sub(one.xmax) as i64,
+                        at.2.wrapping_sub(one.time_ms),
+                    )
+                })
+                .collect(),
+            ends: encode_ends(&self.checkpoints),
         };
         // Numbers and strings always serialize.
         serde_json::to_string(&stored).unwrap_or_default()
@@ -146,6 +209,7 @@ impl Horizon {
             missing_since_ms: stored.missing_since,
             recovering: stored.recovering,
             marked_below: stored.marked_below,
+            checkpoints: at.decode_checkpoints(&stored.checkpoints, &stored.ends),
         })
     }
 }
@@ -174,6 +238,11 @@ mod tests {
             missing_since_ms: Some(2),
             recovering: Some(RecoveryMark::default()),
             marked_below: Some(3),
+            checkpoints: vec![Checkpoint {
+                xmax: 7,
+                time_ms: 8,
+                topics: BTreeMap::new(),
+            }],
         };
         assert_eq!(Horizon::decode(&horizon.encode()), Some(horizon));
         for damaged in ["", "7", r#"{"samples":[[0,0,0,0]]}"#, r#"{"samples":[1]}"#] {

@@ -12,6 +12,7 @@ use super::reading::{OpenTransactions, Reading};
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::credentials::CredentialSource;
 use crate::error::{Class, Failure, Restart};
+use crate::kafka::WrittenEnds;
 use crate::lsn::Lsn;
 use crate::offset::{Horizon, HorizonTracker, LateJoin, Scope};
 use crate::postgres::Session;
@@ -154,11 +155,16 @@ impl Sampler {
     }
 
     /// Samples about every second while WAL advances.
-    pub(crate) fn spawn(self, context: &Context, session: Session) -> SamplerTask {
+    pub(crate) fn spawn(
+        self,
+        context: &Context,
+        session: Session,
+        ends: WrittenEnds,
+    ) -> SamplerTask {
         let (sender, samples) = mpsc::channel(1);
         let (requested, late_tables) = (Arc::new(Notify::new()), self.late_tables.clone());
         let credentials = Arc::clone(&context.credential_source);
-        let task = self.run(session, credentials, Arc::clone(&requested), sender);
+        let task = self.run(session, credentials, ends, Arc::clone(&requested), sender);
         SamplerTask {
             late_tables,
             samples,
@@ -171,6 +177,7 @@ impl Sampler {
         mut self,
         mut session: Session,
         credentials: Arc<CredentialSource>,
+        ends: WrittenEnds,
         requested: Arc<Notify>,
         samples: mpsc::Sender<Option<Lsn>>,
     ) {
@@ -191,7 +198,11 @@ impl Sampler {
                     let database = credentials.database(&self.late_tables.connector.database);
                     session = Session::connect(&database, "horizon").await?;
                 }
+                let ends = ends.get();
                 let reading = self.sample(&session).await?;
+                if let Some(reading) = &reading {
+                    horizon.add_checkpoint(reading.xmax, reading.time_ms, ends);
+                }
                 if let Some(reading) = reading.as_ref().filter(|_| is_last) {
                     session.request_wal_flush(reading.lsn).await?;
                 }

@@ -1,9 +1,10 @@
 //! Holds samples and witnesses back until the offset has reached them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{Horizon, Sample, Witness};
+use crate::kafka::TopicEnds;
 use crate::lsn::Lsn;
 
 /// The horizon of a running connector, shared by the stream and the offset store. Cheap to clone.
@@ -62,6 +63,16 @@ impl HorizonTracker {
 
     pub(crate) fn add_sample(&self, sample: Sample) {
         self.state().samples.push_back(sample);
+    }
+
+    /// It is stored with the next offset, whichever that is.
+    pub(super) fn add_checkpoint(
+        &self,
+        xmax: u64,
+        time_ms: i64,
+        ends: BTreeMap<String, TopicEnds>,
+    ) {
+        self.state().horizon.add_checkpoint(xmax, time_ms, ends);
     }
 
     pub(crate) fn add_witness(&self, table: &str, witness: Witness) {

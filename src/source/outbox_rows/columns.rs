@@ -46,6 +46,8 @@ pub(crate) struct RowColumns {
     pub(super) route: Option<String>,
     /// Increases with each event of a key.
     pub(crate) version: Option<String>,
+    /// Only its name suggests that `version` is a version of the key. It may be one of the payload's schema.
+    pub(crate) version_is_guessed: bool,
     /// Increases with each insert.
     pub(crate) sequence: Option<String>,
     /// When the row was inserted.
@@ -64,12 +66,12 @@ impl RowColumns {
             let find = |name: &&str| fitting.clone().find(|column| plain(column) == *name);
             names.iter().find_map(find).copied()
         };
+        let sent_version = (router.placements.iter())
+            .find(|placement| placement.alias == "version")
+            .and_then(|placement| typed(&placement.column, &INTEGERS));
         let version = match &options.version_column {
             Some(name) => named(name),
-            None => (router.placements.iter())
-                .find(|placement| placement.alias == "version")
-                .and_then(|placement| typed(&placement.column, &INTEGERS))
-                .or_else(|| usual(VERSION_NAMES, &INTEGERS))
+            None => (sent_version.or_else(|| usual(VERSION_NAMES, &INTEGERS)))
                 .filter(|(name, _)| router.schema_version.as_deref() != Some(name)),
         };
         let sequence = match &options.sequence_column {
@@ -88,6 +90,9 @@ impl RowColumns {
             key: name(named(&router.key)),
             route: name(named(&router.route_by)),
             version: name(version),
+            version_is_guessed: version.is_some()
+                && options.version_column.is_none()
+                && sent_version.is_none(),
             sequence: name(sequence),
             time: name(time),
             time_is_local: time.is_some_and(|(_, type_oid)| type_oid == TIMESTAMP),

@@ -3,5 +3,6 @@
 mod locate;
 mod outage;
 mod publication;
+mod proof;
 mod recover;
 mod verify;

@@ -178,17 +178,10 @@ fn offsets_from_an_older_copy_publish_only_what_kafka_lacks() {
     recover_and_stream(&mut outbox, "slot_ahead", 13);
     outbox.assert_exactly(1..=13);
 
-    // Now nothing proves that these rows were not delivered.
+    // Nothing proves that these rows were delivered, and a duplicate does less harm than a stop.
     std::fs::write(&file, &copy).unwrap();
     outbox.expire();
-    outbox
-        .spawn()
-        .expect_exit(3, &["Kafka lacks 10 rows", "--force"]);
-    assert_eq!(std::fs::read(&file).unwrap(), copy);
-    assert_eq!(
-        counts(&outbox.json(&["recover", "--force"], 0)),
-        "missing 10"
-    );
+    assert_eq!(counts(&outbox.json(&["recover"], 0)), "missing 10");
     outbox.assert_exactly(4..=13);
 }
 
@@ -611,6 +604,9 @@ fn an_offset_without_a_horizon_needs_the_command() {
     outbox.scene.drop_slot();
     outbox.insert([6]);
     outbox.spawn().expect_exit(3, &["without a horizon"]);
+    // Its transaction may have been open while the delivered ones committed.
+    (outbox.run(&["recover"]).expect(3)).says(&["1 rows that may be older than the connector"]);
+    (outbox.scene).sql("update outbox set created_at = now() - interval '2 h' where version = 100");
     let result = outbox.json(&["recover"], 0);
     assert_eq!(counts(&result), "published 3, unknown 1, missing 3");
     outbox.deliver(7..=7);

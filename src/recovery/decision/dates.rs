@@ -1,0 +1,149 @@
+//! When a row was committed. Neither its transaction id nor its time column says so: both follow the
+//! start of its transaction, and give only a lower bound.
+
+use super::Gap;
+use crate::recovery::horizon::{Checkpoint, Sample, Scope};
+use crate::recovery::rows::{Order, Row};
+
+/// How far from UTC a `timestamp` column can be.
+pub(crate) const MAX_ZONE_OFFSET_MS: i64 = 14 * 3_600_000;
+
+/// How long a transaction may have been open, if no sample shows it.
+pub(super) const OVERLAP_US: i64 = 3_600_000_000;
+
+/// How far the clocks of the writers may differ.
+const CLOCK_SKEW_US: i64 = 60_000_000;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TableRules {
+    /// The connector has yet to read the rows of this transaction and later ones.
+    pub(crate) pending_from: Option<u64>,
+    pub(crate) time_is_local: bool,
+    /// The version column was found only by its name.
+    pub(crate) version_is_guessed: bool,
+    /// Any row may have a newer transaction id than its insert had.
+    pub(crate) has_updates: bool,
+    /// So may the rows up to this transaction.
+    pub(crate) rewritten_through: Option<u64>,
+    /// Those that hold on this server.
+    pub(crate) samples: Vec<Sample>,
+    /// Transaction ids, each with a time at which neither it nor a later one had ended.
+    pub(crate) unended: Vec<(u64, i64)>,
+    /// Nothing reads the topics again from their start if a record seems absent.
+    pub(crate) scans_once: bool,
+    pub(crate) gap: Gap,
+}
+
+impl TableRules {
+    pub(crate) fn set_dates(
+        &mut self,
+        samples: &[Sample],
+        checkpoints: &[Checkpoint],
+        scope: Scope,
+    ) {
+        self.samples = samples.to_vec();
+        self.unended = checkpoints
+            .iter()
+            .map(|one| (one.xmax, one.time_ms))
+            .collect();
+        // The scope of another cluster has the transaction id 0.
+        if let Scope::From(xid @ 1.., ms) = scope {
+            self.unended.push((xid, ms));
+        }
+    }
+
+    pub(crate) fn is_pending(&self, row: &Row) -> bool {
+        self.pending_from.is_some_and(|xid| row.order.xid >= xid)
+    }
+
+    /// From which timestamp to look for the row's record; `None` if it can have any.
+    pub(crate) fn earliest_record_ms(&self, row: &Row) -> Option<i64> {
+        if !self.scans_once {
+            return (self.inserted_ms(row)).or_else(|| self.committed_from_ms(&row.order));
+        }
+        // The time column may follow a clock that is ahead.
+        let committed_ms = self.committed_from_ms(&row.order)?;
+        let by_xid = self.open_until_ms(row.order.xid);
+        Some(committed_ms.min(by_xid.unwrap_or(committed_ms.saturating_sub(MAX_ZONE_OFFSET_MS))))
+    }
+
+    /// The row was not inserted before this time.
+    pub(crate) fn inserted_ms(&self, row: &Row) -> Option<i64> {
+        Some(row.order.time_us?.div_euclid(1_000) - self.zone_ms())
+    }
+
+    pub(super) fn zone_ms(&self) -> i64 {
+        MAX_ZONE_OFFSET_MS * i64::from(self.time_is_local)
+    }
+
+    /// The transaction had not ended at this time.
+    pub(super) fn open_until_ms(&self, xid: u64) -> Option<i64> {
+        let sample = self.samples.iter().rfind(|sample| sample.xmin <= xid);
+        let by_sample = sample.map(|one| {
+            if one.xmin == xid {
+                one.time_ms
+            } else {
+                one.began_ms
+            }
+        });
+        let unended = self.unended.iter().filter(|(xmax, _)| *xmax <= xid);
+        unended.map(|(_, ms)| *ms).max().max(by_sample)
+    }
+
+    /// Whether the row's transaction id is that of its insert. Older rows than the horizon knows may come
+    /// from a dump. A crash resets the statistics that show updates, so the time column must agree.
+    pub(super) fn has_original_xid(&self, row: &Order) -> bool {
+        let Some(open_ms) = self.open_until_ms(row.xid) else {
+            return false;
+        };
+        let sample = self.samples.iter().rfind(|sample| sample.xmin <= row.xid);
+        let began_ms = sample.map_or(open_ms, |sample| sample.began_ms);
+        let agrees = |us: i64| us.div_euclid(1_000) + self.zone_ms() >= began_ms;
+        !self.may_have_changed(row) && row.time_us.is_none_or(agrees)
+    }
+
+    fn may_have_changed(&self, row: &Order) -> bool {
+        self.has_updates || row.is_sent || Some(row.xid) <= self.rewritten_through
+    }
+
+    /// The row was not committed before this time.
+    pub(super) fn committed_from_ms(&self, row: &Order) -> Option<i64> {
+        let by_column = row.time_us.map(|us| us.div_euclid(1_000) - self.zone_ms());
+        match (self.has_original_xid(row), row.commit_us) {
+            (false, _) => by_column,
+            (true, Some(us)) => Some(us.div_euclid(1_000)),
+            (true, None) => by_column.max(self.open_until_ms(row.xid)),
+        }
+    }
+
+    /// The row was not committed after this time.
+    pub(super) fn committed_by_ms(&self, row: &Order) -> Option<i64> {
+        let sample = self.samples.iter().find(|sample| sample.xmin > row.xid);
+        (row.commit_us.map(|us| us.div_euclid(1_000))).or(sample.map(|sample| sample.time_ms))
+    }
+
+    /// A hint that `row` was inserted after `other`.
+    pub(super) fn seems_later(&self, row: &Order, other: &Order) -> bool {
+        let xid = if self.may_have_changed(row) {
+            0
+        } else {
+            row.xid
+        };
+        other.seems_older_than(&Order { xid, ..*row })
+    }
+
+    /// Whether no horizon can date the row, and its time column dates it before the gap.
+    /// `published_us` is the latest time of a published row.
+    pub(super) fn is_dated_before_gap(&self, row: &Order, published_us: Option<i64>) -> bool {
+        let gap = &self.gap;
+        let before = |us: Option<i64>, margin: i64| us.map(|us| us.saturating_sub(margin));
+        let limit_us = match gap.from_xid {
+            _ if gap.is_unsent => None,
+            None if gap.is_late || gap.includes_earlier_rows => None,
+            None => gap.from_us.or(before(published_us, OVERLAP_US)),
+            Some(_) if gap.rewritten_xid == Some(row.xid) => gap.from_us,
+            Some(_) => before(gap.from_us, CLOCK_SKEW_US).filter(|_| self.has_updates),
+        };
+        row.time_us.is_some_and(|us| Some(us) < limit_us)
+    }
+}

@@ -1,0 +1,263 @@
+//! Decides what the absence of a row's record means, and whether to publish the row. No I/O, no clock.
+//!
+//! The order of harm, worst first: lose an event or overwrite newer state, reorder a key unannounced,
+//! stop for an operator, publish a duplicate. Exactly-once delivery stops rather than risk a duplicate.
+//! A row is therefore left out only on proof. A hint only chooses between publishing and stopping.
+
+mod dates;
+mod gap;
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod tests;
+mod topic;
+
+use std::collections::{HashMap, HashSet};
+
+use super::fingerprints::Fingerprint;
+use super::horizon::{Checkpoint, Scope};
+use super::letters::LetteredEvent;
+use super::rows::{Order, Routed, RoutedRecord, Row};
+use super::verdict::{Reason, State, Verdict};
+pub(super) use dates::{MAX_ZONE_OFFSET_MS, TableRules};
+pub(super) use gap::{Bound, Deletes, Gap};
+use topic::KeyOrder;
+pub(super) use topic::{LastRecord, Partition, Topic};
+
+#[derive(Debug, Default)]
+pub(super) struct Rules {
+    pub(super) scope: Scope,
+    pub(super) checkpoints: Vec<Checkpoint>,
+    /// Missing rows will be published.
+    pub(super) publishes: bool,
+    pub(super) is_recovery: bool,
+    /// A recovery publishes doubtful rows instead of stopping.
+    pub(super) force: bool,
+    pub(super) reads_from_start: bool,
+    /// No restore or failover has given the ids of delivered events to other rows.
+    pub(super) ids_are_stable: bool,
+    /// Collect the records from this time on that match no selected row.
+    pub(super) unmatched_from_ms: Option<i64>,
+    /// These stay missing when their topic's retention passes them.
+    pub(super) known_missing: HashSet<Fingerprint>,
+}
+
+/// What is known about the connector, the topics and the published rows.
+#[derive(Default)]
+pub(super) struct Evidence {
+    pub(super) is_exactly_once: bool,
+    /// `snapshot.mode=no_data`.
+    pub(super) skips_existing_rows: bool,
+    /// `errors.tolerance=all` without a dead-letter queue.
+    pub(super) skips_poison: bool,
+    pub(super) max_request_bytes: Option<usize>,
+    /// Brokers check sizes after compression.
+    pub(super) compresses: bool,
+    pub(super) topics: Vec<Topic>,
+    /// By [`super::letters::letter_key`].
+    pub(super) letters: HashMap<u64, Vec<LetteredEvent>>,
+    /// For the keys of absent rows: the last record in each partition that has the key.
+    pub(super) last_records: HashMap<u64, Vec<LastRecord>>,
+    /// By table: the oldest published row, and the latest time column of one.
+    pub(super) published: Vec<Option<(Order, Option<i64>)>>,
+}
+
+/// A row that the connector has passed, and whose record is not in its topic.
+struct Absence<'a> {
+    row: &'a Row,
+    table: &'a TableRules,
+    topic: &'a Topic,
+    /// The row was not committed before this time.
+    committed_from_ms: Option<i64>,
+    rules: &'a Rules,
+    evidence: &'a Evidence,
+}
+
+impl Evidence {
+    pub(super) fn add_published(&mut self, row: &Row) {
+        let (oldest, latest_us) = self.published[row.table].get_or_insert((row.order, None));
+        *latest_us = row.order.time_us.max(*latest_us);
+        if row.order.seems_older_than(oldest) {
+            *oldest = row.order;
+        }
+    }
+
+    /// The verdict on a row that is not published.
+    pub(super) fn decide(&self, row: &Row, tables: &[TableRules], rules: &Rules) -> Verdict {
+        if matches!(row.routed, Routed::Dropped) {
+            return State::Dropped.into();
+        }
+        let (table, record) = (&tables[row.table], row.record());
+        let absence = Absence {
+            row,
+            table,
+            topic: record.map_or(&topic::NONE, |record| &self.topics[record.topic]),
+            committed_from_ms: table.committed_from_ms(&row.order),
+            rules,
+            evidence: self,
+        };
+        let mut letters = self.letters.get(&row.letter_key).into_iter().flatten();
+        if let Some(letter) = letters.rfind(|letter| letter.may_be_of(row, table)) {
+            if !(letter.is_deleted && rules.is_recovery) || absence.precedes_gap() {
+                return letter.state.into();
+            } else if !rules.force {
+                return Verdict::needing_force(Reason::MayBeDiscarded);
+            }
+        }
+        if table.is_pending(row) {
+            return State::Pending.into();
+        }
+        let verdict = absence.verdict(absence.key_order(tables));
+        match record.filter(|record| !self.is_rejected(record)) {
+            _ if !self.skips_poison => verdict,
+            None => Verdict {
+                is_retried: rules.is_recovery && verdict.is_to_be_published(),
+                ..State::Dropped.into()
+            },
+            // Only the broker knows whether it was small enough after compression.
+            Some(record) if !rules.is_recovery && absence.topic.is_too_large(record) => {
+                Reason::TooLarge.into()
+            }
+            Some(_) => verdict,
+        }
+    }
+
+    fn is_rejected(&self, record: &RoutedRecord) -> bool {
+        let topic = &self.topics[record.topic];
+        record.is_poison
+            || (self.max_request_bytes).is_some_and(|limit| record.size > limit)
+            || (topic.is_too_large(record) && !self.compresses)
+            || (record.key.is_none() && topic.is_compacted == Some(true))
+    }
+}
+
+impl Absence<'_> {
+    fn verdict(&self, order: KeyOrder) -> Verdict {
+        let is_overtaken = order != KeyOrder::RowIsLast;
+        let may_overwrite = is_overtaken && self.topic.is_compacted != Some(false);
+        let mut verdict = if !self.rules.is_recovery {
+            self.explanation(order)
+                .map_or(State::Missing.into(), Verdict::from)
+        } else if order == KeyOrder::RowIsOlder && self.topic.is_compacted == Some(true) {
+            Reason::Compacted.into()
+        } else if self.precedes_gap() {
+            // Time columns can be wrong, and Kafka can lose records. A recreated topic shows neither.
+            let has_old_records = self.is_below_horizon() || self.has_published_before_gap();
+            match has_old_records && self.explanation(order).is_none() {
+                _ if may_overwrite => Reason::Compacted.into(),
+                true => State::Missing.into(),
+                false => return Reason::BeforeGap.into(),
+            }
+        } else {
+            match self.doubt(may_overwrite).filter(|_| !self.rules.force) {
+                Some(reason) => return Verdict::needing_force(reason),
+                None => State::Missing.into(),
+            }
+        };
+        verdict.is_overtaken = is_overtaken;
+        verdict.is_superseded =
+            may_overwrite && !(self.rules.is_recovery && verdict.state == State::Missing);
+        verdict
+    }
+
+    /// Why a recovery must not publish a row of the gap without an operator.
+    fn doubt(&self, may_overwrite: bool) -> Option<Reason> {
+        if may_overwrite || self.tombstone_may_have_expired() {
+            Some(Reason::MayOverwrite)
+        } else if self.evidence.skips_existing_rows && self.may_predate_connector() {
+            Some(Reason::BeforeConnector)
+        } else {
+            let is_new = self.follows_offset() || self.was_never_in_topic();
+            (self.evidence.is_exactly_once && !is_new).then_some(Reason::MayDuplicate)
+        }
+    }
+
+    /// What can explain the absence without a loss.
+    fn explanation(&self, order: KeyOrder) -> Option<Reason> {
+        let is_known =
+            |record: &RoutedRecord| self.rules.known_missing.contains(&record.fingerprint);
+        let is_in_gap = self.is_above_horizon() || self.follows_offset();
+        if order != KeyOrder::RowIsLast && self.may_be_compacted_away() {
+            Some(Reason::Compacted)
+        } else if self.row.record().is_some_and(is_known) {
+            None
+        } else if self.row.order.is_sent && self.may_be_of_polling_relay() {
+            Some(Reason::OtherRelay)
+        } else if self.may_predate_connector() {
+            Some(Reason::BeforeConnector)
+        } else if is_in_gap {
+            None
+        } else if self.tombstone_may_have_expired() {
+            Some(Reason::Compacted)
+        } else {
+            self.removal()
+        }
+    }
+
+    /// The only proofs that let a recovery leave out a row which Kafka may never have had.
+    fn precedes_gap(&self) -> bool {
+        let is_forced = self.rules.force && self.table.gap.includes_earlier_rows;
+        let latest_us = self.evidence.published[self.row.table].and_then(|(_, us)| us);
+        let is_dated = self.table.is_dated_before_gap(&self.row.order, latest_us);
+        ((self.is_below_horizon() && !is_forced) || is_dated) && !self.follows_offset()
+    }
+
+    fn is_below_horizon(&self) -> bool {
+        let (gap, xid) = (&self.table.gap, Some(self.row.order.xid));
+        xid < gap.from_xid || xid == gap.delivered_xid
+    }
+
+    /// Whether the row was inserted, not just updated or rewritten, at or above the horizon.
+    fn is_above_horizon(&self) -> bool {
+        self.table.gap.from_xid.is_some()
+            && !self.is_below_horizon()
+            && self.table.has_original_xid(&self.row.order)
+    }
+
+    /// Whether the row was committed after the table's last event that the stored offset covers.
+    fn follows_offset(&self) -> bool {
+        let committed_ms = self.committed_from_ms.unwrap_or(i64::MIN + 1);
+        (self.table.gap.last_delivered_ms).is_some_and(|ms| committed_ms > ms)
+    }
+
+    fn has_published_before_gap(&self) -> bool {
+        let oldest = self.evidence.published[self.row.table].and_then(|(row, _)| row.time_us);
+        let gap = &self.table.gap;
+        let end_us = gap.from_us.max(gap.witness_time_us).unwrap_or(i64::MAX);
+        oldest.is_some_and(|us| us <= end_us)
+    }
+
+    /// Whether nothing shows that the connector was ever responsible for the row.
+    fn may_predate_connector(&self) -> bool {
+        let oldest = self.evidence.published[self.row.table];
+        let checkpoints = &self.rules.checkpoints;
+        if self.table.gap.is_unsent
+            || checkpoints
+                .iter()
+                .any(|one| self.follows(one.xmax, one.time_ms))
+            || oldest.is_some_and(|(oldest, _)| self.table.seems_later(&self.row.order, &oldest))
+        {
+            return false;
+        }
+        match self.rules.scope {
+            Scope::All => false,
+            Scope::From(xid, ms) => !self.follows(xid, ms),
+            Scope::Unknown => oldest.is_some() || self.evidence.skips_existing_rows,
+        }
+    }
+
+    /// Whether another relay may have sent the row, as a record that cannot be matched with it.
+    fn may_be_of_polling_relay(&self) -> bool {
+        let is_after_start = match self.rules.scope {
+            Scope::All => true,
+            Scope::From(xid, ms) => self.follows(xid, ms),
+            Scope::Unknown => false,
+        };
+        !is_after_start || self.topic.has_records_without_id || self.row.record().is_none()
+    }
+
+    /// Whether the row was committed after a moment at which no transaction from `xmax` on had ended.
+    fn follows(&self, xmax: u64, time_ms: i64) -> bool {
+        self.row.order.xid >= xmax && self.committed_from_ms >= Some(time_ms)
+    }
+}

@@ -1,0 +1,187 @@
+//! Checks the decision against random histories whose truth is known. Each keeps both assumptions: rows
+//! are deleted oldest first, and a time column holds the start of the row's transaction.
+
+mod observe;
+mod world;
+
+use std::collections::BTreeMap;
+
+use crate::recovery::verdict::State;
+use observe::Verdicts;
+use world::{Cleanup, RETENTION, World};
+
+const HISTORIES: u64 = 100_000;
+
+/// What a history shows, or how it breaks a rule.
+type Outcome = Result<&'static str, &'static str>;
+
+fn run(seed: u64) -> (Outcome, World) {
+    let mut world = World::new(seed);
+    for _ in 0..world.rng.usize(2..16) {
+        world.step(true);
+    }
+    let outcome = match seed % 4 {
+        0 => check_verification(&mut world),
+        _ => check_recovery(&mut world),
+    };
+    (outcome, world)
+}
+
+/// Half of the histories lose the events of one transaction.
+fn check_verification(world: &mut World) -> Outcome {
+    world.setup.has_dump = false;
+    world.commit_all();
+    world.catch_up();
+    let (first_lost, lost_ms) = (world.events.len(), world.now);
+    if world.rng.bool() {
+        world.write();
+        world.commit_all();
+        world.streamed = world.events.len();
+    }
+    let lost = first_lost..world.events.len();
+    let is_quiet = world.rng.bool();
+    for _ in 0..if is_quiet { 0 } else { 6 } {
+        world.step(true);
+    }
+    world.commit_all();
+    world.catch_up();
+    let verdicts = world.verify();
+    let is_missing =
+        |index| (verdicts.iter()).any(|(at, one)| *at == index && one.state == State::Missing);
+    for (index, verdict) in &verdicts {
+        let event = &world.events[*index];
+        if verdict.state == State::Missing && (event.was_delivered || event.is_excluded) {
+            return Err("verify raises a false alarm");
+        }
+        if verdict.is_to_be_published()
+            && world.setup.is_compacted
+            && has_later_record(world, *index)
+        {
+            return Err("a repair overwrites newer state");
+        }
+        if (verdict.state == State::Unknown) != verdict.reason.is_some() {
+            return Err("an unknown row has no reason");
+        }
+    }
+    let setup = world.setup;
+    let is_young = |index: usize| {
+        !setup.has_column_timestamps || world.events[index].column_timestamp_ms >= lost_ms
+    };
+    let is_provable = is_quiet
+        && setup.has_horizon
+        && !(setup.is_shared || world.topic_id > 1)
+        && (setup.zone == Some(0) || !world.was_updated);
+    match lost.clone().rfind(|index| is_young(*index)) {
+        Some(index) if is_missing(index) => Ok("verify finds a loss"),
+        Some(_) if is_provable => Err("verify misses a loss"),
+        _ => Ok("verify finds nothing"),
+    }
+}
+
+fn check_recovery(world: &mut World) -> Outcome {
+    if world.rng.bool() {
+        world.catch_up();
+    }
+    let stopped_ms = world.now;
+    let shared = if world.setup.has_fork {
+        world.fork()
+    } else {
+        world.offset
+    };
+    for _ in 0..world.rng.usize(1..8) {
+        world.step(false);
+    }
+    if world.setup.has_dump {
+        world.restore_dump();
+    }
+    world.commit_all();
+    if world.setup.is_compacted && world.rng.bool() {
+        world.compact();
+    }
+    let setup = world.setup;
+    let is_ordinary = setup.has_horizon
+        && !(setup.has_dump || setup.is_shared || setup.has_delete_records || world.topic_id > 1)
+        && !(world.was_updated || world.rewritten_by.is_some())
+        && (setup.cleanup == Cleanup::None || !world.has_deletes)
+        && world.now - stopped_ms < RETENTION;
+    let verdicts = world.recover(shared);
+    match verdicts.filter(|all| all.iter().all(|(_, verdict)| !verdict.needs_force)) {
+        Some(verdicts) => check_published(world, &verdicts)?,
+        None if !is_ordinary => return Ok("another gap stops"),
+        None if setup.is_compacted => return Ok("an ordinary gap of a compacted topic stops"),
+        None if setup.has_fork && setup.is_exactly_once => return Ok("a fork stops"),
+        None => return Err("an ordinary gap needs an operator"),
+    }
+    Ok(match (is_ordinary, setup.is_compacted) {
+        (false, _) => "another gap is recovered",
+        (true, true) => "an ordinary gap of a compacted topic is recovered",
+        (true, false) => "an ordinary gap is recovered",
+    })
+}
+
+fn check_published(world: &World, verdicts: &Verdicts) -> Result<(), &'static str> {
+    let setup = world.setup;
+    for (index, event) in world.events.iter().enumerate() {
+        let verdict = verdicts.iter().find(|(at, _)| *at == index);
+        let Some((_, verdict)) = verdict.filter(|(_, verdict)| verdict.is_to_be_published()) else {
+            let is_superseded = || setup.is_compacted && has_later_record(world, index);
+            if !(event.was_delivered || event.is_excluded || is_superseded()) {
+                return Err("an event is lost");
+            }
+            continue;
+        };
+        let is_overtaken = has_later_record(world, index);
+        if is_overtaken && setup.is_compacted {
+            return Err("newer state is overwritten");
+        } else if is_overtaken && !verdict.is_overtaken {
+            return Err("a key is reordered unannounced");
+        } else if event.is_excluded {
+            return Err("a row is published that snapshot.mode has skipped");
+        } else if event.was_delivered && setup.is_exactly_once {
+            return Err("exactly-once delivery publishes a duplicate");
+        }
+    }
+    Ok(())
+}
+
+fn has_later_record(world: &World, index: usize) -> bool {
+    let event = &world.events[index];
+    world.log.iter().any(|record| {
+        let is_later = record
+            .event
+            .map_or(record.timestamp_ms > event.commit_ms, |other| other > index);
+        record.key == event.key && is_later
+    })
+}
+
+#[test]
+fn no_history_breaks_the_order_of_harm_or_raises_a_false_alarm() {
+    // By outcome: the number of histories, and the seed of the shortest.
+    let mut outcomes: BTreeMap<Outcome, (u64, (usize, u64))> = BTreeMap::new();
+    for seed in 0..HISTORIES {
+        let (outcome, world) = run(seed);
+        let (count, shortest) = outcomes.entry(outcome).or_insert((0, (usize::MAX, 0)));
+        (*count, *shortest) = (*count + 1, (world.events.len(), seed).min(*shortest));
+    }
+    let faults = outcomes.iter().filter(|(outcome, _)| outcome.is_err());
+    let describe = |(fault, (_, (_, seed))): (&Outcome, &(u64, (usize, u64)))| {
+        format!("{fault:?} with seed {seed}: {:?}\n", run(*seed).1)
+    };
+    let faults: String = faults.map(describe).collect();
+    assert!(faults.is_empty(), "{faults}{outcomes:?}");
+    let count = |outcome| outcomes.get(&Ok(outcome)).map_or(0, |(count, _)| *count);
+    let compacted = count("an ordinary gap of a compacted topic is recovered");
+    assert!(
+        count("an ordinary gap is recovered") > 10_000,
+        "{outcomes:?}"
+    );
+    assert!(count("verify finds a loss") > 5_000, "{outcomes:?}");
+    assert!(
+        compacted > 4 * count("an ordinary gap of a compacted topic stops"),
+        "{outcomes:?}"
+    );
+    assert!(
+        count("another gap is recovered") > 2 * count("another gap stops"),
+        "{outcomes:?}"
+    );
+}

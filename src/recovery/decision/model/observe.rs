@@ -1,0 +1,261 @@
+//! What walpost would read from the world's servers, and what it decides.
+
+use std::collections::BTreeMap;
+
+use super::world::{RETENTION, Version, World, hash};
+use crate::kafka::TopicEnds;
+use crate::lsn::Lsn;
+use crate::recovery::decision::{Bound, Evidence, LastRecord, Partition, Rules, TableRules, Topic};
+use crate::recovery::fingerprints::Fingerprint;
+use crate::recovery::horizon::{Checkpoint, Sample, Scope, Witness};
+use crate::recovery::rows::{Routed, RoutedRecord, Row};
+use crate::recovery::verdict::Verdict;
+use crate::source::{Condition, FoundRow, TableActivity};
+
+/// The verdicts on the absent rows, with the indexes of their events.
+pub(super) type Verdicts = Vec<(usize, Verdict)>;
+
+impl World {
+    /// `shared` is the position up to which the server has the stored offset's history. `None` if
+    /// rows of the gap may have been deleted.
+    pub(super) fn recover(&self, shared: usize) -> Option<Verdicts> {
+        let (samples, witness) = (self.samples(shared), self.witness(shared));
+        let newest_ms = self
+            .witness(self.offset)
+            .map(|(_, newest)| newest.commit_ms);
+        let bound = Bound {
+            sample: samples.last().copied(),
+            has_same_xids: !self.setup.has_dump && !samples.is_empty(),
+            offset_time_ms: self.offset_time_ms(),
+            ..self.bound(witness.as_ref())
+        };
+        let has_deletes = bound
+            .find_deletes(self.cutoff_ms.map(|ms| ms * 1_000))
+            .is_some();
+        if has_deletes && self.setup.has_horizon {
+            return None;
+        }
+        let (mut table, mut rules) = self.rules(&samples);
+        bound.note_changes(&mut table);
+        let first_ms = samples.first().map(|oldest| oldest.time_ms - 1);
+        table.gap.last_delivered_ms = newest_ms.or(first_ms).or(bound.offset_time_ms);
+        let conditions = bound.select(&mut table).unwrap_or(vec![Condition::All]);
+        (rules.is_recovery, rules.publishes) = (true, true);
+        Some(self.decide(&conditions, table, &rules))
+    }
+
+    pub(super) fn verify(&self) -> Verdicts {
+        let (mut table, rules) = self.rules(&self.samples(self.offset));
+        self.bound(self.witness(self.offset).as_ref())
+            .note_changes(&mut table);
+        self.decide(&[Condition::All], table, &rules)
+    }
+
+    pub(super) fn offset_time_ms(&self) -> Option<i64> {
+        let last = self.events[self.start..self.offset].last();
+        last.map(|event| event.commit_ms)
+            .filter(|_| !self.setup.has_horizon)
+    }
+
+    pub(super) fn samples(&self, position: usize) -> Vec<Sample> {
+        let reached = self
+            .readings
+            .iter()
+            .filter(|one| one.position <= position && self.setup.has_horizon);
+        reached.map(|reading| reading.sample).collect()
+    }
+
+    pub(super) fn witness(&self, position: usize) -> Option<(usize, Witness)> {
+        let event = self.events[self.start..position]
+            .last()
+            .filter(|_| self.setup.has_horizon)?;
+        let witness = Witness {
+            id: String::new(),
+            lsn: Lsn::MIN,
+            xid: event.top_xid as u32,
+            commit_ms: event.commit_ms,
+            row_time_us: event.order.time_us,
+        };
+        Some((position - 1, witness))
+    }
+
+    pub(super) fn bound<'w>(&self, witness: Option<&'w (usize, Witness)>) -> Bound<'w> {
+        let event = witness
+            .map(|(index, _)| &self.events[*index])
+            .filter(|event| event.has_row);
+        Bound {
+            witness: witness.map(|(_, witness)| witness),
+            row: event.map(|event| FoundRow {
+                xid: event.order.xid,
+                time_us: event.order.time_us,
+            }),
+            activity: TableActivity {
+                has_deletes: self.has_deletes,
+                has_updates: self.was_updated,
+                replaced_by: self.rewritten_by,
+            },
+            ..Bound::default()
+        }
+    }
+
+    fn rules(&self, samples: &[Sample]) -> (TableRules, Rules) {
+        let is_comparable = self.setup.has_horizon && !self.setup.has_dump;
+        // Only the checkpoints of the newest one's topic have end offsets.
+        let newest_id = self.readings.last().map(|reading| reading.topic_id);
+        let checkpoints = self
+            .readings
+            .iter()
+            .filter(|_| is_comparable)
+            .map(|reading| {
+                let mut topics = BTreeMap::new();
+                if Some(reading.topic_id) == newest_id {
+                    let ends = reading.ends[..reading.partitions].to_vec();
+                    topics.insert(
+                        String::new(),
+                        TopicEnds {
+                            id: reading.topic_id,
+                            ends,
+                        },
+                    );
+                }
+                Checkpoint {
+                    xmax: reading.xmax,
+                    time_ms: reading.sample.time_ms,
+                    topics,
+                }
+            });
+        let rules = Rules {
+            checkpoints: checkpoints.collect(),
+            scope: match self.scope {
+                _ if !self.setup.has_horizon => Scope::Unknown,
+                Scope::From(_, ms) if self.setup.has_dump => Scope::From(0, ms),
+                scope => scope,
+            },
+            ..Rules::default()
+        };
+        let mut table = TableRules {
+            time_is_local: self.setup.zone.is_some_and(|zone| zone != 0),
+            version_is_guessed: self.setup.version == Version::OfSchema,
+            ..TableRules::default()
+        };
+        table.set_dates(
+            if is_comparable { samples } else { &[] },
+            &rules.checkpoints,
+            rules.scope,
+        );
+        (table, rules)
+    }
+
+    /// The selected rows, and whether the topic has each.
+    pub(super) fn select(&self, conditions: &[Condition]) -> Vec<(Row, bool)> {
+        let (mut rows, mut in_log) = (Vec::with_capacity(self.events.len()), 0_u128);
+        for record in &self.log {
+            in_log |= record.event.map_or(0, |index| 1 << index);
+        }
+        let fingerprint = Fingerprint::of("", "", None, None);
+        for (index, event) in self.events.iter().enumerate() {
+            let is_met = |condition: &Condition| match condition {
+                Condition::All => true,
+                Condition::XidFrom(xid) => event.order.xid >= *xid,
+                Condition::TimeFrom(us) => event.order.time_us >= Some(*us),
+                Condition::IdIn(_) => index + 1 == self.offset,
+                other => unreachable!("{other:?}"),
+            };
+            if !event.has_row || !conditions.iter().any(is_met) {
+                continue;
+            }
+            let routed = Routed::Record(RoutedRecord {
+                fingerprint,
+                topic: 0,
+                key: Some(event.key),
+                partition: Some(hash(event.key)),
+                size: 1,
+                column_timestamp_ms: Some(event.column_timestamp_ms),
+                is_poison: false,
+            });
+            let row = Row {
+                id: index as u64,
+                table: 0,
+                order: event.order,
+                letter_key: 0,
+                routed,
+            };
+            rows.push((row, in_log & (1 << index) != 0));
+        }
+        rows
+    }
+
+    pub(super) fn topic(&self) -> Topic {
+        let partition = |index| Partition {
+            log_start: self.log_starts[index],
+            end: self.ends[index],
+            first_ms: (self.log.iter().find(|one| one.partition == index))
+                .map(|one| one.timestamp_ms),
+        };
+        let is_compacted = self.setup.is_compacted;
+        Topic {
+            partitions: (0..self.partitions).map(partition).collect(),
+            expired_ms: Some(if is_compacted {
+                i64::MIN
+            } else {
+                self.now - RETENTION
+            }),
+            tombstones_expired_ms: self.now - RETENTION,
+            is_compacted: Some(is_compacted),
+            has_column_timestamps: self.setup.has_column_timestamps,
+            ..Topic::default()
+        }
+    }
+
+    fn decide(&self, conditions: &[Condition], table: TableRules, rules: &Rules) -> Verdicts {
+        let mut rows = self.select(conditions);
+        if rows.iter().all(|(_, is_published)| *is_published) {
+            return Vec::new();
+        }
+        let mut topic = self.topic();
+        topic.recall("", self.topic_id, &rules.checkpoints);
+        let mut evidence = Evidence {
+            is_exactly_once: self.setup.is_exactly_once,
+            skips_existing_rows: self.setup.skips_existing_rows,
+            topics: vec![topic],
+            published: vec![None],
+            ..Evidence::default()
+        };
+        rows.retain(|(row, is_published)| {
+            if *is_published {
+                evidence.add_published(row);
+            }
+            !is_published
+        });
+        if rules.publishes || self.setup.is_compacted {
+            self.add_last_records(&mut evidence);
+        }
+        let tables = [table];
+        let decide =
+            |(row, _): &(Row, bool)| (row.id as usize, evidence.decide(row, &tables, rules));
+        rows.iter().map(decide).collect()
+    }
+
+    fn add_last_records(&self, evidence: &mut Evidence) {
+        let (mut positions, mut by_key) = ([(0, None); 4], [const { Vec::new() }; 3]);
+        for record in &self.log {
+            let (next, after_hole_ms) = &mut positions[record.partition];
+            if std::mem::replace(next, record.offset + 1) != record.offset {
+                *after_hole_ms = Some(record.timestamp_ms).max(*after_hole_ms);
+            }
+            let event = record.event.map(|index| &self.events[index]);
+            let records: &mut Vec<LastRecord> = &mut by_key[record.key as usize];
+            records.retain(|last| last.partition != record.partition);
+            records.push(LastRecord {
+                partition: record.partition,
+                offset: record.offset,
+                timestamp_ms: Some(record.timestamp_ms),
+                after_hole_ms: *after_hole_ms,
+                row: event
+                    .filter(|event| event.has_row)
+                    .map(|event| (0, event.order)),
+            });
+        }
+        evidence.last_records.extend((0..).zip(by_key));
+    }
+}

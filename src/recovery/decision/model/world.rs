@@ -1,0 +1,535 @@
+//! A database, a connector and a topic, reduced to what decides about a row's fate.
+
+use fastrand::Rng;
+
+use crate::recovery::horizon::{Sample, Scope};
+use crate::recovery::rows::Order;
+
+pub(super) const HOUR: i64 = 3_600_000;
+pub(super) const RETENTION: i64 = 24 * HOUR;
+const PARTITIONS_MAX: usize = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Version {
+    None,
+    OfAggregate,
+    /// A column `version` with the payload's schema version.
+    OfSchema,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cleanup {
+    None,
+    Recorded,
+    Unrecorded,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Setup {
+    /// With a time column: how far it is from UTC.
+    pub(super) zone: Option<i64>,
+    pub(super) version: Version,
+    pub(super) has_sequence: bool,
+    pub(super) has_commit_times: bool,
+    pub(super) writers: usize,
+    pub(super) has_savepoints: bool,
+    pub(super) has_updates: bool,
+    pub(super) has_rewrites: bool,
+    pub(super) cleanup: Cleanup,
+    pub(super) is_compacted: bool,
+    pub(super) is_shared: bool,
+    pub(super) has_column_timestamps: bool,
+    pub(super) has_delete_records: bool,
+    pub(super) has_topic_moves: bool,
+    pub(super) is_exactly_once: bool,
+    pub(super) skips_existing_rows: bool,
+    pub(super) has_horizon: bool,
+    pub(super) has_fork: bool,
+    pub(super) has_dump: bool,
+}
+
+impl Setup {
+    fn draw(rng: &mut Rng) -> Self {
+        let mut pick = |count: usize| rng.usize(..count);
+        let (has_fork, has_dump) = [(true, false), (false, true)]
+            .get(pick(10))
+            .copied()
+            .unwrap_or_default();
+        let cleanups = [
+            Cleanup::None,
+            Cleanup::None,
+            Cleanup::Recorded,
+            Cleanup::Unrecorded,
+        ];
+        Self {
+            zone: [
+                None,
+                None,
+                Some(0),
+                Some(0),
+                Some(9 * HOUR),
+                Some(-8 * HOUR),
+            ][pick(6)],
+            version: [
+                Version::None,
+                Version::None,
+                Version::OfAggregate,
+                Version::OfSchema,
+            ][pick(4)],
+            has_sequence: pick(4) == 0,
+            has_commit_times: pick(5) == 0,
+            writers: [1, 2, 4][pick(3)],
+            has_savepoints: pick(2) == 0,
+            // A fork would have to undo these.
+            has_updates: pick(6) == 0 && !has_fork,
+            has_rewrites: pick(6) == 0 && !has_fork,
+            cleanup: cleanups[if has_fork { 0 } else { pick(4) }],
+            is_compacted: pick(3) == 0,
+            is_shared: pick(5) == 0,
+            has_column_timestamps: pick(5) == 0,
+            has_delete_records: pick(5) == 0,
+            has_topic_moves: pick(6) == 0,
+            is_exactly_once: pick(3) == 0,
+            skips_existing_rows: pick(5) == 0,
+            has_horizon: pick(5) > 0 || has_fork,
+            has_fork,
+            has_dump,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Event {
+    pub(super) key: u64,
+    pub(super) order: Order,
+    pub(super) top_xid: u64,
+    pub(super) inserted_ms: i64,
+    pub(super) column_timestamp_ms: i64,
+    pub(super) commit_ms: i64,
+    /// The first transaction id that was unused at its commit.
+    pub(super) next_xid: u64,
+    pub(super) has_row: bool,
+    pub(super) was_delivered: bool,
+    /// The connector is not to publish it: `snapshot.mode` skipped it, or a fork removed it.
+    pub(super) is_excluded: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Record {
+    pub(super) partition: usize,
+    pub(super) offset: i64,
+    pub(super) key: u64,
+    pub(super) timestamp_ms: i64,
+    /// `None` is another producer's.
+    pub(super) event: Option<usize>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Reading {
+    pub(super) sample: Sample,
+    /// The number of events that were committed, which stands for an LSN.
+    pub(super) position: usize,
+    pub(super) xmax: u64,
+    pub(super) topic_id: u32,
+    pub(super) partitions: usize,
+    pub(super) ends: [i64; PARTITIONS_MAX],
+}
+
+#[derive(Debug)]
+struct Transaction {
+    xid: u64,
+    began_ms: i64,
+    events: Vec<Event>,
+}
+
+#[derive(Debug)]
+pub(super) struct World {
+    pub(super) rng: Rng,
+    pub(super) setup: Setup,
+    pub(super) now: i64,
+    next_xid: u64,
+    xmax: u64,
+    sequence: i64,
+    open: Vec<Transaction>,
+    /// In commit order.
+    pub(super) events: Vec<Event>,
+    pub(super) was_updated: bool,
+    pub(super) rewritten_by: Option<u64>,
+    pub(super) has_deletes: bool,
+    pub(super) cutoff_ms: Option<i64>,
+    pub(super) log: Vec<Record>,
+    pub(super) topic_id: u32,
+    pub(super) partitions: usize,
+    pub(super) log_starts: [i64; PARTITIONS_MAX],
+    pub(super) ends: [i64; PARTITIONS_MAX],
+    acknowledged: [i64; PARTITIONS_MAX],
+    pub(super) scope: Scope,
+    /// Positions in `events`: of the stream's start, of the stream, and of the stored offset.
+    pub(super) start: usize,
+    pub(super) streamed: usize,
+    pub(super) offset: usize,
+    pub(super) readings: Vec<Reading>,
+}
+
+impl World {
+    /// A connector that has just started, perhaps after some rows.
+    pub(super) fn new(seed: u64) -> Self {
+        let mut rng = Rng::with_seed(seed);
+        let mut world = Self {
+            setup: Setup::draw(&mut rng),
+            partitions: rng.usize(1..=3),
+            rng,
+            now: 1_000 * HOUR,
+            next_xid: 100,
+            xmax: 100,
+            sequence: 0,
+            open: Vec::new(),
+            events: Vec::with_capacity(16),
+            was_updated: false,
+            rewritten_by: None,
+            has_deletes: false,
+            cutoff_ms: None,
+            log: Vec::with_capacity(16),
+            topic_id: 1,
+            log_starts: [0; PARTITIONS_MAX],
+            ends: [0; PARTITIONS_MAX],
+            acknowledged: [0; PARTITIONS_MAX],
+            scope: Scope::All,
+            start: 0,
+            streamed: 0,
+            offset: 0,
+            readings: Vec::with_capacity(8),
+        };
+        for _ in 0..world.rng.usize(..3) {
+            world.write();
+        }
+        world.commit_all();
+        world.tick();
+        if world.setup.skips_existing_rows {
+            world
+                .events
+                .iter_mut()
+                .for_each(|event| event.is_excluded = true);
+            (world.start, world.streamed) = (world.events.len(), world.events.len());
+            world.scope = Scope::From(world.xmax, world.now);
+        }
+        world.catch_up();
+        world
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.now += self.rng.i64(1..500);
+    }
+
+    /// Anything that may happen next, except for a gap.
+    pub(super) fn step(&mut self, is_streaming: bool) {
+        let setup = self.setup;
+        match self.rng.u8(..24) {
+            0..=6 => self.write(),
+            7..=9 => self.commit_any(),
+            10..=12 if is_streaming => self.stream(),
+            13..=14 if is_streaming => self.sample(),
+            15 => self.wait(is_streaming),
+            16 if setup.has_updates => self.update(),
+            17 if setup.has_rewrites => self.rewrite(),
+            18 => self.clean_up(is_streaming),
+            19 if setup.is_compacted => self.compact(),
+            20 if setup.is_shared => {
+                self.tick();
+                let key = self.rng.u64(..3);
+                self.append(key, self.now, None);
+            }
+            21 if setup.has_delete_records => {
+                let partition = self.rng.usize(..self.partitions);
+                let offset = self
+                    .rng
+                    .i64(self.log_starts[partition]..=self.ends[partition]);
+                self.delete_below(partition, offset);
+            }
+            // A copy cannot show that its source had lost records within their retention.
+            22 if setup.has_topic_moves && !setup.has_delete_records => self.move_topic(),
+            23 if self.partitions < PARTITIONS_MAX && self.rng.bool() => self.partitions += 1,
+            _ => {}
+        }
+    }
+
+    fn take_xid(&mut self) -> u64 {
+        self.next_xid += 1;
+        self.next_xid - 1
+    }
+
+    /// Inserts a row, in a new transaction or an open one.
+    pub(super) fn write(&mut self) {
+        self.tick();
+        if self.open.len() == self.setup.writers && self.rng.bool() {
+            self.commit_any();
+            self.tick();
+        }
+        if self.open.len() < self.setup.writers {
+            let (xid, began_ms, events) = (self.take_xid(), self.now, Vec::new());
+            self.open.push(Transaction {
+                xid,
+                began_ms,
+                events,
+            });
+        }
+        let savepoint = (self.setup.has_savepoints && self.rng.bool()).then(|| self.take_xid());
+        self.sequence += 1;
+        let last = self.open.len() - 1;
+        let transaction = &mut self.open[last];
+        transaction.events.push(Event {
+            key: self.rng.u64(..3),
+            order: Order {
+                version: (self.setup.version == Version::OfSchema).then(|| self.rng.i64(1..3)),
+                sequence: self.setup.has_sequence.then_some(self.sequence),
+                time_us: (self.setup.zone).map(|zone| (transaction.began_ms + zone) * 1_000),
+                xid: savepoint.unwrap_or(transaction.xid),
+                place: (transaction.events.len() as u32, 0, 0),
+                ..Order::default()
+            },
+            top_xid: transaction.xid,
+            inserted_ms: transaction.began_ms,
+            column_timestamp_ms: self.now - [0, 0, 0, 3 * RETENTION][self.rng.usize(..4)],
+            commit_ms: 0,
+            next_xid: 0,
+            has_row: true,
+            was_delivered: false,
+            is_excluded: false,
+        });
+    }
+
+    fn commit_any(&mut self) {
+        if self.open.is_empty() {
+            return;
+        }
+        self.tick();
+        let transaction = self.open.swap_remove(self.rng.usize(..self.open.len()));
+        self.xmax = self.xmax.max(transaction.xid + 1);
+        for mut event in transaction.events {
+            self.xmax = self.xmax.max(event.order.xid + 1);
+            (event.commit_ms, event.next_xid) = (self.now, self.next_xid);
+            event.order.commit_us = self.setup.has_commit_times.then_some(self.now * 1_000);
+            if self.setup.version == Version::OfAggregate {
+                event.order.version = Some(self.events.len() as i64);
+            }
+            self.events.push(event);
+        }
+    }
+
+    pub(super) fn commit_all(&mut self) {
+        while !self.open.is_empty() {
+            self.commit_any();
+        }
+    }
+
+    /// Delivers what has committed. Without exactly-once delivery, the offset is stored later.
+    fn stream(&mut self) {
+        self.offset = self.streamed;
+        let mut written = [false; PARTITIONS_MAX];
+        for index in self.streamed..self.events.len() {
+            let event = &mut self.events[index];
+            event.was_delivered = true;
+            let timestamp_ms = match self.setup.has_column_timestamps {
+                true => event.column_timestamp_ms,
+                false => event.commit_ms,
+            };
+            let key = event.key;
+            written[self.append(key, timestamp_ms, Some(index))] = true;
+        }
+        self.streamed = self.events.len();
+        for (partition, _) in written
+            .iter()
+            .enumerate()
+            .filter(|(_, is_written)| **is_written)
+        {
+            // A transaction's marker takes an offset.
+            self.ends[partition] += i64::from(self.setup.is_exactly_once);
+            self.acknowledged[partition] = self.ends[partition];
+        }
+        if self.setup.is_exactly_once || self.rng.bool() {
+            self.offset = self.streamed;
+        }
+    }
+
+    pub(super) fn catch_up(&mut self) {
+        self.stream();
+        self.offset = self.streamed;
+        self.sample();
+    }
+
+    fn sample(&mut self) {
+        self.tick();
+        let (mut xmin, mut began_ms) = (self.xmax, self.now);
+        for transaction in &self.open {
+            (xmin, began_ms) = (
+                xmin.min(transaction.xid),
+                began_ms.min(transaction.began_ms),
+            );
+        }
+        // The oldest stays, as in a horizon.
+        if self.readings.len() == 4 {
+            self.readings.remove(self.rng.usize(1..3));
+        }
+        self.readings.push(Reading {
+            sample: Sample {
+                lsn: crate::lsn::Lsn::MIN,
+                xmin,
+                time_ms: self.now,
+                began_ms,
+            },
+            position: self.events.len(),
+            xmax: self.xmax,
+            topic_id: self.topic_id,
+            partitions: self.partitions,
+            ends: self.acknowledged,
+        });
+    }
+
+    /// Hours pass. No transaction stays open that long.
+    pub(super) fn wait(&mut self, is_streaming: bool) {
+        self.commit_all();
+        if is_streaming {
+            self.catch_up();
+        }
+        self.now += [2 * HOUR, 20 * HOUR, 2 * RETENTION][self.rng.usize(..3)];
+        for partition in 0..if self.setup.is_compacted {
+            0
+        } else {
+            self.partitions
+        } {
+            let mut records = self
+                .log
+                .iter()
+                .filter(|record| record.partition == partition);
+            let kept = records.find(|record| record.timestamp_ms >= self.now - RETENTION);
+            self.delete_below(
+                partition,
+                kept.map_or(self.ends[partition], |one| one.offset),
+            );
+        }
+        if is_streaming {
+            self.sample();
+        }
+    }
+
+    /// Gives the rows in `range` the id of a new transaction.
+    fn renew(&mut self, range: std::ops::Range<usize>) -> u64 {
+        self.tick();
+        let xid = self.take_xid();
+        self.xmax = self.next_xid;
+        for event in &mut self.events[range] {
+            (event.order.xid, event.order.place) = (xid, (0, 0, 0));
+            event.order.commit_us = event.order.commit_us.map(|_| self.now * 1_000);
+        }
+        xid
+    }
+
+    fn update(&mut self) {
+        if !self.events.is_empty() {
+            let index = self.rng.usize(..self.events.len());
+            self.renew(index..index + 1);
+            self.was_updated = true;
+        }
+    }
+
+    fn rewrite(&mut self) {
+        self.commit_all();
+        self.rewritten_by = Some(self.renew(0..self.events.len()));
+    }
+
+    /// Deletes the oldest rows. Without a horizon, nothing would show that it has reached a gap.
+    fn clean_up(&mut self, is_streaming: bool) {
+        let is_noticed = self.setup.has_horizon && !is_streaming;
+        let count = self.rng.usize(
+            ..=if is_noticed {
+                self.events.len()
+            } else {
+                self.offset
+            },
+        );
+        if self.setup.cleanup == Cleanup::None || count == 0 {
+            return;
+        }
+        let cutoff_ms = self.events[count - 1].inserted_ms + 1;
+        let is_recorded = self.setup.cleanup == Cleanup::Recorded;
+        for (index, event) in self.events.iter_mut().enumerate() {
+            event.has_row &= match is_recorded {
+                true => event.inserted_ms >= cutoff_ms || !(is_noticed || index < self.offset),
+                false => index >= count,
+            };
+        }
+        self.cutoff_ms = self.cutoff_ms.max(Some(cutoff_ms).filter(|_| is_recorded));
+        self.has_deletes = true;
+    }
+
+    /// A lagging standby is promoted. Returns the position of the fork.
+    pub(super) fn fork(&mut self) -> usize {
+        let mut position = self.rng.usize(self.readings[0].position..=self.offset);
+        while (1..self.events.len()).contains(&position)
+            && self.events[position].top_xid == self.events[position - 1].top_xid
+        {
+            position += 1;
+        }
+        self.open.clear();
+        for event in &mut self.events[position..] {
+            (event.has_row, event.is_excluded) = (false, true);
+        }
+        self.next_xid = position
+            .checked_sub(1)
+            .map_or(100, |last| self.events[last].next_xid);
+        position
+    }
+
+    /// The database is dumped, and restored on a cluster whose transaction ids are lower or higher.
+    pub(super) fn restore_dump(&mut self) {
+        self.commit_all();
+        self.next_xid = self.rng.u64(90..130);
+        self.renew(0..self.events.len());
+        (self.was_updated, self.rewritten_by) = (false, None);
+    }
+
+    fn append(&mut self, key: u64, timestamp_ms: i64, event: Option<usize>) -> usize {
+        let partition = hash(key) as usize % self.partitions;
+        let offset = self.ends[partition];
+        self.ends[partition] += 1;
+        self.log.push(Record {
+            partition,
+            offset,
+            key,
+            timestamp_ms,
+            event,
+        });
+        partition
+    }
+
+    fn delete_below(&mut self, partition: usize, offset: i64) {
+        self.log_starts[partition] = offset;
+        self.log
+            .retain(|record| record.partition != partition || record.offset >= offset);
+    }
+
+    pub(super) fn compact(&mut self) {
+        let all = self.log.clone();
+        self.log.retain(|one| {
+            !all.iter().any(|other| {
+                (other.key, other.partition) == (one.key, one.partition)
+                    && other.offset > one.offset
+            })
+        });
+    }
+
+    /// The records are copied to another cluster, where they get new offsets.
+    fn move_topic(&mut self) {
+        self.topic_id += 1;
+        let zeros = [0; PARTITIONS_MAX];
+        (self.log_starts, self.ends, self.acknowledged) = (zeros, zeros, zeros);
+        for record in &mut self.log {
+            record.offset = self.ends[record.partition];
+            self.ends[record.partition] += 1;
+        }
+    }
+}
+
+pub(super) fn hash(key: u64) -> u32 {
+    key as u32 * 7 + 5
+}

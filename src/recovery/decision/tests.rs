@@ -1,0 +1,414 @@
+//! One row, one table and one topic. The horizon is at transaction 100 and time 1,000.
+
+use super::*;
+use crate::lsn::Lsn;
+use crate::recovery::horizon::{Sample, Witness};
+use crate::source::{Condition, FoundRow};
+
+const HOUR: i64 = 3_600_000;
+
+struct Case {
+    row: Row,
+    table: TableRules,
+    rules: Rules,
+    evidence: Evidence,
+}
+
+fn sample(xmin: u64, time_ms: i64) -> Sample {
+    Sample {
+        lsn: Lsn::MIN,
+        xmin,
+        time_ms,
+        began_ms: time_ms,
+    }
+}
+
+fn order(xid: u64, time_ms: Option<i64>) -> Order {
+    Order {
+        xid,
+        time_us: time_ms.map(|ms| ms * 1_000),
+        ..Order::default()
+    }
+}
+
+/// A partition without records, which it has lost up to `log_start`.
+fn emptied(log_start: i64) -> Partition {
+    Partition {
+        log_start,
+        end: log_start,
+        first_ms: None,
+    }
+}
+
+impl Case {
+    /// A row of transaction 105 without a time column, and a topic that has lost no record.
+    fn verified() -> Self {
+        let record = RoutedRecord {
+            fingerprint: Fingerprint::of("t", "1", None, None),
+            topic: 0,
+            key: Some(7),
+            partition: Some(7),
+            size: 100,
+            column_timestamp_ms: None,
+            is_poison: false,
+        };
+        let routed = Routed::Record(record);
+        let topic = Topic {
+            partitions: vec![emptied(0)],
+            expired_ms: Some(-HOUR),
+            ..Topic::default()
+        };
+        Self {
+            row: Row {
+                id: 0,
+                table: 0,
+                order: order(105, None),
+                letter_key: 0,
+                routed,
+            },
+            table: TableRules {
+                samples: vec![sample(100, 1_000)],
+                ..TableRules::default()
+            },
+            rules: Rules {
+                scope: Scope::All,
+                ..Rules::default()
+            },
+            evidence: Evidence {
+                topics: vec![topic],
+                published: vec![None],
+                ..Evidence::default()
+            },
+        }
+    }
+
+    /// The same in a gap, whose offset has events up to time 2,000.
+    fn recovered() -> Self {
+        let mut case = Self::verified();
+        case.rules.is_recovery = true;
+        case.table.gap = Gap {
+            from_xid: Some(100),
+            last_delivered_ms: Some(2_000),
+            from_us: Some(1_000_000),
+            ..Gap::default()
+        };
+        case
+    }
+
+    fn topic(&mut self) -> &mut Topic {
+        &mut self.evidence.topics[0]
+    }
+
+    fn record(&mut self) -> &mut RoutedRecord {
+        let Routed::Record(record) = &mut self.row.routed else {
+            unreachable!()
+        };
+        record
+    }
+
+    fn aged(&mut self) -> &mut Self {
+        self.topic().partitions = vec![emptied(5)];
+        self
+    }
+
+    fn once(&mut self) -> &mut Self {
+        self.evidence.is_exactly_once = true;
+        self
+    }
+
+    fn at(&mut self, xid: u64, time_ms: Option<i64>) -> &mut Self {
+        self.row.order = order(xid, time_ms);
+        self
+    }
+
+    /// At the horizon, the partition of topic 1 ended at `end`. The topic now has the id `id`.
+    fn ended(&mut self, end: i64, id: u32) -> &mut Self {
+        let ends = crate::kafka::TopicEnds {
+            id: 1,
+            ends: vec![end],
+        };
+        let topics = [("t".to_owned(), ends)].into();
+        self.topic().recall(
+            "t",
+            id,
+            &[Checkpoint {
+                xmax: 100,
+                time_ms: 1_000,
+                topics,
+            }],
+        );
+        self
+    }
+
+    /// The topic is compacted, and the key's last record has this timestamp and row.
+    fn behind(&mut self, timestamp_ms: i64, row: Option<Order>) -> &mut Self {
+        self.topic().is_compacted = Some(true);
+        let last = LastRecord {
+            partition: 0,
+            offset: 9,
+            timestamp_ms: Some(timestamp_ms),
+            after_hole_ms: None,
+            row: row.map(|row| (0, row)),
+        };
+        self.evidence.last_records.insert(7, vec![last]);
+        self
+    }
+
+    /// As [`Case::behind`], with versions, and with a hole where the row's record may have been.
+    fn versions(&mut self, own: i64, other: i64) -> &mut Self {
+        self.row.order.version = Some(own);
+        self.behind(
+            1_500,
+            Some(Order {
+                version: Some(other),
+                ..order(106, None)
+            }),
+        );
+        self.evidence.last_records.get_mut(&7).unwrap()[0].after_hole_ms = Some(1_500);
+        self
+    }
+
+    fn with(&mut self, change: impl FnOnce(&mut Self)) -> &mut Self {
+        change(self);
+        self
+    }
+
+    fn verdict(&self) -> String {
+        let tables = std::slice::from_ref(&self.table);
+        let verdict = self.evidence.decide(&self.row, tables, &self.rules);
+        let word = verdict.reason.map_or(verdict.state.label(), Reason::label);
+        match (verdict.needs_force, verdict.is_to_be_published()) {
+            (true, _) => format!("stop: {word}"),
+            (_, true) if verdict.is_overtaken => "publish out of order".to_owned(),
+            (_, true) => "publish".to_owned(),
+            _ => word.to_owned(),
+        }
+    }
+}
+
+type Change = fn(&mut Case) -> &mut Case;
+
+#[track_caller]
+fn assert_verdicts(base: fn() -> Case, cases: &[(&str, Change, &str)]) {
+    for (name, change, expected) in cases {
+        assert_eq!(change(&mut base()).verdict(), *expected, "{name}");
+    }
+}
+
+#[test]
+#[rustfmt::skip]
+fn verification_calls_a_young_row_missing_unless_something_explains_that_record() {
+    assert_verdicts(Case::verified, &[
+        ("nothing was deleted", |c| c, "publish"),
+        ("not reached yet", |c| c.with(|c| c.table.pending_from = Some(100)), "pending"),
+        ("an emptied partition", |c| c.aged(), "records_deleted"),
+        ("an older first record", |c| c.aged().with(|c| c.topic().partitions[0].first_ms = Some(999)), "publish"),
+        ("emptied before the row", |c| c.aged().ended(5, 1), "publish"),
+        ("emptied after it", |c| c.aged().ended(4, 1), "records_deleted"),
+        ("another topic's ends", |c| c.aged().ended(5, 2), "records_deleted"),
+        ("a truncated log", |c| c.aged().ended(6, 1), "records_deleted"),
+        ("a column dates the first record", |c| c.aged().with(|c| {
+            c.topic().partitions[0].first_ms = Some(999);
+            c.topic().has_column_timestamps = true;
+        }), "records_deleted"),
+        ("a column backdates the record", |c| c.with(|c| {
+            c.record().column_timestamp_ms = Some(-2 * HOUR);
+            c.topic().has_column_timestamps = true;
+        }), "expired"),
+        ("the key's partition may be new", |c| c.with(|c| c.topic().partitions = vec![emptied(5), emptied(0)]), "records_deleted"),
+        ("a copy lacks expired records", |c| c.at(50, Some(-2 * HOUR)), "expired"),
+        ("found missing earlier", |c| c.at(50, Some(-2 * HOUR)).with(|c| {
+            let fingerprint = c.record().fingerprint;
+            c.rules.known_missing.insert(fingerprint);
+        }), "publish"),
+        ("an old gap", |c| c.aged().with(|c| {
+            c.topic().expired_ms = Some(HOUR);
+            c.table.gap.from_xid = Some(100);
+        }), "publish"),
+        ("below every sample", |c| c.at(50, None), "undated"),
+        ("but kept forever", |c| c.at(50, None).with(|c| c.topic().expired_ms = Some(i64::MIN)), "publish"),
+        ("perhaps updated", |c| c.with(|c| c.table.has_updates = true), "undated"),
+        ("updated, by its time", |c| c.at(105, Some(-2 * HOUR)), "expired"),
+        ("no DescribeConfigs", |c| c.with(|c| c.topic().expired_ms = None), "retention_unreadable"),
+        ("but known ends", |c| c.ended(0, 1).with(|c| c.topic().expired_ms = None), "publish"),
+        ("older than the connector", |c| c.with(|c| c.rules.scope = Scope::From(200, 5_000)), "before_connector"),
+        ("but after a published row", |c| c.with(|c| {
+            c.rules.scope = Scope::From(200, 5_000);
+            c.evidence.published[0] = Some((order(101, None), None));
+        }), "publish"),
+        ("sent by a polling relay", |c| c.with(|c| {
+            c.row.order.is_sent = true;
+            c.topic().has_records_without_id = true;
+        }), "other_relay"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_repair_of_a_compacted_topic_needs_proof_that_the_row_is_the_last_of_its_key() {
+    assert_verdicts(Case::verified, &[
+        ("an earlier record", |c| c.behind(999, None), "publish"),
+        ("another producer's later record", |c| c.behind(1_500, None), "compacted"),
+        ("a lower transaction id", |c| c.behind(1_500, Some(order(101, None))), "compacted"),
+        ("the same statement", |c| c.behind(1_500, Some(order(105, None))), "compacted"),
+        ("a later statement", |c| c.behind(1_500, Some(order(105, None))).with(|c| c.row.order.place.0 = 1), "publish"),
+        ("a higher version", |c| c.versions(2, 1), "publish"),
+        ("perhaps a schema version", |c| c.versions(2, 1).with(|c| c.table.version_is_guessed = true), "compacted"),
+        ("a record below the earlier end", |c| c.behind(1_500, None).with(|c| c.topic().partitions[0].end = 10).ended(10, 1), "publish"),
+        ("an expired tombstone", |c| c.with(|c| {
+            c.topic().is_compacted = Some(true);
+            c.topic().tombstones_expired_ms = 5_000;
+        }), "compacted"),
+        ("an unknown policy and no hole", |c| c.behind(1_500, None).with(|c| c.topic().is_compacted = None), "missing"),
+        ("not compacted", |c| c.behind(1_500, None).with(|c| c.topic().is_compacted = Some(false)), "publish out of order"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_recovery_leaves_out_a_row_only_on_proof() {
+    assert_verdicts(Case::recovered, &[
+        ("a possible duplicate", |c| c.aged(), "publish"),
+        ("with exactly-once delivery", |c| c.aged().once(), "stop: may_duplicate"),
+        ("forced", |c| c.aged().once().with(|c| c.rules.force = true), "publish"),
+        ("inserted after the last delivery", |c| c.aged().once().at(105, Some(2_001)), "publish"),
+        ("emptied before the row", |c| c.aged().once().ended(5, 1), "publish"),
+        ("a recreated topic", |c| c.once().ended(0, 2), "stop: may_duplicate"),
+        ("an unknown topic", |c| c.once().with(|c| c.topic().partitions.clear()).ended(0, 0), "stop: may_duplicate"),
+        ("below the horizon", |c| c.aged().at(99, None), "before_gap"),
+        ("but lost by Kafka", |c| c.at(99, Some(900)), "publish"),
+        ("below a published row", |c| c.aged().with(|c| {
+            c.table.gap.from_xid = None;
+            c.evidence.published[0] = Some((order(106, None), None));
+        }), "publish"),
+        ("backdated", |c| c.aged().at(105, Some(-HOUR)), "publish"),
+        ("rewritten", |c| c.aged().at(105, Some(999)).with(|c| c.table.gap.rewritten_xid = Some(105)), "before_gap"),
+        ("rewritten without a time column", |c| c.aged().with(|c| c.table.gap.rewritten_xid = Some(105)), "publish"),
+        ("rewritten, and the topic would have it", |c| c.at(105, Some(500)).with(|c| {
+            c.table.gap.rewritten_xid = Some(105);
+            c.evidence.published[0] = Some((order(105, Some(900)), Some(900_000)));
+        }), "publish"),
+        ("updated", |c| c.aged().at(105, Some(-HOUR)).with(|c| c.table.has_updates = true), "before_gap"),
+        ("updates and a slow clock", |c| c.aged().at(105, Some(-5_000)).with(|c| c.table.has_updates = true), "publish"),
+        ("unsent", |c| c.aged().at(105, Some(-HOUR)).with(|c| {
+            c.table.gap.from_xid = None;
+            c.table.gap.is_unsent = true;
+        }), "publish"),
+        ("skipped by snapshot.mode", |c| c.with(|c| {
+            c.evidence.skips_existing_rows = true;
+            c.rules.scope = Scope::Unknown;
+        }), "stop: before_connector"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_recovery_overwrites_nothing_on_a_compacted_topic() {
+    assert_verdicts(Case::recovered, &[
+        ("began first, committed last", |c| c.behind(1_500, Some(order(106, None))), "publish"),
+        ("in a late table", |c| c.behind(1_500, Some(order(106, None))).with(|c| c.table.gap.is_late = true), "stop: may_overwrite"),
+        ("another producer", |c| c.behind(1_500, None), "stop: may_overwrite"),
+        ("forced", |c| c.behind(1_500, None).with(|c| c.rules.force = true), "publish out of order"),
+        ("committed before that record", |c| c.behind(1_500, None).with(|c| c.row.order.commit_us = Some(1_200_000)), "compacted"),
+        ("a lower version", |c| c.versions(1, 2).with(|c| c.rules.force = true), "compacted"),
+        ("perhaps a schema version", |c| c.versions(1, 2).with(|c| c.table.version_is_guessed = true), "stop: may_overwrite"),
+        ("perhaps not compacted", |c| c.versions(1, 2).with(|c| c.topic().is_compacted = None), "stop: may_overwrite"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_tolerated_event_that_kafka_would_reject_is_dropped() {
+    let tolerant = || {
+        let mut case = Case::verified();
+        case.evidence.skips_poison = true;
+        case
+    };
+    assert_verdicts(tolerant, &[
+        ("acceptable", |c| c, "publish"),
+        ("no key for compaction", |c| c.behind(0, None).with(|c| c.record().key = None), "dropped"),
+        ("too large", |c| c.with(|c| c.topic().max_record_bytes = Some(99)), "dropped"),
+        ("before compression", |c| c.with(|c| {
+            c.topic().max_record_bytes = Some(99);
+            c.evidence.compresses = true;
+        }), "too_large"),
+        ("a recovery tries it", |c| c.with(|c| {
+            c.row.routed = Routed::Poison;
+            c.rules.is_recovery = true;
+        }), "publish"),
+    ]);
+}
+
+fn witness() -> Witness {
+    Witness {
+        id: "w".to_owned(),
+        lsn: Lsn::MIN,
+        xid: 101,
+        commit_ms: 1_500,
+        row_time_us: None,
+    }
+}
+
+#[test]
+fn a_witness_with_another_transaction_id_shows_an_update_only_if_that_id_is_too_new() {
+    for (row_xid, has_updates) in [(101, false), (103, false), (110, true)] {
+        let witness = witness();
+        let bound = Bound {
+            sample: Some(sample(100, 1_000)),
+            has_same_xids: true,
+            witness: Some(&witness),
+            row: Some(FoundRow {
+                xid: row_xid,
+                time_us: None,
+            }),
+            ..Bound::default()
+        };
+        let mut rules = TableRules {
+            unended: vec![(104, 2_000)],
+            ..TableRules::default()
+        };
+        bound.note_changes(&mut rules);
+        assert_eq!(rules.has_updates, has_updates, "{row_xid}");
+        assert_eq!(
+            bound.select(&mut rules).unwrap()[0],
+            Condition::XidFrom(100)
+        );
+    }
+}
+
+#[test]
+fn deletes_need_a_witness_or_a_cutoff_before_the_gap() {
+    let (witness, row) = (
+        witness(),
+        FoundRow {
+            xid: 101,
+            time_us: None,
+        },
+    );
+    let late = Deletes::Cutoff {
+        cutoff_ms: 2_001,
+        gap_ms: 2_000,
+    };
+    for (witness, row, cutoff_ms, expected) in [
+        (Some(&witness), Some(row), None, None),
+        (Some(&witness), Some(row), Some(2_001), Some(late)),
+        (Some(&witness), None, Some(1_800), None),
+        (
+            Some(&witness),
+            None,
+            Some(1_400),
+            Some(Deletes::WitnessIsGone),
+        ),
+        (None, None, Some(1_800), None),
+        (None, None, None, Some(Deletes::Unexplained)),
+    ] {
+        let mut bound = Bound {
+            sample: Some(sample(100, 2_000)),
+            witness,
+            row,
+            ..Bound::default()
+        };
+        bound.activity.has_deletes = true;
+        assert_eq!(bound.find_deletes(cutoff_ms.map(|ms| ms * 1_000)), expected);
+    }
+}

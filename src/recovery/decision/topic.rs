@@ -1,0 +1,255 @@
+//! What a topic shows about an absent record: whether something may have removed it, and whether its
+//! key has a later one.
+
+use std::cmp::Ordering;
+
+use super::{Absence, TableRules};
+use crate::recovery::horizon::Checkpoint;
+use crate::recovery::rows::{Order, RoutedRecord, compare};
+use crate::recovery::verdict::Reason;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Topic {
+    /// Empty if there is no such topic.
+    pub(crate) partitions: Vec<Partition>,
+    /// Records up to this timestamp are older than `retention.ms`. `None` without DescribeConfigs.
+    pub(crate) expired_ms: Option<i64>,
+    /// The same for tombstones and `delete.retention.ms`.
+    pub(crate) tombstones_expired_ms: i64,
+    pub(crate) is_compacted: Option<bool>,
+    pub(crate) max_record_bytes: Option<usize>,
+    /// A column sets the records' timestamps, so they do not say when a record was written.
+    pub(crate) has_column_timestamps: bool,
+    /// Another producer, such as a polling relay, has written to it.
+    pub(crate) has_records_without_id: bool,
+    /// It was deleted, recreated, copied or truncated since the connector last wrote to it.
+    pub(crate) is_replaced: bool,
+    /// The `xmax`, time and end offsets of each checkpoint of this very log, oldest first.
+    pub(crate) earlier_ends: Vec<(u64, i64, Vec<i64>)>,
+}
+
+/// A topic that does not exist.
+pub(super) static NONE: Topic = Topic {
+    partitions: Vec::new(),
+    expired_ms: Some(i64::MIN),
+    tombstones_expired_ms: i64::MIN,
+    is_compacted: Some(false),
+    max_record_bytes: None,
+    has_column_timestamps: false,
+    has_records_without_id: false,
+    is_replaced: false,
+    earlier_ends: Vec::new(),
+};
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Partition {
+    pub(crate) log_start: i64,
+    pub(crate) end: i64,
+    /// The timestamp of its first record.
+    pub(crate) first_ms: Option<i64>,
+}
+
+/// The last record of a key in a partition, whoever has produced it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LastRecord {
+    pub(crate) partition: usize,
+    pub(crate) offset: i64,
+    pub(crate) timestamp_ms: Option<i64>,
+    /// The latest timestamp of a record, up to this one, whose preceding offset has no record.
+    pub(crate) after_hole_ms: Option<i64>,
+    /// Its row, with the index of its table.
+    pub(crate) row: Option<(usize, Order)>,
+}
+
+/// How an absent row relates to the records of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum KeyOrder {
+    RowIsLast,
+    Unproven,
+    RowIsOlder,
+}
+
+impl Default for Topic {
+    fn default() -> Self {
+        NONE.clone()
+    }
+}
+
+impl Topic {
+    /// Takes the end offsets that `checkpoints` have for this log. `id` is 0 if the topic has none.
+    pub(crate) fn recall(&mut self, name: &str, id: u32, checkpoints: &[Checkpoint]) {
+        self.is_replaced = self.partitions.is_empty() && checkpoints.is_empty();
+        for checkpoint in checkpoints {
+            let Some(known) = checkpoint.topics.get(name) else {
+                continue;
+            };
+            let mut pairs = known.ends.iter().zip(&self.partitions);
+            self.is_replaced |= known.id != id
+                || known.ends.len() > self.partitions.len()
+                || pairs.any(|(end, now)| now.end < *end);
+            (self.earlier_ends).push((checkpoint.xmax, checkpoint.time_ms, known.ends.clone()));
+        }
+        if self.is_replaced {
+            self.earlier_ends.clear();
+        }
+    }
+
+    pub(super) fn is_too_large(&self, record: &RoutedRecord) -> bool {
+        (self.max_record_bytes).is_some_and(|limit| record.size > limit)
+    }
+}
+
+impl Absence<'_> {
+    /// Why retention or `DeleteRecords` may have removed the record.
+    pub(super) fn removal(&self) -> Option<Reason> {
+        match self.is_within_retention() {
+            Some(true) | None if self.is_log_complete() => None,
+            _ if self.record_ms().is_none() => Some(Reason::Undated),
+            Some(true) => Some(Reason::RecordsDeleted),
+            Some(false) => Some(Reason::Expired),
+            None => Some(Reason::RetentionUnreadable),
+        }
+    }
+
+    /// Whether publishing the row cannot cause a duplicate.
+    pub(super) fn was_never_in_topic(&self) -> bool {
+        !self.topic.is_replaced && self.is_log_complete()
+    }
+
+    /// Whether a later tombstone may have removed the record, and then itself.
+    pub(super) fn tombstone_may_have_expired(&self) -> bool {
+        self.topic.is_compacted != Some(false)
+            && self.last_records().is_empty()
+            && self.record_ms() <= Some(self.topic.tombstones_expired_ms)
+            && !self.follows_offset()
+    }
+
+    /// For a row whose key may have a later record. A copy of a compacted topic has no holes.
+    pub(super) fn may_be_compacted_away(&self) -> bool {
+        let has_holes = || {
+            self.last_records()
+                .iter()
+                .any(|last| self.may_be_in_hole(last))
+        };
+        self.topic.is_compacted.unwrap_or_else(has_holes)
+    }
+
+    pub(super) fn key_order(&self, tables: &[TableRules]) -> KeyOrder {
+        let orders = self
+            .last_records()
+            .iter()
+            .map(|last| match self.compare_with(last, tables) {
+                Ordering::Greater => KeyOrder::RowIsLast,
+                Ordering::Equal => KeyOrder::Unproven,
+                Ordering::Less => KeyOrder::RowIsOlder,
+            });
+        orders.max().unwrap_or(KeyOrder::RowIsLast)
+    }
+
+    /// The row's place relative to a record of its key; `Equal` without proof.
+    fn compare_with(&self, last: &LastRecord, tables: &[TableRules]) -> Ordering {
+        let (own, table) = (&self.row.order, self.table);
+        let written_ms = last
+            .timestamp_ms
+            .filter(|_| !self.topic.has_column_timestamps);
+        // A repair writes a record long after its commit, so its row is the better lower bound.
+        let last_from_ms =
+            (last.row).map_or(written_ms, |(at, row)| tables[at].committed_from_ms(&row));
+        let is_before = |one: Option<i64>, other: Option<i64>| one.is_some() && one < other;
+        let is_below_end = |ends: &[i64]| ends.get(last.partition) > Some(&last.offset);
+        let by_time = if is_before(table.committed_by_ms(own), last_from_ms) {
+            Ordering::Less
+        } else if is_before(written_ms, self.committed_from_ms)
+            || self.earlier_ends().is_some_and(is_below_end)
+            || (last.row.is_some() && self.follows_streamed(last))
+        {
+            Ordering::Greater
+        } else {
+            Ordering::Equal
+        };
+        let Some((_, other)) = last.row.filter(|(at, _)| *at == self.row.table) else {
+            return by_time;
+        };
+        let by_commit = match table.has_original_xid(own) && table.has_original_xid(&other) {
+            true if own.xid == other.xid => {
+                (own.place.0.cmp(&other.place.0)).then(compare(own.sequence, other.sequence))
+            }
+            true => compare(own.commit_us, other.commit_us),
+            false => Ordering::Equal,
+        };
+        // A column that merely has a usual name may be the payload's schema version.
+        let by_version = compare(
+            own.version.filter(|_| !table.version_is_guessed),
+            other.version,
+        );
+        by_version.then(by_commit).then(by_time)
+    }
+
+    /// The stream delivers in commit order, so a row that it never reached follows those that it did.
+    fn follows_streamed(&self, last: &LastRecord) -> bool {
+        let may_be_compacted = self.topic.is_compacted != Some(false) && self.may_be_in_hole(last);
+        let was_not_reached = (self.evidence.is_exactly_once && self.follows_offset())
+            || (self.was_never_in_topic() && !may_be_compacted);
+        self.is_above_horizon() && !self.table.gap.is_late && was_not_reached
+    }
+
+    fn may_be_in_hole(&self, last: &LastRecord) -> bool {
+        let is_late_enough =
+            |ms| self.topic.has_column_timestamps || Some(ms) >= self.committed_from_ms;
+        last.after_hole_ms.is_some_and(is_late_enough)
+    }
+
+    fn last_records(&self) -> &[LastRecord] {
+        let key = self.row.record().and_then(|record| record.key);
+        key.and_then(|key| self.evidence.last_records.get(&key))
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// The earliest timestamp that the record can have. Retention goes by this.
+    fn record_ms(&self) -> Option<i64> {
+        let by_column = self
+            .row
+            .record()
+            .and_then(|record| record.column_timestamp_ms);
+        by_column
+            .filter(|_| self.topic.has_column_timestamps)
+            .or(self.committed_from_ms)
+    }
+
+    fn is_within_retention(&self) -> Option<bool> {
+        Some(self.record_ms().unwrap_or(i64::MIN + 1) > self.topic.expired_ms?)
+    }
+
+    /// The end offsets at the last checkpoint before the row's commit.
+    fn earlier_ends(&self) -> Option<&[i64]> {
+        let mut checkpoints = self.topic.earlier_ends.iter();
+        let (_, _, ends) = checkpoints.rfind(|(xmax, ms, _)| self.follows(*xmax, *ms))?;
+        Some(ends)
+    }
+
+    fn starts_earlier(&self, partition: &Partition) -> bool {
+        let first_ms = partition
+            .first_ms
+            .filter(|_| !self.topic.has_column_timestamps);
+        first_ms.is_some() && first_ms < self.committed_from_ms
+    }
+
+    /// Whether every partition that the record can have gone to reaches back to the row's commit.
+    fn is_log_complete(&self) -> bool {
+        let (partitions, ends) = (&self.topic.partitions, self.earlier_ends());
+        let is_complete = |index: usize| {
+            let partition = &partitions[index];
+            // The copy of a topic starts at 0 too, but without the records that had expired.
+            (partition.log_start == 0 && self.is_within_retention() == Some(true))
+                || self.starts_earlier(partition)
+                || ends.is_some_and(|ends| partition.log_start <= *ends.get(index).unwrap_or(&0))
+        };
+        let Some(hash) = self.row.record().and_then(|record| record.partition) else {
+            return (0..partitions.len()).all(is_complete);
+        };
+        // The topic may have had fewer partitions then.
+        let existed = partitions.iter().rposition(|one| self.starts_earlier(one));
+        let fewest = ends.map_or(0, <[i64]>::len).max(existed.unwrap_or(0) + 1);
+        (fewest..=partitions.len()).all(|count| is_complete(hash as usize % count))
+    }
+}

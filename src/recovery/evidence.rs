@@ -1,0 +1,161 @@
+//! Gathers what the decision needs to know about tables, topics and keys.
+
+use std::collections::{HashMap, HashSet};
+
+use super::decision::{Bound, Evidence, Rules, TableRules};
+use super::fingerprints::Fingerprints;
+use super::horizon::Horizon;
+use super::{Comparison, letters};
+use crate::config::SnapshotMode;
+use crate::error::Failure;
+use crate::source::{ComparedTable, Condition, Selection, TableActivity};
+
+/// The most ids in one statement.
+const IDS_AT_ONCE: usize = 50_000;
+
+impl TableRules {
+    pub(super) fn of(table: &ComparedTable) -> Self {
+        Self {
+            time_is_local: table.columns.time_is_local,
+            version_is_guessed: table.columns.version_is_guessed,
+            ..Self::default()
+        }
+    }
+}
+
+impl Comparison {
+    /// The rules for verifying `table`, whose server has the history that `horizon` describes.
+    pub(super) async fn table_rules(
+        &mut self,
+        table: &ComparedTable,
+        horizon: &Horizon,
+        pending_from: Option<u64>,
+    ) -> Result<TableRules, Failure> {
+        let mut rules = TableRules::of(table);
+        rules.pending_from = pending_from;
+        rules.set_dates(&horizon.samples, &horizon.checkpoints, horizon.scope);
+        let mut bound = Bound {
+            activity: self.activity(table).await?,
+            witness: horizon.witnesses_of(&table.label).last(),
+            ..Bound::default()
+        };
+        // A time column reveals updates by itself.
+        if let Some(witness) = bound.witness.filter(|_| table.columns.time.is_none()) {
+            // The savepoint releases the table's lock, for which a migration would wait.
+            let reader = &mut self.router.reader;
+            reader.set_savepoint().await?;
+            bound.row = reader.find_row(table, &witness.id).await?;
+            reader.roll_back_to_savepoint().await?;
+        }
+        bound.note_changes(&mut rules);
+        Ok(rules)
+    }
+
+    /// Marking updates every row, but these rows can be told by their marker.
+    pub(super) async fn activity(
+        &mut self,
+        table: &ComparedTable,
+    ) -> Result<TableActivity, Failure> {
+        let mut activity = self.router.reader.activity(table, None).await?;
+        activity.has_updates &= table.unsent_condition.is_none();
+        Ok(activity)
+    }
+
+    /// Whether the last scan must be repeated, because a broker has wrongly called a topic unknown.
+    pub(super) async fn has_missed_topic(
+        &mut self,
+        absent: &Fingerprints,
+        tables: &[TableRules],
+    ) -> Result<bool, Failure> {
+        let names = self.router.topic_names().to_vec();
+        if absent.is_empty() || names.iter().all(|name| self.topics.exists(name)) {
+            return Ok(false);
+        }
+        let mut needed = HashSet::new();
+        self.for_each_row(|row, _| {
+            let record = row.record().filter(|_| !tables[row.table].is_pending(row));
+            needed.extend(record.map(|record| record.topic));
+        })
+        .await?;
+        let needed = needed.into_iter().map(|index| names[index].clone());
+        let unknown = needed.filter(|name| !self.topics.exists(name)).collect();
+        self.topics.wait_for_any(unknown).await
+    }
+
+    pub(super) async fn gather_evidence(
+        &mut self,
+        absent: &Fingerprints,
+        tables: &[TableRules],
+        rules: &Rules,
+    ) -> Result<Evidence, Failure> {
+        let (connector, names) = (&self.connector, self.router.topic_names().to_vec());
+        let setting = |name| {
+            connector
+                .delivery
+                .producer
+                .get(name)
+                .map(|text| text.trim())
+        };
+        let mut evidence = Evidence {
+            is_exactly_once: connector.delivery.exactly_once.is_some(),
+            skips_existing_rows: connector.snapshot.mode == SnapshotMode::NoData,
+            skips_poison: connector.errors.tolerate && connector.errors.dead_letters.is_none(),
+            max_request_bytes: setting("max.request.size").and_then(|text| text.parse().ok()),
+            compresses: setting("compression.type").is_some_and(|codec| codec != "none"),
+            topics: self.topics.describe(&names, &rules.checkpoints).await?,
+            published: vec![None; tables.len()],
+            ..Evidence::default()
+        };
+        for letter in letters::read(connector, &self.tables).await? {
+            evidence
+                .letters
+                .entry(letter.key())
+                .or_default()
+                .push(letter);
+        }
+        let (mut keys, mut topics) = (HashSet::new(), HashSet::new());
+        self.for_each_row(|row, _| {
+            if row.is_published(absent) {
+                evidence.add_published(row);
+            } else if let Some(record) = row.record().filter(|_| !tables[row.table].is_pending(row))
+                && (rules.publishes || evidence.topics[record.topic].is_compacted != Some(false))
+            {
+                keys.extend(record.key);
+                topics.extend(record.key.map(|_| record.topic));
+            }
+        })
+        .await?;
+        // Only the whole log shows where compaction has left holes.
+        let may_be_compacted = |topic: &usize| evidence.topics[*topic].is_compacted != Some(false);
+        let reads_all = rules.is_recovery && topics.iter().any(may_be_compacted);
+        let from_ms = self.topics.last_start_ms.filter(|_| !reads_all);
+        let topics = topics
+            .into_iter()
+            .map(|index| names[index].clone())
+            .collect();
+        let mut found = self.topics.last_records(topics, from_ms, keys).await?;
+
+        let events = found.iter().filter_map(|(_, _, event)| event.as_ref());
+        let ids: Vec<String> = events.map(|(id, _)| id.clone()).collect();
+        let mut rows = HashMap::new();
+        for ids in ids.chunks(IDS_AT_ONCE) {
+            let with_ids = |selection: &Selection| Selection {
+                conditions: vec![Condition::IdIn(ids.to_vec())],
+                ..selection.clone()
+            };
+            let selections: Vec<_> = self.selections.iter().map(with_ids).collect();
+            let reading = self.router.read(&selections, |row, _| {
+                rows.extend(
+                    row.record()
+                        .map(|one| (one.fingerprint, (row.table, row.order))),
+                );
+            });
+            reading.await?;
+        }
+        for (key, mut record, event) in found.drain(..) {
+            record.row = event.and_then(|(_, fingerprint)| rows.get(&fingerprint).copied());
+            evidence.last_records.entry(key).or_default().push(record);
+        }
+        Ok(evidence)
+    }
+}

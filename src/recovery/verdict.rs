@@ -1,0 +1,156 @@
+//! The state of a row, and why it may be unknown.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    Published,
+    /// The connector has not reached it.
+    Pending,
+    DeadLettered,
+    /// By a transform, `errors.tolerance` or `dlq discard`.
+    Dropped,
+    /// Kafka lacks it, for a [`Reason`] that need not be a loss.
+    Unknown,
+    /// It must be in Kafka, and is not.
+    Missing,
+}
+
+impl State {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Published,
+        Self::Pending,
+        Self::DeadLettered,
+        Self::Dropped,
+        Self::Unknown,
+        Self::Missing,
+    ];
+
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Published => "published",
+            Self::Pending => "pending",
+            Self::DeadLettered => "dead_lettered",
+            Self::Dropped => "dropped",
+            Self::Unknown => "unknown",
+            Self::Missing => "missing",
+        }
+    }
+}
+
+/// Why a row is [`State::Unknown`]. Those that stop a recovery come first, the most harmful at the top.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reason {
+    MayOverwrite,
+    BeforeConnector,
+    MayBeDiscarded,
+    MayBeEdited,
+    MayDuplicate,
+    BeforeGap,
+    Expired,
+    RecordsDeleted,
+    Compacted,
+    Undated,
+    RetentionUnreadable,
+    OtherRelay,
+    TooLarge,
+}
+
+impl Reason {
+    /// A fixed word.
+    pub(crate) fn label(self) -> &'static str {
+        self.texts().0
+    }
+
+    /// Continues "rows that".
+    pub(crate) fn explanation(self) -> &'static str {
+        self.texts().1
+    }
+
+    fn texts(self) -> (&'static str, &'static str) {
+        match self {
+            Self::MayOverwrite => (
+                "may_overwrite",
+                "could overwrite a newer event of their key on a compacted topic",
+            ),
+            Self::BeforeConnector => ("before_connector", "may be older than the connector"),
+            Self::MayBeDiscarded => ("may_be_discarded", "have the id of a discarded dead letter"),
+            Self::MayBeEdited => (
+                "may_be_edited",
+                "have the id and key of a record with another value",
+            ),
+            Self::MayDuplicate => ("may_duplicate", "may have been delivered and removed since"),
+            Self::BeforeGap => ("before_gap", "are from before the gap"),
+            Self::Expired => ("expired", "may be older than their topic's retention"),
+            Self::RecordsDeleted => (
+                "records_deleted",
+                "may be among the records deleted from their partition",
+            ),
+            Self::Compacted => ("compacted", "compaction may have removed"),
+            Self::Undated => (
+                "undated",
+                "no time column or horizon dates, so they may have expired",
+            ),
+            Self::RetentionUnreadable => (
+                "retention_unreadable",
+                "may have expired, which only the DescribeConfigs ACL would show",
+            ),
+            Self::OtherRelay => (
+                "other_relay",
+                "are marked as sent, perhaps by a relay that sets no id header",
+            ),
+            Self::TooLarge => (
+                "too_large",
+                "may have been dropped for exceeding max.message.bytes",
+            ),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Verdict {
+    pub(super) state: State,
+    /// Set if the state is unknown.
+    pub(super) reason: Option<Reason>,
+    /// The topic may have a later event of its key.
+    pub(super) is_overtaken: bool,
+    /// It is not published, because it could overwrite that event on a compacted topic.
+    pub(super) is_superseded: bool,
+    /// It is unknown, and stops a recovery.
+    pub(super) needs_force: bool,
+    /// It belongs to a gap and looks poison. The connector decides that, and logs and counts it.
+    pub(super) is_retried: bool,
+}
+
+impl From<State> for Verdict {
+    fn from(state: State) -> Self {
+        Self {
+            state,
+            reason: None,
+            is_overtaken: false,
+            is_superseded: false,
+            needs_force: false,
+            is_retried: false,
+        }
+    }
+}
+
+impl From<Reason> for Verdict {
+    fn from(reason: Reason) -> Self {
+        Self {
+            reason: Some(reason),
+            ..State::Unknown.into()
+        }
+    }
+}
+
+impl Verdict {
+    pub(super) fn needing_force(reason: Reason) -> Self {
+        Self {
+            needs_force: true,
+            ..reason.into()
+        }
+    }
+
+    pub(super) fn is_to_be_published(self) -> bool {
+        (self.state == State::Missing && !self.is_superseded) || self.is_retried
+    }
+}
