@@ -41,11 +41,7 @@ impl Comparison {
         };
         // A time column reveals updates by itself.
         if let Some(witness) = bound.witness.filter(|_| table.columns.time.is_none()) {
-            // The savepoint releases the table's lock, for which a migration would wait.
-            let reader = &mut self.router.reader;
-            reader.set_savepoint().await?;
-            bound.row = reader.find_row(table, &witness.id).await?;
-            reader.roll_back_to_savepoint().await?;
+            bound.row = self.router.reader.find_row(table, &witness.id).await?;
         }
         bound.note_changes(&mut rules);
         Ok(rules)

@@ -289,6 +289,10 @@ fn a_recovery_leaves_out_a_row_only_on_proof() {
             c.evidence.published[0] = Some((order(105, Some(900)), Some(900_000)));
         }), "publish"),
         ("updated", |c| c.aged().at(105, Some(-HOUR)).with(|c| c.table.has_updates = true), "before_gap"),
+        ("updated, and the topic would have it", |c| c.at(105, Some(-100_000)).with(|c| {
+            c.table.has_updates = true;
+            c.evidence.published[0] = Some((order(99, Some(900)), Some(900_000)));
+        }), "publish"),
         ("updates and a slow clock", |c| c.aged().at(105, Some(-5_000)).with(|c| c.table.has_updates = true), "publish"),
         ("unsent", |c| c.aged().at(105, Some(-HOUR)).with(|c| {
             c.table.gap.from_xid = None;

@@ -2,7 +2,7 @@
 
 mod locate;
 mod outage;
-mod publication;
 mod proof;
+mod publication;
 mod recover;
 mod verify;

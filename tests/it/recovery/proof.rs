@@ -106,12 +106,15 @@ fn end_offsets_prove_a_loss_where_timestamps_cannot() {
     with_column.worker = with_column.scene.worker_for(true);
     (with_column.scene.kafka).create_topic(&with_column.topic(), 1, &[]);
     for mut outbox in [with_column, undated(&[("retention.ms", "86400000")])] {
+        // Its first horizon dates the rows that follow.
+        outbox.start().stop();
         outbox.deliver(1..=3);
         outbox.expire();
         outbox.lose(4..=4);
         outbox.deliver(5..=5);
         let result = outbox.json(&["verify", "--all"], 3);
         assert_eq!(counts(&result), "published 1, unknown 3, missing 1");
+        assert_eq!(reasons(&result), ["records_deleted"]);
         let deleted = &result["unknown_reasons"]["records_deleted"];
         assert_eq!(
             (&deleted["count"], deleted["ids"].as_array().unwrap().len()),
@@ -128,9 +131,11 @@ fn end_offsets_prove_a_loss_where_timestamps_cannot() {
 #[test]
 fn rows_that_had_expired_before_their_topic_was_moved_are_not_repaired() {
     let mut outbox = Outbox::new("proof");
+    (outbox.scene.kafka).create_topic(&outbox.topic(), 1, &[]);
     outbox.deliver(1..=3);
     (outbox.scene)
         .sql("update outbox set created_at = now() - interval '2 days' where version < 3");
+    outbox.start().stop();
     let mut records = outbox.scene.records("order");
     records.retain(|record| record.json()["n"] == 3);
     (outbox.scene.kafka).replace_topic(&outbox.topic(), 1, &records);

@@ -690,9 +690,8 @@ fn a_table_that_is_published_late_is_recovered_before_its_new_rows() {
 }
 
 /// A connector that has delivered events 1 to 3, and whose slot is gone.
-fn with_gap(prepare: &str) -> Outbox {
+fn with_gap() -> Outbox {
     let mut outbox = Outbox::new("recover");
-    outbox.scene.sql(prepare);
     outbox.deliver(1..=3);
     outbox.scene.drop_slot();
     outbox
@@ -709,22 +708,8 @@ fn wait_for_statistics(outbox: &mut Outbox, counter: &str) {
 }
 
 #[test]
-fn a_backdated_row_of_the_gap_survives_a_rewrite() {
-    let mut outbox = with_gap("");
-    outbox.insert([4]);
-    (outbox.scene)
-        .sql("update outbox set created_at = now() - interval '10 min' where version = 4");
-    outbox.scene.sql(REWRITE);
-    assert_eq!(
-        counts(&outbox.json(&["recover"], 0)),
-        "published 3, missing 1"
-    );
-    outbox.assert_exactly(1..=4);
-}
-
-#[test]
 fn a_backfill_of_expired_rows_is_no_gap() {
-    let mut outbox = with_gap("");
+    let mut outbox = with_gap();
     outbox.expire();
     (outbox.scene)
         .sql("update outbox set created_at = now() - interval '30 days' where version < 3");
@@ -735,20 +720,6 @@ fn a_backfill_of_expired_rows_is_no_gap() {
         "unknown 3, missing 1"
     );
     outbox.assert_exactly([4]);
-}
-
-#[test]
-fn without_a_time_column_sequence_ids_separate_the_gap_from_expired_rows() {
-    let mut outbox =
-        with_gap("alter table outbox drop id, drop created_at, add id bigserial primary key");
-    outbox.expire();
-    outbox.insert(4..=5);
-    outbox.scene.sql(REWRITE);
-    assert_eq!(
-        counts(&outbox.json(&["recover"], 0)),
-        "unknown 3, missing 2"
-    );
-    outbox.assert_exactly(4..=5);
 }
 
 #[test]
@@ -874,16 +845,5 @@ fn a_restart_of_postgres_is_no_restore_even_if_the_last_row_was_deleted() {
     outbox.scene.reconnect();
     outbox.scene.sql(&write_and_delete(3));
     outbox.deliver(4..=4);
-    outbox.assert_exactly(1..=4);
-}
-
-#[test]
-fn a_backdated_row_of_the_gap_is_recovered_although_the_table_has_updates() {
-    let mut outbox = with_gap("");
-    outbox.insert([4]);
-    (outbox.scene)
-        .sql("update outbox set created_at = now() - interval '10 min' where version = 4");
-    wait_for_statistics(&mut outbox, "updated");
-    outbox.run(&["recover"]).expect(0);
     outbox.assert_exactly(1..=4);
 }

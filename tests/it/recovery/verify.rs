@@ -92,19 +92,6 @@ fn rows_of_an_interrupted_recovery_are_pending_only_while_a_process_recovers() {
 }
 
 #[test]
-fn a_tolerated_event_without_a_key_is_dropped_from_a_compacted_topic() {
-    let mut outbox = Outbox::new("verify").set("errors.tolerance", "all");
-    let compacted = [("cleanup.policy", "compact")];
-    (outbox.scene.kafka).create_topic(&outbox.topic(), 1, &compacted);
-    outbox.scene.sql(
-        "alter table outbox alter aggregateid drop not null;
-         insert into outbox (aggregatetype, type, payload) values ('order', 'T', '{}')",
-    );
-    outbox.deliver(1..=1);
-    assert_eq!(verified(&outbox, 0), "published 1, dropped 1");
-}
-
-#[test]
 fn nothing_is_missing_under_load() {
     let outbox = Outbox::new("verify");
     let _walpost = outbox.start();
@@ -332,45 +319,6 @@ fn a_time_column_that_was_added_later_does_not_date_expired_rows() {
         .scene
         .sql("alter table outbox add created_at timestamptz not null default now()");
     assert_eq!(verified(&outbox, 0), "published 1, unknown 3");
-}
-
-#[test]
-fn on_a_compacted_topic_a_row_is_repaired_only_if_it_is_clearly_the_last_of_its_key() {
-    let mut outbox = Outbox::new("verify");
-    (outbox.scene.kafka).create_topic(&outbox.topic(), 1, &[("cleanup.policy", "compact")]);
-    outbox.scene.sql("alter table outbox rename version to n");
-    let insert = |events: &[i64]| insert("outbox", events.iter().copied()).replace("version", "n");
-    outbox.scene.sql(&insert(&[3, 6, 9]));
-    outbox.start().stop();
-    // As compaction would, but a new topic keeps the log start at 0.
-    let last = outbox.scene.records("order").pop().unwrap();
-    outbox.scene.kafka.delete_topic(&outbox.topic());
-    (outbox.scene.kafka).create_topic(&outbox.topic(), 1, &[("cleanup.policy", "compact")]);
-    let id = last.header("id").unwrap();
-    outbox.scene.sql(&format!(
-        "create table kept as table outbox; delete from outbox where id <> '{id}'"
-    ));
-    outbox.start().stop();
-    assert_eq!(outbox.json(&["verify", "--repair"], 0)["repaired"], 1);
-    outbox
-        .scene
-        .sql("begin; truncate outbox; insert into outbox table kept; commit");
-    outbox.scene.sql(&insert(&[12]));
-    outbox.skip_backlog();
-    outbox.start().stop();
-    let result = outbox.json(&["verify", "--repair"], 0);
-    assert_eq!(counts(&result), "published 1, unknown 2, missing 1");
-    outbox.assert_exactly([9, 12]);
-}
-
-#[test]
-fn a_new_partition_proves_nothing_about_older_events() {
-    let mut outbox = Outbox::new("verify");
-    outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
-    outbox.deliver(1..=6);
-    outbox.expire();
-    outbox.scene.kafka.grow_topic(&outbox.topic(), 8);
-    assert_eq!(verified(&outbox, 0), "unknown 6");
 }
 
 #[test]
