@@ -87,6 +87,8 @@ struct Key {
     excused: BTreeSet<i64>,
     /// Up to here nothing may come again.
     settled: i64,
+    /// Up to here retention has deleted the records.
+    deleted: i64,
 }
 
 impl Key {
@@ -106,17 +108,32 @@ struct Recreation {
     reorderings: Vec<String>,
 }
 
+/// What a recovery from the outbox table may do that the stream may not.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Allowance {
+    /// Publish an event again whose record was deleted.
+    pub(crate) repeats_deleted: bool,
+    /// Swap events of a key, if it warns of that.
+    pub(crate) reorders: bool,
+    /// Leave out an event that a later one has overtaken on a compacted topic.
+    pub(crate) omits_superseded: bool,
+}
+
 /// The judge of one set of keys.
 #[derive(Debug)]
 pub(crate) struct Checker {
     promise: Promise,
     keys: HashMap<String, Key>,
     recreation: Option<Recreation>,
+    /// Until [`Checker::end_recovery`].
+    pub(crate) allowance: Allowance,
+    /// What [`Allowance::reorders`] has deferred.
+    swaps: Vec<String>,
     pub(crate) findings: Findings,
     /// Events that came for the first time, and those that came again.
     pub(crate) events: u64,
     pub(crate) repeats: u64,
-    /// Events that came out of order in a recreated topic, with a warning.
+    /// Events that came out of order in a recreated topic or a recovery, with a warning.
     pub(crate) reordered: u64,
 }
 
@@ -129,6 +146,8 @@ impl Checker {
             events: 0,
             repeats: 0,
             recreation: None,
+            allowance: Allowance::default(),
+            swaps: Vec::new(),
             reordered: 0,
         }
     }
@@ -164,8 +183,12 @@ impl Checker {
             );
             self.out_of_order(record, text);
         }
+        let allowance = self.allowance;
         let key = self.key(record);
         if number > key.newest {
+            if allowance.omits_superseded {
+                key.excused.extend(key.newest + 1..number);
+            }
             key.missing.extend(key.newest + 1..number);
             key.newest = number;
             self.events += 1;
@@ -175,8 +198,14 @@ impl Checker {
                 place(record),
                 key.newest
             );
+            key.excused.remove(&number);
             self.events += 1;
-            self.out_of_order(record, text);
+            match allowance.reorders {
+                true => self.swaps.push(text),
+                false => self.out_of_order(record, text),
+            }
+        } else if allowance.repeats_deleted && number <= key.deleted {
+            self.repeats += 1;
         } else {
             let settled = number <= key.settled;
             self.repeats += 1;
@@ -246,6 +275,38 @@ impl Checker {
         }
     }
 
+    /// Retention has deleted the records up to these numbers.
+    pub(crate) fn records_deleted(&mut self, newest: &[(String, i64)]) {
+        for (name, number) in newest {
+            if let Some(key) = self.keys.get_mut(name) {
+                key.deleted = *number;
+            }
+        }
+    }
+
+    /// How many events Kafka may lack although none is lost.
+    pub(crate) fn removed(&self) -> u64 {
+        let of_key = |key: &Key| key.deleted as u64 + key.excused.len() as u64;
+        self.keys.values().map(of_key).sum()
+    }
+
+    /// The newest number of each key.
+    pub(crate) fn newest(&self) -> Vec<(String, i64)> {
+        let keys = self.keys.iter();
+        keys.map(|(name, key)| (name.clone(), key.newest)).collect()
+    }
+
+    /// Ends the [`Allowance`]. `has_warned`: walpost has logged that the order is not guaranteed.
+    pub(crate) fn end_recovery(&mut self, has_warned: bool) {
+        self.allowance = Allowance::default();
+        for text in std::mem::take(&mut self.swaps) {
+            match has_warned {
+                true => self.reordered += 1,
+                false => self.breach(Breach::Reordered, text + ", without a warning"),
+            }
+        }
+    }
+
     fn breach(&mut self, breach: Breach, text: String) {
         self.findings.breach(breach, text);
     }
@@ -272,7 +333,7 @@ impl Checker {
         committed.iter().filter_map(absent).collect()
     }
 
-    /// The ids of the events that [`Checker::missing`] describes.
+    /// The events that [`Checker::missing`] describes, as `key:number`.
     pub(crate) fn missing_ids(&self, committed: &[(String, i64)]) -> BTreeSet<String> {
         let unseen = Key::default();
         let ids = committed.iter().flat_map(|(name, number)| {
@@ -312,7 +373,7 @@ fn place(record: &Record) -> String {
 /// What of the record does not fit its number.
 fn altered(record: &Record, number: i64, value: &serde_json::Value) -> Option<String> {
     let id = format!("{}:{number}", record.key_text());
-    if record.header("id") != Some(&id) {
+    if record.header("id") != Some(value["id"].as_str().unwrap_or(&id)) {
         return Some(format!("the id header is {:?}", record.header("id")));
     }
     if let Some(size) = value["size"].as_u64() {

@@ -4,6 +4,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::broker_faults::BrokerFault;
+use crate::layout::Layout;
 use crate::plan::{Plan, Side};
 use crate::recovery::Recovering;
 use crate::settings::{Mode, Recovery, Settings};
@@ -50,6 +51,14 @@ pub(crate) trait Act {
         false
     }
 
+    /// Whether walpost was right to stop for an operator, as its `log` says.
+    fn may_stop(&self, _log: &str) -> bool {
+        false
+    }
+
+    /// Does what such a stop advises, while everything is well.
+    fn follow_advice(&mut self) {}
+
     /// The load is over, and everything is well: from now on all of it is waited for.
     fn finish(&mut self);
 
@@ -90,6 +99,7 @@ pub(crate) fn open(servers: &Servers, settings: &Settings, number: u64) -> Box<d
         promise,
         store: source::store(seed, number, promise),
         recovering: loss_percent.map(|loss_percent| Recovering { seed, loss_percent }),
+        layout: Layout::draw(seed, number, loss_percent.is_some()),
         // With the two promises and the two kinds of recovery, this repeats after eight acts.
         marks: number
             .wrapping_add(number / 4)

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use crate::act::Act;
 use crate::effects::Versions;
+use crate::layout::{Layout, Table};
 use crate::plan::{Plan, Store};
 use crate::recovery::Recovering;
 use crate::settings::{Mode, Settings};
@@ -182,6 +183,11 @@ fn look(
                 promise,
                 store,
                 recovering: loss_percent.map(|loss_percent| Recovering { seed, loss_percent }),
+                // Without versions or old records, the rules would excuse some of the sabotage.
+                layout: Layout {
+                    table: Table::Versioned,
+                    ..Layout::draw(seed, 0, false)
+                },
                 marks: false,
             };
             Box::new(Source::open(servers, seed, 0, setup, &environment))

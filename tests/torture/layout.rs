@@ -49,7 +49,12 @@ impl Layout {
         // Neighbouring seeds of this generator begin with similar numbers.
         let mut rng = generator(generator(seed ^ 0x7AB1E, act).u64(..), act);
         let tables = [Table::Versioned, Table::Uuid, Table::Uuid, Table::Sequence];
-        let times = [TimeColumn::None, TimeColumn::None, Detected, RecordTimestamp];
+        let times = [
+            TimeColumn::None,
+            TimeColumn::None,
+            Detected,
+            RecordTimestamp,
+        ];
         let topics = [Complete, Aged, Aged, Compacted];
         Self {
             table: rng.choice(tables).unwrap(),
@@ -101,7 +106,10 @@ impl Layout {
             _ => vec![step],
         };
         for work in plan.writers.iter_mut().flatten() {
-            if let Work::Transaction { steps, .. } = work {
+            // `Delete` finds only the rows of the top-level transaction.
+            if let Work::Transaction { steps, .. } = work
+                && !steps.iter().any(|step| matches!(step, Step::Delete))
+            {
                 *steps = steps.drain(..).flat_map(in_savepoint).collect();
             }
         }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use postgres::{Client, SimpleQueryMessage};
 
+use crate::layout::Layout;
 use crate::plan::{Step, Work};
 use crate::support::Postgres;
 
@@ -21,22 +22,15 @@ const SCHEMA: &str = "
         insert into counters as c values (of, rows)
             on conflict on constraint counters_pkey do update set n = c.n + rows
             returning c.n into last;
-        insert into outbox (id, aggregatetype, aggregateid, version, payload)
-            select of || ':' || i, split_part(of, '-', 1), of, i,
-                   jsonb_build_object('n', i, 'ghost', ghost, 'size', size,
+        insert into outbox (id, aggregatetype, aggregateid, n, payload)
+            select id, split_part(of, '-', 1), of, i,
+                   jsonb_build_object('id', id::text, 'n', i, 'ghost', ghost, 'size', size,
                                       'pad', repeat(chr(97 + (i % 26)::int), size))
-            from generate_series(last - rows + 1, last) i order by i;
+            from (select i, event_id(of || ':' || i) id
+                  from generate_series(last - rows + 1, last) i order by i) events;
         key := of;
         n := last;
     end $$;";
-
-const COLUMNS: &str = "
-    id text,
-    aggregatetype text not null,
-    aggregateid text not null,
-    type text not null default 'T',
-    version bigint,
-    payload jsonb";
 
 /// Two partitions, and what is done to them while rows pour in: one gets another name, or is detached
 /// and gives its place to a new one.
@@ -73,19 +67,22 @@ const MOVE: &str = "
     end $$;";
 
 /// The statements that fill the database `name`.
-pub(crate) fn schema(name: &str, partitioned: bool) -> String {
-    let table = match partitioned {
+pub(crate) fn schema(name: &str, layout: Layout) -> String {
+    let (columns, id_function) = layout.columns_and_id_function();
+    let table = match layout.is_partitioned {
         true => format!(
-            "create table outbox ({COLUMNS}, primary key (id, aggregateid))
+            "create table outbox ({columns}, primary key (id, aggregateid))
              partition by hash (aggregateid); {PARTITIONS}"
         ),
         false => format!(
-            "create table outbox ({COLUMNS}, primary key (id));
+            "create table outbox ({columns}, primary key (id));
              create function rename_one() returns void language sql as '';
              create function replace_one() returns void language sql as '';"
         ),
     };
-    format!("{table} {SCHEMA} {MOVE} alter database {name} set search_path = public, attic")
+    format!(
+        "{table} {id_function} {SCHEMA} {MOVE} alter database {name} set search_path = public, attic"
+    )
 }
 
 /// A committed transaction: the newest number of each key it wrote, and a WAL position that lies

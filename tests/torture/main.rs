@@ -21,6 +21,7 @@ mod brokers;
 mod check;
 mod effects;
 mod group;
+mod layout;
 mod load;
 mod marking;
 mod plan;

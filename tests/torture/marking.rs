@@ -21,7 +21,7 @@ pub(crate) fn adapt(plan: &mut Plan) {
 
 /// The highest marked number of each key.
 pub(crate) fn newest_marked(stage: &mut Stage) -> Vec<(String, i64)> {
-    let sql = "select aggregateid, max(version) from outbox where sent_at is not null group by 1";
+    let sql = "select aggregateid, max(n) from outbox where sent_at is not null group by 1";
     stage.ask(sql).unwrap_or_default()
 }
 

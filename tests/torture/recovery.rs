@@ -1,5 +1,9 @@
 //! Acts with `offset.gap.strategy=recover`: their load, the loss of their slot, and the comparison of
 //! `walpost verify` with the checker.
+//!
+//! A recovery follows the order of harm. It never loses an event. It reorders a key only with a warning,
+//! and repeats only records that Kafka has deleted. It stops for an operator only if it could overwrite
+//! newer state or, with exactly-once delivery, repeat an event.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -7,15 +11,19 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::broker_faults::BrokerFault;
+use crate::layout::{Layout, Table, TopicKind};
 use crate::plan::{self, Fault, KEYS, Plan, Step, Work, generator, milliseconds};
 use crate::stage::{LOOK, Stage};
 use crate::support::Walpost;
+use crate::support::checker::{Allowance, Promise};
 use crate::support::cleanup::Signal;
 use crate::support::command::Finished;
 
 /// In walpost's log.
 const BEGAN: &str = "comparing the outbox with Kafka";
 const FINISHED: &str = "\"message\":\"recovered\"";
+const UNORDERED: &str = "the order of recovered events is not guaranteed";
+const IN_DOUBT: [&str; 2] = ["Kafka lacks", "recover --force"];
 
 /// A kill is given up if no recovery begins within this time.
 const BEGINS_WITHIN: Duration = Duration::from_secs(30);
@@ -57,6 +65,7 @@ impl Recovering {
         faults.push((milliseconds(&mut rng, 0..200), fault));
         faults.sort_by_key(|(at, _)| *at);
         plan.writers.push(writer(&mut rng, kill.is_some()));
+        plan.writers.push(overtaken_writer(&mut rng));
     }
 }
 
@@ -72,6 +81,60 @@ fn writer(rng: &mut fastrand::Rng, is_large: bool) -> Vec<Work> {
         }
     };
     (0..25).map(transaction).collect()
+}
+
+/// Its transactions get their id and time first, and their key's lock after others have committed.
+fn overtaken_writer(rng: &mut fastrand::Rng) -> Vec<Work> {
+    let transaction = |_| {
+        let (key, rows, size) = (rng.u8(..KEYS), 1, 20);
+        let steps = vec![
+            Step::Sql("select pg_current_xact_id();"),
+            Step::Sleep(milliseconds(rng, 40..100)),
+            Step::Emit { key, rows, size },
+        ];
+        Work::Transaction {
+            steps,
+            commit: true,
+        }
+    };
+    (0..8).map(transaction).collect()
+}
+
+/// What the checker accepts in a round that loses the slot.
+pub(crate) fn allowance(layout: Layout, promise: Promise) -> Allowance {
+    let reorders = layout.table != Table::Versioned;
+    Allowance {
+        repeats_deleted: promise == Promise::AtLeastOnce,
+        reorders,
+        omits_superseded: reorders && layout.topics == TopicKind::Compacted,
+    }
+}
+
+/// Whether the stop that `log` ends with avoids a greater harm.
+pub(crate) fn may_stop(layout: Layout, promise: Promise, log: &str) -> bool {
+    let is_in_doubt = |line: &str| IN_DOUBT.iter().all(|text| line.contains(text));
+    let can_harm = match layout.topics {
+        TopicKind::Complete => false,
+        TopicKind::Aged => promise == Promise::ExactlyOnce,
+        TopicKind::Compacted => true,
+    };
+    // A full disk cuts the log off.
+    can_harm && (log.lines().any(is_in_doubt) || !log.contains("ERROR"))
+}
+
+/// Runs `walpost recover --force`, and returns whether it has warned about the order.
+pub(crate) fn force(stage: &Stage) -> Result<bool, String> {
+    let deadline = Instant::now() + 3 * LOOK;
+    let mut may_have_reordered = false;
+    loop {
+        let finished = stage.run(&["recover", "--force"]);
+        match finished.code {
+            Some(0) => return Ok(may_have_reordered || finished.text().contains(UNORDERED)),
+            // The server may not have released the slot yet, and a broker may still be starting.
+            Some(2 | 5) if Instant::now() < deadline => may_have_reordered = true,
+            _ => return Err(format!("recover --force failed: {finished:?}")),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,6 +213,8 @@ fn repeat_while_any(stage: &mut Stage, from: &str, steps: &[&str]) {
 pub(crate) struct Recoveries {
     pub(crate) began: usize,
     pub(crate) finished: usize,
+    /// Warnings about the order.
+    unordered: usize,
 }
 
 impl Recoveries {
@@ -159,7 +224,14 @@ impl Recoveries {
         Self {
             began: self.began + log.matches(BEGAN).count(),
             finished: self.finished + log.matches(FINISHED).count(),
+            unordered: self.unordered + log.matches(UNORDERED).count(),
         }
+    }
+
+    /// Whether a recovery since `before` has warned about the order, or was interrupted before it could.
+    pub(crate) fn excuse_reordering(self, before: Self) -> bool {
+        self.unordered > before.unordered
+            || self.began - before.began > self.finished - before.finished
     }
 }
 
@@ -201,13 +273,20 @@ impl PendingKill {
 }
 
 /// Whether the result of `verify` has exactly the `absent` ones of `rows` missing, and the rest published.
-pub(crate) fn agrees(verified: &Finished, rows: usize, absent: &BTreeSet<String>) -> bool {
+/// Up to `removed` rows may be unknown instead.
+pub(crate) fn agrees(
+    verified: &Finished,
+    (rows, removed): (usize, u64),
+    absent: &BTreeSet<String>,
+) -> bool {
     let result: Value = serde_json::from_str(&verified.stdout).unwrap_or_default();
     let listed = result["missing_ids"].as_array().into_iter().flatten();
     let listed: BTreeSet<String> = listed.flat_map(Value::as_str).map(str::to_owned).collect();
-    let others = ["pending", "dead_lettered", "dropped", "unknown"];
+    let others = ["pending", "dead_lettered", "dropped"];
+    let unknown = result["unknown"].as_u64().unwrap_or(u64::MAX);
     verified.code == Some(if absent.is_empty() { 0 } else { 3 })
-        && result["published"] == rows - absent.len()
+        && unknown <= removed
+        && result["published"] == rows - absent.len() - unknown as usize
         && result["missing"] == absent.len()
         && others.iter().all(|state| result[state] == 0)
         && listed.is_subset(absent)

@@ -44,6 +44,7 @@ pub(crate) fn run(act: &mut dyn Act, servers: &Servers, plan: &Plan) -> Duration
         dump: None,
         kill: None,
         loses_slot: false,
+        is_healed: false,
     };
     let turns = turns(plan, playing.ending.len());
     playing.play(&turns, || {
@@ -57,6 +58,7 @@ pub(crate) fn run(act: &mut dyn Act, servers: &Servers, plan: &Plan) -> Duration
         playing.ending.fill(None);
     }
     let healed = Instant::now();
+    playing.is_healed = true;
     playing.settle();
     healed.elapsed()
 }
@@ -87,6 +89,8 @@ struct Playing<'a> {
     dump: Option<std::path::PathBuf>,
     kill: Option<PendingKill>,
     loses_slot: bool,
+    /// The load and the faults are over.
+    is_healed: bool,
 }
 
 /// A process that was asked to stop.
@@ -284,8 +288,16 @@ impl Playing<'_> {
             // Right after its start it does not yet listen to signals.
             let well = status.success() || status.signal() == Some(Signal::TERM.as_raw());
             // A shutdown does not recover a gap that it meets, but reports it.
-            let well = well || (self.loses_slot && status.code() == Some(EXIT_GAP));
+            let log = (self.loses_slot && status.code() == Some(EXIT_GAP)).then(|| walpost.log());
+            let well = well || log.is_some();
             match ending {
+                // As under a service manager, until an operator has time.
+                None if log.is_some_and(|log| self.act.may_stop(&log)) => {
+                    if self.is_healed {
+                        self.act.follow_advice();
+                    }
+                    self.start_again(whom);
+                }
                 Some(ending) if well && Instant::now() < ending.until => {}
                 Some(_) if well => {
                     self.ending[whom] = None;

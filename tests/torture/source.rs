@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::act::Act;
 use crate::broker_faults::{self, BrokerFault};
+use crate::layout::{Layout, TopicKind};
 use crate::load::{self, Committed};
 use crate::marking;
 use crate::plan::{Fault, Link, Plan, Side, Store, generator};
@@ -24,6 +25,7 @@ pub(crate) struct Setup {
     pub(crate) promise: Promise,
     pub(crate) store: Store,
     pub(crate) recovering: Option<Recovering>,
+    pub(crate) layout: Layout,
     /// With `mark.sent.statement`.
     pub(crate) marks: bool,
 }
@@ -35,6 +37,13 @@ pub(crate) struct Source {
     store: Store,
     promise: Promise,
     recovering: Option<Recovering>,
+    layout: Layout,
+    /// At the start of the round.
+    recoveries_before: Recoveries,
+    /// In this round, the log may lack a warning about the order, or a forced recovery has given one.
+    excuses_reordering: bool,
+    /// The stops for an operator.
+    forced: u64,
     marks: bool,
     streamed: streaming::StreamedRounds,
     /// In this round. A new slot is ahead of the stored position until the recovery has finished.
@@ -94,16 +103,12 @@ impl Source {
             promise,
             store,
             recovering,
+            layout,
             marks,
         } = setup;
         let mut stage = Stage::new(servers, "backend_type = 'walsender'");
         let scene = &mut stage.scene;
-        let partitioned = generator(seed ^ 0x7AB1E, number).bool();
-        scene.sql(&load::schema(&scene.name.clone(), partitioned));
-        // With a time column, a recovery has other evidence.
-        if recovering.is_some() && generator(seed ^ 0x713E, number).bool() {
-            scene.sql("alter table outbox add created_at timestamptz not null default now()");
-        }
+        scene.sql(&load::schema(&scene.name.clone(), layout));
         if marks {
             scene.sql(marking::SCHEMA);
         }
@@ -113,7 +118,7 @@ impl Source {
             None => (3, Duration::ZERO),
         };
         servers.gateways.set_round_trip(round_trip);
-        let topics = Topics::create(servers, &stage, partitions, promise, seed);
+        let topics = Topics::create(servers, &stage, (partitions, layout.topics), promise, seed);
         let offset_file = cleanup::folder("offsets").join("offsets");
         let (worker, connector) = files(servers, &stage, setup, &offset_file);
         // Every look at a clock of this kind costs a file: not all acts have it.
@@ -134,6 +139,10 @@ impl Source {
             store,
             promise,
             recovering,
+            layout,
+            recoveries_before: Recoveries::default(),
+            excuses_reordering: false,
+            forced: 0,
             marks,
             streamed: streaming::StreamedRounds::default(),
             loses_slot: false,
@@ -194,13 +203,16 @@ impl Act for Source {
             .as_ref()
             .map_or(String::new(), |pool| format!(", {pool}"));
         let recoveries = self.recovering.map_or(String::new(), |_| {
-            let Recoveries { began, finished } = self.stage.recoveries();
-            format!(", {began} recoveries begun and {finished} finished")
+            let Recoveries {
+                began, finished, ..
+            } = self.stage.recoveries();
+            let forced = self.forced;
+            format!(", {began} recoveries begun, {finished} finished and {forced} forced")
         });
         let marks = if self.marks { ", marking" } else { "" };
         format!(
-            "{:?}, positions in a {:?}{marks}{pool}{recoveries}",
-            self.promise, self.store
+            "{:?}, positions in a {:?}, {:?}{marks}{pool}{recoveries}",
+            self.promise, self.store, self.layout
         )
     }
 
@@ -223,12 +235,20 @@ impl Act for Source {
         if self.marks {
             marking::adapt(plan);
         }
+        self.layout.adapt(plan);
     }
 
     fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
         let is_loss = |(_, fault): &(Duration, Fault)| matches!(fault, Fault::LoseSlot(..));
         self.loses_slot = plan.faults.iter().any(is_loss);
-        // A recovery repeats nothing, even if it is killed.
+        if self.loses_slot {
+            self.topics.age(self.checker.newest(), &mut self.checker);
+            self.checker.allowance = recovery::allowance(self.layout, self.promise);
+            self.recoveries_before = self.stage.recoveries();
+            self.excuses_reordering =
+                (plan.faults.iter()).any(|(_, fault)| matches!(fault, Fault::DiskFull(_)));
+        }
+        // A recovery repeats nothing that Kafka has, even if it is killed.
         self.calm = plan.faults.iter().all(is_loss);
         if plan.faults.is_empty() && self.pool.is_some() && plan.round.is_multiple_of(2) {
             PoolLoad::trickle(&mut self.stage);
@@ -330,6 +350,19 @@ impl Act for Source {
         }
     }
 
+    fn may_stop(&self, log: &str) -> bool {
+        recovery::may_stop(self.layout, self.promise, log)
+    }
+
+    fn follow_advice(&mut self) {
+        self.forced += 1;
+        self.checker.allowance.repeats_deleted = true;
+        match recovery::force(&self.stage) {
+            Ok(has_warned) => self.excuses_reordering |= has_warned,
+            Err(text) => self.checker.findings.breach(Breach::Stuck, text),
+        }
+    }
+
     fn finish(&mut self) {
         if let Some(pool) = &mut self.pool {
             pool.observe(&self.stage);
@@ -370,7 +403,7 @@ impl Act for Source {
     }
 
     fn conclude(&mut self) {
-        self.loses_slot = false;
+        let has_lost_slot = std::mem::take(&mut self.loses_slot);
         let committed = std::mem::take(&mut self.goal.committed);
         let deadline = Instant::now() + LOOK;
         while !self.checker.missing(&committed).is_empty() && Instant::now() < deadline {
@@ -380,6 +413,7 @@ impl Act for Source {
         // a duplicate that is read after the round would count as one of a confirmed event.
         if !self.checker.missing(&committed).is_empty()
             || (!self.calm && self.promise == Promise::AtLeastOnce)
+            || (has_lost_slot && self.layout.topics != TopicKind::Complete)
         {
             for record in self.topics.drain_to_end() {
                 self.checker.take(&record, self.calm);
@@ -388,6 +422,10 @@ impl Act for Source {
         self.probe("after the round");
         self.streamed.observe(&mut self.stage);
         self.topics.conclude(&self.stage, &mut self.checker);
+        if has_lost_slot {
+            let (now, before) = (self.stage.recoveries(), self.recoveries_before);
+            (self.checker).end_recovery(self.excuses_reordering || now.excuse_reordering(before));
+        }
         self.checker.settle(&committed);
         self.committed.lock().unwrap().clear();
     }
@@ -400,14 +438,22 @@ impl Act for Source {
             self.checker.take(&record, self.calm);
         }
         let rows = committed.iter().map(|(_, n)| *n as usize).sum();
-        let absent = self.checker.missing_ids(&committed);
-        Some(match recovery::agrees(&verified, rows, &absent) {
-            true => Ok(absent.len()),
-            false => Err(Violation {
-                breach: Breach::Misreported,
-                text: format!("of {rows} events Kafka lacks {absent:?}, but verify: {verified:?}"),
-            }),
-        })
+        let absent = Vec::from_iter(self.checker.missing_ids(&committed)).join(",");
+        let absent = self.stage.ask_surely(&format!(
+            "select id::text, n from outbox where aggregateid || ':' || n = any ('{{{absent}}}')"
+        ));
+        let absent = absent.into_iter().map(|(id, _)| id).collect();
+        Some(
+            match recovery::agrees(&verified, (rows, self.checker.removed()), &absent) {
+                true => Ok(absent.len()),
+                false => Err(Violation {
+                    breach: Breach::Misreported,
+                    text: format!(
+                        "of {rows} events Kafka lacks {absent:?}, but verify: {verified:?}"
+                    ),
+                }),
+            },
+        )
     }
 
     fn sums(&self) -> (u64, u64) {
@@ -417,7 +463,7 @@ impl Act for Source {
     fn close(mut self: Box<Self>) {
         let reordered = match self.checker.reordered {
             0 => String::new(),
-            count => format!("; {count} records out of order in recreated topics, with a warning"),
+            count => format!("; {count} records out of order, with a warning"),
         };
         let streamed = &self.streamed;
         println!("torture: passed {}, {streamed}{reordered}", self.name());
@@ -457,6 +503,7 @@ fn files(
     } else {
         connector = streaming::with_messages(connector);
     }
+    connector = setup.layout.configure(connector);
     if setup.marks {
         connector = marking::configure(connector);
     }

@@ -20,7 +20,7 @@ const ROLLED_BACK: [&str; 6] = [
     "select n ghost from emit('a-0', 300, 100, true);",
     "savepoint nested; select n ghost from emit('b-1', 5, 10, true); release nested;",
     "set local lock_timeout = '2s'; alter table outbox drop payload;
-     insert into outbox (id, aggregatetype, aggregateid) values ('ghost', 'a', 'a-0');",
+     insert into outbox (id, aggregatetype, aggregateid) values (event_id('ghost'), 'a', 'a-0');",
     r#"select pg_logical_emit_message(true, 'outbox', '{"id": "a-0:1", "aggregatetype": "a",
        "aggregateid": "a-0", "type": "T", "payload": {"n": 1, "ghost": true}}');"#,
     "select n ghost from emit('a-0', 150, 60000, true);",

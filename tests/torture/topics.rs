@@ -1,10 +1,12 @@
 //! The topics of a source: what is read from them, and the broker faults that are done to them.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::broker_faults::BrokerFault;
 use crate::brokers::{EXPIRATION, Gateways};
+use crate::layout::TopicKind;
 use crate::load;
 use crate::plan::generator;
 use crate::stage::{Servers, Stage};
@@ -20,6 +22,18 @@ const QUIET_AFTER: Duration = Duration::from_secs(1);
 
 const OUT_OF_ORDER: &str = "records may be out of order";
 
+/// An aged topic normally keeps the records of so many rounds.
+const ROUNDS_KEPT: usize = 3;
+
+/// How far the topics have been read.
+#[derive(Clone, Default)]
+struct Progress {
+    /// The next offset, by topic and partition.
+    offsets: BTreeMap<(String, i32), i64>,
+    /// The newest number of each key.
+    newest: Vec<(String, i64)>,
+}
+
 pub(crate) struct Topics {
     kafka: Arc<Kafka>,
     gateways: Arc<Gateways>,
@@ -33,6 +47,10 @@ pub(crate) struct Topics {
     /// The topic that this round has recreated, and the length of walpost's log before that.
     recreated: Option<(usize, usize)>,
     rng: fastrand::Rng,
+    kind: TopicKind,
+    offsets: BTreeMap<(String, i32), i64>,
+    /// At the start of the last rounds.
+    history: VecDeque<Progress>,
 }
 
 struct Topic {
@@ -45,7 +63,7 @@ impl Topics {
     pub(crate) fn create(
         servers: &Servers,
         stage: &Stage,
-        partitions: i32,
+        (partitions, kind): (i32, TopicKind),
         promise: Promise,
         seed: u64,
     ) -> Self {
@@ -58,6 +76,9 @@ impl Topics {
             created: Vec::new(),
             recreated: None,
             rng: generator(seed ^ 0xB20C, 0),
+            kind,
+            offsets: BTreeMap::new(),
+            history: VecDeque::new(),
         };
         // An act that has failed leaves its faults behind.
         topics.gateways.clear_faults();
@@ -66,6 +87,9 @@ impl Topics {
         for aggregate in AGGREGATES {
             let name = stage.scene.topic(aggregate);
             topics.kafka.ensure_topic(&name, partitions);
+            if kind == TopicKind::Compacted {
+                (topics.kafka).set_topic(&name, &[("cleanup.policy", "compact")]);
+            }
             topics.follow(name);
         }
         topics
@@ -87,13 +111,43 @@ impl Topics {
     /// The records that have arrived since the last call.
     pub(crate) fn drain(&mut self) -> Vec<Record> {
         let tails = self.tails();
-        tails.flat_map(|tail| tail.drain(Duration::ZERO)).collect()
+        let records = tails.flat_map(|tail| tail.drain(Duration::ZERO)).collect();
+        self.note_offsets(records)
+    }
+
+    fn note_offsets(&mut self, records: Vec<Record>) -> Vec<Record> {
+        for record in records.iter().filter(|_| self.kind == TopicKind::Aged) {
+            let partition = (record.topic.clone(), record.partition);
+            self.offsets.insert(partition, record.kafka_offset + 1);
+        }
+        records
+    }
+
+    /// Before a round's load: deletes the oldest records of aged topics, and now and then all. The checker
+    /// has taken them, and `newest` are its numbers.
+    pub(crate) fn age(&mut self, newest: Vec<(String, i64)>, checker: &mut Checker) {
+        if self.kind != TopicKind::Aged {
+            return;
+        }
+        let offsets = self.offsets.clone();
+        self.history.push_back(Progress { offsets, newest });
+        let kept = if self.rng.u8(..4) == 0 {
+            0
+        } else {
+            ROUNDS_KEPT
+        };
+        let expired = self.history.len().saturating_sub(kept);
+        if let Some(deleted) = self.history.drain(..expired).next_back() {
+            self.kafka.delete_records_before(&deleted.offsets);
+            checker.records_deleted(&deleted.newest);
+        }
     }
 
     /// As [`Topics::drain`], with the records of all requests that walpost has sent.
     pub(crate) fn drain_to_end(&mut self) -> Vec<Record> {
         self.gateways.without_writes(|| ());
-        self.tails().flat_map(Tail::drain_to_end).collect()
+        let records = self.tails().flat_map(Tail::drain_to_end).collect();
+        self.note_offsets(records)
     }
 
     /// The part of `fault` that precedes the round's load.

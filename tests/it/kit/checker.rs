@@ -1,9 +1,9 @@
-//! What the torture test's checker excuses in a topic that was deleted and recreated.
+//! What the torture test's checker excuses in a topic that was deleted and recreated, and in a recovery.
 
 use crate::support::Record;
-use crate::support::checker::Breach::{self, Lost, Reordered};
-use crate::support::checker::Checker;
+use crate::support::checker::Breach::{self, Lost, Reordered, Repeated};
 use crate::support::checker::Promise::{self, AtLeastOnce, ExactlyOnce};
+use crate::support::checker::{Allowance, Checker};
 
 fn record(partition: i32, n: i64) -> Record {
     Record {
@@ -67,4 +67,42 @@ fn only_events_of_a_transaction_that_was_open_at_the_deletion_may_be_missing() {
         breaches(AtLeastOnce, ("orders", &[]), &[(0, 3)], true),
         [Lost]
     );
+}
+
+#[test]
+fn a_recovery_may_only_repeat_deleted_records_and_reorder_with_a_warning() {
+    let allowed = Allowance {
+        repeats_deleted: true,
+        reorders: true,
+        omits_superseded: false,
+    };
+    let compacted = Allowance {
+        omits_superseded: true,
+        ..allowed
+    };
+    for (allowance, later, has_warned, expected) in [
+        (allowed, &[1, 3, 4][..], false, &[][..]),
+        (Allowance::default(), &[1, 3, 4], false, &[Repeated]),
+        (allowed, &[2, 3, 4], false, &[Repeated]),
+        (allowed, &[4, 3], true, &[]),
+        (allowed, &[4, 3], false, &[Reordered]),
+        (Allowance::default(), &[4, 3], true, &[Reordered]),
+        (allowed, &[4], true, &[Lost]),
+        (compacted, &[4], false, &[]),
+        (compacted, &[3], true, &[Lost]),
+    ] {
+        let mut checker = Checker::new(AtLeastOnce);
+        checker.take(&record(0, 1), true);
+        checker.take(&record(0, 2), true);
+        checker.records_deleted(&[("k".to_owned(), 1)]);
+        checker.allowance = allowance;
+        later
+            .iter()
+            .for_each(|n| checker.take(&record(0, *n), true));
+        checker.end_recovery(has_warned);
+        checker.settle(&[("k".to_owned(), 4)]);
+        let found = checker.findings.take();
+        let found: Vec<_> = found.iter().map(|violation| violation.breach).collect();
+        assert_eq!(found, expected, "{allowance:?} {later:?}");
+    }
 }

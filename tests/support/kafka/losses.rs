@@ -1,5 +1,6 @@
 //! Ways in which a cluster loses what it had.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rdkafka::ClientConfig;
@@ -18,6 +19,21 @@ impl Kafka {
             .unwrap();
         let deleted = block_on(self.admin().delete_records(&list, &AdminOptions::new())).unwrap();
         deleted.elements()[0].error().unwrap();
+    }
+
+    /// As [`Kafka::delete_records`], for many partitions, whose leaders may still be changing.
+    pub(crate) fn delete_records_before(&self, offsets: &BTreeMap<(String, i32), i64>) {
+        let mut list = TopicPartitionList::new();
+        for ((topic, partition), offset) in offsets {
+            list.add_partition_offset(topic, *partition, Offset::Offset(*offset))
+                .unwrap();
+        }
+        let options = AdminOptions::new().request_timeout(Some(Duration::from_secs(5)));
+        wait::until("the records are deleted", wait::SOON, || {
+            offsets.is_empty()
+                || block_on(self.admin().delete_records(&list, &options))
+                    .is_ok_and(|done| done.elements().iter().all(|one| one.error().is_ok()))
+        });
     }
 
     /// Deletes a consumer group once it is empty, as `offsets.retention.minutes` does.
