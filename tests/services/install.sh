@@ -407,13 +407,13 @@ zig() {
 
 drivers_for_zig() { drivers_for_python "$@"; }
 
-# Unoptimised, since the build takes far longer than the checks.
+# Unoptimised, since the build takes far longer than the checks. Its manifest optimises all dependencies.
 semver() {
     local folder=$cache/cargo-semver-checks
     [ "$("$folder/bin/cargo-semver-checks" --version 2>/dev/null)" = "cargo-semver-checks $semver_checks_version" ] && return
     say "Cargo: cargo-semver-checks $semver_checks_version into $folder"
     CARGO_PROFILE_DEV_DEBUG=false env -u CARGO_TARGET_DIR cargo install --quiet --locked --debug --root "$folder" \
-        cargo-semver-checks --version "$semver_checks_version"
+        --config 'profile.dev.package."*".opt-level = 0' cargo-semver-checks --version "$semver_checks_version"
 }
 
 postgres() {
