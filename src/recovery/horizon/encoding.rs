@@ -249,4 +249,16 @@ mod tests {
             assert_eq!(Horizon::decode(damaged), None, "{damaged}");
         }
     }
+
+    #[test]
+    fn the_horizon_of_release_8b0a05c_is_read_whole() {
+        let file = include_str!("../../../tests/releases/8b0a05c/offsets-recovering");
+        let offsets: BTreeMap<String, serde_json::Value> =
+            serde_json::from_str(file.lines().nth(1).unwrap()).unwrap();
+        let text = offsets.values().next().unwrap()["walpost_horizon"].as_str();
+        let horizon = Horizon::decode(text.unwrap()).unwrap();
+        assert_eq!((horizon.samples.len(), horizon.witnesses.len()), (4, 1));
+        assert!(horizon.recovering.is_some_and(|mark| mark.slot_lost));
+        assert_eq!(Some(&*horizon.encode()), text);
+    }
 }
