@@ -1,4 +1,7 @@
 //! The hash functions with which Kafka clients choose a key's partition.
+//!
+//! The configured partitioner is never passed to librdkafka, which partitions the offset record of
+//! a transaction and must do so as Java does.
 
 use crate::config::KafkaProperties;
 

@@ -1,4 +1,7 @@
 //! State that one producer passes to the next: rejected batches, timed-out transactions and stalls.
+//!
+//! If a broker rejects a batch without naming the record, the next attempt sends smaller batches,
+//! or those records one by one.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

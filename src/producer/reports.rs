@@ -1,4 +1,7 @@
 //! The callbacks of one client: delivery reports, errors and log lines.
+//!
+//! When a request succeeds, librdkafka also reports the partition's earlier, rejected requests as
+//! delivered, without offsets. Such a report fails the attempt.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,10 @@
 //! The way of an event to the read model, by positions: whether something can still arrive.
 //!
 //! Each timeout halves the next, so a stalled connector costs at most two full waits.
+//!
+//! A snapshot has no LSN, so a marker message is committed after it, with `remote_apply`. The run
+//! waits for the slot to pass the marker, and for the consumer to have no records left. Comparing
+//! end offsets would fail on transaction markers.
 
 use std::time::Duration;
 

@@ -5,6 +5,8 @@
 //!
 //! A temporary function applies a whole batch. Events get individual statements in a session's
 //! first transaction, after a slow or failed one, and without the `TEMPORARY` privilege.
+//!
+//! COMMIT is sent only after every statement has succeeded.
 
 use std::borrow::Cow;
 use std::collections::HashSet;

@@ -4,6 +4,10 @@
 //! changed or a problem is open. A missing table is added in a separate session with a lock
 //! timeout, and only if it has its router's columns, since its first row would otherwise stop the
 //! connector.
+//!
+//! A table without a primary key, such as a child by `INHERITS`, gets `REPLICA IDENTITY FULL` when
+//! it is published. Without it, the application's deletes would fail; not adding the table would
+//! lose events, and narrowing the publication to inserts would affect its other subscribers.
 
 use tracing::info;
 
