@@ -89,8 +89,8 @@ impl Fingerprints {
     /// Returns whether the fingerprint is expected, or `None` if it is outside the range.
     pub(super) fn mark_seen(&mut self, fingerprint: Fingerprint) -> Option<bool> {
         let bucket = self.bucket_mut(fingerprint)?;
-        let found = bucket.binary_search_by_key(&fingerprint.0, |entry| entry & !SEEN);
-        Some(found.map(|index| bucket[index] |= SEEN).is_ok())
+        let found = find(bucket, fingerprint);
+        Some(found.map(|index| bucket[index] |= SEEN).is_some())
     }
 
     /// Returns an empty set for the buckets after this one's range, if there are any.
@@ -109,14 +109,31 @@ impl Fingerprints {
 
     /// For the target of [`Fingerprints::move_unseen_to`].
     pub(super) fn contains(&self, fingerprint: Fingerprint) -> bool {
-        let bucket = &self.buckets[fingerprint.bucket()];
-        bucket.binary_search(&fingerprint.0).is_ok()
+        find(&self.buckets[fingerprint.bucket()], fingerprint).is_some()
     }
 
     fn bucket_mut(&mut self, fingerprint: Fingerprint) -> Option<&mut Vec<u64>> {
         let index = fingerprint.bucket().checked_sub(self.first_bucket)?;
         self.buckets.get_mut(index)
     }
+}
+
+/// Hashes are spread evenly, so a value tells its place in a sorted bucket. That touches two or three cache
+/// lines, where a binary search among millions waits for memory at almost every step.
+fn find(bucket: &[u64], Fingerprint(wanted): Fingerprint) -> Option<usize> {
+    let last = bucket.len().checked_sub(1)?;
+    let estimate =
+        |entry: u64| (((entry << BUCKET_BITS >> 32) * bucket.len() as u64) >> 32) as usize;
+    let first_guess = estimate(wanted);
+    let mut index = (2 * first_guess).saturating_sub(estimate(bucket[first_guess]));
+    index = index.min(last);
+    while index > 0 && bucket[index] & !SEEN > wanted {
+        index -= 1;
+    }
+    while index < last && bucket[index] & !SEEN < wanted {
+        index += 1;
+    }
+    (bucket[index] & !SEEN == wanted).then_some(index)
 }
 
 #[cfg(test)]
@@ -140,6 +157,29 @@ mod tests {
         }
         assert_eq!((rounds, absent.len), (4, 10));
         assert!((0..10_000).all(|n| absent.contains(of(n)) == (n % 1_000 == 3)));
+    }
+
+    #[test]
+    fn a_bucket_is_searched_correctly_however_its_entries_are_spread() {
+        let width = 1_u64 << (u64::BITS - BUCKET_BITS);
+        for (len, first, step) in [
+            (0, 0, 4),
+            (1, width - 4, 4),
+            (500, 0, 4),
+            (500, width - 2_000, 4),
+            (512, 0, width / 512),
+        ] {
+            let entry = |index: u64| 7 * width + first + index * step;
+            let bucket: Vec<u64> = (0..len).map(|index| entry(index) | (index % 2)).collect();
+            for index in 0..len {
+                assert_eq!(
+                    find(&bucket, Fingerprint(entry(index))),
+                    Some(index as usize)
+                );
+                assert_eq!(find(&bucket, Fingerprint(entry(index) + 2)), None);
+            }
+            assert_eq!(find(&bucket, Fingerprint(8 * width - 2)), None);
+        }
     }
 
     #[test]
