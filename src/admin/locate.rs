@@ -19,13 +19,14 @@ pub(crate) async fn locate(config: &Config, target: &Target) -> Result<Vec<Locat
     let options = config.definition.recovery_options(configured);
     let (session, connector) = connect(config, configured, "locate").await?;
     let mut comparison = Comparison::open(&session, &connector, &options, None).await?;
-    let (facts, pending_from) = await_snapshot(&config.worker, &connector, &session).await?;
+    let (facts, pending_from, _) = await_snapshot(&config.worker, &connector, &session).await?;
     let request = LocateRequest {
         target,
         horizon: &facts.horizon,
         pending_from,
         subscriptions: sinks.iter().map(|sink| &sink.topics).collect(),
     };
+    let _progress = comparison.log_progress();
     let events = comparison.locate(&request).await?;
     let mut states = vec![Vec::new(); events.len()];
     for sink in sinks {

@@ -7,6 +7,7 @@ pub(crate) mod check_broker;
 mod check_topics;
 pub(crate) mod dlq;
 pub(crate) mod locate;
+mod newer_records;
 pub(crate) mod offsets;
 pub(crate) mod partitioner;
 mod produce;

@@ -1,30 +1,46 @@
 //! `walpost verify`.
 
 use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use tracing::info;
+
+use super::newer_records::{Conflicts, NewerRecords};
 use super::produce::{self, flush, send};
 use super::recover::connect;
 use crate::config::{Config, SnapshotMode, SourceConnector, Worker};
 use crate::error::{Class, Failure};
 use crate::lsn::Lsn;
-use crate::offset::{Gap, Policy, Scope, SnapshotState};
+use crate::offset::{Gap, Policy, Scope, SlotFate, SnapshotState};
 use crate::outbox::{Item, Outbox, Outcome};
 use crate::postgres::Session;
 use crate::publish::Facts;
 use crate::record::{Header, Record, wall_clock_ms};
 use crate::recovery::{
-    Comparison, KnownMissing, Report, VerifyRequest, blocked_aggregates, wait_for_connector,
+    Comparison, KnownMissing, Report, VerifyRequest, blocked_aggregates, log_progress,
+    wait_for_connector,
 };
 use crate::registry::Resolver;
-use crate::source::OutboxReader;
 use crate::source::row::Event;
+use crate::source::{OutboxReader, TableSummary};
 
 const RESEND_HEADER: &str = "resend";
 
 pub(crate) struct Verified {
     pub(crate) report: Report,
+    pub(crate) tables: Vec<TableSummary>,
+    pub(crate) slot: SlotStatus,
     /// Missing events that were published.
     pub(crate) repaired: u64,
+    pub(crate) conflicts: Conflicts,
+}
+
+pub(crate) struct SlotStatus {
+    pub(crate) fate: SlotFate,
+    pub(crate) is_active: bool,
+    /// Describes a gap that no process is recovering.
+    pub(crate) gap: Option<String>,
 }
 
 /// Compares the rows since a time, or all, with Kafka.
@@ -36,8 +52,12 @@ pub(crate) async fn verify(
     let configured = super::single_source(config, "verify")?;
     let options = config.definition.recovery_options(configured);
     let (session, connector) = connect(config, configured, "verify").await?;
+    let newer = match repairs {
+        true => Some(NewerRecords::watch(&connector).await?),
+        false => None,
+    };
     let mut comparison = Comparison::open(&session, &connector, &options, None).await?;
-    let (facts, pending_from) = await_snapshot(&config.worker, &connector, &session).await?;
+    let (facts, pending_from, slot) = await_snapshot(&config.worker, &connector, &session).await?;
     let request = VerifyRequest {
         since_ms,
         horizon: &facts.horizon,
@@ -45,43 +65,49 @@ pub(crate) async fn verify(
         has_gap: facts.gap(&Policy::of(&connector))?.0.is_some(),
         repairs,
     };
+    let progress = comparison.log_progress();
     let report = comparison
         .verify(&request, &mut KnownMissing::default())
         .await?;
-    let repaired = match repairs && !report.missing_ids.is_empty() {
-        true => {
-            repair(
-                &config.worker,
-                &connector,
-                &session,
-                comparison.into_rows_to_publish(),
-            )
-            .await?
+    drop(progress);
+    let tables = comparison.summary();
+    let (repaired, conflicts) = match newer.filter(|_| !report.missing_ids.is_empty()) {
+        Some(newer) => {
+            let rows = comparison.into_rows_to_publish();
+            repair(&config.worker, &connector, &session, rows, newer).await?
         }
-        false => 0,
+        None => Default::default(),
     };
     if repaired > 0 {
         crate::mark::mark_published(&connector, &options).await;
     }
-    Ok(Verified { report, repaired })
+    Ok(Verified {
+        report,
+        tables,
+        slot,
+        repaired,
+        conflicts,
+    })
 }
 
 /// Waits for a running connector to deliver what has committed so far. Returns the oldest transaction
-/// whose rows it will still deliver, if there is one.
+/// whose rows it will still deliver, if there is one, and the slot's status.
 pub(super) async fn await_snapshot(
     worker: &Worker,
     connector: &SourceConnector,
     session: &Session,
-) -> Result<(Facts, Option<u64>), Failure> {
+) -> Result<(Facts, Option<u64>, SlotStatus), Failure> {
     let end = session.read_horizon(&connector.publication.name, session.version().await?);
     let end: Lsn = end.await?.lsn;
     let confirmed = async || {
         let slot = session.slot(&connector.slot.name).await?;
         Ok(slot.and_then(|slot| slot.active_pid.and(slot.confirmed)))
     };
+    let progress = log_progress(|seconds| info!(seconds, "waiting for the connector to catch up"));
     wait_for_connector(end, confirmed).await?;
+    drop(progress);
     let mut facts = Facts::read(worker, connector, session).await?;
-    let (gap, _) = facts.gap(&Policy::of(connector))?;
+    let (gap, fate) = facts.gap(&Policy::of(connector))?;
     if matches!(gap, Some(Gap::Foreign { .. })) {
         facts.horizon.forget_transaction_ids();
     }
@@ -98,7 +124,20 @@ pub(super) async fn await_snapshot(
         Some(_) if gap.is_none() && facts.offset() >= Some(end) => None,
         _ => Some(facts.oldest_unread_xid(connector, session).await?),
     };
-    Ok((facts, pending_from))
+    // Without an offset, an invalidated slot is the only sign of a gap.
+    let invalidated = (facts.slot.as_ref())
+        .filter(|slot| fate == SlotFate::Replace && slot.confirmed.is_some())
+        .and_then(|slot| slot.invalidation_reason.clone().or(slot.wal_status.clone()));
+    let needs_slot = connector.snapshot.mode != SnapshotMode::InitialOnly;
+    let at = facts.stored.as_ref().and_then(|stored| stored.position);
+    let slot = SlotStatus {
+        fate,
+        is_active: facts.is_slot_active(),
+        gap: (gap.or(invalidated.map(Gap::Invalidated)))
+            .filter(|_| needs_slot && !is_recovering)
+            .map(|gap| gap.explain(&connector.slot.name, facts.server.wal_position, at)),
+    };
+    Ok((facts, pending_from, slot))
 }
 
 /// Produces `rows`, and returns how many Kafka has acknowledged. Poison events stay missing.
@@ -107,11 +146,17 @@ async fn repair(
     connector: &SourceConnector,
     session: &Session,
     mut rows: OutboxReader,
-) -> Result<u64, Failure> {
+    mut newer: NewerRecords,
+) -> Result<(u64, Conflicts), Failure> {
     let mut producer = produce::open(worker, connector, "verify")?;
     let mut outbox = Outbox::new(connector, &uuid::Uuid::new_v4().to_string());
     let mut resolver = Resolver::new(&connector.routing.converters);
-    let (mut repaired, blocked) = (0, blocked_aggregates(connector).await?);
+    let blocked = blocked_aggregates(connector).await?;
+    let repaired = Arc::new(AtomicU64::new(0));
+    let _progress = log_progress({
+        let sent = Arc::clone(&repaired);
+        move |seconds| info!(events = sent.load(Relaxed), seconds, "repair in progress")
+    });
     while rows.ask().await? {
         let item = match rows.next_event()? {
             Some(Event::Change(change)) => Item::Change(change),
@@ -143,13 +188,20 @@ async fn repair(
             Ok(Outcome::Record(mut record)) => {
                 mark_as_resent(&mut record);
                 producer.prepare_for(&record).await?;
+                if newer.is_due(&record.topic).await? {
+                    flush(&mut producer).await?;
+                    newer.read(&record.topic).await?;
+                }
+                if !newer.admits(&record, &subject.event_id.unwrap_or_default()) {
+                    continue;
+                }
                 send(&mut producer, &record, None).await
             }
             Ok(Outcome::Dropped(_)) => continue,
             Err(poison) => Err(poison.into()),
         };
         match sent {
-            Ok(()) => repaired += 1,
+            Ok(()) => _ = repaired.fetch_add(1, Relaxed),
             Err(failure) if failure.class() == Class::Poison => {
                 tracing::error!(error = %failure, "cannot repair an event");
             }
@@ -157,7 +209,8 @@ async fn repair(
         }
     }
     flush(&mut producer).await?;
-    Ok(repaired)
+    rows.warn_about_order();
+    Ok((repaired.load(Relaxed), newer.finish().await?))
 }
 
 fn mark_as_resent(record: &mut Record<'_>) {

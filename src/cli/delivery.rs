@@ -19,10 +19,10 @@ Exit codes:
 
 pub(super) const VERIFY_CODES: &str = "\
 Exit codes:
-  0  no event is missing, or all were repaired
+  0  no event was found missing, or all were repaired; the last line says what was verified
   1  internal error: please report it
   2  configuration error, or a missing privilege or ACL
-  3  events are missing
+  3  events are missing, the slot has a gap, or --repair has overwritten a newer record
   4  Kafka has rejected an event that --repair sent
   5  Postgres or Kafka is unreachable";
 

@@ -4,9 +4,9 @@ use rdkafka::Message as _;
 use rdkafka::message::OwnedMessage;
 use serde_json::{Map, Value, json};
 
-use super::ListFormat;
+use super::{ListFormat, shell};
 use crate::admin::locate::Located;
-use crate::config::{Config, printable};
+use crate::config::{Config, Connector, printable};
 use crate::error::Failure;
 use crate::recovery::{LocatedEvent, State, Target};
 use crate::sink::SinkState;
@@ -24,7 +24,9 @@ pub async fn locate(
     Ok(match format {
         ListFormat::Json => events.iter().map(json_line).collect(),
         _ if events.is_empty() => "no row, record or dead-letter record has this key\n".to_owned(),
-        _ => events.iter().map(text).collect::<Vec<_>>().join("\n"),
+        _ => (events.iter().map(|event| text(config, event)))
+            .collect::<Vec<_>>()
+            .join("\n"),
     })
 }
 
@@ -40,22 +42,45 @@ fn json_line(Located { event, sinks }: &Located) -> String {
     format!("{line}\n")
 }
 
-fn text(Located { event, sinks }: &Located) -> String {
-    let mut text = format!(
-        "event {}\n  source: {}{}\n",
-        printable(&event.id),
-        event.state.label(),
-        source_advice(event)
-    );
+fn text(config: &Config, Located { event, sinks }: &Located) -> String {
+    let (id, connectors) = (printable(&event.id), config.connectors.iter());
+    let (of_sinks, of_source): (Vec<_>, Vec<_>) =
+        connectors.partition(|one| matches!(one, Connector::Sink(_)));
+    let mut text = format!("event {id}\n  source: {}", event.state.label());
+    for source in of_source {
+        text += &with_commands(source_advice(event), config, source, &id);
+    }
+    text.push('\n');
     for record in &event.records {
         let (topic, partition, offset) = (record.topic(), record.partition(), record.offset());
         text += &format!("  record: topic {topic}, partition {partition}, offset {offset}\n");
     }
-    for (name, state) in sinks {
-        let (name, advice) = (printable(name), sink_advice(*state));
+    for ((name, state), sink) in sinks.iter().zip(of_sinks) {
+        let (name, advice) = (
+            printable(name),
+            with_commands(sink_advice(*state), config, sink, &id),
+        );
         text += &format!("  sink {name}: {}{advice}\n", state.label());
     }
     text
+}
+
+/// Completes the commands that `advice` has in braces, where `ID` stands for the event.
+fn with_commands(advice: &str, config: &Config, connector: &Connector, id: &str) -> String {
+    let event = format!("--event={id}");
+    let parts = advice.split(['{', '}']).enumerate().map(|(index, part)| {
+        if index % 2 == 0 {
+            return part.to_owned();
+        }
+        let words = part
+            .split(' ')
+            .map(|word| if word == "ID" { &event } else { word });
+        format!(
+            "\"{}\"",
+            shell::command(config, connector, &words.collect::<Vec<_>>())
+        )
+    });
+    parts.collect()
 }
 
 fn source_advice(event: &LocatedEvent) -> &'static str {
@@ -68,7 +93,7 @@ fn source_advice(event: &LocatedEvent) -> &'static str {
             "; the connector has not reached it. Start the connector, or check its status and lag"
         }
         (State::DeadLettered, _) => {
-            "; \"walpost dlq list\" shows why. Fix the cause, then run \"walpost dlq replay\""
+            "; {dlq list ID} shows why. Fix the cause, then run {dlq replay ID}"
         }
         (State::Dropped, _) => {
             "; a transform, errors.tolerance or \"walpost dlq discard\" dropped it. If it is needed, \
@@ -83,8 +108,8 @@ fn source_advice(event: &LocatedEvent) -> &'static str {
              committed; cleanup and retention may also have removed it"
         }
         (State::Missing, _) => {
-            "; it must be in Kafka, and is not. Run \"walpost recover\" if the connector has stopped on \
-             a gap, otherwise \"walpost verify --all --repair\""
+            "; it must be in Kafka, and is not. Run {recover} if the connector has stopped on \
+             a gap, otherwise {verify --all --repair}"
         }
     }
 }
@@ -100,8 +125,8 @@ fn sink_advice(state: SinkState) -> &'static str {
         }
         SinkState::NotReceived => "; the sink has not received it",
         SinkState::DeadLettered => {
-            "; \"walpost dlq list\" with the sink's file shows why. Fix the cause, then run \
-             \"walpost dlq replay\""
+            "; {dlq list ID} shows why. Fix the cause, then run \
+             {dlq replay ID}"
         }
         SinkState::Discarded => {
             "; its dead-letter record was discarded. If it is needed, resend it"
@@ -112,7 +137,7 @@ fn sink_advice(state: SinkState) -> &'static str {
         }
         SinkState::Unknown => {
             "; its record is gone, and the inbox proves nothing. Check the read model and \
-             \"walpost dlq list\" before you resend it: the sink may apply it again"
+             {dlq list ID} before you resend it: the sink may apply it again"
         }
         SinkState::NotForSink => "; it is not published to a topic of this sink",
     }

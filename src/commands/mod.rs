@@ -6,6 +6,8 @@ mod init;
 mod locate;
 mod offsets;
 mod reconcile;
+mod shell;
+mod verdict;
 
 pub use crate::admin::dlq::{LetterFilter, waiting_letters};
 pub use crate::admin::{Finding, check, validate};

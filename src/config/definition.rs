@@ -90,6 +90,9 @@ pub struct Definition {
     /// How many of the last of them come from the files of other connectors.
     borrowed_layers: usize,
     connectors: Vec<Written>,
+    worker_file: Option<PathBuf>,
+    /// The connectors' files, by origin.
+    files: BTreeMap<String, PathBuf>,
     /// Origins of the connectors that are named after their file.
     unnamed: Vec<String>,
     /// Connectors come from a Connect cluster's topic: whoever may write them has no say over the
@@ -126,6 +129,7 @@ impl Definition {
             (path.display().to_string(), pairs)
         }));
         let (mut connectors, mut unnamed) = (Vec::new(), Vec::new());
+        let mut files = BTreeMap::new();
         for path in &request.connector_files {
             for (origin, mut pairs) in files::connectors(path, &request.environment, findings) {
                 if !pairs.iter().any(|(name, _)| name == "name")
@@ -134,6 +138,7 @@ impl Definition {
                     pairs.push(("name".to_owned(), stem.to_string_lossy().into_owned()));
                     unnamed.push(origin.clone());
                 }
+                files.insert(origin.clone(), path.clone());
                 connectors.push((origin, pairs));
             }
         }
@@ -147,6 +152,8 @@ impl Definition {
             worker,
             borrowed_layers: 0,
             connectors,
+            worker_file: request.worker_file.clone(),
+            files,
             unnamed,
             clustered,
             remote: RemoteValues::default(),
@@ -179,12 +186,25 @@ impl Definition {
             worker: self.worker.iter().cloned().chain(of_worker).collect(),
             borrowed_layers,
             connectors: own,
+            worker_file: self.worker_file.clone(),
+            files: self.files.clone(),
             unnamed: self.unnamed.clone(),
             clustered: self.clustered,
             remote: self.remote.detached(),
             recovery: self.recovery.clone(),
             without_streaming: self.without_streaming.clone(),
         }
+    }
+
+    /// The worker file, and the file or name that selects `connector` on a command line.
+    pub(crate) fn arguments(&self, connector: &Connector) -> (Option<String>, String) {
+        let text = |path: &PathBuf| path.display().to_string();
+        let connector = match self.files.get(connector.origin()) {
+            _ if self.clustered => connector.name().to_owned(),
+            Some(path) => text(path),
+            None => connector.origin().to_owned(),
+        };
+        (self.worker_file.as_ref().map(text), connector)
     }
 
     pub(crate) fn recovery_options(&self, source: &SourceConnector) -> RecoveryOptions {

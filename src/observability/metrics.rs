@@ -429,7 +429,7 @@ impl Series<'_> {
         );
         self.counter(
             "walpost_recovery_removed_rows",
-            "Events in Kafka whose rows a failover or restore has removed, as found by recoveries",
+            "Events in Kafka whose rows a failover or restore has removed, as found by recoveries; an upper bound on a shared topic",
             None,
             recoveries.removed_rows,
         );

@@ -17,7 +17,7 @@ use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::Session;
 use crate::recovery::horizon::LateTables;
 use crate::recovery::{Comparison, History, Reason, Recovery, Report, State};
-use crate::source::{CreatedSlot, Replication};
+use crate::source::{CreatedSlot, Replication, TableSummary};
 
 /// A finished recovery, or one that a dry run would make.
 #[derive(Debug)]
@@ -25,6 +25,11 @@ pub(crate) struct Recovered {
     /// A fixed word.
     pub(crate) cause: &'static str,
     pub(crate) report: Report,
+    /// The slot before the recovery.
+    pub(crate) slot: SlotFate,
+    /// The last time that the stored offset knows of.
+    pub(crate) offset_ms: Option<i64>,
+    pub(crate) tables: Vec<TableSummary>,
 }
 
 impl<'c> Attempt<'c> {
@@ -53,6 +58,7 @@ impl<'c> Attempt<'c> {
             // This also drops a temporary slot, which would retain WAL.
             exporter.close().await;
             let mut comparison = comparison?;
+            let _progress = comparison.log_progress();
             comparison.keep_published_tables();
             let (report, witnesses) = comparison.find_gap(&recovery.request).await?;
             Ok((comparison, report, witnesses))
@@ -69,6 +75,7 @@ impl<'c> Attempt<'c> {
             None => ReadFrom::Recovery(at.lsn()),
         };
         ready.transfer.open_dead_letters(context, read_from).await?;
+        let tables = comparison.summary();
         let mut rows = comparison.into_rows_to_publish();
         let Some(stored) = snapshot::publish(context, &mut ready, &mut rows, (at, partial)).await?
         else {
@@ -79,11 +86,11 @@ impl<'c> Attempt<'c> {
             report.count(State::Missing),
             report.removed_rows,
         );
-        log_result(recovery.cause, &report, rows.rows_in_uncertain_order, at);
+        rows.warn_about_order();
+        log_result(recovery.cause, &report, at);
         drop(rows);
-        let cause = recovery.cause;
         if let Some(once) = &context.recover_once {
-            once.result.set(Some(Recovered { cause, report }));
+            once.result.set(Some(recovery.result(report, tables)));
             return Ok(None);
         }
         let replication = self.connect_replication(&ready.server).await?;
@@ -159,11 +166,22 @@ impl Recovery {
         let comparing = async {
             let (connector, options) = (&late_tables.connector, &late_tables.options);
             let mut comparison = Comparison::open(session, connector, options, None).await?;
-            comparison.find_gap(&self.request).await
+            let _progress = comparison.log_progress();
+            let (report, _) = comparison.find_gap(&self.request).await?;
+            Ok(self.result(report, comparison.summary()))
         };
-        let (report, _) = comparing.await.map_err(|failure| self.explain(failure))?;
-        let cause = self.cause;
-        Ok(Recovered { cause, report })
+        comparing.await.map_err(|failure| self.explain(failure))
+    }
+
+    fn result(&self, report: Report, tables: Vec<TableSummary>) -> Recovered {
+        let sampled_ms = (self.request.horizon.samples.last()).map(|sample| sample.time_ms);
+        Recovered {
+            cause: self.cause,
+            report,
+            slot: self.slot,
+            offset_ms: sampled_ms.max(self.request.offset_time_ms),
+            tables,
+        }
     }
 
     fn explain(&self, failure: Failure) -> Failure {
@@ -204,14 +222,7 @@ impl Recovery {
     }
 }
 
-fn log_result(cause: &str, report: &Report, rows_in_uncertain_order: u64, at: ResumePoint) {
-    if rows_in_uncertain_order > 0 {
-        warn!(
-            rows = rows_in_uncertain_order,
-            "the order of recovered events is not guaranteed: they have no distinct versions and no \
-             commit timestamps; set outbox.version.column, or enable track_commit_timestamp"
-        );
-    }
+fn log_result(cause: &str, report: &Report, at: ResumePoint) {
     if let Some(rows) = report.unknown.get(&Reason::BeforeGap) {
         warn!(
             rows = rows.count,
@@ -233,7 +244,8 @@ fn log_result(cause: &str, report: &Report, rows_in_uncertain_order: u64, at: Re
     if report.removed_rows > 0 {
         warn!(
             events = report.removed_rows,
-            "Kafka has events whose rows the failover or restore has removed from the database"
+            "Kafka has events whose rows the failover or restore has removed from the database; on a shared \
+             topic, this count includes the events of other producers"
         );
     }
     warn!(

@@ -108,7 +108,7 @@ impl Verifier {
                 Some(id) => error!(
                     missing = report.count(State::Missing),
                     example = id,
-                    "events are missing from Kafka; \"walpost verify --repair\" publishes them"
+                    "events are missing from Kafka; \"walpost verify --all --repair\" publishes them"
                 ),
                 None => debug!(
                     published = report.count(State::Published),

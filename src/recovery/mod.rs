@@ -13,6 +13,7 @@ pub(crate) mod horizon;
 mod letters;
 mod locate;
 mod plan;
+mod progress;
 mod report;
 mod rows;
 mod search;
@@ -36,6 +37,7 @@ pub(crate) use gap::{GapRequest, History};
 pub(crate) use letters::blocked_aggregates;
 pub(crate) use locate::{LocateRequest, LocatedEvent};
 pub(crate) use plan::{RecoverOptions, Recovery};
+pub(crate) use progress::log_progress;
 pub(crate) use report::Report;
 pub(crate) use rows::id_header;
 use rows::{Routed, Row, RowRouter};
@@ -198,11 +200,13 @@ impl Comparison {
     ) -> Result<(RowCounts, Fingerprints), Failure> {
         let (mut absent, mut next) = (Fingerprints::default(), Some(Fingerprints::default()));
         let mut counts = RowCounts::default();
+        // A recovery expects absent rows, and would only read them twice.
+        let mut is_brief = !rules.is_recovery;
         while let Some(mut expected) = next {
             counts = RowCounts::default();
             // `None` is the start of the topics.
             let mut from_ms = Some(rules.unmatched_from_ms.unwrap_or(i64::MAX));
-            self.for_each_row(|row, _| {
+            let visit = |row: &Row| {
                 counts.total += 1;
                 match &row.routed {
                     Routed::Dropped => counts.dropped += 1,
@@ -214,8 +218,15 @@ impl Comparison {
                         from_ms = from_ms.min(table_rules[row.table].earliest_record_ms(row));
                     }
                 }
-            })
-            .await?;
+            };
+            if !self.identify_rows(is_brief, visit).await? {
+                (is_brief, absent) = (false, Fingerprints::default());
+                next = Some(Fingerprints::default());
+                continue;
+            }
+            // A recovery must also find the record of a row whose timestamp column was updated.
+            self.topics.earliest_column_ms =
+                (!rules.is_recovery).then(|| self.router.earliest_timestamp_ms());
             let from_ms = from_ms.filter(|_| !rules.reads_from_start);
             let from_ms = from_ms.map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
             #[cfg(feature = "sabotage")]
@@ -243,6 +254,19 @@ impl Comparison {
             reading.await?;
         }
         Ok(unmatched.len() as u64)
+    }
+
+    /// Visits the selected rows. A brief row is quicker to read, but has only its fingerprint, topic, times
+    /// and transaction id. Returns `false` if the rows must be visited again, and not briefly.
+    async fn identify_rows(
+        &mut self,
+        is_brief: bool,
+        mut visit: impl FnMut(&Row),
+    ) -> Result<bool, Failure> {
+        if is_brief && self.cache.is_none() {
+            return self.router.read_brief(&self.selections, visit).await;
+        }
+        self.for_each_row(|row, _| visit(row)).await.map(|()| true)
     }
 
     async fn for_each_row(&mut self, mut visit: impl FnMut(&Row, &str)) -> Result<(), Failure> {

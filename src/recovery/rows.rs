@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use foldhash::quality::FixedState;
 
-use super::fingerprints::{Fingerprint, Fingerprints};
+use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use super::letters::letter_key;
 use crate::config::{Place, Router, SourceConnector, TransformKind};
 use crate::error::Failure;
@@ -165,6 +165,7 @@ struct RecordDigester {
     now_ms: i64,
     topic_names: Vec<String>,
     topics: FastMap<String, usize>,
+    earliest_timestamp_ms: i64,
 }
 
 impl RowRouter {
@@ -190,6 +191,7 @@ impl RowRouter {
                 now_ms: wall_clock_ms(),
                 topic_names: Vec::new(),
                 topics: FastMap::default(),
+                earliest_timestamp_ms: i64::MAX,
             },
         }
     }
@@ -197,6 +199,27 @@ impl RowRouter {
     /// The topics of all rows read so far.
     pub(super) fn topic_names(&self) -> &[String] {
         &self.records.topic_names
+    }
+
+    /// The earliest timestamp that the router has given to the record of a row.
+    pub(super) fn earliest_timestamp_ms(&self) -> i64 {
+        self.records.earliest_timestamp_ms
+    }
+
+    /// Passes the rows of [`OutboxReader::select_brief`] to `visit`. Returns whether each has the
+    /// fingerprint that its whole row has.
+    pub(super) async fn read_brief(
+        &mut self,
+        selections: &[Selection],
+        mut visit: impl FnMut(&Row),
+    ) -> Result<bool, Failure> {
+        let mut is_exact = true;
+        let reading = self.route(selections, true, |row, id, _| {
+            let lacks_content = selections[row.table].table.is_brief_without_content();
+            is_exact &= !lacks_content || (row.record().is_some() && is_uuid(id));
+            visit(row);
+        });
+        reading.await.map(|()| is_exact)
     }
 
     /// Passes each selected row to `visit`, with its event id.
@@ -213,17 +236,30 @@ impl RowRouter {
     pub(super) async fn read_with_id_column(
         &mut self,
         selections: &[Selection],
+        visit: impl FnMut(&Row, &str, Option<&[u8]>),
+    ) -> Result<(), Failure> {
+        self.route(selections, false, visit).await
+    }
+
+    async fn route(
+        &mut self,
+        selections: &[Selection],
+        is_brief: bool,
         mut visit: impl FnMut(&Row, &str, Option<&[u8]>),
     ) -> Result<(), Failure> {
         let id_positions = selections.iter().map(|one| one.table.id_position());
         let id_positions: Vec<_> = id_positions.collect();
-        self.reader.select(selections);
+        match is_brief {
+            true => self.reader.select_brief(selections),
+            false => self.reader.select(selections),
+        }
         let now_ms = self.records.now_ms;
         while self.reader.ask().await? {
             let (change, details) = match self.reader.next_row()? {
                 Some(RowEvent::Row(change, details)) => (change, details),
                 Some(RowEvent::Relation(relation)) => {
-                    let facts = self.session.facts(&relation).await?;
+                    let mut facts = self.session.facts(&relation).await?;
+                    self.reader.allow_omitted_columns(&relation, &mut facts);
                     self.outbox.bind(&relation, &facts)?;
                     continue;
                 }
@@ -236,7 +272,7 @@ impl RowRouter {
             };
             self.progress.fetch_add(1, Relaxed);
             let item = as_streamed(change, self.publishes_inserts);
-            let letter = self.has_letters.then(|| {
+            let letter = (self.has_letters && !is_brief).then(|| {
                 let (subject, relation) = (self.outbox.subject(&item), change.relation);
                 let table = format!("{}.{}", relation.schema, relation.table);
                 letter_key(
@@ -326,6 +362,8 @@ impl RecordDigester {
             column_timestamp_ms: record.timestamp_ms.filter(|ms| *ms != self.now_ms),
             is_poison,
         };
+        let timestamp_ms = record.timestamp_ms.unwrap_or(i64::MAX);
+        self.earliest_timestamp_ms = self.earliest_timestamp_ms.min(timestamp_ms);
         emit(Routed::Record(routed), &id);
     }
 

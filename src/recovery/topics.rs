@@ -41,6 +41,8 @@ pub(super) struct Topics {
     id_header: String,
     /// A column sets the records' timestamps, so they say nothing about when a record was written.
     has_column_timestamps: bool,
+    /// The lowest value of that column among the rows, if scans may start there.
+    pub(super) earliest_column_ms: Option<i64>,
     /// The server's clock, and how far this host's is behind it.
     server_time_ms: i64,
     clock_lag_ms: i64,
@@ -77,6 +79,7 @@ impl Topics {
             id_header,
             has_column_timestamps: (connector.routing.transforms.iter())
                 .any(|transform| sets_timestamps(&transform.kind)),
+            earliest_column_ms: None,
             server_time_ms,
             clock_lag_ms: (server_time_ms - wall_clock_ms()).max(0),
             scanned: Vec::new(),
@@ -134,7 +137,13 @@ impl Topics {
         mut state: T,
         visit: impl Fn(&mut T, &BorrowedMessage<'_>, &str, Fingerprint) + Send + 'static,
     ) -> Result<T, Failure> {
-        let start = self.start_at(from_ms);
+        let start = match from_ms.min(self.earliest_column_ms) {
+            // `from_ms` still counts, for a NULL in the column and for `LogAppendTime`.
+            Some(ms) if self.has_column_timestamps => {
+                ScanStart::Time(ms.saturating_sub(self.clock_lag_ms))
+            }
+            _ => self.start_at(from_ms),
+        };
         let (id_header, progress) = (self.id_header.clone(), Arc::clone(&self.progress));
         let scan = self.blocking(move |reader, cancel| {
             let mut without_id = HashSet::new();

@@ -40,7 +40,7 @@ pub(crate) use late_tables::LateTable;
 pub use lock::SetupLock;
 pub(crate) use outbox_rows::{
     ComparedTable, Condition, FoundRow, OutboxReader, RowColumns, RowDetails, RowEvent, RowId,
-    Selection, TableActivity,
+    Selection, TableActivity, TableSummary, rfc3339,
 };
 pub use outboxes::{OutboxColumns, OutboxTable};
 pub use ownership::Inventory;

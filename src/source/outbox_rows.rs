@@ -3,16 +3,18 @@
 
 mod columns;
 mod query;
+mod summary;
 mod table;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashSet, VecDeque};
-use std::hash::BuildHasher as _;
 use std::ops::Range;
 use std::sync::Arc;
 
+use tracing::warn;
+
 use super::SnapshotProgress;
-use super::row::{Change, Event, Operation, Relation};
+use super::row::{Change, Event, Operation, Relation, TableFacts};
 use super::snapshot::{SnapshotReader, Step};
 use crate::config::Database;
 use crate::error::Failure;
@@ -22,11 +24,20 @@ use crate::postgres::{Session, number};
 use crate::record::FastMap;
 pub(crate) use columns::RowColumns;
 pub(crate) use query::Condition;
-use query::{EXTRA_COLUMNS, Extra};
+use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, Tids, UNVERSIONED};
+pub(crate) use summary::{TableSummary, rfc3339};
 pub(crate) use table::{ComparedTable, FoundRow, TableActivity};
 
-/// Identifies a row within one snapshot.
+/// Identifies a row within one snapshot: its table's number, and the block and item of its `ctid`.
 pub(crate) type RowId = u64;
+
+/// Enough for the largest pages that Postgres supports.
+const ITEM_BITS: u32 = 14;
+const TID_BITS: u32 = u32::BITS + ITEM_BITS;
+
+/// Up to this many rows are fetched by `ctid`. In a partitioned table, the work for a longer list can
+/// grow with its square.
+const FETCHED_BY_TID: usize = 20_000;
 
 /// The rows of one table that meet any of the conditions.
 #[derive(Debug, Clone)]
@@ -80,8 +91,14 @@ pub(crate) struct OutboxReader {
     /// A row that follows the description of its table.
     deferred: Option<Range<usize>>,
     wanted: Option<HashSet<RowId>>,
+    /// The number in a [`RowId`], by `tableoid`.
+    table_numbers: FastMap<u32, u64>,
+    /// The rows are those of [`OutboxReader::select_brief`].
+    is_brief: bool,
     /// Rows of [`OutboxReader::select_in_order`] that neither a version nor a commit time has ordered.
-    pub(crate) rows_in_uncertain_order: u64,
+    unversioned_rows: u64,
+    /// Those whose key has versions that other columns contradict.
+    contradicted_rows: u64,
 }
 
 impl OutboxReader {
@@ -108,7 +125,10 @@ impl OutboxReader {
             relations: FastMap::default(),
             deferred: None,
             wanted: None,
-            rows_in_uncertain_order: 0,
+            table_numbers: FastMap::default(),
+            is_brief: false,
+            unversioned_rows: 0,
+            contradicted_rows: 0,
         })
     }
 
@@ -134,24 +154,79 @@ impl OutboxReader {
 
     /// Starts reading `selections`, in no particular order. The previous ones must be read to their end.
     pub(crate) fn select(&mut self, selections: &[Selection]) {
-        self.start(selections, None);
+        let has_commit_times = self.has_commit_times;
+        self.start(selections, |one| query::select(one, has_commit_times));
+    }
+
+    /// As [`OutboxReader::select`], but a row has only what finds its record: the columns that identify
+    /// that record, and of the details `xid`, `time` and `commit_time`.
+    pub(crate) fn select_brief(&mut self, selections: &[Selection]) {
+        let has_commit_times = self.has_commit_times;
+        self.start(selections, |one| query::select_brief(one, has_commit_times));
+        self.is_brief = true;
+    }
+
+    /// Makes the columns nullable that the rows being read lack, so that the router accepts them.
+    pub(crate) fn allow_omitted_columns(&self, relation: &Relation, facts: &mut TableFacts) {
+        let Some((_, table, _)) = self.current.as_ref().filter(|_| self.is_brief) else {
+            return;
+        };
+        for (column, facts) in relation.columns.iter().zip(&mut facts.columns) {
+            if !table.identifies_records_by(&column.name) {
+                (facts.not_null, facts.key, facts.default) = (false, None, None);
+            }
+        }
     }
 
     /// As [`OutboxReader::select`], but only the `wanted` rows, and each key's in the order of its events.
     pub(crate) fn select_in_order(&mut self, selections: &[Selection], wanted: HashSet<RowId>) {
         let selections = if wanted.is_empty() { &[] } else { selections };
-        self.start(selections, Some(wanted));
+        let tids = (wanted.len() <= FETCHED_BY_TID).then(|| self.tids(&wanted));
+        let has_commit_times = self.has_commit_times;
+        self.start(selections, |one| {
+            query::select_in_order(one, has_commit_times, tids.as_ref())
+        });
+        self.wanted = Some(wanted);
     }
 
-    fn start(&mut self, selections: &[Selection], wanted: Option<HashSet<RowId>>) {
-        let statements = selections.iter().map(|selection| {
-            let sql = query::select(selection, self.has_commit_times, wanted.is_some());
-            (selection.table.state.clone(), sql)
-        });
+    /// Warns if the order of the rows of [`OutboxReader::select_in_order`] was a guess.
+    pub(crate) fn warn_about_order(&self) {
+        if self.unversioned_rows > 0 {
+            warn!(
+                rows = self.unversioned_rows,
+                "the order of recovered events is not guaranteed: they have no distinct versions and no \
+                 commit timestamps; set outbox.version.column, or enable track_commit_timestamp"
+            );
+        }
+        if self.contradicted_rows > 0 {
+            warn!(
+                rows = self.contradicted_rows,
+                "the order of recovered events is not guaranteed: their transactions contradict the version \
+                 column, which was found only by its name, so those with a time were sorted without it; set \
+                 outbox.version.column if the column does order the events of a key"
+            );
+        }
+    }
+
+    fn tids(&self, rows: &HashSet<RowId>) -> Tids {
+        let oids = self.table_numbers.iter();
+        let oids: FastMap<u64, u32> = oids.map(|(oid, number)| (*number, *oid)).collect();
+        let mut tids = Tids::new();
+        for id in rows {
+            let tid = ((id >> ITEM_BITS) as u32, (id % (1 << ITEM_BITS)) as u16);
+            if let Some(oid) = oids.get(&(id >> TID_BITS)) {
+                tids.entry(*oid).or_default().push(tid);
+            }
+        }
+        tids
+    }
+
+    fn start(&mut self, selections: &[Selection], sql: impl Fn(&Selection) -> String) {
+        let statements = (selections.iter()).map(|one| (one.table.state.clone(), sql(one)));
         self.snapshot.queue(statements.collect());
         let tables = selections.iter().map(|one| Arc::clone(&one.table));
         self.waiting = tables.enumerate().collect();
-        self.wanted = wanted;
+        (self.wanted, self.is_brief) = (None, false);
     }
 
     /// See [`SnapshotReader::ask`].
@@ -194,21 +269,26 @@ impl OutboxReader {
                 .ok_or_else(undescribed)?;
             let relation = Arc::new(relation);
             entry.insert(Arc::clone(&relation));
+            let next_number = self.table_numbers.len() as u64;
+            self.table_numbers.entry(tableoid).or_insert(next_number);
             self.deferred = Some(range);
             return Ok(Some(RowEvent::Relation(relation)));
         }
+        let place = place(extras).unwrap_or_default();
         let details = RowDetails {
             selection: *selection,
-            id: row_id(extras),
+            id: self.row_id(tableoid, place).ok_or_else(undescribed)?,
             xid: widen_xid(parse(extras, Extra::Xmin).unwrap_or(0), self.xmax),
-            place: place(extras).unwrap_or_default(),
+            place,
             time: text(extras, Extra::Time),
             commit_time: text(extras, Extra::CommitTime),
             version: parse(extras, Extra::Version),
             sequence: parse(extras, Extra::Sequence),
             is_sent: text(extras, Extra::Sent) == Some(b"t"),
         };
-        self.rows_in_uncertain_order += u64::from(text(extras, Extra::Uncertain) == Some(b"t"));
+        let doubt = text(extras, Extra::Doubt);
+        self.unversioned_rows += u64::from(doubt == Some(UNVERSIONED.as_bytes()));
+        self.contradicted_rows += u64::from(doubt == Some(CONTRADICTED.as_bytes()));
         let change = Change {
             relation: self.relations.get(&tableoid).ok_or_else(undescribed)?,
             operation: Operation::Read { new },
@@ -231,13 +311,21 @@ impl OutboxReader {
                 }
                 Step::Row(range) => {
                     let (_, extras) = self.snapshot.tuple(range.clone()).split_last(EXTRA_COLUMNS);
-                    if (self.wanted.as_ref()).is_none_or(|ids| ids.contains(&row_id(extras))) {
+                    let id = || self.row_id(parse(extras, Extra::TableOid)?, place(extras)?);
+                    let is_among = |ids: &HashSet<RowId>| id().is_some_and(|id| ids.contains(&id));
+                    if self.wanted.as_ref().is_none_or(is_among) {
                         return Ok(Some(range));
                     }
                 }
             }
         }
         Ok(None)
+    }
+
+    /// `None` if no row of the table has been read.
+    fn row_id(&self, tableoid: u32, (_, block, item): (u32, u32, u16)) -> Option<RowId> {
+        let table = self.table_numbers.get(&tableoid)?;
+        Some(table << TID_BITS | u64::from(block) << ITEM_BITS | u64::from(item))
     }
 }
 
@@ -271,9 +359,4 @@ fn place(extras: Tuple<'_>) -> Option<(u32, u32, u16)> {
         block.parse().ok()?,
         item.parse().ok()?,
     ))
-}
-
-fn row_id(extras: Tuple<'_>) -> RowId {
-    let place = (text(extras, Extra::TableOid), text(extras, Extra::Ctid));
-    foldhash::quality::FixedState::default().hash_one(place)
 }

@@ -23,9 +23,9 @@ use self::files::{Pairs, Place};
 use self::install::Plan;
 use self::outbox::Outbox;
 pub use self::polled::RelayOptions;
-use self::sample::quoted;
 use self::server::Login;
 use self::survey::Stream;
+use super::shell::{program, quoted};
 use crate::admin::check::{look, probe};
 use crate::admin::partitioner::{Samples, sample_keys};
 use crate::config::{Connector, LoadRequest, Secret, load};
@@ -169,7 +169,7 @@ pub async fn init_with(
         sample::write(&place, &name, kafka, &login, secret, &table)?;
     }
     let code = try_out(request, &place.connector, dialogue).await;
-    answer(&next(request, &place, &table, polled.is_some()))?;
+    answer(&next(request, &place, &table, polled))?;
     Ok(code)
 }
 
@@ -362,19 +362,28 @@ async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 
 }
 
 /// What to type next.
-fn next(request: &InitRequest, place: &Place, table: &OutboxTable, polled: bool) -> String {
-    let program = std::env::args()
-        .next()
-        .unwrap_or_else(|| "walpost".to_owned());
+fn next(
+    request: &InitRequest,
+    place: &Place,
+    table: &OutboxTable,
+    polled: Option<&polled::Polled>,
+) -> String {
     let worker = request
         .worker
         .as_ref()
         .map(|path| format!("-w {} ", shown(path)));
-    let (program, worker) = (quoted(&program), worker.unwrap_or_default());
+    let (program, worker) = (program(), worker.unwrap_or_default());
     let file = shown(&place.connector);
+    let mut properties = polled.iter().flat_map(|polled| &polled.properties);
+    let assumption = match properties.any(|(name, _)| name == "mark.unsent.condition") {
+        true => "offset.gap.strategy=recover assumes that no row is deleted while it is unsent",
+        false => {
+            "offset.gap.strategy=recover assumes that rows are deleted oldest first; remove it if they are not"
+        }
+    };
     if request.sample {
         return format!(
-            "wrote {folder}: an outbox, a read model that follows it, and an order to place\n\n\
+            "wrote {folder}: an outbox, a read model that follows it, and an order to place\n{assumption}\n\n\
              Start both directions:\n  {program} run {worker}{file} {sink}\n\n\
              and in another terminal:\n  sh {script}\n",
             folder = shown(place.connector.parent().unwrap_or(Path::new("."))),
@@ -382,12 +391,12 @@ fn next(request: &InitRequest, place: &Place, table: &OutboxTable, polled: bool)
             script = shown(&place.beside(sample::SCRIPT)),
         );
     }
-    let stop = match polled {
+    let stop = match polled.is_some() {
         true => "Stop the polling relay, then:\n",
         false => "",
     };
     format!(
-        "wrote {file} for {}\n\nNext:\n  {program} check {worker}{file}\n{stop}  {program} run {worker}{file}\n",
+        "wrote {file} for {}\n{assumption}\n\nNext:\n  {program} check {worker}{file}\n{stop}  {program} run {worker}{file}\n",
         table.label()
     )
 }

@@ -4,6 +4,7 @@
 use super::files::{Pairs, Place, connector};
 use super::install;
 use super::server::{Login, address};
+use crate::commands::shell::quoted;
 use crate::error::Failure;
 use crate::postgres::identifier;
 use crate::source::OutboxTable;
@@ -40,15 +41,6 @@ pub(super) fn write(
     place.write(&place.beside(SINK), &sink)?;
     place.write(&place.beside(SQL), &install::read_model())?;
     place.write(&place.beside(SCRIPT), &script(place, login, table))
-}
-
-/// Quotes what a shell would take apart.
-pub(super) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+=,".contains(c);
-    match !word.is_empty() && word.chars().all(plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
 }
 
 /// A name as people write it in SQL.

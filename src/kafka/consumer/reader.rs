@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::BorrowedMessage;
+use rdkafka::metadata::Metadata;
 use rdkafka::{Message as _, Offset};
 use tokio_util::sync::CancellationToken;
 
@@ -32,6 +33,8 @@ pub(crate) enum ScanStart {
     Earliest,
     /// At the first record with this timestamp or a later one, in milliseconds since the epoch.
     Time(i64),
+    /// At these offsets. Other partitions are read from their start.
+    Offsets(Offsets),
 }
 
 /// What a scan has covered of one partition.
@@ -65,16 +68,29 @@ impl TopicReader {
 
     /// All topics that the principal may describe, sorted.
     pub(crate) fn topic_names(&self) -> Result<Vec<String>, Failure> {
+        let metadata = self.metadata()?;
+        let names = metadata.topics().iter();
+        let names = names.map(|topic| topic.name().to_owned());
+        Ok(names.collect::<BTreeSet<_>>().into_iter().collect())
+    }
+
+    /// The high watermarks of the wanted topics' partitions that have a leader. Needs no `Read` ACL.
+    pub(crate) fn end_offsets(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Offsets, Failure> {
+        let mut partitions = Vec::new();
+        for topic in (self.metadata()?.topics().iter()).filter(|topic| is_wanted(topic.name())) {
+            let online = topic.partitions().iter().filter(|one| one.leader() >= 0);
+            partitions.extend(online.map(|one| (topic.name().to_owned(), one.id())));
+        }
+        self.list(&partitions, Offset::End, "list the topics' end offsets")
+    }
+
+    fn metadata(&self) -> Result<Metadata, Failure> {
         self.lookup.serve_events(Duration::ZERO);
         let metadata = self.lookup.client().fetch_metadata(None, REQUEST_TIMEOUT);
         let metadata =
             metadata.map_err(|error| self.failure("list the topics", code_of(&error)))?;
         self.lookup.errors().clear();
-        let names = metadata
-            .topics()
-            .iter()
-            .map(|topic| topic.name().to_owned());
-        Ok(names.collect::<BTreeSet<_>>().into_iter().collect())
+        Ok(metadata)
     }
 
     /// Passes each committed record from `start` up to the current high watermarks to `on_record`,
@@ -102,6 +118,7 @@ impl TopicReader {
         let ends = list(Offset::End)?;
         let (mut starts, given) = match start {
             ScanStart::Earliest => (list(Offset::Beginning)?, &Offsets::new()),
+            ScanStart::Offsets(offsets) => (list(Offset::Beginning)?, offsets),
             // Negative timestamps have special meanings in ListOffsets.
             ScanStart::Time(ms) => (ends.clone(), &list(Offset::Offset(*ms.max(&0)))?),
         };

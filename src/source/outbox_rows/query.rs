@@ -1,5 +1,7 @@
 //! The statements that select and order outbox rows.
 
+use std::collections::BTreeMap;
+
 use super::Selection;
 use super::columns::INTEGERS;
 use super::table::ComparedTable;
@@ -18,14 +20,24 @@ pub(super) enum Extra {
     Sequence,
     /// The row does not meet `mark.unsent.condition`.
     Sent,
-    /// The row's place in its key's order is a guess.
-    Uncertain,
+    /// Why the row's place in its key's order is a guess: [`UNVERSIONED`] or [`CONTRADICTED`].
+    Doubt,
 }
 
-pub(super) const EXTRA_COLUMNS: usize = Extra::Uncertain as usize + 1;
+pub(super) const EXTRA_COLUMNS: usize = Extra::Doubt as usize + 1;
+
+/// The key has neither distinct versions nor commit timestamps.
+pub(super) const UNVERSIONED: &str = "u";
+/// Other columns contradict the key's versions, which are from a guessed column.
+pub(super) const CONTRADICTED: &str = "c";
+
+/// The `ctid` of some rows, as block and item, by `tableoid`.
+pub(super) type Tids = BTreeMap<u32, Vec<(u32, u16)>>;
 
 /// `cmin` as a sortable value.
 const COMMAND_ID: &str = "cmin::text::bigint";
+
+const COMMIT_TIME: &str = "pg_xact_commit_timestamp(xmin)";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Condition {
@@ -95,7 +107,7 @@ impl Condition {
                 format!("{time} >= {}", timestamp(*us))
             }
             Self::CommitTimeFrom(us) => {
-                format!("pg_xact_commit_timestamp(xmin) >= {}", timestamp(*us))
+                format!("{COMMIT_TIME} >= {}", timestamp(*us))
             }
             Self::InTables(oids, xid) => {
                 let from = xid.map_or(Self::All, Self::XidFrom).sql(table);
@@ -163,72 +175,125 @@ pub(super) fn insert_order(table: &ComparedTable) -> String {
 }
 
 /// The published columns and [`Extra`].
-pub(super) fn select(selection: &Selection, has_commit_times: bool, in_order: bool) -> String {
+pub(super) fn select(selection: &Selection, has_commit_times: bool) -> String {
+    let columns = all_columns(&selection.table, has_commit_times);
+    format!("SELECT {columns}, NULL FROM {}", selected(selection))
+}
+
+/// As [`select`], with NULL for all that neither identifies nor dates a record. Converting values to
+/// text is most of the server's work.
+pub(super) fn select_brief(selection: &Selection, has_commit_times: bool) -> String {
     let table = &selection.table;
-    let conditions = selection
-        .conditions
-        .iter()
-        .map(|one| format!("({})", one.sql(table)));
-    let conditions: Vec<String> = std::iter::once("false".to_owned())
-        .chain(conditions)
-        .collect();
-    let from = format!("{} AND ({})", table.source(), conditions.join(" OR "));
-    let commit_time = match has_commit_times {
-        true => "pg_xact_commit_timestamp(xmin)",
-        false => "NULL::timestamptz",
+    let column = |name: &String| match table.identifies_records_by(name) {
+        true => format!("{}, ", identifier(name)),
+        // A NULL of the column's type.
+        false => format!("CASE WHEN false THEN {0} END AS {0}, ", identifier(name)),
     };
-    let time = column_or_null(&table.columns.time, "timestamptz");
-    let sequence = column_or_null(&table.columns.sequence, "bigint");
-    let version = column_or_null(&table.columns.version, "bigint");
-    let published: Vec<String> = table
-        .published
-        .iter()
-        .map(|name| identifier(name))
-        .collect();
-    let (inserted, is_sent) = (insert_time(table), Condition::Sent.sql(table));
-    let columns = (published.iter().map(String::as_str)).chain([
-        "tableoid",
-        "ctid",
-        "xmin",
-        "cmin",
-        &inserted,
-        commit_time,
-        &version,
-        &sequence,
-        &is_sent,
-    ]);
-    let columns = columns.collect::<Vec<_>>().join(", ");
-    if !in_order {
-        return format!("SELECT {columns}, NULL FROM {from}");
-    }
+    format!(
+        "SELECT {}tableoid, NULL, xmin, NULL, {}, {}, NULL, NULL, NULL, NULL FROM {}",
+        table.published.iter().map(column).collect::<String>(),
+        insert_time(table),
+        commit_time(has_commit_times),
+        selected(selection)
+    )
+}
+
+/// As [`select`], each key's rows in order. With `tids`, the server reads and sorts only those rows.
+pub(super) fn select_in_order(
+    selection: &Selection,
+    has_commit_times: bool,
+    tids: Option<&Tids>,
+) -> String {
+    let table = &selection.table;
     let fallback = match has_commit_times {
-        true => format!("{commit_time} NULLS FIRST, {sequence}, {COMMAND_ID}, {time}, ctid"),
+        true => format!(
+            "{COMMIT_TIME} NULLS FIRST, {}, {COMMAND_ID}, {}, ctid",
+            column_or_null(&table.columns.sequence, "bigint"),
+            column_or_null(&table.columns.time, "timestamptz")
+        ),
         false => insert_order(table),
     };
     let rows = format!(
-        "SELECT {columns}, {}::text, {}::text, row_number() OVER (ORDER BY {fallback}) FROM {from}",
+        "SELECT {}, {}::text, {}::text, row_number() OVER (ORDER BY {fallback}) FROM {}",
+        all_columns(table, has_commit_times),
         column_or_null(&table.columns.route, "text"),
         column_or_null(&table.columns.key, "text"),
+        tids.map_or_else(|| selected(selection), |tids| at_tids(table, tids)),
     );
-    ordered_by_version(&rows, &published)
+    ordered_by_version(&rows, table)
+}
+
+fn commit_time(is_tracked: bool) -> &'static str {
+    match is_tracked {
+        true => COMMIT_TIME,
+        false => "NULL::timestamptz",
+    }
+}
+
+/// What follows FROM.
+fn selected(Selection { table, conditions }: &Selection) -> String {
+    any_of(table, conditions.iter().map(|one| one.sql(table)))
+}
+
+fn at_tids(table: &ComparedTable, tids: &Tids) -> String {
+    let own = tids.iter().filter(|(oid, _)| table.has_member(**oid));
+    let conditions = own.map(|(oid, tids)| {
+        let tids = tids
+            .iter()
+            .map(|(block, item)| format!("\"({block},{item})\""));
+        let tids = tids.collect::<Vec<_>>().join(",");
+        format!("tableoid = '{oid}'::oid AND ctid = ANY ('{{{tids}}}'::tid[])")
+    });
+    any_of(table, conditions)
+}
+
+fn any_of(table: &ComparedTable, conditions: impl Iterator<Item = String>) -> String {
+    let conditions: String = conditions.map(|sql| format!(" OR ({sql})")).collect();
+    format!("{} AND (false{conditions})", table.source())
+}
+
+/// The published columns, and those of [`Extra`] but the last.
+fn all_columns(table: &ComparedTable, has_commit_times: bool) -> String {
+    let published = (table.published.iter()).map(|name| format!("{}, ", identifier(name)));
+    format!(
+        "{}tableoid, ctid, xmin, cmin, {}, {}, {}, {}, {}",
+        published.collect::<String>(),
+        insert_time(table),
+        commit_time(has_commit_times),
+        column_or_null(&table.columns.version, "bigint"),
+        column_or_null(&table.columns.sequence, "bigint"),
+        Condition::Sent.sql(table)
+    )
 }
 
 /// Where all versions of a key are set and distinct, a row waits for the lower versions of its key.
 /// Other rows keep their `place`. Aliases avoid any collision with the table's column names.
-fn ordered_by_version(rows: &str, published: &[String]) -> String {
+///
+/// A guessed version is contradicted if a lower one was committed later or, without commit timestamps, has
+/// a later time and a later transaction id. Either alone is normal for overlapping transactions. In a table
+/// without any time, transaction ids can only raise a doubt.
+fn ordered_by_version(rows: &str, table: &ComparedTable) -> String {
     const EXTRAS: &str = "table_oid, tid, xid, cid, inserted, committed, version, seq, sent";
-    let aliases: Vec<String> = (0..published.len())
-        .map(|index| format!("c{index}, "))
-        .collect();
-    let named = (published.iter().enumerate()).map(|(index, name)| format!("c{index} AS {name}, "));
+    const BY_XID: &str = "min(age(xid)) OVER up_to_version < age(xid)";
+    let published = table.published.iter().enumerate();
+    let aliases = published.clone().map(|(index, _)| format!("c{index}, "));
+    let named = published.map(|(index, name)| format!("c{index} AS {}, ", identifier(name)));
+    let is_guessed = table.columns.version_is_guessed;
     format!(
-        "SELECT {}{EXTRAS}, unversioned AND committed IS NULL AND siblings > 1 FROM (\
+        "SELECT {}{EXTRAS}, CASE WHEN doubted AND NOT unversioned THEN '{CONTRADICTED}' \
+         WHEN unversioned AND committed IS NULL AND siblings > 1 THEN '{UNVERSIONED}' END FROM (\
          SELECT *, bool_or(ambiguous) OVER of_key AS unversioned, count(*) OVER of_key AS siblings, \
+         bool_or(contradicted) OVER of_key AS overruled, bool_or(contradicted OR suspect) OVER of_key AS doubted, \
          max(place) OVER (of_key ORDER BY version) AS after_lower_versions FROM (\
-         SELECT *, version IS NULL OR count(*) OVER (PARTITION BY route, key, version) > 1 AS ambiguous \
-         FROM ({rows}) r ({}{EXTRAS}, route, key, place)) r WINDOW of_key AS (PARTITION BY route, key)) r \
-         ORDER BY CASE WHEN r.unversioned THEN r.place ELSE r.after_lower_versions END, r.version",
+         SELECT *, version IS NULL OR count(*) OVER (PARTITION BY route, key, version) > 1 AS ambiguous, \
+         {is_guessed} AND coalesce(max(committed) OVER up_to_version > committed, \
+         max(inserted) OVER up_to_version > inserted AND {BY_XID}, false) AS contradicted, \
+         {is_guessed} AND committed IS NULL AND inserted IS NULL AND {BY_XID} AS suspect \
+         FROM ({rows}) r ({}{EXTRAS}, route, key, place) \
+         WINDOW up_to_version AS (PARTITION BY route, key ORDER BY version)) r \
+         WINDOW of_key AS (PARTITION BY route, key)) r \
+         ORDER BY CASE WHEN r.unversioned OR r.overruled THEN r.place ELSE r.after_lower_versions END, r.version",
         named.collect::<String>(),
-        aliases.concat(),
+        aliases.collect::<String>(),
     )
 }

@@ -23,6 +23,8 @@ pub(crate) struct ComparedTable {
     pub(super) state: TableState,
     /// The names of the columns that the stream has.
     pub(super) published: Vec<String>,
+    /// The columns that decide a record's topic, id and timestamp, if its content does not count.
+    identifying: Option<Vec<String>>,
     /// The value of the time column in rows that existed when it was added.
     pub(super) time_of_older_rows: Option<String>,
     /// `mark.unsent.condition`.
@@ -91,6 +93,8 @@ impl Session {
             compared.push(ComparedTable {
                 time_of_older_rows: time.and_then(|column| column.missing_value.clone()),
                 label: format!("{schema}.{table}"),
+                identifying: identifying_columns(connector, router)
+                    .filter(|_| columns.has_uuid_ids()),
                 columns,
                 published: published_columns(&state, entry, server_major),
                 unsent_condition: options.unsent_condition.clone(),
@@ -171,6 +175,21 @@ impl Session {
     }
 }
 
+/// `None` if another transform may route by content, or a schema registry is involved.
+fn identifying_columns(connector: &SourceConnector, router: &Router) -> Option<Vec<String>> {
+    let (transforms, converters) = (&connector.routing.transforms, &connector.routing.converters);
+    if transforms.len() > 1 || converters.key.avro().or(converters.value.avro()).is_some() {
+        return None;
+    }
+    let other_ids = (router.placements.iter()).filter(|placement| placement.alias == "id");
+    let columns = [router.id.as_str(), &router.route_by]
+        .into_iter()
+        .chain(router.timestamp.as_deref())
+        .chain(router.headers_column())
+        .chain(other_ids.map(|placement| placement.column.as_str()));
+    Some(columns.map(str::to_owned).collect())
+}
+
 fn members(
     connector: &SourceConnector,
     root: &TableState,
@@ -245,6 +264,20 @@ impl ComparedTable {
         let members = self.members.keys().copied();
         let is_root = self.state.partitioned && oid == self.state.oid;
         members.filter(|member| is_root || *member == oid).collect()
+    }
+
+    pub(super) fn has_member(&self, oid: u32) -> bool {
+        self.members.contains_key(&oid)
+    }
+
+    /// Whether finding a row's record may need this column.
+    pub(super) fn identifies_records_by(&self, column: &str) -> bool {
+        (self.identifying.as_ref()).is_none_or(|names| names.iter().any(|name| name == column))
+    }
+
+    /// Whether a record is found by its UUID, so that a brief row lacks its content.
+    pub(crate) fn is_brief_without_content(&self) -> bool {
+        self.identifying.is_some()
     }
 
     /// The position of the id column in a row.

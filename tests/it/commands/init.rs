@@ -84,9 +84,11 @@ fn a_database_without_an_outbox_gets_one_when_told_to() {
     let tables = "select count(*) from pg_class where relname = 'outbox'";
     init(&scene, &[]).expect(2).says(&["--install"]);
     assert_eq!(scene.number(tables), Some(0), "nobody said yes");
-    init(&scene, &["--install"])
-        .expect(0)
-        .says(&["walpost run", "walpost check"]);
+    init(&scene, &["--install"]).expect(0).says(&[
+        "walpost run",
+        "walpost check",
+        "offset.gap.strategy=recover assumes",
+    ]);
     let written = fs::read_to_string(file(&scene)).unwrap();
     no_secret(&written);
     assert!(

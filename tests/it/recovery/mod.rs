@@ -2,7 +2,9 @@
 
 mod locate;
 mod outage;
+mod output;
 mod proof;
 mod publication;
 mod recover;
+mod repair;
 mod verify;

@@ -318,7 +318,7 @@ fn only_the_connector_decides_that_an_event_of_a_gap_is_poison() {
         "update outbox set payload = payload || jsonb_build_object('pad', repeat('x', 2000000))
          where version = 2",
     );
-    let verified = outbox.json(&["verify"], 0);
+    let verified = outbox.json(&["verify"], 3);
     assert_eq!(counts(&verified), "published 1, dropped 1, unknown 1");
     let log = recover_and_stream(&mut outbox, "slot_missing", 4);
     assert!(log.contains("errors.tolerance=all"), "{log}");

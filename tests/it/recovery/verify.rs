@@ -351,7 +351,9 @@ fn a_letter_stands_for_its_own_event_blocks_its_aggregate_and_stays_discarded() 
     outbox.run(&["dlq", "discard", "--all"]).expect(0);
     outbox.scene.kafka.delete_records(&letters, 0, -1);
     assert_eq!(
-        counts(&outbox.json(&["verify", "--repair"], 0)),
+        counts(&outbox.json(&["verify", "--repair"], 3)),
         "published 4, dropped 1, missing 1"
     );
+    // The slot is still gone.
+    assert_eq!(verified(&outbox, 3), "published 5, dropped 1");
 }

@@ -1,0 +1,172 @@
+//! What a verification has proved.
+
+/// The numbers of a verification that decide its verdict.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) has_gap: bool,
+    /// Rows that are in Kafka or in the dead-letter queue, or were dropped on purpose.
+    pub(super) verified: u64,
+    pub(super) dead_lettered: u64,
+    /// Rows that are pending or unknown.
+    pub(super) unverified: u64,
+    pub(super) missing: u64,
+    pub(super) repaired: u64,
+    /// Repaired events that follow a newer record of their key on a compacted topic.
+    pub(super) overwriting: u64,
+}
+
+/// The worst finding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Overwritten,
+    Gap,
+    Missing,
+    Repaired,
+    NothingVerified,
+    PartlyVerified,
+    Verified,
+}
+
+impl Verdict {
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::Overwritten => "overwritten",
+            Self::Gap => "gap",
+            Self::Missing => "missing",
+            Self::Repaired => "repaired",
+            Self::NothingVerified => "nothing_verified",
+            Self::PartlyVerified => "partly_verified",
+            Self::Verified => "verified",
+        }
+    }
+
+    pub(super) fn is_failure(self) -> bool {
+        matches!(self, Self::Overwritten | Self::Gap | Self::Missing)
+    }
+}
+
+impl Findings {
+    /// The verdict, and a sentence that also has the lesser findings.
+    pub(super) fn verdict(&self) -> (Verdict, String) {
+        let mut found = Vec::new();
+        let mut add = |count: u64, verdict, text: &str| {
+            found.extend((count > 0).then(|| (verdict, text.replace('#', &count.to_string()))));
+        };
+        let is_proven_missing = self.missing > 0;
+        let overwritten = "# repaired events have overwritten a newer record of their key";
+        add(self.overwriting, Verdict::Overwritten, overwritten);
+        add(self.has_gap.into(), Verdict::Gap, "the slot has a gap");
+        let lacking = self.missing.saturating_sub(self.repaired);
+        add(lacking, Verdict::Missing, "# events are missing from Kafka");
+        add(
+            self.repaired,
+            Verdict::Repaired,
+            "# missing events were published",
+        );
+        let is_empty = self.verified == 0 && !is_proven_missing;
+        add(
+            is_empty.into(),
+            Verdict::NothingVerified,
+            "nothing was verified",
+        );
+        let has_no_rows = is_empty && self.unverified == 0;
+        add(
+            has_no_rows.into(),
+            Verdict::NothingVerified,
+            "the period has no rows",
+        );
+        let unverified = "# rows are pending or unknown, and so not verified";
+        add(self.unverified, Verdict::PartlyVerified, unverified);
+        let is_complete = !is_empty && !is_proven_missing && !self.has_gap;
+        let complete = match self.unverified {
+            0 => "no event is missing",
+            _ => "no other event is missing",
+        };
+        add(is_complete.into(), Verdict::Verified, complete);
+        add(
+            self.dead_lettered,
+            Verdict::Verified,
+            "# events are in the dead-letter queue",
+        );
+        let (verdicts, texts): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+        (
+            verdicts
+                .first()
+                .copied()
+                .unwrap_or(Verdict::NothingVerified),
+            texts.join("; "),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_worst_finding_is_the_verdict_and_only_proof_is_success() {
+        // Gap, verified, dead-lettered, unverified, missing, repaired, overwriting.
+        for (numbers, expected) in [
+            ([0, 5, 0, 0, 0, 0, 0], "0 verified: no event is missing"),
+            (
+                [0, 5, 2, 0, 0, 0, 0],
+                "0 verified: no event is missing; 2 events are in the dead-letter queue",
+            ),
+            (
+                [0, 0, 0, 0, 0, 0, 0],
+                "0 nothing_verified: nothing was verified; the period has no rows",
+            ),
+            (
+                [0, 0, 0, 4, 0, 0, 0],
+                "0 nothing_verified: nothing was verified; 4 rows are pending or unknown, and so not verified",
+            ),
+            (
+                [0, 5, 0, 4, 0, 0, 0],
+                "0 partly_verified: 4 rows are pending or unknown, and so not verified; no other event is missing",
+            ),
+            (
+                [0, 0, 0, 0, 3, 0, 0],
+                "3 missing: 3 events are missing from Kafka",
+            ),
+            (
+                [0, 5, 0, 0, 5, 2, 0],
+                "3 missing: 3 events are missing from Kafka; 2 missing events were published",
+            ),
+            (
+                [0, 5, 0, 0, 3, 3, 0],
+                "0 repaired: 3 missing events were published",
+            ),
+            ([1, 5, 0, 0, 0, 0, 0], "3 gap: the slot has a gap"),
+            (
+                [1, 5, 0, 0, 3, 3, 0],
+                "3 gap: the slot has a gap; 3 missing events were published",
+            ),
+            (
+                [0, 5, 0, 0, 3, 3, 2],
+                "3 overwritten: 2 repaired events have overwritten a newer record of their key; 3 missing events were published",
+            ),
+        ] {
+            let [
+                gap,
+                verified,
+                dead_lettered,
+                unverified,
+                missing,
+                repaired,
+                overwriting,
+            ] = numbers;
+            let findings = Findings {
+                has_gap: gap > 0,
+                verified,
+                dead_lettered,
+                unverified,
+                missing,
+                repaired,
+                overwriting,
+            };
+            let (verdict, text) = findings.verdict();
+            let code = if verdict.is_failure() { 3 } else { 0 };
+            assert_eq!(format!("{code} {}: {text}", verdict.label()), expected);
+        }
+    }
+}

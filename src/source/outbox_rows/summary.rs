@@ -1,0 +1,58 @@
+//! Describes a selection of rows for an operator.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use super::{Condition, Selection};
+
+/// Which rows of a table were compared, and by which columns.
+#[derive(Debug)]
+pub(crate) struct TableSummary {
+    pub(crate) table: String,
+    pub(crate) rows: String,
+    /// By role: id, key, time, version and sequence.
+    pub(crate) columns: [(&'static str, Option<String>); 5],
+}
+
+impl Selection {
+    pub(crate) fn summary(&self) -> TableSummary {
+        let columns = &self.table.columns;
+        let time = columns.time.as_deref().unwrap_or("time");
+        let parts = (self.conditions.iter()).map(|condition| describe(condition, time));
+        TableSummary {
+            table: self.table.label.clone(),
+            rows: match self.conditions.contains(&Condition::All) {
+                true => "all rows".to_owned(),
+                false => format!("rows with {}", parts.collect::<Vec<_>>().join(" or ")),
+            },
+            columns: [
+                ("id", &columns.id),
+                ("key", &columns.key),
+                ("time", &columns.time),
+                ("version", &columns.version),
+                ("sequence", &columns.sequence),
+            ]
+            .map(|(role, name)| (role, name.clone())),
+        }
+    }
+}
+
+fn describe(condition: &Condition, time: &str) -> String {
+    match condition {
+        Condition::XidFrom(xid) => format!("transaction id >= {xid}"),
+        Condition::XidBelow(xid) => format!("transaction id < {xid}"),
+        Condition::Both(both) => both.each_ref().map(|one| describe(one, time)).join(" and "),
+        Condition::TimeFrom(us) => format!("{time} >= {}", rfc3339(us / 1_000)),
+        Condition::NoTime => "NULL".to_owned(),
+        Condition::CommitTimeFrom(us) => format!("commit time >= {}", rfc3339(us / 1_000)),
+        Condition::Unsent => "mark.unsent.condition".to_owned(),
+        Condition::InTables(..) => "a late partition".to_owned(),
+        _ => "other signs of the gap".to_owned(),
+    }
+}
+
+/// A time as `--since` takes it, rounded down to a second.
+pub(crate) fn rfc3339(ms: i64) -> String {
+    const END_OF_9999_MS: i64 = 253_402_300_799_000;
+    let since_epoch = Duration::from_millis(ms.clamp(0, END_OF_9999_MS).unsigned_abs());
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).to_string()
+}
