@@ -1,4 +1,4 @@
-//! What reading Kafka back costs: `verify --all`, the recovery of a short gap, and the horizon.
+//! What reading Kafka back costs: `verify`, a repair, the recovery of a short gap, and the horizon.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::backlog::{Backlog, PARTITIONS, Setup, Stage};
 use crate::options::Options;
 use crate::report::{self, median};
-use crate::support::command::binary;
+use crate::support::command::{self, binary};
 use crate::support::connector::write_files;
 use crate::support::plain::plain;
 use crate::support::{Connector, Worker, usage, wait};
@@ -19,7 +19,7 @@ const GAP_ROWS: u64 = 1_000;
 const PER_TRANSACTION: u64 = 1_000;
 const FILL_LIMIT: Duration = Duration::from_secs(1_200);
 
-/// A recovery reads the topics from a minute before its horizon.
+/// A comparison reads the topics from a minute before its oldest row.
 const TAIL: Duration = Duration::from_secs(62);
 
 pub(crate) fn measure(stage: &Stage, options: &Options) {
@@ -31,7 +31,10 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
     let mut outbox = Outbox::create(stage);
     outbox.grow_to(small);
     outbox.verify(options.rounds);
+    outbox.repair();
     outbox.grow_to(middle);
+    std::thread::sleep(TAIL);
+    outbox.verify_period();
     outbox.recover(options.rounds);
     outbox.grow_to(large);
     outbox.verify(1);
@@ -158,11 +161,67 @@ impl<'a> Outbox<'a> {
         println!("of the slower bare rate: {ratio:.2}; peak {peak:.0} MB");
     }
 
+    /// The newest rows, with records that are dated by their commits and by a column.
+    fn verify_period(&mut self) {
+        let rows = self.rows;
+        report::headline(&format!(
+            "verify --since: a short period after {rows} events"
+        ));
+        let broker = self.stage.scene.kafka.pid();
+        let (usual, began) = (self.files.1.clone(), Instant::now());
+        let by_column = (usual.clone()).router("table.field.event.timestamp", "created_at");
+        for (dated_by, connector) in [("a timestamp column", by_column), ("commit times", usual)] {
+            self.files.1 = connector;
+            self.deliver(GAP_ROWS);
+            let since = format!("{}s", began.elapsed().as_secs() + 5);
+            let before = usage::written(broker);
+            let run = Command::run(&["verify", "--since", &since], &self.files);
+            assert_eq!(run.result["published"], self.rows - rows, "{}", run.result);
+            println!(
+                "{} events with {dated_by}: {:.2} s; the broker sent {:.1} MB",
+                self.rows - rows,
+                run.seconds,
+                (usage::written(broker) - before) as f64 / 1e6
+            );
+        }
+    }
+
+    /// Loses a row by setting the offset past it. A sort of the table would need temporary files.
+    fn repair(&mut self) {
+        report::headline(&format!(
+            "verify --all --repair: one of {} events",
+            self.rows
+        ));
+        let end = self.insert(1);
+        let lsn = format!("{:X}/{:X}", end >> 32, end & 0xffff_ffff);
+        let files = write_files(&self.files.0, &[&self.files.1]);
+        let files: Vec<&str> = files.iter().map(String::as_str).collect();
+        command::run(&[&["offsets", "set"], &files[..], &[&lsn]].concat()).expect(0);
+        self.deliver(1);
+        let before = self.temporary_bytes();
+        let run = Command::run(&["verify", "--all", "--repair"], &self.files);
+        assert_eq!(run.result["repaired"], 1, "{}", run.result);
+        println!(
+            "{:.2} s, peak {:.0} MB; Postgres wrote {:.1} MB of temporary files",
+            run.seconds,
+            run.peak as f64 / 1e6,
+            (self.temporary_bytes() - before) as f64 / 1e6
+        );
+    }
+
+    fn temporary_bytes(&mut self) -> i64 {
+        let mut number = |sql| self.client.query_one(sql, &[]).unwrap().get::<_, i64>(0);
+        // A session reports its statistics when it ends, at the latest.
+        wait::until("walpost's sessions have ended", wait::SOON, || {
+            number("select count(*) from pg_stat_activity where application_name ilike 'walpost%'")
+                == 0
+        });
+        number("select temp_bytes from pg_stat_database where datname = current_database()")
+    }
+
     fn recover(&mut self, rounds: usize) {
         let rows = self.rows;
         report::headline(&format!("recover: a gap of {GAP_ROWS} after {rows} events"));
-        std::thread::sleep(TAIL);
-        self.deliver(GAP_ROWS);
         let bootstrap = self.stage.scene.kafka.bootstrap();
         let broker = self.stage.scene.kafka.pid();
         let sent = || usage::written(broker);
