@@ -30,21 +30,26 @@ impl Kafka {
         }
         let options = AdminOptions::new().request_timeout(Some(Duration::from_secs(5)));
         wait::until("the records are deleted", wait::SOON, || {
+            // A client does not look up a partition's leader again after this request has failed.
             offsets.is_empty()
-                || block_on(self.admin().delete_records(&list, &options))
+                || block_on(self.new_admin().delete_records(&list, &options))
                     .is_ok_and(|done| done.elements().iter().all(|one| one.error().is_ok()))
         });
+    }
+
+    fn new_admin(&self) -> AdminClient<DefaultClientContext> {
+        ClientConfig::new()
+            .set("bootstrap.servers", self.direct_bootstrap())
+            .set("log_level", "2")
+            .create()
+            .unwrap()
     }
 
     /// Deletes a consumer group once it is empty, as `offsets.retention.minutes` does.
     pub(crate) fn delete_group(&self, group: &str) {
         wait::until("the consumer group is deleted", wait::SOON, || {
             // A client that has seen the broker fenced may never reach the coordinator again.
-            let admin: AdminClient<DefaultClientContext> = ClientConfig::new()
-                .set("bootstrap.servers", self.direct_bootstrap())
-                .set("log_level", "2")
-                .create()
-                .unwrap();
+            let admin = self.new_admin();
             let options = AdminOptions::new().request_timeout(Some(Duration::from_secs(5)));
             let deleted = block_on(admin.delete_groups(&[group], &options));
             matches!(
