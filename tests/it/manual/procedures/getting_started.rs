@@ -34,7 +34,7 @@ fn from_init_to_an_event_a_poison_event_and_a_recovery() {
     let (name, bootstrap) = (outbox.scene.name.clone(), outbox.scene.kafka.bootstrap());
     let topic = format!("outbox.event.{name}");
     let open = |heading| {
-        let mut page = Procedure::open(PAGE, heading).as_in_a_terminal();
+        let mut page = Procedure::open(PAGE, heading).in_a_terminal();
         page.replace("kafka:9092", &bootstrap);
         page.replace("'order'", format!("'{name}'"));
         page.replace("outbox.event.order", &topic);

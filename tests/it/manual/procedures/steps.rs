@@ -64,7 +64,7 @@ impl Procedure {
     }
 
     /// The page writes its own `shop.json`, and its output includes stderr, except for INFO lines.
-    pub(super) fn as_in_a_terminal(mut self) -> Self {
+    pub(super) fn in_a_terminal(mut self) -> Self {
         self.is_terminal = true;
         self
     }
