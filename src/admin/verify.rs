@@ -209,7 +209,6 @@ async fn repair(
         }
     }
     flush(&mut producer).await?;
-    rows.warn_about_order();
     Ok((repaired.load(Relaxed), newer.finish().await?))
 }
 

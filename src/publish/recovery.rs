@@ -76,6 +76,7 @@ impl<'c> Attempt<'c> {
         };
         ready.transfer.open_dead_letters(context, read_from).await?;
         let tables = comparison.summary();
+        warn_about_order(&report);
         let mut rows = comparison.into_rows_to_publish();
         let Some(stored) = snapshot::publish(context, &mut ready, &mut rows, (at, partial)).await?
         else {
@@ -86,7 +87,6 @@ impl<'c> Attempt<'c> {
             report.count(State::Missing),
             report.removed_rows,
         );
-        rows.warn_about_order();
         log_result(recovery.cause, &report, at);
         drop(rows);
         if let Some(once) = &context.recover_once {
@@ -222,13 +222,8 @@ impl Recovery {
     }
 }
 
-fn log_result(cause: &str, report: &Report, at: ResumePoint) {
-    if let Some(rows) = report.unknown.get(&Reason::BeforeGap) {
-        warn!(
-            rows = rows.count,
-            "left out rows that Kafka lacks, because they are dated before the gap"
-        );
-    }
+/// Precedes publishing, because a repeated recovery takes the events of an interrupted one for delivered.
+fn warn_about_order(report: &Report) {
     if report.has_key_in_several_tables {
         warn!(
             "the order of recovered events is not guaranteed: a key has events in several outbox tables"
@@ -239,6 +234,15 @@ fn log_result(cause: &str, report: &Report, at: ResumePoint) {
         warn!(
             events,
             "recovered events may follow a later event of their key that Kafka already had"
+        );
+    }
+}
+
+fn log_result(cause: &str, report: &Report, at: ResumePoint) {
+    if let Some(rows) = report.unknown.get(&Reason::BeforeGap) {
+        warn!(
+            rows = rows.count,
+            "left out rows that Kafka lacks, because they are dated before the gap"
         );
     }
     if report.removed_rows > 0 {

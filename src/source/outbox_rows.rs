@@ -28,6 +28,20 @@ use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, Tids, UNVERSIONED};
 pub(crate) use summary::{TableSummary, rfc3339};
 pub(crate) use table::{ComparedTable, FoundRow, TableActivity};
 
+/// The values of [`Extra::Doubt`], each with its cause and remedy.
+const ORDER_DOUBTS: [(&str, &str); 2] = [
+    (
+        UNVERSIONED,
+        "they have no distinct versions and no commit timestamps; set outbox.version.column, or enable \
+         track_commit_timestamp",
+    ),
+    (
+        CONTRADICTED,
+        "their transactions contradict the version column, which was found only by its name, so those with \
+         a time were sorted without it; set outbox.version.column if the column does order the events of a key",
+    ),
+];
+
 /// Identifies a row within one snapshot: its table's number, and the block and item of its `ctid`.
 pub(crate) type RowId = u64;
 
@@ -95,10 +109,8 @@ pub(crate) struct OutboxReader {
     table_numbers: FastMap<u32, u64>,
     /// The rows are those of [`OutboxReader::select_brief`].
     is_brief: bool,
-    /// Rows of [`OutboxReader::select_in_order`] that neither a version nor a commit time has ordered.
-    unversioned_rows: u64,
-    /// Those whose key has versions that other columns contradict.
-    contradicted_rows: u64,
+    /// The doubts about the order of [`OutboxReader::select_in_order`] that have yet to be logged.
+    unreported_doubts: Vec<(&'static str, &'static str)>,
 }
 
 impl OutboxReader {
@@ -127,8 +139,7 @@ impl OutboxReader {
             wanted: None,
             table_numbers: FastMap::default(),
             is_brief: false,
-            unversioned_rows: 0,
-            contradicted_rows: 0,
+            unreported_doubts: ORDER_DOUBTS.to_vec(),
         })
     }
 
@@ -187,25 +198,6 @@ impl OutboxReader {
             query::select_in_order(one, has_commit_times, tids.as_ref())
         });
         self.wanted = Some(wanted);
-    }
-
-    /// Warns if the order of the rows of [`OutboxReader::select_in_order`] was a guess.
-    pub(crate) fn warn_about_order(&self) {
-        if self.unversioned_rows > 0 {
-            warn!(
-                rows = self.unversioned_rows,
-                "the order of recovered events is not guaranteed: they have no distinct versions and no \
-                 commit timestamps; set outbox.version.column, or enable track_commit_timestamp"
-            );
-        }
-        if self.contradicted_rows > 0 {
-            warn!(
-                rows = self.contradicted_rows,
-                "the order of recovered events is not guaranteed: their transactions contradict the version \
-                 column, which was found only by its name, so those with a time were sorted without it; set \
-                 outbox.version.column if the column does order the events of a key"
-            );
-        }
     }
 
     fn tids(&self, rows: &HashSet<RowId>) -> Tids {
@@ -287,8 +279,11 @@ impl OutboxReader {
             is_sent: text(extras, Extra::Sent) == Some(b"t"),
         };
         let doubt = text(extras, Extra::Doubt);
-        self.unversioned_rows += u64::from(doubt == Some(UNVERSIONED.as_bytes()));
-        self.contradicted_rows += u64::from(doubt == Some(CONTRADICTED.as_bytes()));
+        // Before the row is published, so that an interrupted run has warned too.
+        let is_raised = |(code, _): &mut (&str, _)| doubt == Some(code.as_bytes());
+        for (_, cause) in self.unreported_doubts.extract_if(.., is_raised) {
+            warn!("the order of recovered events is not guaranteed: {cause}");
+        }
         let change = Change {
             relation: self.relations.get(&tableoid).ok_or_else(undescribed)?,
             operation: Operation::Read { new },

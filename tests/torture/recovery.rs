@@ -125,13 +125,14 @@ pub(crate) fn may_stop(layout: Layout, promise: Promise, log: &str) -> bool {
 /// Runs `walpost recover --force`, and returns whether it has warned about the order.
 pub(crate) fn force(stage: &Stage) -> Result<bool, String> {
     let deadline = Instant::now() + 3 * LOOK;
-    let mut may_have_reordered = false;
+    let mut has_warned = false;
     loop {
         let finished = stage.run(&["recover", "--force"]);
+        has_warned |= finished.text().contains(UNORDERED);
         match finished.code {
-            Some(0) => return Ok(may_have_reordered || finished.text().contains(UNORDERED)),
+            Some(0) => return Ok(has_warned),
             // The server may not have released the slot yet, and a broker may still be starting.
-            Some(2 | 5) if Instant::now() < deadline => may_have_reordered = true,
+            Some(2 | 5) if Instant::now() < deadline => {}
             _ => return Err(format!("recover --force failed: {finished:?}")),
         }
     }
@@ -228,10 +229,9 @@ impl Recoveries {
         }
     }
 
-    /// Whether a recovery since `before` has warned about the order, or was interrupted before it could.
+    /// Whether a recovery since `before` has warned about the order.
     pub(crate) fn excuse_reordering(self, before: Self) -> bool {
         self.unordered > before.unordered
-            || self.began - before.began > self.finished - before.finished
     }
 }
 
