@@ -62,6 +62,8 @@ fn a_verification_that_waits_for_kafka_blocks_no_migration() {
 fn a_verification_that_is_still_reading_yields_to_a_migration() {
     let mut outbox = Outbox::new("outage");
     outbox.deliver(1..=1);
+    // The condition is evaluated only if a record is absent.
+    outbox.lose(2..=2);
     let outbox = outbox.set("mark.unsent.condition", "pg_sleep(20) IS NULL");
     let mut client = outbox.scene.connect();
     let migration = thread::spawn(move || {
