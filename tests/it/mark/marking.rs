@@ -807,7 +807,7 @@ fn a_migration_does_not_wait_while_a_sweep_reads_kafka() {
     producer.flush(wait::SOON).unwrap();
     let mut walpost = outbox.start();
     let scanning = "select count(*) from pg_stat_activity
-                    where datname = current_database() and query = 'ROLLBACK TO reading'";
+                    where datname = current_database() and query like 'WITH RECURSIVE%ROLLBACK TO unlocked'";
     wait::until("the sweep has read the rows", wait::SOON, || {
         outbox.scene.number(scanning) == Some(1)
     });
