@@ -313,7 +313,7 @@ fn a_recovery_overwrites_nothing_on_a_compacted_topic() {
         ("in a late table", |c| c.behind(1_500, Some(order(106, None))).with(|c| c.table.gap.is_late = true), "stop: may_overwrite"),
         ("another producer", |c| c.behind(1_500, None), "stop: may_overwrite"),
         ("forced", |c| c.behind(1_500, None).with(|c| c.rules.force = true), "publish out of order"),
-        ("committed before that record", |c| c.behind(1_500, None).with(|c| c.row.order.commit_us = Some(1_200_000)), "compacted"),
+        ("written later, perhaps from a backlog", |c| c.behind(1_500, None).with(|c| c.row.order.commit_us = Some(1_200_000)), "stop: may_overwrite"),
         ("a lower version", |c| c.versions(1, 2).with(|c| c.rules.force = true), "compacted"),
         ("perhaps a schema version", |c| c.versions(1, 2).with(|c| c.table.version_is_guessed = true), "stop: may_overwrite"),
         ("perhaps not compacted", |c| c.versions(1, 2).with(|c| c.topic().is_compacted = None), "stop: may_overwrite"),

@@ -152,9 +152,8 @@ impl Absence<'_> {
         let written_ms = last
             .timestamp_ms
             .filter(|_| !self.topic.has_column_timestamps);
-        // A repair writes a record long after its commit, so its row is the better lower bound.
-        let last_from_ms =
-            (last.row).map_or(written_ms, |(at, row)| tables[at].committed_from_ms(&row));
+        // A record can be written long after its commit, so only its row shows that it is the later event.
+        let last_from_ms = (last.row).and_then(|(at, row)| tables[at].committed_from_ms(&row));
         let is_before = |one: Option<i64>, other: Option<i64>| one.is_some() && one < other;
         let is_below_end = |ends: &[i64]| ends.get(last.partition) > Some(&last.offset);
         let by_time = if is_before(table.committed_by_ms(own), last_from_ms) {
