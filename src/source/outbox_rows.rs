@@ -24,16 +24,21 @@ use crate::postgres::{Session, number};
 use crate::record::FastMap;
 pub(crate) use columns::RowColumns;
 pub(crate) use query::Condition;
-use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, Tids, UNVERSIONED};
+use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, TIED, Tids, UNVERSIONED};
 pub(crate) use summary::{TableSummary, rfc3339};
 pub(crate) use table::{ComparedTable, FoundRow, TableActivity};
 
 /// The values of [`Extra::Doubt`], each with its cause and remedy.
-const ORDER_DOUBTS: [(&str, &str); 2] = [
+const ORDER_DOUBTS: [(&str, &str); 3] = [
     (
         UNVERSIONED,
         "they have no distinct versions and no commit timestamps; set outbox.version.column, or enable \
          track_commit_timestamp",
+    ),
+    (
+        TIED,
+        "one statement has inserted several events of a key without distinct versions; set \
+         outbox.version.column or outbox.sequence.column",
     ),
     (
         CONTRADICTED,

@@ -30,6 +30,8 @@ pub(super) const EXTRA_COLUMNS: usize = Extra::Doubt as usize + 1;
 pub(super) const UNVERSIONED: &str = "u";
 /// Other columns contradict the key's versions, which are from a guessed column.
 pub(super) const CONTRADICTED: &str = "c";
+/// Only the physical position orders the row and another of its key.
+pub(super) const TIED: &str = "t";
 
 /// The `ctid` of some rows, as block and item, by `tableoid`.
 pub(super) type Tids = BTreeMap<u32, Vec<(u32, u16)>>;
@@ -281,11 +283,13 @@ fn ordered_by_version(rows: &str, table: &ComparedTable) -> String {
     let is_guessed = table.columns.version_is_guessed;
     format!(
         "SELECT {}{EXTRAS}, CASE WHEN doubted AND NOT unversioned THEN '{CONTRADICTED}' \
-         WHEN unversioned AND committed IS NULL AND siblings > 1 THEN '{UNVERSIONED}' END FROM (\
+         WHEN unversioned AND committed IS NULL AND siblings > 1 THEN '{UNVERSIONED}' \
+         WHEN unversioned AND tied THEN '{TIED}' END FROM (\
          SELECT *, bool_or(ambiguous) OVER of_key AS unversioned, count(*) OVER of_key AS siblings, \
          bool_or(contradicted) OVER of_key AS overruled, bool_or(contradicted OR suspect) OVER of_key AS doubted, \
          max(place) OVER (of_key ORDER BY version) AS after_lower_versions FROM (\
          SELECT *, version IS NULL OR count(*) OVER (PARTITION BY route, key, version) > 1 AS ambiguous, \
+         count(*) OVER (PARTITION BY route, key, committed, seq, cid::text, inserted) > 1 AS tied, \
          {is_guessed} AND coalesce(max(committed) OVER up_to_version > committed, \
          max(inserted) OVER up_to_version > inserted AND {BY_XID}, false) AS contradicted, \
          {is_guessed} AND committed IS NULL AND inserted IS NULL AND {BY_XID} AS suspect \

@@ -633,6 +633,11 @@ fn without_versions_commit_timestamps_give_the_order_or_a_warning_says_that_noth
         } else {
             [1, 6, 3, 9]
         });
+
+        // Rows of one statement share their commit timestamp, and Postgres may store them in any order.
+        outbox.scene.drop_slot();
+        (outbox.scene).sql(&insert("outbox", [12, 15]).replace("n), n", "n), 1"));
+        outbox.run(&["recover"]).expect(0).says(&["not guaranteed"]);
     }
 }
 
