@@ -95,6 +95,7 @@ fn lag_of_an_idle_connector_is_zero_or_absent() {
 
 /// A publication that loses its table while we run.
 #[test]
+#[ignore = "extended"]
 fn a_table_dropped_from_the_publication_turns_health_red() {
     let mut scene = Scene::new("http");
     let connector = scene

@@ -248,6 +248,7 @@ fn a_transaction_that_timed_out_comes_again_and_once() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn a_transaction_over_the_limit_goes_on_inside_after_a_kill() {
     let mut scene = Scene::new("once");
     // Slow enough to be killed three times inside it.

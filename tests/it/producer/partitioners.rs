@@ -131,6 +131,7 @@ fn shadow_and_replay_follow_the_partitioner() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn verify_looks_for_proof_in_the_partition_of_the_key_and_repairs_there() {
     let mut outbox = Outbox::new("partitioners").set(PROPERTY, FNV1A);
     let topic = create(&outbox.scene, "order", PARTITIONS);

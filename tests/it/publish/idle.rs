@@ -105,6 +105,7 @@ fn an_idle_connector_does_not_hold_up_a_server_that_stops() {
 /// Sessions are dear to the server: beside the stream there is one, and one more only for a query of
 /// the operator's, which may take long.
 #[test]
+#[ignore = "extended"]
 fn one_session_beside_the_stream_is_enough() {
     let mut scene = Scene::new("idle");
     let _walpost = scene.start();

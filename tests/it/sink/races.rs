@@ -401,6 +401,7 @@ fn a_kafka_that_is_away_is_waited_for_and_holds_up_no_stop() {
 
 /// Here it is a neighbour that holds the group up; a member that the client has forgotten looks the same.
 #[test]
+#[ignore = "extended"]
 fn a_member_without_an_answer_from_its_group_joins_it_anew() {
     let mut scene = scene("unanswered");
     let writer = Writer::new(&scene, 2);

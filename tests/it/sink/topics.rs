@@ -132,6 +132,7 @@ fn latest_holds_for_the_very_first_start_only() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn deleted_unread_records_are_a_gap_until_it_is_accepted() {
     let mut scene = scene("gap");
     let (writer, topic) = (Writer::new(&scene, 1), scene.topic("loan"));

@@ -10,6 +10,7 @@ use crate::support::command::run_files;
 use crate::support::{Scene, Walpost, cleanup, wait};
 
 #[test]
+#[ignore = "extended"]
 fn stored_state_of_every_release_is_resumed() {
     for release in releases() {
         let mut scene = fixtures::restore(&release);
