@@ -98,7 +98,8 @@ impl Bound<'_> {
         Some(conditions)
     }
 
-    /// The witness translates the server's clock into the column's, which may be behind.
+    /// The witness shows whether the column's clock is behind the server's. It says nothing about the
+    /// time zone of later rows, which changes with daylight saving time or with the writer.
     fn lowest_time_us(&self, rules: &TableRules) -> Option<i64> {
         let commit_ms = self.witness.map(|witness| witness.commit_ms);
         let began_us = match self.sample {
@@ -106,20 +107,16 @@ impl Bound<'_> {
             None => (commit_ms.or(self.offset_time_ms)?.saturating_mul(1_000))
                 .saturating_sub(OVERLAP_US),
         };
-        let zone_us = rules.zone_ms() * 1_000;
+        let by_server = began_us.saturating_sub(rules.zone_ms() * 1_000);
         let by_witness = self.witness.and_then(|witness| {
             let overlap_us = witness
                 .commit_ms
                 .saturating_mul(1_000)
                 .saturating_sub(began_us);
             let after_us = witness.row_time_us?.saturating_add(1);
-            Some(
-                after_us
-                    .saturating_sub(overlap_us.max(0))
-                    .min(began_us.saturating_add(zone_us)),
-            )
+            Some(after_us.saturating_sub(overlap_us.max(0)))
         });
-        Some(by_witness.unwrap_or(began_us.saturating_sub(zone_us)))
+        Some(by_witness.map_or(by_server, |us| us.min(by_server)))
     }
 
     /// Assumes that rows are deleted oldest first. `cutoff_us` is what the cleanup has recorded.

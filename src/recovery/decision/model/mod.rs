@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::recovery::verdict::State;
 use observe::Verdicts;
-use world::{Cleanup, RETENTION, World};
+use world::{Cleanup, HOUR, RETENTION, World};
 
 const HISTORIES: u64 = 100_000;
 
@@ -88,6 +88,10 @@ fn check_recovery(world: &mut World) -> Outcome {
     } else {
         world.offset
     };
+    // Daylight saving time ends.
+    if let Some(zone) = world.setup.zone.as_mut().filter(|zone| **zone != 0) {
+        *zone -= world.rng.i64(0..2) * HOUR;
+    }
     for _ in 0..world.rng.usize(1..8) {
         world.step(false);
     }
