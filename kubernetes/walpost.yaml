@@ -82,7 +82,7 @@ spec:
         app.kubernetes.io/instance: walpost
       annotations:
         # Connector and worker files are read at the start.
-        checksum/config: 84f29acbfa3d96340652d634dbe2b5c51d7fcd4502e2473cd7d4988ccad26e1c
+        checksum/config: 2da96c7062d8118bb0d1c60e213687cd1b1a2004b5a72947d1a9c6cda6fb52af
     spec:
       automountServiceAccountToken: false
       # Else a Service called "connect" would set CONNECT_… variables, which are worker properties.
