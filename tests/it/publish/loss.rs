@@ -140,6 +140,7 @@ fn a_kill_inside_a_large_transaction_loses_none_of_it() {
     });
     relay.set(crate::support::relay::Weather::Stall);
     let mut tail = scene.tail("order");
+    tail.at_least(1_000);
     let seen = tail.so_far().len();
     assert!(
         (1_000..20_000).contains(&seen),

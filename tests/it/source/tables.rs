@@ -1,6 +1,7 @@
 //! Tables and publications that are not the plain case.
 
 use crate::support::consumer::numbers;
+use crate::support::sentinel::Origin;
 use crate::support::sources::stream;
 use crate::support::{Kafka, Postgres, Scene, Walpost};
 
@@ -125,7 +126,8 @@ fn names_are_taken_exactly_as_the_catalog_has_them() {
     };
     insert("OutBox_Événements", 1);
     insert("OutBox.Événements", 2);
-    let mut tail = scene.tail("order");
+    let origin = Origin::new(&scene.postgres, &database);
+    let mut tail = scene.tail("order").fed_by(origin);
     assert_eq!(numbers(tail.exactly(1)), [2]);
     walpost.stop();
     // An unescaped dot takes any character, as in Debezium: then the lookalike is ours too.
