@@ -5,13 +5,14 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{LazyLock, mpsc};
+use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Instant;
 
 use crate::sql::resend::{PLACEMENT, scene};
 use crate::support::cleanup::{self, Service};
+use crate::support::kafka::Options;
 use crate::support::plain::plain;
-use crate::support::{Scene, Tail, Walpost, postgres as server, services, wait};
+use crate::support::{Kafka, Scene, Tail, Walpost, postgres as server, services, wait};
 
 // The page's program in Rust.
 include!("recipes/billing.rs");
@@ -19,9 +20,11 @@ include!("recipes/billing.rs");
 const TOPIC: &str = "outbox.event.order";
 
 /// An order's events in Kafka: the second version late, all three once more, then two that follow.
-/// The last two have a NULL version, and no header for it.
-static ORDER: LazyLock<()> = LazyLock::new(|| {
+/// The last two have a NULL version, and no header for it. Other tests use the topic's name too, so it has
+/// a broker of its own.
+static ORDER: LazyLock<Arc<Kafka>> = LazyLock::new(|| {
     let mut shop = scene(&["outbox.sql"]);
+    shop.kafka = Kafka::start(&Options::default());
     shop.kafka.create_topic(TOPIC, 1, &[]);
     let connector = shop
         .connector()
@@ -49,12 +52,13 @@ static ORDER: LazyLock<()> = LazyLock::new(|| {
     let mut walpost = Walpost::start(&shop.worker(), &[&minimal]);
     assert_eq!(tail.at_least(10)[9].headers.len(), 1);
     walpost.stop();
+    Arc::clone(&shop.kafka)
 });
 
 /// A consumer's database, in which the fourth version fails once: only sequences survive that.
 fn consumer() -> Scene {
-    LazyLock::force(&ORDER);
     let mut consumer = scene(&["inbox.sql"]);
+    consumer.kafka = Arc::clone(&ORDER);
     consumer.sql(
         "create table payment (order_id text, amount bigint);
          create table booked (n bigint generated always as identity, amount bigint);
@@ -195,6 +199,7 @@ fn the_consumer_in_node_applies_each_event_once() {
 }
 
 #[test]
+#[ignore = "extended"]
 fn the_consumer_in_rust_applies_each_event_once() {
     assert!(page().contains(include_str!("recipes/billing.rs")));
     let mut consumer = consumer();

@@ -25,7 +25,9 @@ fn console_consumer() -> String {
 #[test]
 #[ignore = "extended: needs the tools that the manual names"]
 fn from_init_to_an_event_a_poison_event_and_a_recovery() {
-    let scene = Scene::bare("tutorial", Postgres::private(&[]), Kafka::shared());
+    // `check` reports on the default topics, which other tests create on the shared broker.
+    let cluster = Kafka::start(&kafka::Options::default());
+    let scene = Scene::bare("tutorial", Postgres::private(&[]), cluster);
     let mut outbox = Outbox {
         worker: scene.worker(),
         connector: scene.connector(),
