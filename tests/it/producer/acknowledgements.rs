@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::support::gateway::Gateway;
 use crate::support::gateway::produce::{
     NOT_ENOUGH_REPLICAS, NOT_ENOUGH_REPLICAS_AFTER_APPEND, NOT_LEADER_OR_FOLLOWER, Outcome,
     ProduceFault, REQUEST_TIMED_OUT, Selection, UNKNOWN_TOPIC_OR_PARTITION,
 };
+use crate::support::gateway::{Action, Gateway, METADATA};
 use crate::support::kafka::Options;
 use crate::support::{Kafka, Postgres, Scene, Walpost, consumer, wait};
 
@@ -114,9 +114,20 @@ fn a_rejected_first_request_to_a_recreated_topic_loses_nothing() {
     for exactly_once in [false, true] {
         let mut stage = Stage::start(Scene::new("acks"), exactly_once);
         stage.deliver_two();
+        // A lookup that finds the new topic id would end the attempt before the delivery reports do.
+        let (topic, until) = (stage.topic.clone(), Instant::now() + 4 * DELAY);
+        let fault = ProduceFault::new(&topic, Selection::Nth(1), NOT_LEADER);
+        let fault = fault.in_partition(0).delayed(DELAY);
+        let injected = stage.gateway.inject_beside(fault, move |request| {
+            match request.api() == METADATA && request.contains(&topic) && Instant::now() < until {
+                true => Action::OmitTopic(topic.clone()),
+                false => Action::Forward,
+            }
+        });
         stage.scene.kafka.delete_topic(&stage.topic);
         stage.scene.kafka.create_topic(&stage.topic, 1, &[]);
-        stage.deliver_two_with(NOT_LEADER);
+        stage.deliver_two();
+        assert_eq!(injected.count(), 1);
         if exactly_once {
             assert_eq!(stage.numbers(), [3, 4]);
             continue;

@@ -109,9 +109,18 @@ impl ProduceFault {
 
 impl Gateway {
     /// Makes `fault` the only rule.
-    pub(crate) fn inject(&self, mut fault: ProduceFault) -> Injected {
+    pub(crate) fn inject(&self, fault: ProduceFault) -> Injected {
+        self.inject_beside(fault, |_| Action::Forward)
+    }
+
+    /// As [`Gateway::inject`], with a `rule` for the other requests.
+    pub(crate) fn inject_beside(
+        &self,
+        mut fault: ProduceFault,
+        rule: impl Fn(&Request) -> Action + Send + 'static,
+    ) -> Injected {
         let injected = fault.injected.clone();
-        self.set(move |request| fault.action(request).unwrap_or(Action::Forward));
+        self.set(move |request| fault.action(request).unwrap_or_else(|| rule(request)));
         injected
     }
 }
