@@ -15,10 +15,7 @@ MACHINES ?= $(shell uname -m) $(filter-out $(shell uname -m),x86_64 aarch64)
 GLIBC = 2.17
 
 # Integration tests mostly wait for servers, so more of them than cores run side by side.
-# The quick tests start hardly any broker, which leaves room for another one per core.
-TESTS_PER_CORE = 3
-test test-times: TESTS_PER_CORE = 4
-export RUST_TEST_THREADS ?= $(shell echo $$(($(TESTS_PER_CORE) * $$(nproc))))
+export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(nproc))))
 export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 
 INSTALL = @tests/services/install.sh
