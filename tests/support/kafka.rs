@@ -101,6 +101,14 @@ struct Node {
     service: Mutex<Option<Service>>,
 }
 
+impl Drop for Node {
+    fn drop(&mut self) {
+        // The broker must end first, or it would write new files.
+        drop(self.service.get_mut().map(Option::take));
+        let _ = std::fs::remove_dir_all(&self.folder);
+    }
+}
+
 impl Kafka {
     /// The cluster shared by all tests of the run.
     pub(crate) fn shared() -> Arc<Kafka> {

@@ -72,6 +72,10 @@ struct Lease(Arc<Postgres>);
 thread_local! {
     static LEASE: Lease = {
         let idle = IDLE.lock().unwrap().pop();
+        // A thread may have passed its server on before it ended.
+        if let Some(server) = idle.as_ref().filter(|server| Arc::strong_count(server) == 1) {
+            server.drop_databases();
+        }
         Lease(idle.unwrap_or_else(Postgres::for_many_databases))
     };
 }
@@ -276,6 +280,17 @@ impl Postgres {
         self.connect("postgres").batch_execute(&create).unwrap();
     }
 
+    /// Files that are deleted within seconds never reach the disk. A database whose slot is still active
+    /// stays for the next attempt.
+    fn drop_databases(&self) {
+        let mut client = self.connect("postgres");
+        let statements = "select format('drop database %I with (force)', datname) from pg_database
+                          where not datistemplate and datname <> 'postgres'";
+        for row in client.query(statements, &[]).unwrap() {
+            let _ = client.batch_execute(row.get(0));
+        }
+    }
+
     /// Avoids writing the template to the WAL, which every walsender would decode.
     pub(crate) fn create_database_sql(&self, name: &str) -> String {
         let strategy = if self.major() >= 15 {
@@ -387,6 +402,7 @@ impl Drop for Postgres {
             self.stop(Shutdown::Immediate);
         }
         self.stop_external();
+        let _ = std::fs::remove_dir_all(&self.folder);
     }
 }
 
