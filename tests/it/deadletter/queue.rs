@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::cleanup::Signal;
 use crate::support::command::{Finished, PAYLOAD_MARKER, run_files, show_files};
+use crate::support::consumer::numbers;
 use crate::support::{Connector, Record, Scene, Tail, Walpost, Worker, consumer, wait};
 
 const ID: &str = "bad00000-0000-4000-8000-000000000bad";
@@ -49,11 +50,6 @@ fn poison(scene: &mut Scene, key: &str, n: i64) {
 
 fn letters(scene: &Scene) -> Tail {
     scene.follow(&[&topic(scene)])
-}
-
-fn numbers(records: &[Record]) -> Vec<i64> {
-    let number = |record: &Record| record.json()["n"].as_i64().unwrap();
-    records.iter().map(number).collect()
 }
 
 /// The payload's number inside each letter.

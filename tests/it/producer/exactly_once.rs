@@ -12,7 +12,7 @@ use crate::publish::restart::{Load, wait_delivered};
 use crate::support::cleanup::Signal;
 use crate::support::command::run_files;
 use crate::support::connector::{Connector, Worker};
-use crate::support::consumer::{self, Isolation, Record};
+use crate::support::consumer::{self, Isolation, Record, numbers};
 use crate::support::process::Walpost;
 use crate::support::relay::Weather;
 use crate::support::{Kafka, Postgres, Relay, Scene, kafka, random, wait};
@@ -55,11 +55,6 @@ fn check_once(records: &[Record], committed: &HashMap<String, i64>) {
     for (key, last) in committed {
         assert_eq!(newest.get(key.as_str()), Some(last), "last event of {key}");
     }
-}
-
-fn numbers(records: &[Record]) -> Vec<i64> {
-    let number = |record: &Record| record.json()["n"].as_i64().unwrap();
-    records.iter().map(number).collect()
 }
 
 /// A producer as a Connect worker would have it for this connector.

@@ -1,15 +1,10 @@
 //! Tables that are renamed, moved or detached: their rows stay ours, whatever the file still says.
 
 use crate::support::command::run_files;
-use crate::support::{Record, Scene, Walpost, cleanup, wait};
+use crate::support::consumer::numbers;
+use crate::support::{Scene, Walpost, cleanup, wait};
 
 const RENAMED: &str = "was renamed";
-
-/// The payloads' `n`.
-fn numbers(records: &[Record]) -> Vec<i64> {
-    let number = |record: &Record| record.json()["n"].as_i64().unwrap();
-    records.iter().map(number).collect()
-}
 
 fn insert(scene: &mut Scene, table: &str, n: i32) {
     scene.sql(&format!(
