@@ -1,7 +1,8 @@
 //! Tables that entered the publication after their creation. Postgres never sends the rows in between.
 //!
 //! A table was published late if its row in `pg_publication_rel` has another `xmin` than its
-//! creation. A start reports the rows that are newer than the slot's `catalog_xmin`.
+//! creation, unless [`Session::may_have_missed_rows`] finds that both are of one transaction. A start
+//! reports the rows that are newer than the slot's `catalog_xmin`.
 
 use serde::Deserialize;
 

@@ -49,7 +49,7 @@ pub(crate) struct Partition {
     pub(crate) first_ms: Option<i64>,
 }
 
-/// The last record of a key in a partition, whoever has produced it.
+/// The last record of a key in a partition, from any producer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LastRecord {
     pub(crate) partition: usize,
