@@ -142,6 +142,13 @@ pub(super) fn connector(name: &str, pairs: Pairs) -> String {
     format!("{:#}\n", json!({ "name": name, "config": config }))
 }
 
+pub(super) const TYPE_PROPERTY: &str = "transforms.outbox.table.fields.additional.placement";
+
+/// The value of [`TYPE_PROPERTY`] that sends a column as the header that a sink reads as `:type`.
+pub(super) fn type_header(column: &str) -> String {
+    format!("{column}:header:eventType")
+}
+
 /// The properties of the source: what has a default that fits is left out.
 pub(super) fn source(
     login: &Login,
@@ -149,6 +156,7 @@ pub(super) fn source(
     table: &OutboxTable,
     stream: &Stream,
     polled: Option<&Polled>,
+    type_column: Option<&str>,
 ) -> Pairs {
     let database = &login.database;
     let (hostname, port) = match &database.hosts[..] {
@@ -201,6 +209,7 @@ pub(super) fn source(
             "transforms.outbox.route.by.field",
             unless(&columns.aggregate_type, "aggregatetype"),
         ),
+        (TYPE_PROPERTY, type_column.map(type_header)),
     ]
     .into_iter()
     .filter(|(_, value)| value.is_some())

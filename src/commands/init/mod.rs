@@ -144,10 +144,26 @@ pub async fn init_with(
         ));
     }
 
+    let mut type_column = table.columns.event_type.as_deref();
+    if let Some(column) = type_column.take_if(|_| stream.is_foreign || relay.no_marker()) {
+        dialogue.tell(format!(
+            "column {column} is not sent, because walpost replaces another publisher; to send it, \
+             set {}={}",
+            files::TYPE_PROPERTY,
+            files::type_header(column)
+        ));
+    }
     let secret = place.keep_secret(&login)?;
     let secret = secret.as_deref();
     let mut pairs = kafka.clone();
-    pairs.extend(files::source(&login, secret, &table, &stream, polled));
+    pairs.extend(files::source(
+        &login,
+        secret,
+        &table,
+        &stream,
+        polled,
+        type_column,
+    ));
     place.write(&place.connector, &files::connector(&name, pairs.clone()))?;
     let mut chosen = relay.partitioner();
     if let Some(polled) = polled.filter(|_| !table.columns.aggregate_id.is_empty()) {

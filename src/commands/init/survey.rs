@@ -32,6 +32,8 @@ pub(super) struct Stream {
     pub(super) publication: String,
     /// Somebody reads from this slot now, or did.
     pub(super) taken_over: bool,
+    /// The slot exists, and `init` has not named it.
+    pub(super) is_foreign: bool,
     /// The publication is there and holds the table.
     pub(super) published: bool,
 }
@@ -147,6 +149,8 @@ pub(super) async fn stream(
         Some(slot) => slot,
         None => free(session, &own, "slot_name FROM pg_replication_slots").await?,
     };
+    let is_foreign = !is_own(&slot)
+        && free(session, &slot, "slot_name FROM pg_replication_slots").await? != slot;
     let published = publication.is_some();
     let publication = match publication {
         Some(publication) => publication,
@@ -156,6 +160,7 @@ pub(super) async fn stream(
         slot,
         publication,
         taken_over,
+        is_foreign,
         published,
     })
 }

@@ -66,13 +66,16 @@ pub(crate) fn start(scene: &Scene) -> Walpost {
 }
 
 /// The file passes `check`, and `run` publishes what `insert` writes; `{type}` in it is the topic's end.
-fn delivers(scene: &mut Scene, insert: &str) {
+/// Returns the header `eventType`.
+fn delivers(scene: &mut Scene, insert: &str) -> Option<String> {
     let mut walpost = start(scene);
     scene.sql(&insert.replace("{type}", &scene.name));
     let topic = format!("outbox.event.{}", scene.name);
     let mut tail = scene.follow(&[&topic]);
-    assert_eq!(tail.exactly(1)[0].key_text(), "4711");
+    let record = &tail.exactly(1)[0];
+    assert_eq!(record.key_text(), "4711");
     walpost.stop();
+    record.header("eventType").map(str::to_owned)
 }
 
 const INSERT: &str = "insert into outbox (aggregatetype, aggregateid, type, payload)
@@ -100,7 +103,7 @@ fn a_database_without_an_outbox_gets_one_when_told_to() {
         fs::metadata(secret).unwrap().permissions().mode() & 0o777,
         0o600
     );
-    delivers(&mut scene, INSERT);
+    assert_eq!(delivers(&mut scene, INSERT).as_deref(), Some("T"));
     // The file and its role suffice to recover from a lost slot.
     scene.sql(&crate::sql::file("cleanup.sql"));
     crate::support::wait::until("the slot is dropped", crate::support::wait::SOON, || {
@@ -133,11 +136,15 @@ fn an_outbox_with_other_column_names_is_read_as_it_is() {
     init(&scene, &[]).expect(0).says(&["Sales.Events"]);
     let written = fs::read_to_string(file(&scene)).unwrap();
     assert!(written.contains("${env:PGPASSWORD}"), "{written}");
-    delivers(
+    let event_type = delivers(
         &mut scene,
         "insert into \"Sales\".\"Events\" (\"Aggregate_Type\", \"AggregateId\", \"EventType\", \"Data\")
          values ('{type}', '4711', 'T', '{}')",
     );
+    assert_eq!(event_type.as_deref(), Some("T"));
+    // The connector's own slot does not change its records.
+    init(&scene, &["--force"]).expect(0).says(&["found slot"]);
+    assert_eq!(fs::read_to_string(file(&scene)).unwrap(), written);
 }
 
 #[test]
@@ -212,7 +219,18 @@ fn the_slot_and_publication_of_debezium_are_taken_over() {
         "{written}"
     );
     scene.sql(&INSERT.replace("{type}", &scene.name));
-    delivers(&mut scene, "");
+    assert_eq!(delivers(&mut scene, ""), None);
+    for replaces in [&["--slot", &slot][..], &["--slot", "new", "--no-marker"]] {
+        let arguments = [&["--force"], replaces].concat();
+        init(&scene, &arguments)
+            .expect(0)
+            .says(&["column type is not sent"]);
+        assert!(
+            !fs::read_to_string(file(&scene))
+                .unwrap()
+                .contains("eventType")
+        );
+    }
 }
 
 #[test]
