@@ -107,6 +107,7 @@ pub(super) async fn await_snapshot(
     wait_for_connector(end, confirmed).await?;
     drop(progress);
     let mut facts = Facts::read(worker, connector, session).await?;
+    facts.probe_publication(connector, session).await?;
     let (gap, fate) = facts.gap(&Policy::of(connector))?;
     if matches!(gap, Some(Gap::Foreign { .. })) {
         facts.horizon.forget_transaction_ids();

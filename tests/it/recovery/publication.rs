@@ -38,6 +38,7 @@ fn one_recovery_passes_a_recreated_publication() {
     for (postgres, members) in servers().into_iter().zip(["table outbox", "all tables"]) {
         let mut outbox = published(postgres, members, "stop");
         recreate_publication(&mut outbox, members);
+        outbox.run(&["verify"]).expect(3).says(&[GAP]);
         for words in [&["recover", "--dry-run"][..], &["recover"]] {
             let result = outbox.json(words, 0);
             assert_eq!(result["cause"], "publication_missing");
