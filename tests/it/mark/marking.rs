@@ -356,7 +356,10 @@ fn a_commit_that_is_streamed_before_it_is_visible_is_marked_afterwards() {
     outbox.catch_up();
     wait_unsent(&mut outbox, &[]);
     assert_eq!(outbox.scene.number("select count(*) from outbox"), Some(1));
-    assert_eq!(status(&mut walpost)["queued_rows"], 1);
+    // The status counts a row until walpost has read the response to its statement.
+    wait::until("only the invisible row is queued", wait::SOON, || {
+        status(&mut walpost)["queued_rows"] == 1
+    });
     // The next process has no id to wait for, and its first sweep cannot see the row.
     outbox.scene.sql("update outbox set sent_at = null");
     walpost.kill();
