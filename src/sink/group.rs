@@ -4,7 +4,7 @@
 //! call.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, mpsc};
+use std::sync::{Arc, MutexGuard, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
@@ -39,6 +39,8 @@ pub(super) struct Group {
     consumer: Arc<BaseConsumer<Membership>>,
     topics: topics::Subscription,
     rebalance_timeout: Duration,
+    /// Cached, because rdkafka leaks the text with each lookup.
+    cluster_id: OnceLock<Option<String>>,
 }
 
 impl Group {
@@ -71,6 +73,7 @@ impl Group {
             topics: topics::Subscription::new(&sink.topics),
             consumer,
             rebalance_timeout: (session * 2).max(MIN_REBALANCE_TIMEOUT),
+            cluster_id: OnceLock::new(),
         };
         group.subscribe()?;
         Ok(group)
@@ -250,6 +253,12 @@ impl Group {
     /// Returns the partitions that were assigned (`true`) or revoked since the last call.
     pub(super) fn assignment_changes(&self) -> Vec<(TopicPartition, bool)> {
         std::mem::take(&mut self.state().assignment_changes)
+    }
+
+    /// Known once the consumer has any metadata, so before it is assigned a partition.
+    pub(super) fn cluster_id(&self) -> Option<String> {
+        let lookup = || self.consumer.client().fetch_cluster_id(Duration::ZERO);
+        self.cluster_id.get_or_init(lookup).clone()
     }
 
     /// Whether the consumer must be replaced by a new one.

@@ -21,6 +21,7 @@ mod group_monitor;
 mod history;
 mod inbox;
 mod lag_monitor;
+mod late_commits;
 mod legacy_metadata;
 mod locate;
 mod membership;
@@ -55,6 +56,7 @@ pub(crate) use check::{check, check_topics};
 use credentials::SinkCredentials;
 pub(crate) use dlq::{SinkLetter, discard, letters, replay};
 use lag_monitor::LagMonitor;
+use late_commits::LateCommits;
 pub(crate) use locate::{SinkState, locate};
 use offset_client::SharedOffsetClient;
 pub(crate) use offsets::{
@@ -75,6 +77,7 @@ struct Context {
     sink: Arc<SinkConnector>,
     credentials: SinkCredentials,
     offset_client: SharedOffsetClient,
+    late_commits: LateCommits,
     telemetry: Telemetry,
     control: Control,
 }
@@ -115,6 +118,7 @@ pub(crate) async fn run(
         credentials: SinkCredentials::new(definition, &connector),
         sink: Arc::clone(&connector),
         offset_client: SharedOffsetClient::default(),
+        late_commits: LateCommits::default(),
         telemetry: telemetry.clone(),
         control: control.clone(),
     };

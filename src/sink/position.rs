@@ -253,6 +253,15 @@ impl PartitionLog {
         let stored = row.filter(|_| self.replaces(row))?.position;
         (from.topic_id == stored.topic_id && from.next <= stored.next).then_some(to)
     }
+
+    /// Whether someone other than a sink of this topic claims that some of its records were consumed.
+    /// Kafka deletes a topic's offsets with it, so a topic that is really new has no such offset.
+    fn has_foreign_progress(&self) -> bool {
+        match &self.commit {
+            Some(Commit::Checkpointed(_)) if !self.has_foreign_mark() => false,
+            commit => commit.as_ref().is_some_and(|it| it.offset() > self.first),
+        }
+    }
 }
 
 /// Why a partition resumes where it does.
@@ -323,6 +332,7 @@ pub(super) fn resume(
                 .resume_offset(start.offset, log.first, evidence),
             Reason::Restored,
         ),
+        _ if is_replaced && log.has_foreign_progress() => (0, Reason::Ambiguous),
         (_, None, _) if recreated => (0, Reason::Recreated),
         (_, None, _) => (log.first, Reason::New),
     });
@@ -423,7 +433,15 @@ mod tests {
             ("b 10 3 false", None, (0, Recreated)),
             ("", Some((20, "walpost/1 b 20 3 false")), (0, Recreated)),
             ("a 31 3 false", None, (2, Truncated)),
-            ("b 10 3 false", Some((20, "")), (0, Recreated)),
+            ("b 10 3 false", Some((20, "")), (0, Ambiguous)),
+            ("b 10 3 false", Some((99, "")), (0, Ambiguous)),
+            ("b 10 3 false", Some((2, "")), (0, Recreated)),
+            ("b 10 3 false", Some((7, "walpost/set b")), (0, Ambiguous)),
+            (
+                "b 10 3 false",
+                Some((7, "walpost/1 a 20 0 true")),
+                (0, Ambiguous),
+            ),
             ("", Some((7, "walpost/1 b 20 3 false")), (0, Recreated)),
             ("", Some((7, "walpost/set b")), (0, Recreated)),
             (
@@ -439,12 +457,12 @@ mod tests {
             (
                 "b 10 3 false",
                 Some((8, "walpost/1 b 11 3 false")),
-                (0, Recreated),
+                (0, Ambiguous),
             ),
             (
                 "b 10 3 false",
                 Some((10, "walpost/1 b 10 3 false")),
-                (0, Recreated),
+                (0, Ambiguous),
             ),
             (
                 "a 10 3 false",
@@ -462,7 +480,16 @@ mod tests {
                 (7, Mirrored),
                 Finding::At(7),
             ),
-            (old, translated, (0, Recreated), Finding::Unrelated),
+            (old, translated, (0, Ambiguous), Finding::Unrelated),
+            (old, Some((10, "")), (0, Ambiguous), Finding::Unrelated),
+            (old, Some((0, "")), (0, Recreated), Finding::Unrelated),
+            (old, None, (0, Recreated), Finding::Unrelated),
+            (
+                old,
+                Some((9, "walpost/set a")),
+                (9, Moved),
+                Finding::Unrelated,
+            ),
             (
                 old,
                 Some((2, "walpost/1 b 10 3 false")),
@@ -472,7 +499,7 @@ mod tests {
             (
                 old,
                 Some((7, "walpost/1 b 10 3 false")),
-                (0, Recreated),
+                (0, Ambiguous),
                 Finding::Unrelated,
             ),
             (old, translated, (0, Ambiguous), Finding::Ambiguous),

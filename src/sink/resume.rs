@@ -247,9 +247,10 @@ fn fail_if_ambiguous(resumptions: &Resumptions) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::gap(format!(
-        "the position is ambiguous in {}: the topic was replaced by a copy, its records have no ids, \
-         and it does not hold the last applied records exactly once; find the first record that was not \
-         applied, and run `walpost offsets set FILE {}=OFFSET`",
+        "the position is ambiguous in {}: the topic was replaced, and its records or the consumer \
+         group's offset suggest a copy, but it does not hold the last applied records exactly once; find \
+         the first record that was not applied, and run `walpost offsets set FILE {}=OFFSET`; if the \
+         topic is new, OFFSET is earliest",
         partitions.join(", "),
         partitions.join("=OFFSET ")
     )))

@@ -55,6 +55,18 @@ impl Task {
                 committed.position.next = committed.position.next.max(ours.position.next);
             }
         }
+        let (cluster, late_commits) = (
+            assignment.group.cluster_id(),
+            self.context.late_commits.clone(),
+        );
+        for (topic_partition, log) in &mut logs {
+            if log.replaces(stored.get(topic_partition)?.as_ref())
+                && (cluster.as_ref())
+                    .is_some_and(|it| late_commits.is_late(it, topic_partition, log))
+            {
+                log.commit = None;
+            }
+        }
         if logs.len() < count {
             // Partitions without a leader must not slow down the others.
             self.resolve_timer.next = Instant::now() + Duration::from_secs(1);
@@ -114,6 +126,11 @@ impl Task {
             ))?
         {
             return Ok(());
+        }
+        if let Some(cluster) = &cluster {
+            for (topic_partition, log) in &logs {
+                late_commits.record_start(cluster, topic_partition, log.topic_id);
+            }
         }
         // Commit the checkpoint to the consumer group before applying anything, so that an
         // operator's offset is adopted only once and the start offset survives a database restore.

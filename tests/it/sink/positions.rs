@@ -206,6 +206,30 @@ fn records_without_ids_need_one_match_or_an_operator() {
     );
 }
 
+#[test]
+#[ignore = "extended"]
+fn a_copy_with_new_timestamps_and_the_groups_offsets_needs_an_operator() {
+    let mut scene = scene("restamped");
+    let (topic, connector) = (scene.topic("loan"), sink(&scene, EFFECT));
+    anonymous(&Writer::new(&scene, 1), 0, 1..=7);
+    run_until(&mut scene, &connector, 7);
+    let mut records = scene.records("loan");
+    for record in &mut records {
+        record.timestamp = None;
+    }
+    fail_over(&scene, &records, 7);
+    anonymous(&Writer::to(&scene, "loan"), 0, 8..=11);
+    let advice = format!("walpost offsets set FILE {topic}:0=OFFSET");
+    start(&scene, &connector).expect_exit(3, &["ambiguous", &advice]);
+    // Some tools drop the metadata.
+    group(&scene).commit(&topic, 7, "");
+    start(&scene, &connector).expect_exit(3, &["ambiguous", &advice]);
+    expect_effects(&mut scene, 7);
+    set_offsets(&scene, &connector, &format!("{topic}:0=7")).expect(0);
+    run_until(&mut scene, &connector, 11);
+    expect_distinct_statuses(&mut scene, 11);
+}
+
 /// Cutting a broker's segments imitates an unclean election. Records without ids are the harder case,
 /// because the new ones reuse the offsets that serve as their ids.
 #[test]
