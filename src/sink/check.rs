@@ -8,13 +8,13 @@ use crate::config::{SinkConnector, Statement, Versions};
 use crate::error::Failure;
 use crate::postgres::Transactional;
 
-/// Checks the server, `apply.statement`, the inbox and the time zone. Returns each check's name and
+/// Checks the server, `apply.statement`, the inbox and the settings. Returns each check's name and
 /// result.
 pub(crate) async fn check(
     db: &Transactional,
     sink: &SinkConnector,
-) -> [(&'static str, Result<String, Failure>); 4] {
-    [
+) -> Vec<(&'static str, Result<String, Failure>)> {
+    let mut findings = vec![
         ("postgres", check_server(db).await),
         (
             "apply.statement",
@@ -22,7 +22,10 @@ pub(crate) async fn check(
         ),
         ("inbox", check_inbox(db, sink).await),
         ("time zone", check_time_zone(db).await),
-    ]
+    ];
+    let read_only = read_only_warning(db).await.transpose();
+    findings.extend(read_only.map(|outcome| ("read-only", outcome)));
+    findings
 }
 
 /// Fails if the sink may not read one of its topics, or has a predecessor under another name.
@@ -122,6 +125,19 @@ async fn check_inbox(db: &Transactional, sink: &SinkConnector) -> Result<String,
                 .to_owned(),
         ),
     }
+}
+
+/// The sink begins its transactions `READ WRITE`. It also changes the setting in its session, so only
+/// `reset_val` has the value of the server, database or role.
+async fn read_only_warning(db: &Transactional) -> Result<Option<String>, Failure> {
+    const IS_ON: &str = "SELECT FROM pg_settings \
+        WHERE name = 'default_transaction_read_only' AND reset_val = 'on'";
+    let rows = db.rows("read default_transaction_read_only", IS_ON).await?;
+    Ok((!rows.is_empty()).then(|| {
+        "warning: default_transaction_read_only is on, but the sink writes regardless; to stop its \
+         writes, pause or stop it, or revoke its user's privileges on the table inbox"
+            .to_owned()
+    }))
 }
 
 async fn check_time_zone(db: &Transactional) -> Result<String, Failure> {

@@ -223,6 +223,39 @@ fn check_says_which_rights_a_sink_lacks() {
     check().expect(0);
 }
 
+#[test]
+fn check_warns_that_a_read_only_default_is_no_fence_and_names_one() {
+    const WARNING: &str = "warning: default_transaction_read_only is on";
+    let mut scene = scene("fence");
+    let (database, role) = (scene.name.clone(), format!("{}_sink", scene.name));
+    scene.sql(&format!(
+        "create role {role} login password '{PASSWORD}';
+         grant all on all tables in schema public to {role};
+         grant all on all sequences in schema public to {role}"
+    ));
+    let (writer, worker) = (Writer::new(&scene, 1), scene.worker());
+    let connector = sink(&scene, EFFECT).set("connection.username", &role);
+    let check = || run_files(&["check"], &worker, &[&connector]).expect(0);
+    assert!(!check().text().contains(WARNING));
+    scene.sql(&format!(
+        "alter database {database} set default_transaction_read_only = on"
+    ));
+    check().says(&[WARNING, "revoke"]);
+    scene.sql(&format!(
+        "alter database {database} reset default_transaction_read_only;
+         alter role {role} set default_transaction_read_only = on"
+    ));
+    check().says(&[WARNING]);
+    writer.events(1, 1);
+    let mut walpost = Walpost::start(&worker, &[&connector]).allowing("");
+    expect_effects(&mut scene, 1);
+    scene.sql(&format!("revoke all on inbox from {role}"));
+    writer.events(2, 2);
+    walpost.wait_log("permission denied");
+    walpost.stop();
+    expect_effects(&mut scene, 1);
+}
+
 /// Outbox, topic and read model, all by one process.
 #[test]
 fn loans_reach_the_read_model_of_the_same_process() {
