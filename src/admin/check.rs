@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::check_broker::{topic_creation_warning, transaction_timeout};
+use super::check_broker::{NOT_CHECKED, topic_creation_warning, transaction_timeout};
 use super::check_topics::check_topics;
 use super::recover::{check_comparison, stored_late_tables};
 use crate::config::{
@@ -99,7 +99,19 @@ async fn look_at_sink(
         Err(failure) => return report("postgres", Err(failure)),
     };
     if kafka_answers {
-        report("topics", sink::check_topics(&db, sink).await);
+        let topics = sink::check_topics(&db, sink).await;
+        let is_readable = topics.is_ok();
+        report("topics", topics);
+        if is_readable {
+            match sink::check_records(sink).await {
+                Ok(warnings) => {
+                    for warning in warnings {
+                        report("records", Ok(format!("warning: {warning}")));
+                    }
+                }
+                Err(failure) => report("records", Ok(format!("{NOT_CHECKED}{failure}"))),
+            }
+        }
     }
     for (subject, outcome) in sink::check(&db, sink).await {
         report(subject, outcome);

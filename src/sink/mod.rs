@@ -25,6 +25,7 @@ mod late_commits;
 mod legacy_metadata;
 mod locate;
 mod membership;
+mod mismatch;
 mod offset_client;
 mod offsets;
 mod position;
@@ -41,7 +42,7 @@ mod task;
 mod topics;
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -58,6 +59,8 @@ pub(crate) use dlq::{SinkLetter, discard, letters, replay};
 use lag_monitor::LagMonitor;
 use late_commits::LateCommits;
 pub(crate) use locate::{SinkState, locate};
+use mismatch::Mismatches;
+pub(crate) use mismatch::check_records;
 use offset_client::SharedOffsetClient;
 pub(crate) use offsets::{
     NewOffset, PartitionLag, partition_lags, reset as reset_offsets, set as set_offsets,
@@ -78,6 +81,7 @@ struct Context {
     credentials: SinkCredentials,
     offset_client: SharedOffsetClient,
     late_commits: LateCommits,
+    mismatches: Arc<Mutex<Mismatches>>,
     telemetry: Telemetry,
     control: Control,
 }
@@ -119,6 +123,7 @@ pub(crate) async fn run(
         sink: Arc::clone(&connector),
         offset_client: SharedOffsetClient::default(),
         late_commits: LateCommits::default(),
+        mismatches: Arc::default(),
         telemetry: telemetry.clone(),
         control: control.clone(),
     };

@@ -1,6 +1,7 @@
 //! Applies fetched records: all partitions in one transaction, and partition by partition after an error.
 
 use std::collections::BTreeMap;
+use std::sync::PoisonError;
 use std::time::{Duration, Instant, SystemTime};
 
 use rdkafka::message::Message as _;
@@ -248,10 +249,19 @@ impl Task {
             })
         });
         let (events, began) = (events.collect::<Result<Vec<_>, _>>()?, SystemTime::now());
+        self.warn_of_mismatches(&events);
         let applied = self.read_model()?.apply(changes, &events, removed).await?;
         self.record_metrics(&events, records, &applied);
         self.emit_spans(records, began, None);
         Ok(())
+    }
+
+    fn warn_of_mismatches(&self, events: &[&Event<'_>]) {
+        let mismatches = self.context.mismatches.lock();
+        let mut mismatches = mismatches.unwrap_or_else(PoisonError::into_inner);
+        for warning in mismatches.observe(&self.context.sink, events) {
+            warn!("{warning}");
+        }
     }
 
     fn record_metrics(&self, events: &[&Event<'_>], records: &[&Record<'_>], applied: &Applied) {

@@ -185,7 +185,7 @@ fn iam_tokens_are_renewed_on_every_client_and_an_sts_outage_is_retried() {
         "jdbc:aws-wrapper:postgresql://127.0.0.1:{}/{role}?wrapperPlugins=iam",
         scene.postgres.port()
     );
-    let sink = sink::sink(&scene, sink::EFFECT)
+    let sink = sink::sink(&scene, sink::UNTYPED_EFFECT)
         .set("topics", &scene.topic("order"))
         .set("connection.url", &url)
         .set("connection.username", &role)

@@ -19,7 +19,7 @@ fn a_kafka_password_that_changes_is_an_outage_and_no_end() {
     scene.sql(&sql::file("inbox.sql"));
     scene.sql(sink::VIEW);
     // A locked-out consumer cannot leave its group, so its successor waits for the session timeout.
-    let sink = sink::sink(&scene, sink::EFFECT)
+    let sink = sink::sink(&scene, sink::UNTYPED_EFFECT)
         .set("topics", &scene.topic("order"))
         .set("consumer.override.session.timeout.ms", "6000");
     let folder = crate::support::cleanup::folder("secrets");

@@ -142,3 +142,50 @@ fn one_transaction_covers_many_partitions() {
     assert!(scene.number("select count(distinct xmin::text) from effect") < Some(40));
     walpost.stop();
 }
+
+#[test]
+fn records_without_a_type_or_in_envelopes_are_reported_by_check_and_once_at_run_time() {
+    const WARNINGS: [&str; 2] = ["type:header:eventType", "value.converter="];
+    let mut scene = scene("mismatch");
+    let (writer, worker) = (Writer::new(&scene, 1), scene.worker());
+    let write = || {
+        writer.raw(&[], |mut record| {
+            record.headers = None;
+            record.payload(r#"{"schema":{"type":"struct"},"payload":{"status":"PRIVATE"}}"#)
+        });
+    };
+    let check = |connector: &Connector| {
+        let text = run_files(&["check"], &worker, &[connector])
+            .expect(0)
+            .text();
+        assert!(
+            !text.contains("PRIVATE") && !text.contains("not checked"),
+            "{text}"
+        );
+        WARNINGS.map(|warning| text.contains(warning))
+    };
+    let connector = sink(&scene, EFFECT);
+    assert_eq!(check(&connector), [false, false]);
+    write();
+    assert_eq!(check(&connector), [true, true]);
+    let json = "org.apache.kafka.connect.json.JsonConverter";
+    assert_eq!(
+        check(&connector.clone().set("value.converter", json)),
+        [true, false]
+    );
+    let untyped = sink(&scene, crate::sink::UNTYPED_EFFECT);
+    assert_eq!(check(&untyped), [false, true]);
+
+    let mut walpost = Walpost::start(&worker, &[&connector])
+        .allowing(WARNINGS[0])
+        .allowing(WARNINGS[1]);
+    expect_effects(&mut scene, 1);
+    write();
+    expect_effects(&mut scene, 2);
+    walpost.stop();
+    let log = walpost.log();
+    assert_eq!(WARNINGS.map(|it| log.matches(it).count()), [1, 1], "{log}");
+    assert!(!log.contains("PRIVATE"));
+    writer.events(1, 1);
+    assert_eq!(check(&connector), [false, true]);
+}

@@ -34,6 +34,9 @@ pub(crate) const VIEW: &str = "
 pub(crate) const EFFECT: &str = "insert into effect (event_id, key, version, type, status, topic)
     values (:id, :key, :version, :type, :payload->>'status', :topic)";
 
+/// The same for a source that sends no type.
+pub(crate) const UNTYPED_EFFECT: &str = "insert into effect (event_id, key) values (:id, :key)";
+
 const UPSERT: &str = "INSERT INTO loan (loan_id, status, version, last_event_id)
     VALUES (:key, :payload->>'status', :version, :id)
     ON CONFLICT (loan_id) DO UPDATE SET status = excluded.status, version = excluded.version,
