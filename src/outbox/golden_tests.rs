@@ -1,7 +1,8 @@
 //! The golden cases, replayed from captured rows: what Debezium wrote, byte for byte.
 //!
 //! `tests/golden/waiting.txt` lists cases that cannot pass here and may only shrink;
-//! `tests/golden/differences.txt` lists cases that need a property of ours to ask for Debezium's way.
+//! `tests/golden/differences.txt` lists cases that need a property of ours to ask for Debezium's way;
+//! `tests/golden/corrected.jsonl` has our result where Debezium destroys a value.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,6 +25,7 @@ const CASES: &str = include_str!("../../tests/golden/cases.jsonl");
 const ROWS: &str = include_str!("../../tests/golden/rows.jsonl");
 const OWN_CASES: &str = include_str!("../../tests/golden/own.jsonl");
 const OWN_ROWS: &str = include_str!("../../tests/golden/own-rows.jsonl");
+const CORRECTED: &str = include_str!("../../tests/golden/corrected.jsonl");
 const WAITING: &str = include_str!("../../tests/golden/waiting.txt");
 const DIFFERENCES: &str = include_str!("../../tests/golden/differences.txt");
 
@@ -59,19 +61,22 @@ struct Replay {
 fn every_case_is_reproduced_byte_for_byte() {
     let waiting = listed(WAITING);
     let differences = listed(DIFFERENCES);
-    let rows: HashMap<String, Json> = ROWS
-        .lines()
-        .chain(OWN_ROWS.lines())
-        .map(|line| {
-            let case: Json = serde_json::from_str(line).unwrap();
-            (text(&case["name"]).to_owned(), case)
-        })
-        .collect();
+    let by_name = |line: &str| {
+        let case: Json = serde_json::from_str(line).unwrap();
+        (text(&case["name"]).to_owned(), case)
+    };
+    let rows: HashMap<_, _> = ROWS.lines().chain(OWN_ROWS.lines()).map(by_name).collect();
+    let mut corrected: HashMap<_, _> = CORRECTED.lines().map(by_name).collect();
     let mut wrong = Vec::new();
     let mut seen = 0;
     for line in CASES.lines().chain(OWN_CASES.lines()) {
-        let case: Json = serde_json::from_str(line).unwrap();
-        let name = text(&case["name"]);
+        let (name, mut case) = by_name(line);
+        let name = name.as_str();
+        if let Some(ours) = corrected.remove(name) {
+            for member in ["outcome", "records"] {
+                case[member] = ours[member].clone();
+            }
+        }
         seen += 1;
         if NEEDS_SERVICES.contains(&name) {
             continue;
@@ -90,6 +95,7 @@ fn every_case_is_reproduced_byte_for_byte() {
             (Err(difference), false) => wrong.push(format!("{name}: {difference}")),
         }
     }
+    assert!(corrected.is_empty(), "no such cases: {corrected:?}");
     assert_eq!(seen, rows.len(), "rows.jsonl must be captured anew");
     assert!(
         wrong.is_empty(),

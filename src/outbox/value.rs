@@ -20,9 +20,9 @@ pub(super) enum Value<'a> {
     Float32(f32),
     Float64(f64),
     String(Cow<'a, str>),
-    /// A `ByteBuffer`, which Java prints by its limits.
+    /// A `ByteBuffer`: the bytes that the application wrote.
     Buffer(Cow<'a, [u8]>),
-    /// A `byte[]`, which Java prints by its address.
+    /// A `byte[]`: Debezium's encoding of a bit string, a number or a point.
     Bytes(Vec<u8>),
     /// A `BigDecimal`.
     Decimal(Decimal),

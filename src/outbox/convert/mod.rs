@@ -1,6 +1,7 @@
 //! Converters: a Connect value and its schema become the bytes of a key, a value or a header.
 //!
-//! Each writes what Connect's class of that name writes, and refuses what that class refuses.
+//! Each writes what Connect's class of that name writes, and refuses what that class refuses. The
+//! exceptions, where Java destroys the value, are in `tests/golden/corrected.jsonl`.
 
 pub(super) mod avro;
 mod json;
@@ -39,6 +40,7 @@ pub(super) fn convert<'a>(
         Converter::String => match value {
             Value::Null => Ok(None),
             Value::String(text) => Ok(Some(text_bytes(text))),
+            Value::Buffer(bytes) => Ok(Some(bytes)),
             value => string::java_text(&value).map(owned),
         },
         Converter::SimpleHeader => match value {
@@ -212,17 +214,21 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_prints_its_limits() {
-        let schema = Schema::new(Kind::Bytes);
-        let buffer = Value::Buffer(Cow::Borrowed(&[1, 2]));
-        assert_eq!(
-            text(&schema, &Converter::String, buffer.clone()).unwrap(),
-            "java.nio.HeapByteBuffer[pos=0 lim=2 cap=2]"
-        );
-        assert_eq!(
-            text(&schema, &Converter::SimpleHeader, buffer).unwrap(),
-            "AQI="
-        );
+    fn string_converter_sends_bytes_alone_and_rejects_them_inside_text() {
+        let buffer = || Value::Buffer(Cow::Borrowed(&[0, 0xff]));
+        let delegated = Converter::BinaryData(Some(Box::new(Converter::String)));
+        for converter in [Converter::String, delegated] {
+            let sent = convert(&converter, None, buffer()).unwrap();
+            assert_eq!(sent.unwrap().as_ref(), [0, 0xff]);
+            for nested in [
+                Value::List(vec![buffer()]),
+                Value::List(vec![Value::Bytes(vec![1])]),
+                Value::Map(vec![("a".to_owned(), buffer())]),
+            ] {
+                let refusal = convert(&converter, None, nested).unwrap_err();
+                assert!(refusal.0.contains("binary.handling.mode"), "{refusal:?}");
+            }
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::outbox::java::put;
 use crate::outbox::types::calendar;
 use crate::outbox::value::Value;
 
-/// The value's `toString`. A `byte[]` prints its address in Java, so it has no text of its own.
+/// The value's `toString`. Bytes have none: Java prints their length or address.
 pub(super) fn java_text(value: &Value<'_>) -> Result<String, ConversionError> {
     let mut out = String::new();
     write(&mut out, value)?;
@@ -26,17 +26,11 @@ fn write(out: &mut String, value: &Value<'_>) -> Result<(), ConversionError> {
         Value::String(text) => out.push_str(text),
         Value::Decimal(value) => put(out, value),
         Value::Date(millis) => out.push_str(&calendar::java_date(*millis)),
-        Value::Buffer(bytes) => {
-            let length = bytes.len();
-            put(
-                out,
-                format_args!("java.nio.HeapByteBuffer[pos=0 lim={length} cap={length}]"),
-            );
-        }
-        Value::Bytes(_) => {
+        Value::Buffer(_) | Value::Bytes(_) => {
             return Err(ConversionError(
-                "StringConverter cannot serialize raw bytes (Java prints their address); choose \
-                 another converter or, for numeric, decimal.handling.mode=string"
+                "StringConverter cannot write a bit string, or bytes inside a struct or an array; \
+                 choose another converter, or set binary.handling.mode=base64 for bytea and \
+                 decimal.handling.mode=string for numeric"
                     .to_owned(),
             ));
         }

@@ -43,9 +43,19 @@ fn list(name: &str) -> BTreeMap<String, String> {
 fn cases() -> Vec<Case> {
     let filter = std::env::var("WALPOST_GOLDEN").unwrap_or_default();
     let words: Vec<&str> = filter.split(',').filter(|word| !word.is_empty()).collect();
+    let parse = |line: &str| serde_json::from_str::<serde_json::Value>(line).expect("JSON");
+    let corrected: Vec<_> = file("corrected.jsonl").lines().map(parse).collect();
     (file("cases.jsonl") + &file("own.jsonl"))
         .lines()
-        .map(|line| serde_json::from_str::<Case>(line).expect("a case"))
+        .map(|line| {
+            let mut case = parse(line);
+            if let Some(ours) = corrected.iter().find(|ours| ours["name"] == case["name"]) {
+                for member in ["outcome", "records"] {
+                    case[member] = ours[member].clone();
+                }
+            }
+            serde_json::from_value::<Case>(case).expect("a case")
+        })
         .filter(|case| words.is_empty() || words.iter().any(|word| case.name.contains(word)))
         .collect()
 }
