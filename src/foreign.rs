@@ -4,6 +4,7 @@ mod create_topic;
 mod headers;
 mod leader_epoch;
 mod partial_chains;
+mod signature_digest;
 mod topics;
 
 use std::ffi::{CStr, CString, c_void};
@@ -27,6 +28,7 @@ pub(crate) use create_topic::{NewTopic, create_topic};
 pub(crate) use headers::with_utf8_header_names;
 pub(crate) use leader_epoch::leader_epoch;
 pub(crate) use partial_chains::allow_partial_chains;
+pub(crate) use signature_digest::signature_digest;
 pub(crate) use topics::{TopicDescription, describe_topics, describe_topics_with_acls};
 
 /// Keeps glibc from giving each thread a heap of its own, of which it returns little: every attempt

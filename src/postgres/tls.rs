@@ -173,13 +173,11 @@ fn name_matches(pattern: &str, host: &str) -> bool {
 }
 
 /// `tls-server-end-point` of RFC 5929: the certificate hashed with its signature's own digest,
-/// where MD5 and SHA-1 count as SHA-256. `None` when the signature has no single digest (Ed25519,
-/// RSA-PSS with parameters); then there is no binding.
+/// where MD5 and SHA-1 count as SHA-256. `None` when the signature has no digest (Ed25519);
+/// then there is no binding.
 pub(super) fn server_end_point(stream: &TlsStream) -> Option<Vec<u8>> {
     let certificate = stream.ssl().peer_certificate()?;
-    let signature = certificate.signature_algorithm().object().nid();
-    let digest = match signature.signature_algorithms()?.digest {
-        Nid::UNDEF => return None,
+    let digest = match crate::foreign::signature_digest(&certificate)? {
         Nid::MD5 | Nid::SHA1 => MessageDigest::sha256(),
         other => MessageDigest::from_nid(other)?,
     };

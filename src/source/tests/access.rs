@@ -2,7 +2,7 @@
 
 use super::server::Server;
 use super::support::tls::Authority;
-use crate::config::{Database, Host, Secret, SessionTarget, SslMode};
+use crate::config::{Database, Host, SessionTarget, SslMode};
 use crate::error::{Class, Failure};
 use crate::postgres::Session;
 use crate::source::Replication;
@@ -26,6 +26,8 @@ async fn channel_binding_follows_the_digest_of_the_certificate() {
         ("rsa:2048", "sha256"),
         ("rsa:2048", "sha384"),
         ("rsa:2048", "sha512"),
+        ("rsa:2048", "sha384 -sigopt rsa_padding_mode:pss"),
+        ("rsa-pss", "sha256 -sigopt rsa_padding_mode:pss"),
         ("ec -pkeyopt ec_paramgen_curve:secp384r1", "sha384"),
     ] {
         let identity = authority.sign_with("localhost", "localhost", key, digest);
@@ -35,10 +37,10 @@ async fn channel_binding_follows_the_digest_of_the_certificate() {
             .await
             .unwrap();
         server.host_based_access("hostssl all,replication all all scram-sha-256\n");
-        let mut database = server.database();
-        database.hosts = vec![Host::new("localhost", server.port)];
-        "cdc".clone_into(&mut database.user);
-        database.password = Some(Secret::new("secret"));
+        let port = server.port;
+        let url = format!("postgresql://cdc:secret@localhost:{port}?channel_binding=require");
+        let mut database = crate::config::database_at(&url, "").unwrap();
+        database.dbname = server.database().dbname;
         database.tls.root_cert = Some(authority.certificate());
         for mode in [SslMode::Require, SslMode::VerifyCa, SslMode::VerifyFull] {
             database.tls.mode = mode;
