@@ -1,5 +1,6 @@
 //! How to reach a read model's Postgres: `connection.url`, as JDBC or as libpq writes it.
 
+use std::net::Ipv6Addr;
 use std::time::Duration;
 
 use super::problem::Findings;
@@ -14,6 +15,26 @@ const URL: &str = "connection.url";
 const PORT: u16 = 5432;
 const EXPECTED: &str = "jdbc:postgresql://host:port/database or postgresql://host:port/database is \
     expected";
+
+const UNENCODED: &str =
+    "an @ follows the host; in a password, database or parameter, write / as %2F and @ as %40";
+
+/// Parameters whose value may contain an `@` that is not percent-encoded.
+const FREE_TEXT: [&str; 13] = [
+    "user",
+    "password",
+    "host",
+    "dbname",
+    "options",
+    "currentSchema",
+    "application_name",
+    "ApplicationName",
+    "sslcert",
+    "sslkey",
+    "sslpassword",
+    "sslrootcert",
+    "awsProfile",
+];
 
 /// Longest time of an attempt to connect, unless the URL says otherwise.
 const CONNECT: Duration = Duration::from_secs(30);
@@ -217,7 +238,13 @@ fn split(text: &str) -> Result<Url, String> {
             (false, rest.ok_or(EXPECTED)?)
         }
     };
-    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (user_info, place) = split_user_info(rest);
+    // Such an `@` ends a password that contains a slash, whose parts errors would quote as the host,
+    // the port and the database.
+    if user_info_ends(rest).any(|at| at >= rest.len() - place.len() && rest[..at].contains(':')) {
+        return Err(UNENCODED.to_owned());
+    }
+    let (place, query) = place.split_once('?').unwrap_or((place, ""));
     let mut url = Url {
         jdbc,
         ..Url::default()
@@ -226,7 +253,7 @@ fn split(text: &str) -> Result<Url, String> {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         url.query.push((decoded(name)?, decoded(value)?));
     }
-    let Some(place) = place.strip_prefix("//") else {
+    if !rest.starts_with("//") {
         // JDBC's `jdbc:postgresql:database`, on this machine.
         let dbname = place.trim_start_matches('/');
         if !jdbc || dbname.contains(['/', ':']) {
@@ -234,27 +261,72 @@ fn split(text: &str) -> Result<Url, String> {
         }
         url.dbname = Some(decoded(dbname)?).filter(|name| !name.is_empty());
         return Ok(url);
-    };
+    }
     let (place, dbname) = place.split_once('/').unwrap_or((place, ""));
     url.dbname = Some(decoded(dbname)?).filter(|name| !name.is_empty());
-    let place = match place.rsplit_once('@') {
-        Some((login, place)) => {
-            let (user, password) = login.split_once(':').unwrap_or((login, ""));
-            // In front, since the query wins.
-            for (name, value) in [("password", password), ("user", user)] {
-                url.query.insert(0, (name.to_owned(), decoded(value)?));
-            }
-            place
+    if let Some(user_info) = user_info {
+        let (user, password) = user_info.split_once(':').unwrap_or((user_info, ""));
+        // In front, since the query wins.
+        for (name, value) in [("password", password), ("user", user)] {
+            url.query.insert(0, (name.to_owned(), decoded(value)?));
         }
-        None => place,
-    };
+    }
     for host in place.split(',').filter(|host| !host.is_empty()) {
         // Before it is decoded: the folder of a socket has its port behind it, too.
         let (name, port) = hosts::host_and_port(host)?;
-        url.hosts
-            .push(Host::new(decoded(name)?, port.unwrap_or(PORT)));
+        let name = decoded(name)?;
+        if !is_host(&name) {
+            return Err(EXPECTED.to_owned());
+        }
+        url.hosts.push(Host::new(name, port.unwrap_or(PORT)));
     }
     Ok(url)
+}
+
+/// Splits `//user:password@rest`. As in libpq, only a slash ends the search for the `@`, so a
+/// password may contain `?`, `:` and `#`. Of several the last one counts, since no host contains one.
+fn split_user_info(text: &str) -> (Option<&str>, &str) {
+    let Some(text) = text.strip_prefix("//") else {
+        return (None, text);
+    };
+    let authority = text.split('/').next().unwrap_or_default();
+    match user_info_ends(authority).last() {
+        Some(at) => (Some(&text[..at]), &text[at + 1..]),
+        None => (None, text),
+    }
+}
+
+/// The position of each `@` that is not in the value of a parameter, as in `//db?password=a@b`.
+fn user_info_ends(text: &str) -> impl Iterator<Item = usize> {
+    let is_free_text = |pair: &str| {
+        pair.split_once('=')
+            .is_some_and(|(name, _)| FREE_TEXT.contains(&name))
+    };
+    let (mut start, mut in_query, mut in_value) = (0, false, false);
+    text.match_indices(['?', '&', '@'])
+        .filter_map(move |(at, delimiter)| {
+            in_value |= in_query && is_free_text(&text[start..at]);
+            in_value &= delimiter != "&";
+            in_query |= delimiter == "?";
+            start = at + 1;
+            (delimiter == "@" && !in_value).then_some(at)
+        })
+}
+
+/// What follows the `?` of a database URL.
+pub(crate) fn url_query(url: &str) -> Option<&str> {
+    let (_, rest) = split_user_info(&url[url.find("//").unwrap_or(0)..]);
+    rest.split_once('?').map(|(_, query)| query)
+}
+
+/// Errors quote the host, and anything else in its place may contain a password.
+fn is_host(name: &str) -> bool {
+    let address = name.split('%').next().unwrap_or_default();
+    name.starts_with('/')
+        || address.parse::<Ipv6Addr>().is_ok()
+        || name
+            .chars()
+            .all(|c| c.is_alphanumeric() || "._-".contains(c))
 }
 
 /// Percent-decodes `text`. Like libpq, rejects a `%` that starts no escape.
@@ -448,6 +520,64 @@ mod tests {
             "postgresql://a%zz/l",
         ] {
             assert!(parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn user_info_is_split_as_in_libpq() {
+        for password in [
+            "ab?cd",
+            "a:b?x",
+            "a#b",
+            "a@b",
+            "1?a=b&c",
+            "a?sslmode=disable",
+        ] {
+            for rest in [
+                "db/l",
+                "db",
+                "db?user=a@b",
+                "db:5432/l?application_name=a@b",
+            ] {
+                let text = format!("postgresql://u:{password}@{rest}");
+                assert_eq!(parse(&text).unwrap().get(&["password"]), Some(password));
+                assert_eq!(places(&text).0, ["db:5432"], "{text}");
+                assert_eq!(url_query(&text), rest.split_once('?').map(|it| it.1));
+            }
+        }
+        for (text, name, value) in [
+            ("postgresql://db:5432?password=a?b@c", "password", "a?b@c"),
+            ("jdbc:postgresql://db:5432/l?user=a@b", "user", "a@b"),
+            ("postgresql://a@b:p@db/l", "user", "a@b"),
+        ] {
+            assert_eq!(parse(text).unwrap().get(&[name]), Some(value));
+            assert_eq!(places(text).0, ["db:5432"], "{text}");
+        }
+        assert_eq!(places("postgresql://db/a@b").1.unwrap(), "a@b");
+        for text in ["postgresql://u:a:b/l", "postgresql://db&password=p"] {
+            assert_eq!(parse(text).unwrap_err(), EXPECTED);
+        }
+    }
+
+    #[test]
+    fn a_password_is_read_whole_or_rejected() {
+        let pieces = ["", "7", "Z", ":", "/", "?", "@", "#", "&", "=", ","];
+        let mut passwords = vec![String::new()];
+        for _ in 0..4 {
+            let longer = |start: &String| pieces.map(|piece| format!("{start}{piece}"));
+            passwords = passwords.iter().flat_map(longer).collect();
+        }
+        for password in passwords {
+            for (scheme, rest) in [("", "db"), ("", "db:5432/l?ssl=true"), ("jdbc:", "db/l")] {
+                let text = format!("{scheme}postgresql://u:{password}@{rest}");
+                match parse(&text) {
+                    Ok(url) => {
+                        assert_eq!(url.get(&["password"]), Some(&*password), "{text}");
+                        assert_eq!(url.hosts, [Host::new("db", PORT)], "{text}");
+                    }
+                    Err(error) => assert!(password.contains('/') && error == UNENCODED, "{text}"),
+                }
+            }
         }
     }
 

@@ -61,6 +61,7 @@ mod written;
 use std::sync::Arc;
 
 pub use connection::database_at;
+pub(crate) use connection::url_query;
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 pub use date_pattern::{DatePattern, DatePatternError};
 pub(crate) use definition::load_with;

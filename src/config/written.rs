@@ -125,8 +125,13 @@ pub(super) fn has_private_key(value: &str) -> bool {
 
 /// Whether `value` names an address together with a login for it.
 fn has_login(value: &str) -> bool {
-    value.split("://").skip(1).any(|rest| {
-        let authority = rest.split(['/', '?', '#', ',']).next().unwrap_or_default();
+    value.match_indices("://").any(|(at, _)| {
+        let (scheme, rest) = (&value[..at], &value[at + 3..]);
+        // The password in a database URL may contain any of the delimiters.
+        let authority = match scheme.ends_with("postgresql") || scheme.ends_with("postgres") {
+            true => rest,
+            false => rest.split(['/', '?', '#', ',']).next().unwrap_or_default(),
+        };
         authority
             .rsplit_once('@')
             .is_some_and(|(login, _)| login.contains(':'))
@@ -154,6 +159,7 @@ mod tests {
             "schema.history.internal.producer.ssl.keystore.key",
             "0a1b"
         ));
+        assert!(hides("database.url", "postgres://u:a?b/c#d@db/l"));
         assert!(!hides("database.url", "jdbc:postgresql://db/l?user=u"));
     }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::InitRequest;
 use super::dialogue::Dialogue;
-use crate::config::{Database, Host, Secret, SslMode, database_at};
+use crate::config::{Database, Host, Secret, SslMode, database_at, url_query};
 use crate::error::Failure;
 use crate::http_client::encode_component;
 use crate::postgres::Session;
@@ -83,7 +83,7 @@ impl InitRequest {
     fn with_psql_variables(&self, url: &str) -> String {
         let mut url = url.trim().to_owned();
         for (variable, name) in PSQL_VARIABLES {
-            let query = url.split_once('?').map(|(_, query)| query);
+            let query = url_query(&url);
             let mut given = query.unwrap_or_default().split('&');
             let is_given = given.any(|it| {
                 it.split('=').next() == Some(name) || (it, name) == ("ssl=true", "sslmode")
@@ -249,5 +249,12 @@ mod tests {
         request.url = Some("postgresql://you@other/reports".to_owned());
         request.port = None;
         assert_eq!(shown(&request), "postgresql://you@other:5432/reports");
+        request.url = Some("postgresql://you:a?b@other/reports".to_owned());
+        let mode = ("PGSSLMODE".to_owned(), "require".to_owned());
+        request.environment.push(mode);
+        assert_eq!(
+            shown(&request),
+            "postgresql://you@other:5432/reports?sslmode=require"
+        );
     }
 }

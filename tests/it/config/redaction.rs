@@ -116,6 +116,25 @@ fn valid_identifiers_stay_visible() {
 }
 
 #[test]
+fn a_password_in_a_url_is_never_taken_for_the_address() {
+    let file = write(format!(
+        "name=view\nbootstrap.servers=127.0.0.1:1\nconnection.username=u\n{SINK}\
+         connection.url=postgresql://u:${{env:P}}@127.0.0.1:1/d"
+    ));
+    for (password, code, text) in [
+        ("a:planted-?x", 0, "127.0.0.1:1"),
+        ("planted-?x", 0, "127.0.0.1:1"),
+        ("planted-@planted-#x", 0, "127.0.0.1:1"),
+        ("12/planted-", 2, "write / as %2F"),
+        ("a@planted-/x", 2, "write / as %2F"),
+    ] {
+        run_with(&["validate", &file], &[("P", password)])
+            .expect(code)
+            .says(&[text]);
+    }
+}
+
+#[test]
 fn secrets_written_in_a_file_are_not_quoted() {
     let [key, ..] = markers(0);
     let with_worker = |worker: String| run(&["validate", "-w", &write(worker), &write(MINIMAL)]);
