@@ -202,7 +202,8 @@ fn write_clock(out: &mut String, seconds: i64, micros: i64, width: Option<usize>
     }
 }
 
-/// The text SimpleHeaderConverter picks for a `java.util.Date` by looking at its value.
+/// The text SimpleHeaderConverter picks for a `java.util.Date` by looking at its value. Unlike
+/// Java, it keeps the date of a moment before 1970.
 pub(in crate::outbox) fn header_date(millis: i64) -> String {
     let clock = |out: &mut String| {
         let of_day = millis.rem_euclid(MILLIS_PER_DAY);
@@ -210,7 +211,7 @@ pub(in crate::outbox) fn header_date(millis: i64) -> String {
         out.push('Z');
     };
     let mut out = String::new();
-    if millis < MILLIS_PER_DAY {
+    if (0..MILLIS_PER_DAY).contains(&millis) {
         clock(&mut out);
         return out;
     }

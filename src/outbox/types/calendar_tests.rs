@@ -58,7 +58,7 @@ fn zones_are_shifted_to_utc() {
 #[test]
 fn header_text_depends_on_the_value() {
     assert_eq!(header_date(0), "00:00:00.000Z");
-    assert_eq!(header_date(-1), "23:59:59.999Z");
+    assert_eq!(header_date(-1), "1969-12-31T23:59:59.999Z");
     assert_eq!(header_date(86_400_000), "1970-01-02");
     assert_eq!(header_date(1_582_938_123_456), "2020-02-29T01:02:03.456Z");
     for (millis, text) in [
