@@ -46,6 +46,14 @@ impl Mismatch {
         self.within(".*")
     }
 
+    pub(super) fn and(mut self, remark: &str) -> Self {
+        let (_, reason) = &mut *self.0;
+        if !reason.ends_with(remark) {
+            *reason = format!("{reason}; {remark}").into();
+        }
+        self
+    }
+
     fn within(mut self, step: &str) -> Self {
         let (path, _) = &mut *self.0;
         path.insert_str(0, step);

@@ -96,8 +96,6 @@ struct Losses {
     omitted: u64,
     /// Counted only where a union offers a choice, because the test is slow.
     rounded: u64,
-    /// Those of the rounded values that a `float` took, which loses more than a `double`.
-    rounded_to_float: u64,
 }
 
 struct Encoder<'e> {

@@ -55,8 +55,7 @@ impl Encoder<'_> {
             (Type::Long(unit), _) => self.long(integer(kind, *unit, shape)?),
             (Type::Float, _) => {
                 let nearest = float(shape)?;
-                let is_rounded = self.count_rounding(shape, nearest.into());
-                self.losses.rounded_to_float += u64::from(is_rounded);
+                self.count_rounding(shape, nearest.into());
                 self.out.extend(nearest.to_le_bytes());
             }
             (Type::Double, _) => {
@@ -102,10 +101,9 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// Returns whether the value was counted as rounded.
-    fn count_rounding(&mut self, shape: &Shape<'_>, nearest: f64) -> bool {
+    fn count_rounding(&mut self, shape: &Shape<'_>, nearest: f64) {
         if !self.trials.is_active() {
-            return false;
+            return;
         }
         let is_rounded = match shape {
             Shape::Float(_) => false,
@@ -113,7 +111,6 @@ impl Encoder<'_> {
             _ => (shape.number_text()).is_some_and(|text| number::is_rounded(&text, nearest)),
         };
         self.losses.rounded += u64::from(is_rounded);
-        is_rounded
     }
 
     fn decimal(

@@ -1,9 +1,11 @@
 //! Chooses the branch of a union. JSON does not name it, so branches are tried.
 
+use std::cmp::Reverse;
+
 use smallvec::SmallVec;
 
 use super::{Datum, Encoded, Encoder, Losses, Matcher, Mismatch, Shape};
-use crate::avro::{Record, Type, TypeId};
+use crate::avro::{MAX_DEPTH, Record, Type, TypeId};
 
 /// Trials within trials take exponential time with a recursive schema. Values below this many
 /// levels of them are counted, and limited.
@@ -11,6 +13,8 @@ const FREE_LEVELS: usize = 4;
 const MAX_COUNTED_VALUES: usize = 1 << 20;
 const AMBIGUOUS: &str =
     "the object fits several records of the union; give each a field that the others lack";
+const RIVAL: &str =
+    "another branch of the union would omit members, so the object's type is unknown";
 
 /// Tracks and bounds the trying of several branches for one value.
 #[derive(Default)]
@@ -45,13 +49,13 @@ pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
     Some(match (shape, kind) {
         (S::Decimal(_), _) if is_decimal => 0,
         (S::Text(_) | S::Bytes(_), _) if is_decimal => 1,
-        (S::Int(_) | S::Long(_) | S::Float(_) | S::Double(_) | S::Number(_), _) if is_decimal => 2,
-        (S::Decimal(_), T::Float) => 3,
+        (S::Int(_) | S::Long(_) | S::Float(_) | S::Double(_) | S::Number(_), _) if is_decimal => 3,
+        (S::Decimal(_), T::Float) => 4,
         // A logical type would turn the number into a time.
         (
             S::Int(_) | S::Long(_) | S::Float(_) | S::Double(_) | S::Number(_) | S::Decimal(..),
             T::Int(Some(_)) | T::Long(Some(_)),
-        ) => 3,
+        ) => 4,
         (S::Null, T::Null)
         | (S::Boolean(_), T::Boolean)
         | (S::Int(_), T::Int(_))
@@ -64,19 +68,18 @@ pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
         | (S::Array(_), T::Array(_))
         | (S::Object(_), T::Record(_) | T::Map(_)) => 0,
         (S::Int(_) | S::Long(_) | S::Time(..) | S::Decimal(..), T::Int(_) | T::Long(_))
-        | (S::Int(_) | S::Long(_) | S::Float(_), T::Float | T::Double)
+        | (S::Float(_), T::Double)
         | (S::Double(_) | S::Number(_), T::Float)
         | (S::Text(_), T::Enum(_) | T::Int(Some(_)) | T::Long(Some(_))) => 1,
-        (S::Float(_) | S::Double(_) | S::Number(_), T::Int(_) | T::Long(_))
-        | (S::Time(..) | S::Decimal(..), T::Float | T::Double)
+        (S::Int(_) | S::Long(_) | S::Time(..) | S::Decimal(..), T::Float | T::Double)
         | (S::Text(_), T::Bytes { .. }) => 2,
+        (S::Float(_) | S::Double(_) | S::Number(_), T::Int(_) | T::Long(_)) => 3,
         _ => return None,
     })
 }
 
 /// A branch that holds an object.
 struct Fit {
-    index: usize,
     losses: Losses,
     /// `None` for a map; otherwise whether the record is named like the object.
     named: Option<bool>,
@@ -164,35 +167,86 @@ impl Encoder<'_> {
         let candidates = self.candidates(branches, datum, members);
         let (start, before) = (self.out.len(), self.losses);
         let mut fits = SmallVec::<[Fit; 4]>::new();
-        let mut first_mismatch = None;
+        let mut failures = SmallVec::<[(&Type, Mismatch); 4]>::new();
+        let schema = self.schema;
         let is_trial = usize::from(candidates.len() > 1);
         self.trials.level += is_trial;
         for index in candidates {
-            let (kind, from) = (self.schema.get(branches[index]), self.out.len());
+            let (kind, from) = (schema.get(branches[index]), self.out.len());
             self.losses = before;
             match self.branch(branches, index, datum, &Shape::Object(members)) {
                 Ok(()) => fits.push(Fit {
-                    index,
                     losses: self.losses,
                     named: record_of(kind).map(|record| datum.has_name(record)),
                     bytes: from..self.out.len(),
                 }),
                 Err(mismatch) => {
-                    first_mismatch.get_or_insert(mismatch);
+                    failures.push((kind, mismatch));
                     self.out.truncate(from);
                 }
             }
         }
         self.trials.level -= is_trial;
         self.trials.check()?;
-        let Some(best) = best(&mut fits)? else {
+        let Some(best) = best(&mut fits, before)? else {
             let none = || "no record of the union has a field of the object".into();
-            return Err(first_mismatch.unwrap_or_else(none));
+            return Err(failures
+                .into_iter()
+                .next()
+                .map_or_else(none, |(_, mismatch)| mismatch));
         };
+        // An object that loses members may be of a type that the union lacks, and a rival would
+        // fail for that one too. Only the names of the members count against the rival.
+        let omitted = best.losses.omitted - before.omitted;
+        for (rival, mismatch) in failures {
+            if omitted > 0 && self.unmatched(rival, datum) <= omitted {
+                return Err(mismatch.and(RIVAL));
+            }
+        }
         self.out.copy_within(best.bytes.clone(), start);
         self.out.truncate(start + best.bytes.len());
         self.losses = best.losses;
         Ok(())
+    }
+
+    /// The members at any depth that `kind` has no field for, whatever their values. At a limit of
+    /// depth or trials the count is too low, which can only reject the object.
+    fn unmatched<'d>(&mut self, kind: &Type, datum: impl Datum<'d>) -> u64 {
+        if self.depth > MAX_DEPTH || self.trials.count_value().is_err() {
+            return 0;
+        }
+        let (schema, shape) = (self.schema, datum.shape());
+        let mut count = 0;
+        self.depth += 1;
+        match (kind, &shape) {
+            (Type::Record(record), Shape::Object(members)) => {
+                let mut matcher = Matcher::new(datum, *members);
+                let found = (record.fields.iter())
+                    .filter_map(|field| Some((field.kind, matcher.find(record, field)?)));
+                for (kind, index) in found {
+                    count += self.unmatched(schema.get(kind), datum.child(index));
+                }
+                count += matcher.unmatched() as u64;
+            }
+            (Type::Array(item), Shape::Array(items)) | (Type::Map(item), Shape::Object(items)) => {
+                for index in 0..*items {
+                    count += self.unmatched(schema.get(*item), datum.child(index));
+                }
+            }
+            (Type::Union(branches), Shape::Array(_) | Shape::Object(_)) => {
+                let suited: SmallVec<[&Type; 4]> = (branches.iter().map(|id| schema.get(*id)))
+                    .filter(|kind| rank(kind, &shape).is_some())
+                    .collect();
+                let is_trial = usize::from(suited.len() > 1);
+                self.trials.level += is_trial;
+                let counts = suited.iter().map(|kind| self.unmatched(kind, datum));
+                count = counts.min().unwrap_or(0);
+                self.trials.level -= is_trial;
+            }
+            _ => {}
+        }
+        self.depth -= 1;
+        count
     }
 
     /// The record that the object declares, or else the map and the records that have fields for
@@ -262,21 +316,19 @@ fn record_of(kind: &Type) -> Option<&Record> {
     }
 }
 
-/// The first of the branches that omit and then round least. Choosing among records would guess the
-/// event's type.
-fn best(fits: &mut SmallVec<[Fit; 4]>) -> Result<Option<&Fit>, Mismatch> {
-    let least = fits.iter().map(|fit| fit.losses.omitted).min();
-    fits.retain(|fit| Some(fit.losses.omitted) == least);
-    if fits.iter().any(|fit| fit.named == Some(true)) {
-        fits.retain(|fit| fit.named == Some(true));
+/// The one branch that omits least. If several omit nothing, the record that is named like the
+/// object comes first and a map last. Any other choice would guess the event's type.
+fn best(fits: &mut SmallVec<[Fit; 4]>, before: Losses) -> Result<Option<&Fit>, Mismatch> {
+    let order = |fit: &Fit| {
+        let is_complete = fit.losses.omitted == before.omitted;
+        (
+            fit.losses.omitted,
+            Reverse(fit.named.filter(|_| is_complete)),
+        )
+    };
+    fits.sort_by_key(order);
+    match &fits[..] {
+        [first, second, ..] if order(first) == order(second) => Err(AMBIGUOUS.into()),
+        fits => Ok(fits.first()),
     }
-    if fits.iter().filter(|fit| fit.named.is_some()).count() > 1 {
-        fits.retain(|fit| fit.named.is_none());
-        if fits.is_empty() {
-            return Err(AMBIGUOUS.into());
-        }
-    }
-    Ok(fits
-        .iter()
-        .min_by_key(|fit| (fit.losses.rounded, fit.losses.rounded_to_float, fit.index)))
 }

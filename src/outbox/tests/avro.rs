@@ -304,9 +304,48 @@ fn a_union_takes_the_branch_that_holds_the_value() {
         [NOTED,NAMED]       | {"amount":5}         | =
         [CANCELLED,MAP]     | {"x":[]}             | !f.*: expected int or string
         [PAID,MAP]          | {"amount":5,"x":1}   | =
-        [MAP,PAID]          | {"amount":5,"x":[]}  | {"amount":5}
+        [MAP,PAID]          | {"amount":5,"x":[]}  | !type is unknown
         "#,
     );
+}
+
+#[test]
+fn a_branch_that_omits_members_must_have_the_most_fields_for_them() {
+    let int = |name: &str| format!(r#"{{"name":"{name}","type":"int"}}"#);
+    let holding = |name, kind: &str| record(name, &format!(r#"{{"name":"d","type":{kind}}}"#));
+    let reason = r#"{"name":"reason","type":["null","string"]}"#;
+    let created = record("Created", &format!("{},{}", int("id"), int("total")));
+    let closed = record("Closed", &format!("{},{reason}", int("id")));
+    let (flat, unknown) = (format!("[{created},{closed}]"), r#"{"id":1,"carrier":"X"}"#);
+    let nested = format!("[{},{}]", holding("A", &created), holding("B", &closed));
+    let list = |kind: &str| format!(r#"["null",{{"type":"array","items":{kind}}}]"#);
+    let lists = format!(
+        "[{},{}]",
+        holding("A", &list(&created)),
+        holding("B", &list(&closed))
+    );
+    let (extended, kept) = (r#"{"id":1,"reason":"r","x":1}"#, r#"{"id":1,"reason":"r"}"#);
+    let items = list(&flat);
+    Writer::new(&[]).check(&format!(
+        r#"
+        {flat}   | {unknown}            | !f.total: a required field is missing; another branch
+        {flat}   | {extended}           | {kept}
+        {flat}   | {{"id":1}}           | {{"id":1,"reason":null}}
+        {flat}   | {{"id":1,"total":"2","reason":"r"}} | !type is unknown
+        {items}  | [{extended},{unknown}] | !type is unknown
+        {items}  | [{extended},{{"id":1}}] | [{kept},{{"id":1,"reason":null}}]
+        {nested} | {{"d":{unknown}}}    | !type is unknown
+        {nested} | {{"d":{extended}}}   | {{"d":{kept}}}
+        {lists}  | {{"d":[{unknown}]}}  | !type is unknown
+        {lists}  | {{"d":[{extended}]}} | {{"d":[{kept}]}}
+        ["null",{closed}]   | {unknown}            | {{"id":1,"reason":null}}
+        [NOTED,NAMED]       | {{"amount":5,"x":1}} | !several records
+        [MAP,NOTED]         | {{"amount":5}}       | {{"amount":5,"note":null}}
+        [MAP,PAID,REFUNDED] | {{"amount":5}}       | !several records
+        ["double","long"]   | 5                    | =
+        ["float",DECIMAL,"long"] | 5               | =
+        "#
+    ));
 }
 
 #[test]
