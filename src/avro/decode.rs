@@ -52,6 +52,21 @@ impl Schema {
         }
     }
 
+    /// Whether `bytes` are the unscaled integer and the scale of a `big-decimal`.
+    pub(super) fn is_big_decimal(&self, bytes: &[u8]) -> bool {
+        let mut decoder = Decoder {
+            keep: &mut |_, _| true,
+            schema: self,
+            input: bytes,
+            json: Vec::new(),
+        };
+        decoder.bytes(None).is_ok_and(|digits| !digits.is_empty())
+            && decoder
+                .long()
+                .is_ok_and(|scale| i32::try_from(scale).is_ok())
+            && decoder.input.is_empty()
+    }
+
     /// The name of the record in `datum`, if the schema is a union of records. An optional record
     /// is no such union: its name says nothing about the event.
     pub(crate) fn union_record_name(&self, datum: &[u8]) -> Option<&str> {

@@ -12,7 +12,7 @@ pub(crate) use encode::{Datum, EncodeOptions, Shape};
 pub(crate) use number::Digits;
 pub use schema::Schema;
 pub(crate) use schema::parse_json;
-pub(crate) use schema::{Record, Type, TypeId};
+pub(crate) use schema::{Logical, Record, Type, TypeId};
 pub(crate) use time::TimeUnit;
 
 /// Levels of records, arrays, maps and unions in a datum.

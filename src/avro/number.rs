@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 pub(super) const OUT_OF_RANGE: &str = "the number is out of range for the schema's type";
 pub(super) const INEXACT: &str = "the schema's floating-point type cannot hold the integer exactly";
+pub(super) const NOT_DECIMAL: &str = "expected a decimal number";
 const TOO_PRECISE: &str = "the number has more digits than the decimal's precision";
 /// Any `numeric` has fewer. An exponent must not ask for gigabytes of zeros.
 const MAX_DIGITS: u64 = 150_000;
@@ -103,7 +104,7 @@ pub(crate) fn decimal(
     scale: i32,
     precision: Option<u64>,
 ) -> Result<SmallVec<[u8; 16]>, &'static str> {
-    let digits = Digits::parse(text).ok_or("expected a decimal number")?;
+    let digits = Digits::parse(text).ok_or(NOT_DECIMAL)?;
     let zeros = digits.zeros(scale);
     let zeros = zeros.ok_or("the number has more fractional digits than the decimal's scale")?;
     if digits.len() + zeros > precision.unwrap_or(MAX_DIGITS).min(MAX_DIGITS) {
@@ -117,6 +118,15 @@ pub(crate) fn decimal(
     let number = BigInt::from_str(&[sign, digits.whole, digits.fraction].concat());
     let unscaled = number.map_err(|_| OUT_OF_RANGE)? * BigInt::from(10).pow(zeros as u32);
     Ok(unscaled.to_signed_bytes_be().into())
+}
+
+/// The scale that a number is written with: 2 for `1.50`, and -3 for `1e3`.
+pub(super) fn written_scale(text: &str) -> Option<i32> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (_, fraction) = mantissa.split_once('.').unwrap_or_default();
+    i32::try_from(fraction.len())
+        .ok()?
+        .checked_sub(exponent.parse().ok()?)
 }
 
 /// Checks bytes that a consumer will read as a decimal's unscaled integer.

@@ -39,12 +39,22 @@ pub(crate) enum Type {
         precision: Option<u64>,
         /// The scale of Connect's decimal without Avro's logical type. It is decoded as bytes.
         connect_scale: Option<i16>,
+        /// It is decoded as bytes too, which sinks' statements and stored hashes rely on.
+        logical: Option<Logical>,
     },
     Enum(Vec<String>),
     Array(TypeId),
     Map(TypeId),
     Union(Vec<TypeId>),
     Record(Record),
+}
+
+/// The logical types of `bytes` and `fixed`, apart from `decimal`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Logical {
+    BigDecimal,
+    Uuid,
+    Duration,
 }
 
 #[derive(Debug)]
@@ -194,12 +204,7 @@ impl Parser {
             "double" => Type::Double,
             "string" if json["logicalType"] == "uuid" => Type::Uuid,
             "string" => Type::String,
-            "bytes" => Type::Bytes {
-                size: None,
-                scale: scale(json),
-                precision: precision(json),
-                connect_scale: connect_scale(json),
-            },
+            "bytes" => bytes(json, None),
             "array" if json.is_object() => Type::Array(self.parse(&json["items"], namespace)?),
             "map" if json.is_object() => Type::Map(self.parse(&json["values"], namespace)?),
             "record" | "error" | "enum" | "fixed" if json.is_object() => {
@@ -219,12 +224,7 @@ impl Parser {
             Some("enum") => Type::Enum(strings(&json["symbols"]).ok_or(INVALID)?),
             Some("fixed") => {
                 let size = json["size"].as_u64().and_then(|size| size.try_into().ok());
-                Type::Bytes {
-                    size: Some(size.ok_or(INVALID)?),
-                    scale: scale(json),
-                    precision: precision(json),
-                    connect_scale: connect_scale(json),
-                }
+                bytes(json, Some(size.ok_or(INVALID)?))
             }
             _ => {
                 let fields = json["fields"].as_array().ok_or(INVALID)?.iter();
@@ -299,12 +299,35 @@ fn strings(json: &Value) -> Option<Vec<String>> {
     items.map(|item| item.as_str().map(str::to_owned)).collect()
 }
 
+fn bytes(json: &Value, size: Option<usize>) -> Type {
+    Type::Bytes {
+        size,
+        scale: scale(json),
+        precision: precision(json),
+        connect_scale: connect_scale(json),
+        // Avro ignores a logical type on the wrong base type.
+        logical: match (json["logicalType"].as_str(), size) {
+            (Some("big-decimal"), None) => Some(Logical::BigDecimal),
+            (Some("uuid"), Some(16)) => Some(Logical::Uuid),
+            (Some("duration"), Some(12)) => Some(Logical::Duration),
+            _ => None,
+        },
+    }
+}
+
 fn scale(json: &Value) -> Option<i16> {
     let scale = json["scale"].as_i64().unwrap_or(0).try_into().ok();
     scale.filter(|_| json["logicalType"] == "decimal")
 }
 
 impl Type {
+    pub(super) fn logical(&self) -> Option<Logical> {
+        match self {
+            Type::Bytes { logical, .. } => *logical,
+            _ => None,
+        }
+    }
+
     /// The scale of Avro's or Connect's decimal.
     pub(super) fn decimal_scale(&self) -> Option<i16> {
         match self {

@@ -2,6 +2,7 @@
 
 use serde_json::Value as Json;
 
+use super::scalar::MAX_PADDED_BYTES;
 use super::{Encoded, Encoder, Shape};
 use crate::avro::schema::Field;
 use crate::avro::{Type, TypeId};
@@ -47,39 +48,66 @@ impl Encoder<'_> {
                     nested(this, *item, json)
                 })
             }
-            (Type::Bytes { size, .. }, Json::String(text)) => {
+            (kind @ Type::Bytes { size, .. }, Json::String(text)) => {
                 let latin1: Result<Vec<_>, _> = text.chars().map(u8::try_from).collect();
-                self.bytes(*size, &latin1.map_err(|_| INVALID)?)
+                let mut bytes = latin1.map_err(|_| INVALID)?;
+                // Java pads or cuts the default of a `fixed`.
+                bytes.resize(
+                    size.filter(|size| *size <= MAX_PADDED_BYTES)
+                        .unwrap_or(bytes.len()),
+                    0,
+                );
+                match kind.decimal_scale() {
+                    // Java does not hold a default to the precision.
+                    Some(_) if !bytes.is_empty() => self.bytes(*size, &bytes),
+                    _ => self.scalar(kind, &Shape::Bytes(&bytes)),
+                }
             }
             (kind, _) => self.scalar_default(kind, json),
         }
     }
 
-    /// A default need only be of the base type: `""` serves a UUID, and `-1` a time.
+    /// Java's parser accepts `""` for a UUID and `-1` for a time, but its reader does not. A default
+    /// is therefore checked like a value.
     fn scalar_default(&mut self, kind: &Type, json: &Json) -> Encoded {
-        let (kind, shape) = match (kind, json) {
-            (_, Json::Null) => (kind, Some(Shape::Null)),
-            (_, Json::Bool(value)) => (kind, Some(Shape::Boolean(*value))),
-            (Type::Uuid, Json::String(text)) => (&Type::String, Some(Shape::Text(text))),
-            (_, Json::String(text)) => (kind, Some(Shape::Text(text))),
-            (Type::Int(_), _) => (&Type::Int(None), json.as_i64().map(Shape::Long)),
-            (Type::Long(_), _) => (&Type::Long(None), json.as_i64().map(Shape::Long)),
-            (Type::Float, _) => (kind, json.as_f64().map(|wide| Shape::Float(wide as f32))),
-            _ => (kind, json.as_f64().map(Shape::Double)),
+        let shape = match (kind, json) {
+            (_, Json::Null) => Some(Shape::Null),
+            (_, Json::Bool(value)) => Some(Shape::Boolean(*value)),
+            (Type::Float, _) => double(json).map(|wide| Shape::Float(wide as f32)),
+            (Type::Double, _) => double(json).map(Shape::Double),
+            (_, Json::String(text)) => Some(Shape::Text(text)),
+            _ => json.as_i64().map(Shape::Long),
         };
         self.scalar(kind, &shape.ok_or(INVALID)?)
     }
+}
+
+/// Java also accepts a string, such as `"NaN"`, `"-Infinity"` or `"1.5f"`.
+fn double(json: &Json) -> Option<f64> {
+    let parse = |text: &str| {
+        text.trim()
+            .trim_end_matches(['f', 'F', 'd', 'D'])
+            .parse()
+            .ok()
+    };
+    json.as_str().map_or(json.as_f64(), parse)
 }
 
 fn is_form_of(kind: &Type, json: &Json) -> bool {
     match kind {
         Type::Null => json.is_null(),
         Type::Boolean => json.is_boolean(),
-        Type::Int(_) | Type::Long(_) => json.is_i64(),
+        Type::Int(_) => json.as_i64().is_some_and(|it| i32::try_from(it).is_ok()),
+        Type::Long(_) => json.is_i64(),
         Type::Float | Type::Double => json.is_number(),
-        Type::String | Type::Uuid | Type::Bytes { .. } | Type::Enum(_) => json.is_string(),
+        Type::String | Type::Uuid | Type::Bytes { .. } => json.is_string(),
+        Type::Enum(symbols) => symbols.iter().any(|symbol| json == symbol),
         Type::Array(_) => json.is_array(),
-        Type::Map(_) | Type::Record(_) => json.is_object(),
+        Type::Map(_) => json.is_object(),
+        Type::Record(record) => json.as_object().is_some_and(|members| {
+            (record.fields.iter())
+                .all(|field| field.default.is_some() || members.contains_key(&field.name))
+        }),
         Type::Union(_) => false,
     }
 }

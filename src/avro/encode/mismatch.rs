@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use super::Shape;
-use crate::avro::Type;
+use crate::avro::{Logical, Type};
 
 /// Quotes nothing from the value: the path has the schema's field names, and `*` for map keys.
 #[derive(Debug)]
@@ -88,8 +88,13 @@ fn type_name(kind: &Type) -> &'static str {
         Type::String => "string",
         Type::Uuid => "uuid",
         Type::Bytes { scale: Some(_), .. } => "decimal",
-        Type::Bytes { size: Some(_), .. } => "fixed",
-        Type::Bytes { .. } => "bytes",
+        Type::Bytes { logical, size, .. } => match (logical, size) {
+            (Some(Logical::BigDecimal), _) => "big-decimal",
+            (Some(Logical::Uuid), _) => "uuid",
+            (Some(Logical::Duration), _) => "the 12 bytes of a duration",
+            (None, Some(_)) => "fixed",
+            (None, None) => "bytes",
+        },
         Type::Enum(_) => "enum",
         Type::Array(_) => "array",
         Type::Map(_) => "map",

@@ -207,13 +207,17 @@ impl Encoder<'_> {
     }
 
     fn long(&mut self, number: i64) {
-        let mut zigzag = ((number << 1) ^ (number >> 63)).cast_unsigned();
-        while zigzag >= 0x80 {
-            self.out.push(zigzag as u8 | 0x80);
-            zigzag >>= 7;
-        }
-        self.out.push(zigzag as u8);
+        write_long(self.out, number);
     }
+}
+
+fn write_long(out: &mut Vec<u8>, number: i64) {
+    let mut zigzag = ((number << 1) ^ (number >> 63)).cast_unsigned();
+    while zigzag >= 0x80 {
+        out.push(zigzag as u8 | 0x80);
+        zigzag >>= 7;
+    }
+    out.push(zigzag as u8);
 }
 
 /// Finds the members of an object for the fields of a record.

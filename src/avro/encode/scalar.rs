@@ -2,18 +2,27 @@
 
 use std::borrow::Cow;
 
-use super::{Encoded, Encoder, Mismatch, Shape};
-use crate::avro::number::{self, INEXACT, OUT_OF_RANGE};
-use crate::avro::{TimeUnit, Type};
+use super::{Encoded, Encoder, Mismatch, Shape, write_long};
+use crate::avro::number::{self, INEXACT, NOT_DECIMAL, OUT_OF_RANGE};
+use crate::avro::{Logical, TimeUnit, Type};
 
 /// Bounds the padding that a schema can ask for.
-const MAX_FIXED_DECIMAL_BYTES: usize = 64 << 10;
+pub(super) const MAX_PADDED_BYTES: usize = 64 << 10;
 
 /// Whether a consumer of this type would get `text` itself.
 pub(super) fn holds_verbatim(kind: &Type, text: &str) -> bool {
     match kind {
         Type::String => true,
-        Type::Bytes { size, .. } => size.is_none() && kind.decimal_scale().is_none(),
+        Type::Uuid
+        | Type::Bytes {
+            logical: Some(Logical::Uuid),
+            ..
+        } => uuid(text).is_ok(),
+        Type::Bytes {
+            size: None,
+            logical: None,
+            ..
+        } => kind.decimal_scale().is_none(),
         Type::Enum(symbols) => symbols.iter().any(|symbol| symbol == text),
         _ => false,
     }
@@ -63,14 +72,34 @@ impl Encoder<'_> {
                 self.count_rounding(shape, nearest);
                 self.out.extend(nearest.to_le_bytes());
             }
-            (Type::Uuid, Shape::Text(text)) if uuid::Uuid::try_parse(text).is_err() => {
-                return Err("the string is not a UUID".into());
+            (Type::String, Shape::Text(text)) => self.bytes(None, text.as_bytes())?,
+            (Type::Uuid, Shape::Text(text)) => {
+                uuid(text)?;
+                self.bytes(None, text.as_bytes())?;
             }
-            (Type::String | Type::Uuid, Shape::Text(text)) => self.bytes(None, text.as_bytes())?,
             (Type::Enum(symbols), Shape::Text(text)) => {
                 let index = symbols.iter().position(|symbol| symbol == text);
                 self.length(index.ok_or("the string is not a symbol of the schema's enum")?);
             }
+            (
+                &Type::Bytes {
+                    size,
+                    logical: Some(logical),
+                    ..
+                },
+                _,
+            ) => match (logical, shape) {
+                (Logical::BigDecimal, Shape::Bytes(bytes))
+                    if !self.schema.is_big_decimal(bytes) =>
+                {
+                    return Err("the bytes are not a big-decimal".into());
+                }
+                (_, Shape::Bytes(bytes)) => self.bytes(size, bytes)?,
+                (Logical::Uuid, Shape::Text(text)) => self.bytes(size, uuid(text)?.as_bytes())?,
+                (Logical::BigDecimal, Shape::Text(text)) => self.big_decimal(text)?,
+                (Logical::BigDecimal, _) => self.big_decimal(&exact_text(kind, shape, 0)?)?,
+                _ => return Err(wrong_type(kind, shape)),
+            },
             (
                 &Type::Bytes {
                     size, precision, ..
@@ -113,6 +142,16 @@ impl Encoder<'_> {
         self.losses.rounded += u64::from(is_rounded);
     }
 
+    fn big_decimal(&mut self, text: &str) -> Encoded {
+        let scale = number::written_scale(text).ok_or(NOT_DECIMAL)?;
+        let unscaled = number::decimal(text, scale, None)?;
+        let mut bytes = Vec::new();
+        write_long(&mut bytes, unscaled.len() as i64);
+        bytes.extend_from_slice(&unscaled);
+        write_long(&mut bytes, scale.into());
+        self.bytes(None, &bytes)
+    }
+
     fn decimal(
         &mut self,
         size: Option<usize>,
@@ -124,7 +163,7 @@ impl Encoder<'_> {
         let Some(size) = size else {
             return self.bytes(None, &bytes);
         };
-        if size > MAX_FIXED_DECIMAL_BYTES {
+        if size > MAX_PADDED_BYTES {
             return Err("the schema's fixed size exceeds 64 KiB".into());
         }
         let padding = size.checked_sub(bytes.len()).ok_or(OUT_OF_RANGE)?;
@@ -133,6 +172,14 @@ impl Encoder<'_> {
         self.out.extend_from_slice(&bytes);
         Ok(())
     }
+}
+
+/// Java reads only the form with hyphens.
+fn uuid(text: &str) -> Result<uuid::Uuid, &'static str> {
+    let parsed = uuid::Uuid::try_parse(text)
+        .ok()
+        .filter(|_| text.len() == uuid::fmt::Hyphenated::LENGTH);
+    parsed.ok_or("the string is not a UUID of 36 characters with hyphens")
 }
 
 fn wrong_type(kind: &Type, shape: &Shape<'_>) -> Mismatch {

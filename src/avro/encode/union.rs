@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use smallvec::SmallVec;
 
 use super::{Datum, Encoded, Encoder, Losses, Matcher, Mismatch, Shape};
-use crate::avro::{MAX_DEPTH, Record, Type, TypeId};
+use crate::avro::{Logical, MAX_DEPTH, Record, Type, TypeId};
 
 /// Trials within trials take exponential time with a recursive schema. Values below this many
 /// levels of them are counted, and limited.
@@ -45,7 +45,7 @@ impl Trials {
 /// How well a type suits a value, from 0 for the value's own type; `None` if it cannot hold it.
 pub(super) fn rank(kind: &Type, shape: &Shape<'_>) -> Option<u8> {
     use {Shape as S, Type as T};
-    let is_decimal = kind.decimal_scale().is_some();
+    let is_decimal = kind.decimal_scale().is_some() || kind.logical() == Some(Logical::BigDecimal);
     Some(match (shape, kind) {
         (S::Decimal(_), _) if is_decimal => 0,
         (S::Text(_) | S::Bytes(_), _) if is_decimal => 1,

@@ -156,6 +156,9 @@ fn expand_types(kind: &str) -> String {
         field("note", r#"["null","string"]"#),
     );
     let logical = |base, name| json!({"type": base, "logicalType": name}).to_string();
+    let sized = |size: u8, name: &str| {
+        json!({"type": "fixed", "name": "S", "size": size, "logicalType": name}).to_string()
+    };
     let decimal = |precision| json!({"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": 2});
     let fixed =
         json!({"type": "fixed", "name": "F", "size": 3, "logicalType": "decimal", "scale": 2});
@@ -177,6 +180,9 @@ fn expand_types(kind: &str) -> String {
         ("DECIMAL", decimal(9).to_string()),
         ("WIDE", decimal(50).to_string()),
         ("FIXED", fixed.to_string()),
+        ("BIG", logical("bytes", "big-decimal")),
+        ("ID16", sized(16, "uuid")),
+        ("SPAN", sized(12, "duration")),
         ("UUID", logical("string", "uuid")),
         ("DATE", logical("int", "date")),
         ("TIME", logical("int", "time-millis")),
@@ -204,7 +210,18 @@ fn only_missing_members_take_defaults() {
         INTS,"default":[1]                    | missing | [1]
         ["null",INTS]                         | []      | =
         INTS                                  | []      | =
-        UUID,"default":""                     | missing | ""
+        UUID,"default":""                     | missing | !default in the schema is invalid
+        TIME,"default":-1                     | missing | !default in the schema is invalid
+        DECIMAL,"default":""                  | missing | !default in the schema is invalid
+        BIG,"default":""                      | missing | !default in the schema is invalid
+        BIG,"default":"\u0002\u0001\u0000"    | missing | "AgEA"
+        FIXED,"default":""                    | missing | 0.00
+        "float","default":"NaN"               | missing | "NaN"
+        "double","default":"-Infinity"        | missing | "-Infinity"
+        "double","default":"x"                | missing | !default in the schema is invalid
+        ["int","long"],"default":5000000000   | missing | 5000000000
+        [ENUM,"string"],"default":"B"         | missing | "B"
+        [PAID,CANCELLED],"default":{"note":"n"} | missing | {"note":"n"}
         ["int","float"],"default":0.5         | missing | 0.5
         DECIMAL,"default":"\u00ff"            | missing | -0.01
         PAID,"default":{"amount":1}           | missing | {"amount":1}
@@ -280,6 +297,33 @@ fn iso_text_fills_dates_and_times_without_loss() {
         UUID   | "00000000-0000-4000-8000-000000000001" | =
         UUID   | "order-1"                        | !not a UUID
         "#,
+    );
+}
+
+#[test]
+fn text_is_never_taken_for_the_bytes_of_a_logical_type() {
+    let mut writer = Writer::new(&[]);
+    writer.check(
+        r#"
+        UUID | "00000000000040008000000000000001"       | !not a UUID
+        UUID | "{00000000-0000-4000-8000-000000000001}" | !not a UUID
+        ID16 | "00000000-0000-4000-8000-000000000001"   | "AAAAAAAAQACAAAAAAAAAAQ=="
+        ID16 | "sixteen letters!" | !not a UUID
+        ID16 | 1                  | !expected uuid
+        SPAN | "P1Y2M3DT4H5M"     | !12 bytes of a duration
+        BIG  | "1.50"             | "BACWBA=="
+        ["null",BIG] | 1.50       | "BACWBA=="
+        BIG  | "one"              | !expected a decimal number
+        BIG  | "NaN"              | !expected a decimal number
+        BIG  | true               | !expected big-decimal
+        "#,
+    );
+    let whole = writer.row(&expand_types("BIG"), "1.50");
+    assert_eq!(whole.as_deref(), Ok(r#""BACWBA==""#));
+    let id = "12345678-0000-4000-8000-000000000001";
+    assert_eq!(
+        writer.row(&expand_types("UUID"), id),
+        Ok(format!(r#""{id}""#))
     );
 }
 
@@ -634,6 +678,14 @@ fn modes_that_drop_digits_do_not_alter_envelope_columns() {
             r#""double""#,
             &format!("0.5{}1", "0".repeat(1000)),
             "0.5",
+        ),
+        ("numeric", "BIG", "1.50", r#""BACWBA==""#),
+        ("bytea", "BIG", r"\x04009604", r#""BACWBA==""#),
+        (
+            "bytea",
+            "SPAN",
+            r"\x010000000200000003000000",
+            r#""AQAAAAIAAAADAAAA""#,
         ),
         ("bytea", "DECIMAL", r"\x3b9ac9ff", "9999999.99"),
         ("timestamp", "LOCAL", "1970-01-01 00:00:00.123", "123000"),

@@ -4,6 +4,7 @@ mod access;
 mod evolution;
 mod gateway;
 mod golden;
+mod java;
 mod recovery;
 mod registered;
 mod registries;

@@ -13,13 +13,13 @@ use crate::support::{Connector, Scene, Walpost, wait};
 
 const REPLACED: &str = "walpost_replaced_values_total";
 
-fn latest(scene: &Scene, port: u16) -> Connector {
+pub(super) fn latest(scene: &Scene, port: u16) -> Connector {
     expanded(scene, port)
         .set("value.converter.auto.register.schemas", "false")
         .set("value.converter.use.latest.version", "true")
 }
 
-fn record(name: &str, fields: &Value) -> Value {
+pub(super) fn record(name: &str, fields: &Value) -> Value {
     json!({"type": "record", "name": name, "fields": fields})
 }
 
