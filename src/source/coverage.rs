@@ -5,9 +5,8 @@
 //! timeout, and only if it has its router's columns, since its first row would otherwise stop the
 //! connector.
 //!
-//! A table without a primary key, such as a child by `INHERITS`, gets `REPLICA IDENTITY FULL` when
-//! it is published. Without it, the application's deletes would fail; not adding the table would
-//! lose events, and narrowing the publication to inserts would affect its other subscribers.
+//! A table without a replica identity enters a publication of updates or deletes only together with a
+//! statement that keeps those working: see [`PublicationChange::safeguard`].
 
 use tracing::info;
 
@@ -43,6 +42,9 @@ pub(crate) struct Coverage {
 #[derive(Debug)]
 pub(super) struct PublicationChange {
     pub(super) statement: String,
+    /// Runs in the same transaction: gives the table a replica identity, or narrows the publication to
+    /// inserts.
+    pub(super) safeguard: Option<String>,
     /// `None` if the table's events arrive without the change.
     pub(super) missing: Option<MissingTable>,
 }
@@ -53,8 +55,6 @@ pub(super) struct MissingTable {
     pub(super) label: String,
     /// What to report until it is added.
     pub(super) problem: String,
-    /// Gives it a replica identity, in the transaction that adds it.
-    pub(super) identity: Option<String>,
 }
 
 impl Coverage {
@@ -126,22 +126,29 @@ impl Session {
     ) -> Result<Vec<String>, Failure> {
         let mut done = Vec::new();
         // Each change stays listed until its outcome is known, so that an error hides no table.
-        while let Some(PublicationChange { statement, missing }) = coverage.changes.first() {
+        while let Some(PublicationChange {
+            statement,
+            safeguard,
+            missing,
+        }) = coverage.changes.first()
+        {
             let mut sql = match coverage.slot_exists {
                 true => format!("{LOCK_TIMEOUT}; {statement}"),
                 false => statement.clone(),
             };
             let mut attempt = format!("run: {statement}");
-            let identity = missing.as_ref().and_then(|table| table.identity.as_deref());
-            if let Some(identity) = identity {
+            if let Some(safeguard) = safeguard {
                 // Second, because the first statement's weaker lock has displaced autovacuum by then.
-                sql = format!("{sql}; {EXCLUSIVE_LOCK_TIMEOUT}; {identity}");
-                attempt = format!("{attempt}; {identity}");
+                sql = format!("{sql}; {EXCLUSIVE_LOCK_TIMEOUT}; {safeguard}");
+                attempt = format!("{attempt}; {safeguard}");
             }
             match self.run(&attempt, &sql).await {
                 Ok(()) => {
-                    if let Some(identity) = identity {
-                        log_identity(identity);
+                    if let Some(statement) = safeguard {
+                        info!(
+                            statement,
+                            "kept updates and deletes working on a table without a replica identity"
+                        );
                     }
                     match missing {
                         Some(table) if coverage.slot_exists => {
@@ -165,12 +172,4 @@ impl Session {
         }
         Ok(done)
     }
-}
-
-pub(super) fn log_identity(statement: &str) {
-    info!(
-        statement,
-        "set the replica identity of a table without a primary key, so that Postgres accepts its \
-         updates and deletes while it is published"
-    );
 }

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use tracing::warn;
-
-use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT, log_identity};
+use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
 use super::relation::TableName;
 use super::tables::TableState;
-use crate::config::{Autocreate, SourceConnector};
+use crate::config::{Autocreate, InvalidOp, SourceConnector, TransformKind};
 use crate::error::Failure;
-use crate::postgres::{Session, identifier, is_refusal, literal, qualified};
+use crate::postgres::{Session, identifier, literal, qualified};
 
 /// What was done to the publication.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +25,8 @@ pub(super) struct PublicationState {
     /// Our role may alter it.
     pub(super) owned: bool,
     pub(super) inserts: bool,
+    /// The value of `publish` that adds inserts to its operations.
+    pub(super) with_inserts: String,
     /// It publishes updates or deletes, for which its tables need a replica identity.
     pub(super) needs_identity: bool,
     pub(super) via_root: bool,
@@ -82,30 +82,22 @@ impl Session {
                  disabled; run: {statement}"
             )));
         }
-        if connector.publication.autocreate != Autocreate::NoTables {
-            self.set_identities(&tables).await?;
-        }
         match self.run(&format!("run: {statement}"), &statement).await {
             Ok(()) => Ok(Some(statement)),
             Err(failure) => self.publication(name).await?.map(|_| None).ok_or(failure),
         }
     }
 
-    /// Keeps updates and deletes working on tables that are about to be published. A table that is
-    /// busy does not delay the first start.
-    async fn set_identities(&self, tables: &[TableState]) -> Result<(), Failure> {
-        for statement in tables.iter().filter_map(TableState::identity_statement) {
-            let sql = format!("{EXCLUSIVE_LOCK_TIMEOUT}; {statement}");
-            match self.run(&format!("run: {statement}"), &sql).await {
-                Ok(()) => log_identity(&statement),
-                Err(failure) if is_refusal(&failure) => warn!(
-                    "Postgres will reject updates and deletes on a table without a replica identity \
-                     until you run this statement: {failure}"
-                ),
-                Err(failure) => return Err(failure),
-            }
-        }
-        Ok(())
+    /// Another logical slot of the database. The catalog does not say which publications a slot is read
+    /// with, so its reader may depend on everything in ours.
+    pub(super) async fn other_slot(&self, ours: &str) -> Result<Option<String>, Failure> {
+        let sql = format!(
+            "SELECT min(slot_name::text) FROM pg_replication_slots \
+             WHERE database = current_database() AND slot_name <> {}",
+            literal(ours)
+        );
+        let row = self.row("look for other slots", &sql).await?;
+        Ok(row.get(0).map(str::to_owned))
     }
 
     /// The publication, or `None` when there is none of that name.
@@ -116,7 +108,9 @@ impl Session {
         let attempt = format!("look up publication \"{name}\"");
         let sql = format!(
             "SELECT puballtables, pubinsert, pubviaroot, pg_has_role(pubowner, 'USAGE'), \
-             pubupdate OR pubdelete FROM pg_publication WHERE pubname = {}",
+             pubupdate OR pubdelete, concat_ws(', ', 'insert', CASE WHEN pubupdate THEN 'update' END, \
+             CASE WHEN pubdelete THEN 'delete' END, CASE WHEN pubtruncate THEN 'truncate' END) \
+             FROM pg_publication WHERE pubname = {}",
             literal(name)
         );
         let rows = self.rows(&attempt, &sql).await?;
@@ -136,6 +130,7 @@ impl Session {
             inserts: row.get(1) == Some("t"),
             via_root: row.get(2) == Some("t"),
             owned: row.get(3) == Some("t"),
+            with_inserts: row.get(5).unwrap_or_default().to_owned(),
             needs_identity: row.get(4) == Some("t"),
             tables: tables
                 .iter()
@@ -169,15 +164,59 @@ pub(super) fn verify_mode(
     Ok(())
 }
 
+/// Whether the configuration asks for more than the default warning about updates, or counts updates
+/// and deletes in transaction metadata.
+pub(super) fn needs_updates(connector: &SourceConnector) -> bool {
+    let routing = &connector.routing;
+    let rejects = routing.transforms.iter().any(|transform| {
+        matches!(&transform.kind, TransformKind::EventRouter(router)
+            if !matches!(router.invalid_op, InvalidOp::Warn))
+    });
+    (routing.update_events && rejects)
+        || (routing.transaction_topic.is_some() && (routing.update_events || routing.delete_events))
+}
+
+/// The option for a publication whose tables need no replica identity.
+pub(super) fn inserts_only(connector: &SourceConnector) -> &'static str {
+    match connector.routing.truncate_events {
+        true => "publish = 'insert, truncate'",
+        false => "publish = 'insert'",
+    }
+}
+
+/// The statements with which a new publication can publish updates and deletes; `None` if it publishes
+/// only inserts. A table is altered only for a connector that [`needs_updates`].
+pub(super) fn identity_statements(
+    connector: &SourceConnector,
+    tables: &[TableState],
+) -> Option<Vec<String>> {
+    let keyless = tables.iter().filter(|table| table.lacks_identity);
+    keyless
+        .map(|table| {
+            table
+                .identity_statement()
+                .filter(|_| needs_updates(connector))
+        })
+        .collect()
+}
+
+/// One statement, or several that must run in one transaction.
 pub(super) fn create_statement(
     connector: &SourceConnector,
     tables: &[TableState],
 ) -> Result<String, Failure> {
     let name = identifier(&connector.publication.name);
-    let with = if connector.publication.via_partition_root {
-        " WITH (publish_via_partition_root = true)"
-    } else {
-        ""
+    let identities = identity_statements(connector, tables);
+    let mut options = Vec::new();
+    if identities.is_none() {
+        options.push(inserts_only(connector));
+    }
+    if connector.publication.via_partition_root {
+        options.push("publish_via_partition_root = true");
+    }
+    let with = match options.is_empty() {
+        true => String::new(),
+        false => format!(" WITH ({})", options.join(", ")),
     };
     if connector.publication.autocreate == Autocreate::NoTables {
         return Ok(format!("CREATE PUBLICATION {name}{with}"));
@@ -193,10 +232,19 @@ pub(super) fn create_statement(
         .iter()
         .map(|table| member(&table.name(), table.has_children))
         .collect();
-    Ok(format!(
+    let create = format!(
         "CREATE PUBLICATION {name} FOR TABLE {}{with}",
         members.join(", ")
-    ))
+    );
+    Ok(
+        match identities.filter(|statements| !statements.is_empty()) {
+            Some(statements) => format!(
+                "{create}; {EXCLUSIVE_LOCK_TIMEOUT}; {}",
+                statements.join("; ")
+            ),
+            None => create,
+        },
+    )
 }
 
 /// `verb` is ADD or DROP.

@@ -25,8 +25,8 @@ pub(super) struct TableState {
     pub(super) parent: Option<TableName>,
     /// `relreplident`.
     pub(super) identity: String,
-    /// It, or one of its partitions, has no replica identity: Postgres rejects updates and deletes once
-    /// a publication publishes them.
+    /// It, or a present or future partition, has no usable replica identity: Postgres rejects updates
+    /// and deletes once a publication publishes them.
     pub(super) lacks_identity: bool,
     pub(super) may_select: bool,
     pub(super) owned: bool,
@@ -139,15 +139,21 @@ impl TableState {
 }
 
 /// There may be thousands of outbox tables, so `CASE` skips what most tables do not have.
+///
+/// A new partition inherits its parent's primary key, but not its replica identity setting. Postgres 18
+/// does not accept an identity with an unpublished generated column.
 const TABLES: &str = "SELECT json_build_object('oid', c.oid::bigint, 'schema', n.nspname, \
     'table', c.relname, 'partitioned', c.relkind = 'p', 'identity', c.relreplident, \
     'has_children', c.relkind = 'r' AND c.relhassubclass, \
-    'lacks_identity', coalesce(CASE c.relkind WHEN 'p' THEN (\
-    SELECT bool_or(l.relreplident <> 'f' AND NOT EXISTS (SELECT FROM pg_index i \
-    WHERE i.indrelid = l.oid AND i.indimmediate \
-    AND CASE l.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END)) \
-    FROM pg_partition_tree(c.oid) t JOIN pg_class l ON l.oid = t.relid WHERE t.isleaf) END, \
-    c.relreplident <> 'f' AND k.indimmediate IS NOT TRUE), \
+    'lacks_identity', (SELECT bool_or((r.identity <> 'f' AND i.indimmediate IS NOT TRUE) \
+    OR (current_setting('server_version_num')::int >= 180000 AND EXISTS (SELECT FROM pg_attribute g \
+    WHERE g.attrelid = r.oid AND g.attgenerated <> '' AND NOT g.attisdropped \
+    AND (r.identity = 'f' OR g.attnum = ANY (i.indkey))))) \
+    FROM (SELECT l.oid, CASE l.relkind WHEN 'p' THEN 'd' ELSE l.relreplident END AS identity \
+    FROM pg_class l WHERE l.oid = ANY (CASE c.relkind WHEN 'p' \
+    THEN ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)) ELSE ARRAY[c.oid] END)) r \
+    LEFT JOIN pg_index i ON i.indrelid = r.oid \
+    AND CASE r.identity WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END), \
     'may_select', has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT'), \
     'owned', pg_has_role(c.relowner, 'USAGE'), \
     'row_security', row_security_active(c.oid), \

@@ -2,20 +2,21 @@
 
 use std::collections::HashSet;
 
-use super::{Check, SCHEMAS_SINCE, Severity};
+use super::{Check, Preflight, SCHEMAS_SINCE, Severity};
 use crate::config::Autocreate;
 use crate::error::Failure;
 use crate::postgres::identifier;
 use crate::source::coverage::{MissingTable, PublicationChange};
 use crate::source::publication::{
-    PublicationState, alter_statement, create_statement, verify_mode,
+    PublicationState, alter_statement, create_statement, identity_statements, inserts_only,
+    needs_updates, verify_mode,
 };
 use crate::source::relation::TableName;
 use crate::source::selection::Selection;
 use crate::source::tables::{Published, PublishedTable, TableState};
 
-const NEEDS_IDENTITY: &str = "first give it a primary key or REPLICA IDENTITY FULL (each partition, \
-    if it has any), or Postgres will reject its updates and deletes";
+const NEEDS_IDENTITY: &str = "first give it a primary key as its replica identity, or let the \
+    publication publish only inserts; otherwise Postgres will reject its updates and deletes";
 
 /// An existing publication, and what it means for the connector.
 struct Existing {
@@ -26,6 +27,8 @@ struct Existing {
     in_use: bool,
     /// The mode lets us add tables to it.
     extensible: bool,
+    /// A slot whose reader may use the publication too, so that nothing is removed from it.
+    other_slot: Option<String>,
 }
 
 impl Check<'_> {
@@ -66,7 +69,7 @@ impl Check<'_> {
         if !self.streaming {
             self.problems
                 .extend(verify_mode(self.connector, &existing.state).err());
-            self.removals(&existing.state, selection, tables);
+            self.removals(&existing, selection, tables);
         }
         Ok(())
     }
@@ -106,6 +109,7 @@ impl Check<'_> {
             Autocreate::NoTables | Autocreate::Disabled => false,
         };
         Ok(Existing {
+            other_slot: self.session.other_slot(&self.connector.slot.name).await?,
             extensible: extensible && !state.all_tables,
             state,
             published,
@@ -130,8 +134,9 @@ impl Check<'_> {
         let name = &self.connector.publication.name;
         let text = format!(
             "publication \"{name}\" does not publish inserts, so nothing would ever arrive; run: \
-             ALTER PUBLICATION {} SET (publish = 'insert, update, delete, truncate')",
-            identifier(name)
+             ALTER PUBLICATION {} SET (publish = '{}')",
+            identifier(name),
+            existing.state.with_inserts
         );
         match self.unless_accepted(text, existing) {
             Some((Severity::Tolerated, text)) => self.isolated.push(text),
@@ -201,7 +206,7 @@ impl Check<'_> {
                 self.undeliverable(table, text, existing);
             }
         }
-        self.table_notes(table, entry);
+        self.table_notes(table, entry, state);
         if table.partitioned && !state.via_root {
             self.by_name_only(table, &names);
         }
@@ -221,18 +226,24 @@ impl Check<'_> {
         let statement = alter_statement(&settings.name, "ADD", &table.name(), table.has_children);
         let may_alter = state.owned && table.owned;
         let at_start = settings.autocreate == Autocreate::Filtered && !self.streaming;
+        let keyless = state.needs_identity && table.lacks_identity;
+        let may_narrow =
+            at_start && existing.other_slot.is_none() && !needs_updates(self.connector);
+        let narrow = may_narrow.then(|| {
+            let (name, option) = (identifier(&settings.name), inserts_only(self.connector));
+            format!("ALTER PUBLICATION {name} SET ({option})")
+        });
+        let safeguard = table.identity_statement().or(narrow).filter(|_| keyless);
+        let breaks_writes = keyless && safeguard.is_none();
         if missing.is_empty() {
             // Its present partitions are published, but only the root covers later ones.
             let unnamed = table.partitioned && !state.tables.contains_key(&table.name());
-            if unnamed && at_start && existing.extensible && may_alter {
-                self.change(statement, None);
+            if unnamed && at_start && existing.extensible && may_alter && !breaks_writes {
+                self.change(statement, safeguard, None);
             }
             return;
         }
         let lacks = self.lacks(missing);
-        let keyless = state.needs_identity && table.lacks_identity;
-        let identity = table.identity_statement().filter(|_| keyless);
-        let breaks_writes = keyless && identity.is_none();
         let remedy = match keyless {
             true => format!("{statement}; {NEEDS_IDENTITY}"),
             false => statement.clone(),
@@ -244,33 +255,18 @@ impl Check<'_> {
                 settings.name,
                 table.label()
             )
-        } else if !existing.extensible || (breaks_writes && !at_start) {
+        } else if !existing.extensible || breaks_writes {
             format!("{lacks}; run: {remedy}")
         } else if !may_alter {
             format!("{lacks}, and {}: {remedy}", self.may_not_alter())
         } else {
-            // A start in mode `filtered` always adds the table, as Debezium's does.
-            if breaks_writes {
-                let label = table.label();
-                self.warnings.push(format!(
-                    "{label} has no replica identity, so Postgres rejects its updates and deletes once \
-                     it is in the publication; give it a primary key"
-                ));
-            }
-            self.will_set_identity(identity.as_deref());
             let missing = MissingTable {
                 label: table.label(),
                 problem: format!("{lacks}; run: {remedy}"),
-                identity,
             };
-            return self.change(statement, Some(missing));
+            return self.change(statement, safeguard, Some(missing));
         };
         self.undeliverable(table, text, existing);
-    }
-
-    fn will_set_identity(&mut self, statement: Option<&str>) {
-        let note = statement.map(|statement| format!("will run: {statement}"));
-        self.notes.extend(note);
     }
 
     fn may_not_alter(&self) -> String {
@@ -281,13 +277,25 @@ impl Check<'_> {
         )
     }
 
-    fn change(&mut self, statement: String, missing: Option<MissingTable>) {
-        self.notes.push(format!("will run: {statement}"));
-        self.changes.push(PublicationChange { statement, missing });
+    fn change(
+        &mut self,
+        statement: String,
+        safeguard: Option<String>,
+        missing: Option<MissingTable>,
+    ) {
+        let statements = std::iter::once(&statement).chain(&safeguard);
+        self.notes
+            .extend(statements.map(|statement| format!("will run: {statement}")));
+        self.changes.push(PublicationChange {
+            statement,
+            safeguard,
+            missing,
+        });
     }
 
     /// In mode `filtered`, a start removes the tables that are not ours.
-    fn removals(&mut self, state: &PublicationState, selection: &Selection, tables: &[TableState]) {
+    fn removals(&mut self, existing: &Existing, selection: &Selection, tables: &[TableState]) {
+        let state = &existing.state;
         let settings = &self.connector.publication;
         // Nothing matches: a typing error must not empty a publication that others may use.
         if settings.autocreate != Autocreate::Filtered || tables.is_empty() {
@@ -299,8 +307,17 @@ impl Check<'_> {
                 continue;
             }
             let statement = alter_statement(&settings.name, "DROP", table, *has_children);
+            if let Some(slot) = &existing.other_slot {
+                self.warnings.push(format!(
+                    "publication \"{}\" keeps {}.{}, which table.include.list does not match, because \
+                     the reader of slot \"{slot}\" may need it; give each connector its own \
+                     publication.name, or if no other reader uses the table, run: {statement}",
+                    settings.name, table.0, table.1
+                ));
+                continue;
+            }
             if state.owned {
-                self.change(statement, None);
+                self.change(statement, None, None);
                 continue;
             }
             let text = format!(
@@ -315,7 +332,12 @@ impl Check<'_> {
         }
     }
 
-    fn table_notes(&mut self, table: &TableState, entry: Option<&PublishedTable>) {
+    fn table_notes(
+        &mut self,
+        table: &TableState,
+        entry: Option<&PublishedTable>,
+        state: &PublicationState,
+    ) {
         if let Some(filter) = entry.and_then(|entry| entry.rowfilter.as_ref()) {
             // The expression is the operator's own text, from the catalog.
             self.notes.push(format!(
@@ -323,10 +345,11 @@ impl Check<'_> {
                 table.label()
             ));
         }
-        if table.identity == "d" && table.lacks_identity {
+        if entry.is_some() && state.needs_identity && table.lacks_identity {
             self.notes.push(format!(
-                "{} has no primary key: if its publication publishes updates or deletes, Postgres \
-                 rejects those statements (give it a key, or publish only inserts)",
+                "{} or its new partitions have no usable replica identity, so Postgres rejects the \
+                 updates and deletes that the publication publishes (give it a primary key, or publish \
+                 only inserts)",
                 table.label()
             ));
         }
@@ -372,10 +395,15 @@ impl Check<'_> {
             .collect();
         if row.get(0) == Some("t") && foreign.is_empty() {
             self.notes.push(format!("will run: {statement}"));
-            if self.connector.publication.autocreate != Autocreate::NoTables {
-                for table in tables {
-                    self.will_set_identity(table.identity_statement().as_deref());
-                }
+            if needs_updates(self.connector)
+                && identity_statements(self.connector, tables).is_none()
+            {
+                self.notes.push(format!(
+                    "{}publication \"{name}\" will not publish updates and deletes, because a table has no \
+                     usable replica identity; table.op.invalid.behavior and transaction metadata will \
+                     not see them",
+                    Preflight::WARNING
+                ));
             }
         } else {
             self.problem(format!(

@@ -218,14 +218,12 @@ fn publishing_a_table_without_a_key_does_not_break_its_deletes() {
         )
     };
     scene.sql(&keyless("t2", ""));
-    scene.sql(&keyless("t3", ""));
     let mut reader = scene.connect();
     let read = |table: &str| format!("begin; lock {table} in access share mode");
-    reader.batch_execute(&read("t3.outbox")).unwrap();
-    let mut walpost = start(&scene, &connector(&scene, "all_tables")).allowing("will reject");
-    walpost.wait_complaint(&["will reject", "t3", "REPLICA IDENTITY FULL"]);
+    let name = scene.name.clone();
+    scene.sql(&format!("create publication {name} for table t1.outbox"));
+    let mut walpost = start(&scene, &connector(&scene, "all_tables"));
     walpost.stop();
-    reader.batch_execute("commit").unwrap();
 
     scene.sql(&[keyless("t4", ""), keyless("t5", ""), keyless("t6", "")].concat());
     scene.sql(&keyless("t7", "partition by list (aggregatetype)"));
@@ -244,11 +242,24 @@ fn publishing_a_table_without_a_key_does_not_break_its_deletes() {
     expect_keys(&mut scene.tail("order"), &["t2", "t4", "t5"]);
     walpost.stop();
 
-    let mut walpost = Walpost::start(&scene.worker(), &[&connector(&scene, "filtered")])
-        .allowing("missing")
-        .allowing("no replica identity");
+    reader.batch_execute("commit").unwrap();
+
+    // Only a start in mode `filtered` narrows the publication, and only if it has no other reader.
+    scene.sql(&format!(
+        "select pg_create_logical_replication_slot('{name}_other', 'pgoutput')"
+    ));
+    let filtered = connector(&scene, "filtered");
+    let mut walpost = Walpost::start(&scene.worker(), &[&filtered]).allowing("missing");
+    walpost.wait_complaint(&["t7.part", "first give it a primary key"]);
+    scene.sql("delete from t7.outbox");
+    walpost.stop();
+
+    scene.sql(&format!("select pg_drop_replication_slot('{name}_other')"));
+    let mut walpost = walpost.again().allowing("missing");
     walpost.wait_complaint(&["added t7.outbox"]);
-    walpost.wait_complaint(&["t7.outbox has no replica identity"]);
+    insert(&mut scene, "t7.outbox", "t7");
+    scene.sql("delete from t7.outbox");
+    expect_keys(&mut scene.tail("order"), &["t2", "t4", "t5", "t7"]);
     walpost.stop();
 }
 
