@@ -7,6 +7,7 @@
 //! replication, where rows are parsed in place.
 
 mod auth;
+mod blocking;
 mod buffer;
 mod connection;
 mod cursor;
@@ -23,6 +24,7 @@ mod tls;
 mod transactional;
 mod watchdog;
 
+pub(crate) use blocking::{BACKEND_PID, BlockingWatch};
 pub(crate) use buffer::Frame;
 pub(crate) use connection::{Connection, Purpose, TextRow, unexpected_tag};
 pub(crate) use cursor::Cursor;

@@ -9,7 +9,7 @@ use super::row_security::POLICIES_HIDE_NOTHING;
 use super::verdict::VersionedState;
 use crate::config::{Database, Parameter, Query, Statement};
 use crate::error::Failure;
-use crate::postgres::{Prepared, Rows, Session};
+use crate::postgres::{BACKEND_PID, BlockingWatch, Prepared, Rows, Session};
 
 /// Nothing is older.
 pub(super) const BEGINNING: &str = "-infinity";
@@ -103,9 +103,11 @@ impl ComparedDatabase {
     /// own, so that this one can be asked meanwhile.
     pub(super) async fn scan(&self, since: &str) -> Result<KeyScan, Failure> {
         let session = reading(&self.database, self.row_security, &self.formats).await?;
+        let pid = session.row("read the session's pid", BACKEND_PID).await?;
         let sql = union(&self.queries, Some(self.order));
         let statement = UnionStatement::prepare(&session, &self.queries, &sql).await?;
         let mut scan = KeyScan {
+            _blocking_watch: BlockingWatch::start(&self.database, pid.get(0).unwrap_or_default()),
             rows: statement.ask(since, &[]).await?,
             next: None,
             statement,
@@ -171,6 +173,7 @@ async fn reading(
 
 /// The rows of a server, key by key.
 pub(super) struct KeyScan {
+    _blocking_watch: BlockingWatch,
     statement: UnionStatement,
     rows: Rows,
     next: Option<KeyRow>,

@@ -19,7 +19,8 @@ use crate::lsn::ResumePoint;
 use crate::postgres::protocol::{parse_data_row, parse_row_description};
 use crate::postgres::row::{Span, Tuple};
 use crate::postgres::{
-    Connection, Doing, Purpose, Session, TextRow, identifier, qualified, unexpected_tag,
+    BACKEND_PID, BlockingWatch, Connection, Doing, Purpose, Session, TextRow, identifier,
+    qualified, unexpected_tag,
 };
 
 /// The rows of all outbox tables at one moment.
@@ -34,6 +35,8 @@ pub struct SnapshotReader {
     unchecked: Option<u32>,
     /// See [`SnapshotReader::yield_to_locks`].
     lock_watch: Option<LockWatch>,
+    /// The transaction keeps its table locks until the reader is dropped.
+    _blocking_watch: BlockingWatch,
 }
 
 /// How far a snapshot has come.
@@ -121,6 +124,9 @@ impl SnapshotReader {
             "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY".to_owned(),
         ];
         let attempt = "begin the snapshot";
+        let pid = connection
+            .query(attempt, Doing::Anything, BACKEND_PID)
+            .await?;
         for statement in begin {
             connection
                 .query(attempt, Doing::Anything, &statement)
@@ -140,6 +146,7 @@ impl SnapshotReader {
             progress: SnapshotProgress::default(),
             unchecked: None,
             lock_watch: None,
+            _blocking_watch: BlockingWatch::start(db, first(&pid, 0).unwrap_or_default()),
         })
     }
 

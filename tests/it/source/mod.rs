@@ -1,5 +1,6 @@
 //! Slots, publications, tables and the replication stream.
 
+mod application;
 mod decoding;
 mod inheritance;
 mod limits;
