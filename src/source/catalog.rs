@@ -186,10 +186,11 @@ fn attributes_query(oid: u32) -> String {
 }
 
 /// A domain can forbid NULL for its columns. A generated column's expression is no default.
+/// Given the table, `pg_get_expr` would lock it, and so wait behind a migration that waits for our snapshot.
 const ATTRIBUTES: &str = "SELECT a.attname, \
     a.attnotnull OR (t.typtype = 'd' AND t.typnotnull) OR EXISTS (SELECT FROM pg_index i \
     WHERE i.indrelid = a.attrelid AND i.indisprimary AND a.attnum = ANY (i.indkey)), \
-    CASE WHEN a.attgenerated = '' THEN pg_get_expr(d.adbin, d.adrelid) END, \
+    CASE WHEN a.attgenerated = '' THEN pg_get_expr(d.adbin, 0) END, \
     array_position((SELECT i.indkey::int2[] FROM pg_index i \
     WHERE i.indrelid = a.attrelid AND i.indisunique AND i.indpred IS NULL AND i.indexprs IS NULL \
     ORDER BY i.indisprimary DESC, i.indexrelid LIMIT 1), a.attnum) \
