@@ -241,7 +241,8 @@ fn split(text: &str) -> Result<Url, String> {
     let (user_info, place) = split_user_info(rest);
     // Such an `@` ends a password that contains a slash, whose parts errors would quote as the host,
     // the port and the database.
-    if user_info_ends(rest).any(|at| at >= rest.len() - place.len() && rest[..at].contains(':')) {
+    let is_stray = |at: &usize| *at >= rest.len() - place.len() && rest[..*at].contains(':');
+    if user_info_ends(rest).any(|at| is_stray(&at)) && !has_plain_database(place) {
         return Err(UNENCODED.to_owned());
     }
     let (place, query) = place.split_once('?').unwrap_or((place, ""));
@@ -281,6 +282,17 @@ fn split(text: &str) -> Result<Url, String> {
         url.hosts.push(Host::new(name, port.unwrap_or(PORT)));
     }
     Ok(url)
+}
+
+/// Whether `place` is valid hosts and a database name, as in `db:5432/a@b`, and the name cannot end
+/// with a host and its port or database.
+fn has_plain_database(place: &str) -> bool {
+    let (place, query) = place.split_once('?').unwrap_or((place, ""));
+    place.split_once('/').is_some_and(|(hosts, dbname)| {
+        (hosts.split(',')).all(|host| hosts::host_and_port(host).is_ok_and(|it| is_host(it.0)))
+            && !dbname.contains(['/', ':'])
+            && user_info_ends(&format!("?{query}")).next().is_none()
+    })
 }
 
 /// Splits `//user:password@rest`. As in libpq, only a slash ends the search for the `@`, so a
@@ -553,7 +565,10 @@ mod tests {
             assert_eq!(parse(text).unwrap().get(&[name]), Some(value));
             assert_eq!(places(text).0, ["db:5432"], "{text}");
         }
-        assert_eq!(places("postgresql://db/a@b").1.unwrap(), "a@b");
+        for text in ["db/a@b", "db:5432/a@b", "u:p@db/a@b?user=c@d"] {
+            assert_eq!(places(&format!("postgresql://{text}")).1.unwrap(), "a@b");
+        }
+        assert_eq!(parse("postgresql://u:a/b@db").unwrap_err(), UNENCODED);
         for text in ["postgresql://u:a:b/l", "postgresql://db&password=p"] {
             assert_eq!(parse(text).unwrap_err(), EXPECTED);
         }
@@ -568,7 +583,7 @@ mod tests {
             passwords = passwords.iter().flat_map(longer).collect();
         }
         for password in passwords {
-            for (scheme, rest) in [("", "db"), ("", "db:5432/l?ssl=true"), ("jdbc:", "db/l")] {
+            for (scheme, rest) in [("", "db:5432"), ("", "db:5432/l?ssl=true"), ("jdbc:", "db/l")] {
                 let text = format!("{scheme}postgresql://u:{password}@{rest}");
                 match parse(&text) {
                     Ok(url) => {
