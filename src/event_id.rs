@@ -106,7 +106,9 @@ struct Envelope<'t> {
 /// Validates `text` as JSON. If `enveloped`, removes JsonConverter's schema envelope where there is
 /// one.
 pub(crate) fn strip_envelope(text: &str, enveloped: bool) -> Result<&str, InvalidJson> {
-    if enveloped && let Ok(envelope) = serde_json::from_str::<Envelope<'_>>(text) {
+    // Serde would also read an array of two values as the struct.
+    let may_be_envelope = enveloped && text.trim_start().starts_with('{');
+    if may_be_envelope && let Ok(envelope) = serde_json::from_str::<Envelope<'_>>(text) {
         return Ok(envelope.payload.get());
     }
     serde_json::from_str::<&RawValue>(text)
@@ -150,6 +152,11 @@ mod tests {
                 assert_eq!(decode_event_id(written.as_bytes()), text, "{written}");
             }
         }
+    }
+
+    #[test]
+    fn an_array_is_no_envelope() {
+        assert_eq!(strip_envelope("[1,2]", true).ok(), Some("[1,2]"));
     }
 
     #[test]

@@ -583,7 +583,11 @@ mod tests {
             passwords = passwords.iter().flat_map(longer).collect();
         }
         for password in passwords {
-            for (scheme, rest) in [("", "db:5432"), ("", "db:5432/l?ssl=true"), ("jdbc:", "db/l")] {
+            for (scheme, rest) in [
+                ("", "db:5432"),
+                ("", "db:5432/l?ssl=true"),
+                ("jdbc:", "db/l"),
+            ] {
                 let text = format!("{scheme}postgresql://u:{password}@{rest}");
                 match parse(&text) {
                     Ok(url) => {
