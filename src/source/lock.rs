@@ -18,6 +18,9 @@ const SILENCE: Duration = Duration::from_secs(15);
 /// How often the session is heard of.
 const BEAT: Duration = Duration::from_secs(4);
 
+/// The first half of every setup lock's key.
+const CLASS: &str = "hashtext('walpost')";
+
 /// The lock, held until it is released or its session ends.
 pub struct SetupLock {
     session: Session,
@@ -59,10 +62,19 @@ impl Session {
 
     /// Whether a process is setting up the slot, which includes a snapshot or a recovery.
     pub(crate) async fn is_setup_locked(&self, slot: &str) -> Result<bool, Failure> {
+        self.has_setup_lock("=", slot).await
+    }
+
+    /// The same for any other slot of the database.
+    pub(super) async fn is_other_setup_locked(&self, slot: &str) -> Result<bool, Failure> {
+        self.has_setup_lock("<>", slot).await
+    }
+
+    async fn has_setup_lock(&self, operator: &str, slot: &str) -> Result<bool, Failure> {
         let sql = format!(
             "SELECT 1 FROM pg_locks l JOIN pg_database d ON d.oid = l.database \
              WHERE d.datname = current_database() AND l.locktype = 'advisory' AND l.objsubid = 2 \
-             AND (l.classid::int, l.objid::int) = ({})",
+             AND l.classid::int = {CLASS} AND (l.classid::int, l.objid::int) {operator} ({})",
             key(slot)
         );
         let holders = self.rows("look for the slot setup lock", &sql).await?;
@@ -97,5 +109,5 @@ impl SetupLock {
 }
 
 fn key(slot: &str) -> String {
-    format!("hashtext('walpost'), hashtext({})", literal(slot))
+    format!("{CLASS}, hashtext({})", literal(slot))
 }

@@ -88,16 +88,21 @@ impl Session {
         }
     }
 
-    /// Another logical slot of the database. The catalog does not say which publications a slot is read
-    /// with, so its reader may depend on everything in ours.
-    pub(super) async fn other_slot(&self, ours: &str) -> Result<Option<String>, Failure> {
+    /// Describes the reader of another logical slot of the database. The catalog does not say which
+    /// publications a slot is read with, so that reader may depend on everything in ours.
+    ///
+    /// Call this after reading the publication. A connector holds its setup lock from before it adds a
+    /// table until its slot exists, so it cannot slip between the two queries.
+    pub(super) async fn other_reader(&self, ours: &str) -> Result<Option<String>, Failure> {
+        let is_starting = self.is_other_setup_locked(ours).await?;
         let sql = format!(
             "SELECT min(slot_name::text) FROM pg_replication_slots \
              WHERE database = current_database() AND slot_name <> {}",
             literal(ours)
         );
         let row = self.row("look for other slots", &sql).await?;
-        Ok(row.get(0).map(str::to_owned))
+        let reader = (row.get(0)).map(|slot| format!("the reader of slot \"{slot}\""));
+        Ok(reader.or(is_starting.then(|| "a connector that is creating its slot".to_owned())))
     }
 
     /// The publication, or `None` when there is none of that name.

@@ -27,8 +27,8 @@ struct Existing {
     in_use: bool,
     /// The mode lets us add tables to it.
     extensible: bool,
-    /// A slot whose reader may use the publication too, so that nothing is removed from it.
-    other_slot: Option<String>,
+    /// Who may use the publication too, so that nothing is removed from it.
+    other_reader: Option<String>,
 }
 
 impl Check<'_> {
@@ -109,7 +109,7 @@ impl Check<'_> {
             Autocreate::NoTables | Autocreate::Disabled => false,
         };
         Ok(Existing {
-            other_slot: self.session.other_slot(&self.connector.slot.name).await?,
+            other_reader: self.session.other_reader(&self.connector.slot.name).await?,
             extensible: extensible && !state.all_tables,
             state,
             published,
@@ -228,7 +228,7 @@ impl Check<'_> {
         let at_start = settings.autocreate == Autocreate::Filtered && !self.streaming;
         let keyless = state.needs_identity && table.lacks_identity;
         let may_narrow =
-            at_start && existing.other_slot.is_none() && !needs_updates(self.connector);
+            at_start && existing.other_reader.is_none() && !needs_updates(self.connector);
         let narrow = may_narrow.then(|| {
             let (name, option) = (identifier(&settings.name), inserts_only(self.connector));
             format!("ALTER PUBLICATION {name} SET ({option})")
@@ -307,10 +307,10 @@ impl Check<'_> {
                 continue;
             }
             let statement = alter_statement(&settings.name, "DROP", table, *has_children);
-            if let Some(slot) = &existing.other_slot {
+            if let Some(reader) = &existing.other_reader {
                 self.warnings.push(format!(
                     "publication \"{}\" keeps {}.{}, which table.include.list does not match, because \
-                     the reader of slot \"{slot}\" may need it; give each connector its own \
+                     {reader} may need it; give each connector its own \
                      publication.name, or if no other reader uses the table, run: {statement}",
                     settings.name, table.0, table.1
                 ));

@@ -113,6 +113,23 @@ fn a_second_connector_leaves_the_first_ones_table_in_their_publication() {
 }
 
 #[test]
+fn a_connector_that_has_no_slot_yet_keeps_its_table_too() {
+    const KEPT: &str = "a connector that is creating its slot may need it";
+    let mut scene = Scene::new("application");
+    let name = scene.name.clone();
+    // What a first start has done just before it creates its slot.
+    scene.sql(&format!(
+        "select pg_advisory_lock(hashtext('walpost'), hashtext('starting'));
+         create publication {name} for table other"
+    ));
+    let mut walpost = start(&scene, &scene.connector(), KEPT);
+    walpost.wait_complaint(&[KEPT, "public.other"]);
+    let tables = "select count(*) from pg_publication_tables";
+    assert_eq!(scene.number(tables), Some(2));
+    walpost.stop();
+}
+
+#[test]
 fn a_stalled_snapshot_names_the_session_that_it_blocks() {
     let mut scene = Scene::new("application");
     let name = scene.name.clone();
