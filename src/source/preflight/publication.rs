@@ -243,10 +243,9 @@ impl Check<'_> {
             }
             return;
         }
-        let lacks = self.lacks(missing);
-        let remedy = match keyless {
-            true => format!("{statement}; {NEEDS_IDENTITY}"),
-            false => statement.clone(),
+        let lacks = match keyless {
+            true => format!("{} ({NEEDS_IDENTITY})", self.lacks(missing)),
+            false => self.lacks(missing),
         };
         let text = if state.via_root && table.is_leaf_of(&existing.published) {
             format!(
@@ -256,13 +255,13 @@ impl Check<'_> {
                 table.label()
             )
         } else if !existing.extensible || breaks_writes {
-            format!("{lacks}; run: {remedy}")
+            format!("{lacks}; run: {statement}")
         } else if !may_alter {
-            format!("{lacks}, and {}: {remedy}", self.may_not_alter())
+            format!("{lacks}, and {}: {statement}", self.may_not_alter())
         } else {
             let missing = MissingTable {
                 label: table.label(),
-                problem: format!("{lacks}; run: {remedy}"),
+                problem: format!("{lacks}; run: {statement}"),
             };
             return self.change(statement, safeguard, Some(missing));
         };
@@ -347,9 +346,17 @@ impl Check<'_> {
         }
         if entry.is_some() && state.needs_identity && table.lacks_identity {
             self.notes.push(format!(
-                "{} or its new partitions have no usable replica identity, so Postgres rejects the \
+                "{}{} or its new partitions have no usable replica identity, so Postgres rejects the \
                  updates and deletes that the publication publishes (give it a primary key, or publish \
                  only inserts)",
+                Preflight::WARNING,
+                table.label()
+            ));
+        } else if !state.needs_identity && table.lacks_identity && needs_updates(self.connector) {
+            self.notes.push(format!(
+                "{}table.op.invalid.behavior and transaction metadata do not see updates and deletes of \
+                 {}; give it a primary key, and let the publication publish them",
+                Preflight::WARNING,
                 table.label()
             ));
         }

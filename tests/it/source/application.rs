@@ -75,6 +75,16 @@ fn a_new_publication_makes_no_update_or_delete_fail() {
     }
     expect_keys(&mut scene.tail("order"), &names);
     walpost.stop();
+    run_files(&["check"], &scene.worker(), &[&strict])
+        .expect(0)
+        .says(&["warning: table.op.invalid.behavior", "public.keyless"]);
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "alter publication {name} set (publish = 'insert, update')"
+    ));
+    run_files(&["check"], &scene.worker(), &[&connector])
+        .expect(0)
+        .says(&["warning: public.keyless or its new partitions"]);
 }
 
 #[test]
