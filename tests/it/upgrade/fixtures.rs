@@ -182,8 +182,8 @@ pub(super) fn cleanup_cutoff(release: &Path) -> String {
 
 /// Appends version 2 of aggregate A to the sink's topic.
 pub(super) fn produce_missing_version(scene: &Scene) {
-    let headers =
-        [("id", "A2"), ("version", "2")].map(|(name, value)| (name.into(), Some(value.into())));
+    let headers = [("id", "A2"), ("eventType", "LoanChanged"), ("version", "2")]
+        .map(|(name, value)| (name.into(), Some(value.into())));
     let record = TextRecord {
         key: Some("A".into()),
         value: Some("{}".into()),
