@@ -102,6 +102,10 @@ pub(super) struct History {
 }
 
 impl History {
+    pub(super) fn has_ids(&self) -> bool {
+        !self.records.is_empty() && self.records.iter().all(|record| record.has_id)
+    }
+
     /// The history after `records`, which follow the offset `from`.
     pub(super) fn after<'r, 'g: 'r>(
         &self,

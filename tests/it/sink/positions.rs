@@ -230,6 +230,24 @@ fn a_copy_with_new_timestamps_and_the_groups_offsets_needs_an_operator() {
     expect_distinct_statuses(&mut scene, 11);
 }
 
+/// Another process's late commit to a recreated topic looks the same.
+#[test]
+fn with_ids_a_foreign_offset_on_a_replaced_topic_needs_no_operator() {
+    let mut scene = scene("restamped");
+    let connector = sink(&scene, EFFECT);
+    Writer::new(&scene, 1).events(1, 7);
+    run_until(&mut scene, &connector, 7);
+    let mut records = scene.records("loan");
+    for record in &mut records {
+        record.timestamp = None;
+    }
+    fail_over(&scene, &records, 7);
+    Writer::to(&scene, "loan").events(8, 11);
+    let mut walpost = start(&scene, &connector).allowing("");
+    expect_effects(&mut scene, 11);
+    walpost.stop();
+}
+
 /// Cutting a broker's segments imitates an unclean election. Records without ids are the harder case,
 /// because the new ones reuse the offsets that serve as their ids.
 #[test]
