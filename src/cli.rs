@@ -1,8 +1,10 @@
-//! The command line: what can be typed. It does nothing by itself.
+//! The command line: its arguments here, their execution in `dispatch`.
 
 mod delivery;
+mod dispatch;
 mod dry_run;
 mod init;
+mod manual;
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -10,11 +12,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use walpost::commands::{LetterFilter, ListFormat, OffsetArgument};
-use walpost::config::LoadRequest;
-use walpost::observability::LogFormat;
-use walpost::reconcile::{ReconcileRequest, Since};
 
+use crate::commands::{LetterFilter, ListFormat, OffsetArgument};
+use crate::config::LoadRequest;
+use crate::observability::LogFormat;
+use crate::reconcile::{ReconcileRequest, Since};
+
+pub use dispatch::main;
 pub(crate) use init::Init;
 
 const EXIT_CODES: &str = "\
@@ -69,7 +73,7 @@ pub(crate) struct Cli {
 /// What `--version` prints: the version, the Kafka client's build, and the commit if `build.rs` knows it.
 fn long_version() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
-        let client = walpost::producer::client_build();
+        let client = crate::producer::client_build();
         let commit = option_env!("WALPOST_COMMIT").filter(|commit| !commit.is_empty());
         let commit = commit.map_or(String::new(), |commit| format!("\ncommit {commit}"));
         format!("{}\n{client}{commit}", env!("CARGO_PKG_VERSION"))

@@ -9,6 +9,7 @@ mod admin;
 pub mod avro;
 mod background;
 mod backoff;
+mod cli;
 pub mod cluster;
 pub mod commands;
 pub mod config;
@@ -41,7 +42,7 @@ pub mod publish;
 pub mod reconcile;
 pub mod record;
 mod recovery;
-#[doc(hidden)] // public for the binary
+#[doc(hidden)] // public for its fuzz target
 pub mod redact;
 mod registry;
 #[cfg(feature = "sabotage")]
@@ -53,6 +54,9 @@ mod systemd;
 mod tls;
 pub mod traces;
 pub mod worker;
+
+#[doc(hidden)] // public for the binary
+pub use cli::main;
 
 // The test kit refers to this crate by name.
 #[cfg(test)]

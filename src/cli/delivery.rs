@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use crate::commands::{RecoverRequest, Target, VerifyRequest};
+use crate::config::LoadRequest;
 use clap::Args;
-use walpost::commands::{RecoverRequest, Target, VerifyRequest};
-use walpost::config::LoadRequest;
 
 use super::{LetterFormat, OneFile, moment};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::dry_run::{PreviewRequest, ShadowRequest};
 use clap::{Args, value_parser};
-use walpost::dry_run::{PreviewRequest, ShadowRequest};
 
 use super::{LetterFormat, OneFile};
 

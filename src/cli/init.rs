@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use crate::commands::{InitRequest, RelayOptions};
 use clap::Args;
-use walpost::commands::{InitRequest, RelayOptions};
 
 pub(crate) const AFTER_HELP: &str = "\
 Examples:

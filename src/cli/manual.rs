@@ -4,9 +4,9 @@ use std::path::Path;
 
 use clap::CommandFactory;
 use clap_complete::Shell;
-use walpost::error::Failure;
 
-use crate::cli::Cli;
+use super::Cli;
+use crate::error::Failure;
 
 /// The script that makes `shell` complete our command line.
 pub(crate) fn completions(shell: Shell) -> String {

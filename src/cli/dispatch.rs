@@ -1,0 +1,437 @@
+//! Runs a command and turns its outcome into an exit code. Results go to standard output,
+//! everything else to standard error.
+
+use std::future::Future;
+use std::io::{self, Write};
+use std::time::Duration;
+
+use clap::Parser;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::{Cli, Command, Dlq, Offsets, ReferenceFormat, manual};
+use crate::commands::{self, Finding};
+use crate::config::{self, Connector, LoadRequest, Loaded, Problem, properties};
+use crate::error::{Class, Failure};
+use crate::observability::{flush_log, init_logging, queue_logs, write_log};
+use crate::redact::redact;
+use crate::{cluster, credentials, dry_run, foreign, http, traces, worker};
+
+/// How long a slow reader of the log may delay the exit: normally, and after a second signal.
+const LOG_FLUSH: Duration = Duration::from_secs(5);
+const FORCED_LOG_FLUSH: Duration = Duration::from_millis(100);
+
+/// Runs the command that the process's arguments name, and exits.
+pub fn main() -> ! {
+    let cli = Cli::parse();
+    let logging = init_logging(cli.logging.level(), cli.logging.log_format);
+    let ended = logging.and_then(|()| dispatch(cli));
+    let code = ended.unwrap_or_else(|failure| {
+        tell(&format!("error: {failure}"));
+        failure.class().exit_code()
+    });
+    flush_log(LOG_FLUSH);
+    foreign::exit(code)
+}
+
+fn dispatch(cli: Cli) -> Result<u8, Failure> {
+    match cli.command {
+        Command::Config { format } => {
+            answer(&match format {
+                ReferenceFormat::Md => properties::markdown(),
+                ReferenceFormat::Json => format!("{:#}\n", properties::json()),
+            })?;
+            Ok(0)
+        }
+        Command::Init(told) => {
+            let relay = told.relay.clone();
+            block_on(commands::init_with(&(*told).into(), &relay, answer))
+        }
+        Command::Validate(files) => with(commands::validate(&files.request()), |loaded| {
+            let summaries: String = loaded.config.connectors.iter().map(summary).collect();
+            answer(&redact(&summaries))
+        }),
+        Command::Run(files) => block_on(async {
+            // Before anything else, so that a stop during start-up is a clean one too.
+            let stop = CancellationToken::new();
+            stop_on_signals(&stop)?;
+            // Other commands log directly, in order with their prompts and results.
+            queue_logs()?;
+            let mut config = None;
+            let request = files.request();
+            let Some(loaded) = stop
+                .run_until_cancelled(credentials::load_when_available(&request))
+                .await
+            else {
+                return Ok(0);
+            };
+            let read = with(loaded, |loaded| {
+                config = Some(loaded.config);
+                Ok(())
+            })?;
+            let Some(config) = config else {
+                return Ok(read);
+            };
+            traces::start();
+            let ended = worker::run(config, stop).await;
+            traces::finish();
+            ended
+        }),
+        Command::Check(files) => with(load(&files.request())?, |loaded| {
+            let findings = block_on(async {
+                Ok(match loaded.config.connectors.is_empty() {
+                    true => cluster::check(&loaded.config).await,
+                    false => commands::check(&loaded.config).await,
+                })
+            })?;
+            report(&findings)
+        }),
+        Command::Offsets { action } => match action {
+            Offsets::Show(file) => with(load(&file.request())?, |loaded| {
+                answer(&block_on(commands::show_offset(&loaded.config))?)
+            }),
+            Offsets::Set { file, offsets } => with(load(&file.request())?, |loaded| {
+                answer(&block_on(commands::set_offsets(&loaded.config, offsets))?)
+            }),
+            Offsets::Reset { file, dry_run } => with(load(&file.request())?, |loaded| {
+                answer(&match dry_run {
+                    true => block_on(commands::preview_reset(&loaded.config))?,
+                    false => block_on(commands::reset_offset(&loaded.config))?,
+                })
+            }),
+            Offsets::Adopt { file, from } => with(load(&file.request())?, |loaded| {
+                answer(&block_on(commands::adopt_offsets(&loaded.config, &from))?)
+            }),
+        },
+        Command::Preview(options) => with(load(&options.file.request())?, |loaded| {
+            block_on(preview(&loaded.config, &options.request()))
+        }),
+        Command::Shadow(options) => with(load(&options.file.request())?, |loaded| {
+            block_on(async {
+                let stop = CancellationToken::new();
+                stop_on_signals(&stop)?;
+                dry_run::shadow(&loaded.config, &options.request(), &stop, answer).await
+            })
+        }),
+        Command::Recover(options) => with(load(&options.file.request())?, |loaded| {
+            let (request, format) = (options.request(), options.format.into());
+            answer(&block_on(commands::recover(
+                &loaded.config,
+                request,
+                format,
+            ))?)
+        }),
+        Command::Verify(options) => with(load(&options.file.request())?, |loaded| {
+            let (request, format) = (options.request(), options.format.into());
+            let (text, code) = block_on(commands::verify(&loaded.config, request, format))?;
+            answer(&text).map(|()| code)
+        }),
+        Command::Locate(options) => with(load_processes(&options.request())?, |loaded| {
+            let (target, format) = (options.target(), options.format.into());
+            answer(&block_on(commands::locate(
+                &loaded.config,
+                &target,
+                format,
+            ))?)
+        }),
+        Command::Dlq { action } => dead_letters(action),
+        Command::Reconcile {
+            which,
+            format,
+            worker,
+            files,
+        } => with(load(&super::request(worker, files))?, |loaded| {
+            let (config, request) = (&loaded.config, which.into());
+            let format = format.into();
+            block_on(commands::reconcile(config, &request, format, answer))
+        }),
+        Command::Completions { shell } => {
+            answer(&manual::completions(shell))?;
+            Ok(0)
+        }
+        Command::ManPages { folder } => {
+            manual::write_pages(&folder)?;
+            Ok(0)
+        }
+        Command::Probe { url } => {
+            // Docker reserves every code but 0 and 1 for itself.
+            Ok(match http::probe(&url) {
+                Ok(()) => 0,
+                Err(failure) => {
+                    tell(&format!("error: {failure}"));
+                    1
+                }
+            })
+        }
+    }
+}
+
+/// Runs until it is done, a signal arrives, or the reader of its output has gone (`| head`).
+async fn preview(
+    config: &config::Config,
+    request: &dry_run::PreviewRequest,
+) -> Result<(), Failure> {
+    let stop = CancellationToken::new();
+    stop_on_signals(&stop)?;
+    let output = |text: &str| write_result(text, || stop.cancel());
+    let printed = stop.run_until_cancelled(dry_run::preview(config, request, output));
+    printed.await.unwrap_or(Ok(()))
+}
+
+fn dead_letters(action: Dlq) -> Result<u8, Failure> {
+    match action {
+        Dlq::List {
+            file,
+            which,
+            all,
+            format,
+        } => with(load(&file.request())?, |loaded| {
+            let (config, which) = (&loaded.config, which.into());
+            block_on(commands::list_letters(
+                config,
+                &which,
+                all,
+                format.into(),
+                answer,
+            ))
+        }),
+        Dlq::Show { file, which } => with(load(&file.request())?, |loaded| {
+            block_on(commands::show_letters(
+                &loaded.config,
+                &which.into(),
+                answer,
+            ))
+        }),
+        Dlq::Replay { file, which, .. } => with(load(&file.request())?, |loaded| {
+            answer(&block_on(commands::replay_letters(
+                &loaded.config,
+                &which.into(),
+                &commands::user_of_shell(),
+            ))?)
+        }),
+        Dlq::Discard { file, which, .. } => with(load(&file.request())?, |loaded| {
+            answer(&block_on(commands::discard_letters(
+                &loaded.config,
+                &which.into(),
+                &commands::user_of_shell(),
+            ))?)
+        }),
+    }
+}
+
+fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::internal("start the runtime").caused_by(error))?
+        .block_on(work)
+}
+
+/// The first SIGTERM, SIGINT or SIGHUP asks for a clean stop, the second ends the process at once
+/// with the code that a shell gives to a process killed by that signal.
+fn stop_on_signals(stop: &CancellationToken) -> Result<(), Failure> {
+    let listen = |kind| {
+        signal(kind).map_err(|error| Failure::internal("listen for signals").caused_by(error))
+    };
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut hangup = match ignores_hangup() {
+        true => None,
+        false => Some(listen(SignalKind::hangup())?),
+    };
+    let stop = stop.clone();
+    tokio::spawn(async move {
+        loop {
+            let number = tokio::select! {
+                _ = terminate.recv() => SignalKind::terminate().as_raw_value(),
+                _ = interrupt.recv() => SignalKind::interrupt().as_raw_value(),
+                () = hung_up(&mut hangup) => SignalKind::hangup().as_raw_value(),
+            };
+            if stop.is_cancelled() {
+                flush_log(FORCED_LOG_FLUSH);
+                foreign::exit(128 + number);
+            }
+            stop.cancel();
+        }
+    });
+    Ok(())
+}
+
+async fn hung_up(hangup: &mut Option<Signal>) {
+    match hangup {
+        Some(hangup) => drop(hangup.recv().await),
+        None => std::future::pending().await,
+    }
+}
+
+/// Whether whoever started us wants us to outlive the terminal, as `nohup` does.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & 1 == 1)
+}
+
+/// Prints one line a finding; the exit code is that of the first that fails.
+fn report(findings: &[Finding]) -> Result<u8, Failure> {
+    let mut code = 0;
+    let mut text = String::new();
+    for finding in findings {
+        let (mark, outcome) = match &finding.outcome {
+            Ok(outcome) if outcome.starts_with("warning: ") => ("WARN", outcome.clone()),
+            Ok(outcome) => ("ok", outcome.clone()),
+            Err(failure) => {
+                code = if code == 0 {
+                    failure.class().exit_code()
+                } else {
+                    code
+                };
+                ("FAIL", failure.to_string())
+            }
+        };
+        text.push_str(&format!(
+            "{mark:<5}{}: {}: {outcome}\n",
+            finding.connector, finding.subject
+        ));
+    }
+    answer(&redact(&text))?;
+    Ok(code)
+}
+
+/// Loads the configuration. What is no file may be the name of a connector in the worker's cluster.
+fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
+    let worker = || {
+        block_on(credentials::load(&LoadRequest {
+            connector_files: Vec::new(),
+            ..request.clone()
+        }))
+    };
+    if let [connector] = &request.connector_files[..]
+        && !connector.exists()
+        && let Some(name) = connector.to_str()
+        && let Ok(worker) = worker()?
+    {
+        let definition = block_on(cluster::definition(&worker.config, name))?;
+        block_on(credentials::fetch(&definition))?;
+        return Ok(definition.resolve());
+    }
+    block_on(credentials::load(request))
+}
+
+/// As [`load`], also for files of separate processes, whose worker properties may differ. The result
+/// has the source's worker.
+fn load_processes(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
+    let problems = match load(request)? {
+        Ok(loaded) => return Ok(Ok(loaded)),
+        Err(problems) => problems,
+    };
+    let mut each = Vec::new();
+    for file in &request.connector_files {
+        let connector_files = vec![file.clone()];
+        match block_on(credentials::load(&LoadRequest {
+            connector_files,
+            ..request.clone()
+        }))? {
+            Ok(loaded) => each.push(loaded),
+            Err(_) => return Ok(Err(problems)),
+        }
+    }
+    each.sort_by_key(|loaded| !matches!(loaded.config.connectors[..], [Connector::Source(_), ..]));
+    let merged = each.into_iter().reduce(|mut merged, loaded| {
+        merged.config.connectors.extend(loaded.config.connectors);
+        merged.notices.extend(loaded.notices);
+        merged
+    });
+    Ok(merged.ok_or(problems))
+}
+
+/// Tells what there is to tell of a configuration, and goes on if it is valid.
+fn with<T: Into<Ended>>(
+    loaded: Result<Loaded, Vec<Problem>>,
+    go_on: impl FnOnce(Loaded) -> Result<T, Failure>,
+) -> Result<u8, Failure> {
+    match loaded {
+        Ok(loaded) => {
+            for notice in &loaded.notices {
+                notice.log();
+            }
+            go_on(loaded).map(|ended| ended.into().0)
+        }
+        Err(problems) => {
+            for problem in &problems {
+                tell(&format!("error: {problem}"));
+            }
+            Ok(Class::Config.exit_code())
+        }
+    }
+}
+
+/// How a command ended that got as far as being carried out.
+struct Ended(u8);
+
+impl From<()> for Ended {
+    fn from((): ()) -> Self {
+        Ended(0)
+    }
+}
+
+impl From<u8> for Ended {
+    fn from(code: u8) -> Self {
+        Ended(code)
+    }
+}
+
+fn summary(connector: &Connector) -> String {
+    let (database, rest) = match connector {
+        Connector::Source(source) => {
+            let (slot, publication) = (&source.slot.name, &source.publication.name);
+            let rest = format!("slot {slot:?}, publication {publication:?}");
+            (&source.database, rest)
+        }
+        Connector::Sink(sink) => (&sink.database, format!("group {:?}", sink.group())),
+        Connector::Reconciliation(reconciliation) => {
+            let sides = [
+                Some("business rows"),
+                reconciliation.log.as_ref().map(|_| "events"),
+                reconciliation.read.as_ref().map(|_| "read model"),
+            ];
+            let sides: Vec<&str> = sides.into_iter().flatten().collect();
+            (
+                &reconciliation.database,
+                format!("compares {}", sides.join(", ")),
+            )
+        }
+    };
+    let hosts = database.hosts.iter();
+    let hosts: Vec<String> = hosts.map(ToString::to_string).collect();
+    format!(
+        "{}: valid: connector {:?}, database {:?} at {}, {rest}\n",
+        connector.origin(),
+        connector.name(),
+        database.dbname,
+        hosts.join(","),
+    )
+}
+
+/// Writes a result. A reader that has gone away wants no more of it.
+fn answer(text: &str) -> Result<(), Failure> {
+    write_result(text, || {})
+}
+
+fn write_result(text: &str, on_closed: impl FnOnce()) -> Result<(), Failure> {
+    match io::stdout().lock().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Failure::internal("write the result to standard output").caused_by(error))
+        }
+        Err(_) => {
+            on_closed();
+            Ok(())
+        }
+        Ok(()) => Ok(()),
+    }
+}
+
+/// Writes a line to standard error.
+fn tell(line: &str) {
+    write_log(format!("{line}\n").as_bytes());
+}
