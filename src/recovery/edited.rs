@@ -64,10 +64,13 @@ impl Comparison {
             let Some(record_ms) = identity_of(row, id).and_then(|it| *newest_ms.get(&it)?) else {
                 return;
             };
-            let inserted_ms = table.inserted_ms(row);
+            let inserted_ms = table.inserted_ms(&row.order);
             let inserted_ms = inserted_ms.filter(|_| has_dates && !table.time_is_local);
-            let witness_ms = table.gap.witness_time_us.map(|us| us.div_euclid(1_000));
-            let is_new = inserted_ms > witness_ms.max(table.gap.witness_commit_ms);
+            let witness_ms = table.gap.witness.as_ref().map(|witness| {
+                let row_ms = witness.row_time_us.map(|us| us.div_euclid(1_000));
+                row_ms.map_or(witness.commit_ms, |ms| ms.max(witness.commit_ms))
+            });
+            let is_new = inserted_ms > witness_ms;
             if is_new && inserted_ms > Some(record_ms.saturating_add(CLOCK_SKEW_MS)) {
                 return;
             }

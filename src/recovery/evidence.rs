@@ -2,13 +2,13 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::decision::{Bound, Evidence, Rules, TableRules};
+use super::decision::{Evidence, Gap, Rules, TableRules};
 use super::fingerprints::Fingerprints;
-use super::horizon::Horizon;
+use super::horizon::{Checkpoint, Horizon, Sample, Scope};
 use super::{Comparison, letters};
 use crate::config::SnapshotMode;
 use crate::error::Failure;
-use crate::source::{ComparedTable, Condition, Selection, TableActivity};
+use crate::source::{ComparedTable, Condition, Selection};
 
 /// The most ids in one statement.
 const IDS_AT_ONCE: usize = 50_000;
@@ -31,30 +31,42 @@ impl Comparison {
         horizon: &Horizon,
         pending_from: Option<u64>,
     ) -> Result<TableRules, Failure> {
-        let mut rules = TableRules::of(table);
-        rules.pending_from = pending_from;
-        rules.set_dates(&horizon.samples, &horizon.checkpoints, horizon.scope);
-        let mut bound = Bound {
-            activity: self.activity(table).await?,
-            witness: horizon.witnesses_of(&table.label).last(),
-            ..Bound::default()
+        let mut gap = Gap {
+            witness: horizon.witnesses_of(&table.label).last().cloned(),
+            ..Gap::default()
         };
         // A time column reveals updates by itself.
-        if let Some(witness) = bound.witness.filter(|_| table.columns.time.is_none()) {
-            bound.row = self.router.reader.find_row(table, &witness.id).await?;
+        if let Some(witness) = gap
+            .witness
+            .as_ref()
+            .filter(|_| table.columns.time.is_none())
+        {
+            gap.row = self.router.reader.find_row(table, &witness.id).await?;
         }
-        bound.note_changes(&mut rules);
+        let dates = (
+            horizon.samples.clone(),
+            &horizon.checkpoints[..],
+            horizon.scope,
+        );
+        let mut rules = self.rules_with(table, gap, dates).await?;
+        rules.pending_from = pending_from;
         Ok(rules)
     }
 
-    /// Marking updates every row, but these rows can be told by their marker.
-    pub(super) async fn activity(
+    /// Takes the samples, checkpoints and scope that hold on this server.
+    pub(super) async fn rules_with(
         &mut self,
         table: &ComparedTable,
-    ) -> Result<TableActivity, Failure> {
-        let mut activity = self.router.reader.activity(table, None).await?;
-        activity.has_updates &= table.unsent_condition.is_none();
-        Ok(activity)
+        gap: Gap,
+        (samples, checkpoints, scope): (Vec<Sample>, &[Checkpoint], Scope),
+    ) -> Result<TableRules, Failure> {
+        let mut rules = TableRules::of(table);
+        (rules.gap, rules.samples) = (gap, samples);
+        rules.activity = self.router.reader.activity(table, None).await?;
+        // Marking updates every row, but these rows can be told by their marker.
+        rules.activity.has_updates &= table.unsent_condition.is_none();
+        rules.set_dates(checkpoints, scope);
+        Ok(rules)
     }
 
     /// Whether the last scan must be repeated, because a broker has wrongly called a topic unknown.
@@ -114,7 +126,7 @@ impl Comparison {
             if row.is_published(absent) {
                 evidence.add_published(row);
             } else if let Some(record) = row.record().filter(|_| !tables[row.table].is_pending(row))
-                && (rules.publishes || evidence.topics[record.topic].is_compacted != Some(false))
+                && (rules.publishes || evidence.topics[record.topic].may_be_compacted)
             {
                 keys.extend(record.key);
                 topics.extend(record.key.map(|_| record.topic));
@@ -122,7 +134,7 @@ impl Comparison {
         })
         .await?;
         // Only the whole log shows where compaction has left holes.
-        let may_be_compacted = |topic: &usize| evidence.topics[*topic].is_compacted != Some(false);
+        let may_be_compacted = |topic: &usize| evidence.topics[*topic].may_be_compacted;
         let reads_all = rules.is_recovery && topics.iter().any(may_be_compacted);
         let from_ms = self.topics.last_start_ms.filter(|_| !reads_all);
         let topics = topics

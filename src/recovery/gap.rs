@@ -79,11 +79,11 @@ impl Comparison {
         }
         let (mut tables, mut witnesses, mut from_ms) = (Vec::new(), BTreeMap::new(), i64::MAX);
         for table in self.tables.clone() {
-            let (bound, late) = self.bound(&table, request).await?;
-            let has_gap = !has_slot || late.is_any();
+            let (conditions, mut rules) = self.select_gap(&table, request).await?;
+            let has_gap = !has_slot || rules.gap.is_late;
             if has_gap
                 && needs_evidence
-                && let Some(reason) = self.find_deletes(&table, (&bound, &late), request).await?
+                && let Some(reason) = self.find_deletes(&table, &rules, request).await?
             {
                 let label = &table.label;
                 refuse_unless_forced(
@@ -91,19 +91,12 @@ impl Comparison {
                     &format!("table {label} may lack rows of the gap: {reason}"),
                 )?;
             }
-            if let Some((witness, row)) = bound.witness.zip(bound.row) {
+            if let Some((witness, row)) = rules.gap.witness.clone().zip(rules.gap.row) {
                 let xid = row.xid as u32;
-                witnesses.insert(
-                    table.label.clone(),
-                    Witness {
-                        xid,
-                        ..witness.clone()
-                    },
-                );
+                witnesses.insert(table.label.clone(), Witness { xid, ..witness });
             }
-            from_ms = from_ms.min(bound.sample.map_or(0, |sample| sample.began_ms));
+            from_ms = from_ms.min(rules.gap.sample.map_or(0, |sample| sample.began_ms));
             if has_gap || request.all_tables {
-                let (conditions, mut rules) = self.select_gap(&table, (&bound, &late), request);
                 rules.pending_from = request.slot_provides_from.filter(|_| !has_gap);
                 let table = Arc::new(table);
                 tables.push((Selection { table, conditions }, rules));
@@ -125,15 +118,6 @@ impl Comparison {
             ..Rules::default()
         };
         let mut report = self.run(tables, &rules).await?;
-        if request.horizon.samples.is_empty()
-            && !has_slot
-            && needs_evidence
-            && let Some(reason) = self
-                .find_cleanup_after(request.offset_time_ms, &report)
-                .await?
-        {
-            refuse_unless_forced(request, &reason)?;
-        }
         if !report.needing_force.is_empty() {
             let doubts = report.needing_force.iter().map(|(reason, (rows, id))| {
                 format!(

@@ -84,7 +84,7 @@ impl LetteredEvent {
             });
         let is_older = match own.time_us {
             Some(_) => row.order.time_us <= own.time_us,
-            None => table.inserted_ms(row) <= Some(own.committed_by_ms),
+            None => table.inserted_ms(&row.order) <= Some(own.committed_by_ms),
         };
         own.xid == Some(row.order.xid as u32) || has_same_time || is_older
     }

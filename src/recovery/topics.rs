@@ -306,7 +306,7 @@ impl Topics {
             one.log_start > 0
                 || states
                     .get(&one.topic)
-                    .is_some_and(|topic| topic.expired_ms.is_none())
+                    .is_some_and(|topic| topic.is_unreadable)
         });
         let truncated: HashSet<&str> = truncated.map(|one| one.topic.as_str()).collect();
         let dated = self
@@ -358,17 +358,13 @@ impl Topics {
             );
         }
         let deletes = policy.is_none_or(|policy| policy.contains("delete"));
+        let retention_ms = number("retention.ms");
         let is_appended = config_text(config, "message.timestamp.type") == Some("LogAppendTime");
         Topic {
-            expired_ms: number("retention.ms").map(|ms| {
-                if ms < 0 || !deletes {
-                    i64::MIN
-                } else {
-                    ago(ms)
-                }
-            }),
+            is_unreadable: policy.is_none() || retention_ms.is_none(),
+            expired_ms: retention_ms.filter(|ms| *ms >= 0 && deletes).map(ago),
             tombstones_expired_ms: ago(number("delete.retention.ms").unwrap_or(DELETE_RETENTION_MS)),
-            is_compacted: policy.map(|policy| policy.contains("compact")),
+            may_be_compacted: policy.is_none_or(|policy| policy.contains("compact")),
             max_record_bytes: config_number(config, "max.message.bytes"),
             has_column_timestamps: self.has_column_timestamps && !is_appended,
             has_records_without_id: self.without_id.contains(name),

@@ -7,7 +7,7 @@ use super::Comparison;
 use super::decision::{Rules, TableRules};
 use crate::error::Failure;
 use crate::offset::Horizon;
-use crate::source::Condition;
+use crate::source::{Condition, TableActivity};
 
 impl Comparison {
     /// The first transaction id that the snapshot does not see.
@@ -31,7 +31,10 @@ impl Comparison {
         (self.selections, self.cache) = (self.in_every_table(condition), None);
         let table_rules = self.tables.iter().map(|table| TableRules {
             samples: horizon.samples.clone(),
-            has_updates: true,
+            activity: TableActivity {
+                has_updates: true,
+                ..TableActivity::default()
+            },
             scans_once: true,
             ..TableRules::of(table)
         });

@@ -4,6 +4,7 @@
 use super::Gap;
 use crate::recovery::horizon::{Checkpoint, Sample, Scope};
 use crate::recovery::rows::{Order, Row};
+use crate::source::TableActivity;
 
 /// How far from UTC a `timestamp` column can be.
 pub(crate) const MAX_ZONE_OFFSET_MS: i64 = 14 * 3_600_000;
@@ -21,10 +22,8 @@ pub(crate) struct TableRules {
     pub(crate) time_is_local: bool,
     /// The version column was found only by its name.
     pub(crate) version_is_guessed: bool,
-    /// Any row may have a newer transaction id than its insert had.
-    pub(crate) has_updates: bool,
-    /// So may the rows up to this transaction.
-    pub(crate) rewritten_through: Option<u64>,
+    /// An update or a rewrite gives a row a newer transaction id than its insert had.
+    pub(crate) activity: TableActivity,
     /// Those that hold on this server.
     pub(crate) samples: Vec<Sample>,
     /// Transaction ids, each with a time at which neither it nor a later one had ended.
@@ -35,21 +34,14 @@ pub(crate) struct TableRules {
 }
 
 impl TableRules {
-    pub(crate) fn set_dates(
-        &mut self,
-        samples: &[Sample],
-        checkpoints: &[Checkpoint],
-        scope: Scope,
-    ) {
-        self.samples = samples.to_vec();
-        self.unended = checkpoints
-            .iter()
-            .map(|one| (one.xmax, one.time_ms))
-            .collect();
+    /// Call this once the other facts are set.
+    pub(crate) fn set_dates(&mut self, checkpoints: &[Checkpoint], scope: Scope) {
+        self.unended = Vec::from_iter(checkpoints.iter().map(|one| (one.xmax, one.time_ms)));
         // The scope of another cluster has the transaction id 0.
         if let Scope::From(xid @ 1.., ms) = scope {
             self.unended.push((xid, ms));
         }
+        self.note_updated_witness();
     }
 
     pub(crate) fn is_pending(&self, row: &Row) -> bool {
@@ -59,7 +51,7 @@ impl TableRules {
     /// From which timestamp to look for the row's record; `None` if it can have any.
     pub(crate) fn earliest_record_ms(&self, row: &Row) -> Option<i64> {
         if !self.scans_once {
-            return (self.inserted_ms(row)).or_else(|| self.committed_from_ms(&row.order));
+            return (self.inserted_ms(&row.order)).or_else(|| self.committed_from_ms(&row.order));
         }
         // The time column may follow a clock that is ahead.
         let committed_ms = self.committed_from_ms(&row.order)?;
@@ -68,8 +60,8 @@ impl TableRules {
     }
 
     /// The row was not inserted before this time.
-    pub(crate) fn inserted_ms(&self, row: &Row) -> Option<i64> {
-        Some(row.order.time_us?.div_euclid(1_000) - self.zone_ms())
+    pub(crate) fn inserted_ms(&self, row: &Order) -> Option<i64> {
+        Some(row.time_us?.div_euclid(1_000) - self.zone_ms())
     }
 
     pub(super) fn zone_ms(&self) -> i64 {
@@ -103,12 +95,12 @@ impl TableRules {
     }
 
     fn may_have_changed(&self, row: &Order) -> bool {
-        self.has_updates || row.is_sent || Some(row.xid) <= self.rewritten_through
+        self.activity.has_updates || row.is_sent || Some(row.xid) <= self.activity.replaced_by
     }
 
     /// The row was not committed before this time.
     pub(super) fn committed_from_ms(&self, row: &Order) -> Option<i64> {
-        let by_column = row.time_us.map(|us| us.div_euclid(1_000) - self.zone_ms());
+        let by_column = self.inserted_ms(row);
         match (self.has_original_xid(row), row.commit_us) {
             (false, _) => by_column,
             (true, Some(us)) => Some(us.div_euclid(1_000)),
@@ -135,14 +127,16 @@ impl TableRules {
     /// Whether no horizon can date the row, and its time column dates it before the gap.
     /// `published_us` is the latest time of a published row.
     pub(super) fn is_dated_before_gap(&self, row: &Order, published_us: Option<i64>) -> bool {
-        let gap = &self.gap;
+        let (gap, from_us) = (&self.gap, self.gap_from_us());
         let before = |us: Option<i64>, margin: i64| us.map(|us| us.saturating_sub(margin));
+        // This transaction has rewritten delivered rows, or else is delivered itself.
+        let rewritten_xid = gap.row.map(|row| row.xid).or(self.activity.replaced_by);
         let limit_us = match gap.from_xid {
             _ if gap.is_unsent => None,
-            None if gap.is_late || gap.includes_earlier_rows => None,
-            None => gap.from_us.or(before(published_us, OVERLAP_US)),
-            Some(_) if gap.rewritten_xid == Some(row.xid) => gap.from_us,
-            Some(_) => before(gap.from_us, CLOCK_SKEW_US).filter(|_| self.has_updates),
+            None if gap.is_late || gap.since_ms.is_some() => None,
+            None => from_us.or(before(published_us, OVERLAP_US)),
+            Some(_) if rewritten_xid == Some(row.xid) => from_us,
+            Some(_) => before(from_us, CLOCK_SKEW_US).filter(|_| self.activity.has_updates),
         };
         row.time_us.is_some_and(|us| Some(us) < limit_us)
     }

@@ -1,96 +1,58 @@
 //! Which rows of a table a gap may contain, and whether the table can still have all of them.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use super::TableRules;
 use super::dates::OVERLAP_US;
 use crate::recovery::horizon::{Sample, Witness};
-use crate::source::{Condition, FoundRow, TableActivity};
+use crate::source::{Condition, FoundRow};
 
-/// Where a table's gap begins. The default is no gap.
+pub(crate) const UNEXPLAINED_DELETES: &str = "rows were deleted from it (or the server is a standby, \
+    which does not count deletes), and no delivered event shows how far";
+
+/// What the stored offset and the server say about where a table's gap begins. The default is no gap.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Gap {
-    /// The horizon: the rows of earlier transactions are delivered.
+    /// Debezium's offsets have none.
+    pub(crate) has_horizon: bool,
+    /// The newest one in the history that this server shares.
+    pub(crate) sample: Option<Sample>,
+    /// The sample's `xmin`, if it holds on this server: the rows of earlier transactions are delivered.
     pub(crate) from_xid: Option<u64>,
-    /// So are those of the witness's transaction.
-    pub(crate) delivered_xid: Option<u64>,
+    pub(crate) witness: Option<Witness>,
+    /// The witness's row.
+    pub(crate) row: Option<FoundRow>,
+    /// When the transaction of an offset without a horizon was committed.
+    pub(crate) offset_time_ms: Option<i64>,
+    /// The operator has added the rows from this time on.
+    pub(crate) since_ms: Option<i64>,
     /// No event of the table that was committed after this time has been delivered.
     pub(crate) last_delivered_ms: Option<i64>,
-    /// The lowest value of the time column in a row of the gap.
-    pub(crate) from_us: Option<i64>,
-    /// A transaction that has rewritten delivered rows, or else is delivered itself.
-    pub(crate) rewritten_xid: Option<u64>,
-    pub(crate) witness_time_us: Option<i64>,
-    pub(crate) witness_commit_ms: Option<i64>,
     /// The table entered the publication late, so later events may have been streamed.
     pub(crate) is_late: bool,
     /// The rows are selected for being unsent, whatever their age.
     pub(crate) is_unsent: bool,
-    /// The operator has added rows with `--since`.
-    pub(crate) includes_earlier_rows: bool,
 }
 
-/// What the stored offset and the server say about one table.
-#[derive(Debug, Default)]
-pub(crate) struct Bound<'h> {
-    /// The newest one in the history that this server shares.
-    pub(crate) sample: Option<Sample>,
-    /// The server's transaction ids continue those of the sample and the witness.
-    pub(crate) has_same_xids: bool,
-    pub(crate) witness: Option<&'h Witness>,
-    /// The witness's row.
-    pub(crate) row: Option<FoundRow>,
-    pub(crate) activity: TableActivity,
-    /// When the offset's transaction was committed.
-    pub(crate) offset_time_ms: Option<i64>,
-}
-
-/// Why rows of a gap may have been deleted.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Deletes {
-    /// The cleanup's cutoff is later than the gap's start.
-    Cutoff {
-        cutoff_ms: i64,
-        gap_ms: i64,
-    },
-    WitnessIsGone,
-    /// Statistics count deletes, and no delivered event shows how far they went.
-    Unexplained,
-}
-
-impl Bound<'_> {
-    /// Notes in `rules` which transaction ids may not be those of inserts.
-    pub(crate) fn note_changes(&self, rules: &mut TableRules) {
-        rules.rewritten_through = self.activity.replaced_by;
-        // A witness from a subtransaction has another id than its transaction too, but no later one.
-        let is_updated = self.witness.zip(self.row).is_some_and(|(witness, row)| {
-            rules.open_until_ms(row.xid) > Some(witness.commit_ms)
+impl TableRules {
+    /// Statistics can be reset, but the witness's row shows its own update. A row from a subtransaction
+    /// has another id than its transaction too, but no later one.
+    pub(super) fn note_updated_witness(&mut self) {
+        if let Some((witness, row)) = self.gap.witness.as_ref().zip(self.gap.row) {
+            self.activity.has_updates |= self.open_until_ms(row.xid) > Some(witness.commit_ms)
                 && row.xid as u32 != witness.xid
-                && Some(row.xid) > self.activity.replaced_by
-        });
-        rules.has_updates = self.activity.has_updates || is_updated;
+                && Some(row.xid) > self.activity.replaced_by;
+        }
     }
 
-    /// Fills in `rules.gap`, and selects the gap's rows. `None` if no horizon bounds them.
-    pub(crate) fn select(&self, rules: &mut TableRules) -> Option<Vec<Condition>> {
-        let row_xid = self.row.map(|row| row.xid).filter(|_| self.has_same_xids);
-        let is_unchanged = |xid: &u64| self.witness.is_some_and(|one| one.xid == *xid as u32);
-        rules.gap = Gap {
-            from_xid: self
-                .sample
-                .map(|sample| sample.xmin)
-                .filter(|_| self.has_same_xids),
-            delivered_xid: row_xid.filter(is_unchanged),
-            from_us: self.lowest_time_us(rules),
-            rewritten_xid: row_xid.or(self.activity.replaced_by),
-            witness_time_us: self.witness.and_then(|witness| witness.row_time_us),
-            witness_commit_ms: self.witness.map(|witness| witness.commit_ms),
-            ..rules.gap
-        };
-        let mut conditions = vec![Condition::XidFrom(rules.gap.from_xid?)];
-        match (self.witness, self.row, rules.gap.from_us) {
+    /// Selects the gap's rows. `None` if no horizon bounds them.
+    pub(crate) fn select(&self) -> Option<Vec<Condition>> {
+        let mut conditions = vec![Condition::XidFrom(self.gap.from_xid?)];
+        match (&self.gap.witness, self.gap.row) {
             // A restore may be why the witness is gone, and then transaction ids are used again.
-            (Some(_), None, Some(us)) => conditions.push(Condition::TimeFrom(us)),
+            (Some(_), None) => conditions.extend(self.gap_from_us().map(Condition::TimeFrom)),
             // Its record shows that the topics were not recreated.
-            (Some(witness), Some(_), Some(_)) if rules.has_updates => {
+            (Some(witness), _) if self.activity.has_updates => {
                 conditions.push(Condition::IdIn(vec![witness.id.clone()]));
             }
             _ => {}
@@ -98,39 +60,66 @@ impl Bound<'_> {
         Some(conditions)
     }
 
-    /// The witness shows whether the column's clock is behind the server's. It says nothing about the
-    /// time zone of later rows, which changes with daylight saving time or with the writer.
-    fn lowest_time_us(&self, rules: &TableRules) -> Option<i64> {
-        let commit_ms = self.witness.map(|witness| witness.commit_ms);
-        let began_us = match self.sample {
-            Some(sample) => sample.began_ms.saturating_mul(1_000),
-            None => (commit_ms.or(self.offset_time_ms)?.saturating_mul(1_000))
-                .saturating_sub(OVERLAP_US),
-        };
-        let by_server = began_us.saturating_sub(rules.zone_ms() * 1_000);
-        let by_witness = self.witness.and_then(|witness| {
-            let overlap_us = witness
-                .commit_ms
-                .saturating_mul(1_000)
-                .saturating_sub(began_us);
-            let after_us = witness.row_time_us?.saturating_add(1);
-            Some(after_us.saturating_sub(overlap_us.max(0)))
-        });
-        Some(by_witness.map_or(by_server, |us| us.min(by_server)))
+    /// The rows of the witness's transaction are delivered too.
+    pub(super) fn is_below_horizon(&self, xid: u64) -> bool {
+        let mut witness = self.gap.witness.iter().zip(self.gap.row);
+        let is_witness = witness.any(|(witness, row)| row.xid == xid && witness.xid == xid as u32);
+        (self.gap.from_xid).is_some_and(|from| xid < from || is_witness)
     }
 
-    /// Assumes that rows are deleted oldest first. `cutoff_us` is what the cleanup has recorded.
-    pub(crate) fn find_deletes(&self, cutoff_us: Option<i64>) -> Option<Deletes> {
-        let gap_ms = (self.sample.map(|sample| sample.began_ms))
-            .or(self.witness.map(|witness| witness.commit_ms));
+    /// The lowest value of the time column in a row of the gap. The witness shows whether the column's
+    /// clock is behind the server's. It says nothing about the time zone of later rows, which changes
+    /// with daylight saving time or with the writer.
+    pub(super) fn gap_from_us(&self) -> Option<i64> {
+        let (gap, us) = (&self.gap, |ms: i64| ms.saturating_mul(1_000));
+        let commit_ms = gap.witness.as_ref().map(|witness| witness.commit_ms);
+        let began_us = match gap.sample {
+            Some(sample) => us(sample.began_ms),
+            None => us(commit_ms.or(gap.offset_time_ms)?).saturating_sub(OVERLAP_US),
+        };
+        let by_server = began_us.saturating_sub(us(self.zone_ms()));
+        let by_witness = gap.witness.as_ref().and_then(|witness| {
+            let overlap_us = us(witness.commit_ms).saturating_sub(began_us).max(0);
+            Some(witness.row_time_us?.saturating_sub(overlap_us - 1))
+        });
+        let bounds = [Some(by_server), by_witness, gap.since_ms.map(us)];
+        bounds.into_iter().flatten().min()
+    }
+
+    /// Why rows of the gap may have been deleted, assuming that rows are deleted oldest first.
+    /// `cutoff_us` is what the cleanup has recorded.
+    pub(crate) fn find_deletes(&self, cutoff_us: Option<i64>) -> Option<String> {
+        let gap = &self.gap;
+        // Without a horizon, nothing but the offset and the operator limits the gap.
+        let by_offset = gap.offset_time_ms.max(gap.since_ms).unwrap_or(0);
+        let gap_ms = (gap.sample.map(|sample| sample.began_ms))
+            .or(gap.witness.as_ref().map(|witness| witness.commit_ms))
+            .or((!gap.has_horizon).then_some(by_offset));
         let cutoff = cutoff_us.map(|us| us.div_euclid(1_000)).zip(gap_ms);
         if let Some((cutoff_ms, gap_ms)) = cutoff.filter(|(cutoff, gap)| cutoff > gap) {
-            return Some(Deletes::Cutoff { cutoff_ms, gap_ms });
+            return Some(format!(
+                "the cleanup's cutoff, {}, is later than {}, when the gap's oldest transaction may have begun",
+                format_time(cutoff_ms),
+                format_time(gap_ms)
+            ));
         }
-        let Some(witness) = self.witness else {
-            return (self.activity.has_deletes && cutoff.is_none()).then_some(Deletes::Unexplained);
+        let Some(witness) = &gap.witness else {
+            let is_unexplained = gap.has_horizon && self.activity.has_deletes && cutoff.is_none();
+            return is_unexplained.then(|| UNEXPLAINED_DELETES.to_owned());
         };
         let inserted_us = (witness.row_time_us).unwrap_or(witness.commit_ms.saturating_mul(1_000));
-        (self.row.is_none() && cutoff_us <= Some(inserted_us)).then_some(Deletes::WitnessIsGone)
+        (gap.row.is_none() && cutoff_us <= Some(inserted_us)).then(|| {
+            format!(
+                "the row of the last delivered event, {:?}, is gone, and no cutoff recorded by \
+                 sql/cleanup.sql explains that",
+                witness.id
+            )
+        })
     }
+}
+
+fn format_time(ms: i64) -> String {
+    const YEAR_9999_MS: i64 = 253_402_300_799_000;
+    let since_epoch = Duration::from_millis(ms.clamp(0, YEAR_9999_MS).unsigned_abs());
+    humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch).to_string()
 }

@@ -12,6 +12,7 @@ mod model;
 mod tests;
 mod topic;
 
+use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 
 use super::fingerprints::Fingerprint;
@@ -20,8 +21,7 @@ use super::letters::LetteredEvent;
 use super::rows::{Order, Routed, RoutedRecord, Row};
 use super::verdict::{Reason, State, Verdict};
 pub(super) use dates::{MAX_ZONE_OFFSET_MS, TableRules};
-pub(super) use gap::{Bound, Deletes, Gap};
-use topic::KeyOrder;
+pub(super) use gap::{Gap, UNEXPLAINED_DELETES};
 pub(super) use topic::{LastRecord, Partition, Topic};
 
 #[derive(Debug, Default)]
@@ -87,11 +87,11 @@ impl Evidence {
         if matches!(row.routed, Routed::Dropped) {
             return State::Dropped.into();
         }
-        let (table, record) = (&tables[row.table], row.record());
+        let (table, record, none) = (&tables[row.table], row.record(), Topic::default());
         let absence = Absence {
             row,
             table,
-            topic: record.map_or(&topic::NONE, |record| &self.topics[record.topic]),
+            topic: record.map_or(&none, |record| &self.topics[record.topic]),
             committed_from_ms: table.committed_from_ms(&row.order),
             rules,
             evidence: self,
@@ -127,23 +127,22 @@ impl Evidence {
         record.is_poison
             || (self.max_request_bytes).is_some_and(|limit| record.size > limit)
             || (topic.is_too_large(record) && !self.compresses)
-            || (record.key.is_none() && topic.is_compacted == Some(true))
+            || (record.key.is_none() && topic.is_compacted())
     }
 }
 
 impl Absence<'_> {
-    fn verdict(&self, order: KeyOrder) -> Verdict {
-        let is_overtaken = order != KeyOrder::RowIsLast;
-        let may_overwrite = is_overtaken && self.topic.is_compacted != Some(false);
+    fn verdict(&self, order: Ordering) -> Verdict {
+        let is_overtaken = order.is_le();
+        let may_overwrite = is_overtaken && self.topic.may_be_compacted;
         let mut verdict = if !self.rules.is_recovery {
             self.explanation(order)
                 .map_or(State::Missing.into(), Verdict::from)
-        } else if order == KeyOrder::RowIsOlder && self.topic.is_compacted == Some(true) {
+        } else if order.is_lt() && self.topic.is_compacted() {
             Reason::Compacted.into()
         } else if self.precedes_gap() {
             // Time columns can be wrong, and Kafka can lose records. A recreated topic shows neither.
-            let has_old_records = self.is_below_horizon() || self.has_published_before_gap();
-            match has_old_records && self.explanation(order).is_none() {
+            match self.has_old_records() && self.explanation(order).is_none() {
                 _ if may_overwrite => Reason::Compacted.into(),
                 true => State::Missing.into(),
                 false => return Reason::BeforeGap.into(),
@@ -173,11 +172,11 @@ impl Absence<'_> {
     }
 
     /// What can explain the absence without a loss.
-    fn explanation(&self, order: KeyOrder) -> Option<Reason> {
+    fn explanation(&self, order: Ordering) -> Option<Reason> {
         let is_known =
             |record: &RoutedRecord| self.rules.known_missing.contains(&record.fingerprint);
         let is_in_gap = self.is_above_horizon() || self.follows_offset();
-        if order != KeyOrder::RowIsLast && self.may_be_compacted_away() {
+        if order.is_le() && self.may_be_compacted_away() {
             Some(Reason::Compacted)
         } else if self.row.record().is_some_and(is_known) {
             None
@@ -196,21 +195,17 @@ impl Absence<'_> {
 
     /// The only proofs that let a recovery leave out a row which Kafka may never have had.
     fn precedes_gap(&self) -> bool {
-        let is_forced = self.rules.force && self.table.gap.includes_earlier_rows;
+        let is_forced = self.rules.force && self.table.gap.since_ms.is_some();
         let latest_us = self.evidence.published[self.row.table].and_then(|(_, us)| us);
         let is_dated = self.table.is_dated_before_gap(&self.row.order, latest_us);
-        ((self.is_below_horizon() && !is_forced) || is_dated) && !self.follows_offset()
-    }
-
-    fn is_below_horizon(&self) -> bool {
-        let (gap, xid) = (&self.table.gap, Some(self.row.order.xid));
-        xid < gap.from_xid || xid == gap.delivered_xid
+        ((self.table.is_below_horizon(self.row.order.xid) && !is_forced) || is_dated)
+            && !self.follows_offset()
     }
 
     /// Whether the row was inserted, not just updated or rewritten, at or above the horizon.
     fn is_above_horizon(&self) -> bool {
         self.table.gap.from_xid.is_some()
-            && !self.is_below_horizon()
+            && !self.table.is_below_horizon(self.row.order.xid)
             && self.table.has_original_xid(&self.row.order)
     }
 
@@ -220,40 +215,39 @@ impl Absence<'_> {
         (self.table.gap.last_delivered_ms).is_some_and(|ms| committed_ms > ms)
     }
 
-    fn has_published_before_gap(&self) -> bool {
-        let oldest = self.evidence.published[self.row.table].and_then(|(row, _)| row.time_us);
-        let gap = &self.table.gap;
-        let end_us = gap.from_us.max(gap.witness_time_us).unwrap_or(i64::MAX);
-        oldest.is_some_and(|us| us <= end_us)
+    /// Whether the topic dates from before the gap.
+    fn has_old_records(&self) -> bool {
+        let (table, published) = (self.table, self.evidence.published[self.row.table]);
+        let witness_us = table.gap.witness.as_ref().and_then(|one| one.row_time_us);
+        let end_us = table.gap_from_us().max(witness_us).unwrap_or(i64::MAX);
+        let oldest_us = published.and_then(|(row, _)| row.time_us);
+        table.is_below_horizon(self.row.order.xid) || oldest_us.is_some_and(|us| us <= end_us)
     }
 
     /// Whether nothing shows that the connector was ever responsible for the row.
     fn may_predate_connector(&self) -> bool {
         let oldest = self.evidence.published[self.row.table];
-        let checkpoints = &self.rules.checkpoints;
-        if self.table.gap.is_unsent
-            || checkpoints
-                .iter()
-                .any(|one| self.follows(one.xmax, one.time_ms))
-            || oldest.is_some_and(|(oldest, _)| self.table.seems_later(&self.row.order, &oldest))
-        {
-            return false;
-        }
-        match self.rules.scope {
-            Scope::All => false,
-            Scope::From(xid, ms) => !self.follows(xid, ms),
-            Scope::Unknown => oldest.is_some() || self.evidence.skips_existing_rows,
-        }
+        let mut checkpoints = self.rules.checkpoints.iter();
+        let is_covered = self.table.gap.is_unsent
+            || checkpoints.any(|one| self.follows(one.xmax, one.time_ms))
+            || oldest.is_some_and(|(oldest, _)| self.table.seems_later(&self.row.order, &oldest));
+        let may_have_skipped = oldest.is_some() || self.evidence.skips_existing_rows;
+        !is_covered && !self.is_in_scope().unwrap_or(!may_have_skipped)
     }
 
     /// Whether another relay may have sent the row, as a record that cannot be matched with it.
     fn may_be_of_polling_relay(&self) -> bool {
-        let is_after_start = match self.rules.scope {
-            Scope::All => true,
-            Scope::From(xid, ms) => self.follows(xid, ms),
-            Scope::Unknown => false,
-        };
-        !is_after_start || self.topic.has_records_without_id || self.row.record().is_none()
+        self.is_in_scope() != Some(true)
+            || self.topic.has_records_without_id
+            || self.row.record().is_none()
+    }
+
+    fn is_in_scope(&self) -> Option<bool> {
+        match self.rules.scope {
+            Scope::All => Some(true),
+            Scope::From(xid, ms) => Some(self.follows(xid, ms)),
+            Scope::Unknown => None,
+        }
     }
 
     /// Whether the row was committed after a moment at which no transaction from `xmax` on had ended.

@@ -89,7 +89,7 @@ impl Case {
         case.table.gap = Gap {
             from_xid: Some(100),
             last_delivered_ms: Some(2_000),
-            from_us: Some(1_000_000),
+            sample: Some(sample(100, 1_000)),
             ..Gap::default()
         };
         case
@@ -142,7 +142,7 @@ impl Case {
 
     /// The topic is compacted, and the key's last record has this timestamp and row.
     fn behind(&mut self, timestamp_ms: i64, row: Option<Order>) -> &mut Self {
-        self.topic().is_compacted = Some(true);
+        self.topic().may_be_compacted = true;
         let last = LastRecord {
             partition: 0,
             offset: 9,
@@ -226,11 +226,11 @@ fn verification_calls_a_young_row_missing_unless_something_explains_that_record(
             c.table.gap.from_xid = Some(100);
         }), "publish"),
         ("below every sample", |c| c.at(50, None), "undated"),
-        ("but kept forever", |c| c.at(50, None).with(|c| c.topic().expired_ms = Some(i64::MIN)), "publish"),
-        ("perhaps updated", |c| c.with(|c| c.table.has_updates = true), "undated"),
+        ("but kept forever", |c| c.at(50, None).with(|c| c.topic().expired_ms = None), "publish"),
+        ("perhaps updated", |c| c.with(|c| c.table.activity.has_updates = true), "undated"),
         ("updated, by its time", |c| c.at(105, Some(-2 * HOUR)), "expired"),
-        ("no DescribeConfigs", |c| c.with(|c| c.topic().expired_ms = None), "retention_unreadable"),
-        ("but known ends", |c| c.ended(0, 1).with(|c| c.topic().expired_ms = None), "publish"),
+        ("no DescribeConfigs", |c| c.with(|c| c.topic().is_unreadable = true), "retention_unreadable"),
+        ("but known ends", |c| c.ended(0, 1).with(|c| c.topic().is_unreadable = true), "publish"),
         ("older than the connector", |c| c.with(|c| c.rules.scope = Scope::From(200, 5_000)), "before_connector"),
         ("but after a published row", |c| c.with(|c| {
             c.rules.scope = Scope::From(200, 5_000);
@@ -256,11 +256,11 @@ fn a_repair_of_a_compacted_topic_needs_proof_that_the_row_is_the_last_of_its_key
         ("perhaps a schema version", |c| c.versions(2, 1).with(|c| c.table.version_is_guessed = true), "compacted"),
         ("a record below the earlier end", |c| c.behind(1_500, None).with(|c| c.topic().partitions[0].end = 10).ended(10, 1), "publish"),
         ("an expired tombstone", |c| c.with(|c| {
-            c.topic().is_compacted = Some(true);
+            c.topic().may_be_compacted = true;
             c.topic().tombstones_expired_ms = 5_000;
         }), "compacted"),
-        ("an unknown policy and no hole", |c| c.behind(1_500, None).with(|c| c.topic().is_compacted = None), "missing"),
-        ("not compacted", |c| c.behind(1_500, None).with(|c| c.topic().is_compacted = Some(false)), "publish out of order"),
+        ("an unknown policy and no hole", |c| c.behind(1_500, None).ended(0, 1).with(|c| c.topic().is_unreadable = true), "missing"),
+        ("not compacted", |c| c.behind(1_500, None).with(|c| c.topic().may_be_compacted = false), "publish out of order"),
     ]);
 }
 
@@ -282,18 +282,18 @@ fn a_recovery_leaves_out_a_row_only_on_proof() {
             c.evidence.published[0] = Some((order(106, None), None));
         }), "publish"),
         ("backdated", |c| c.aged().at(105, Some(-HOUR)), "publish"),
-        ("rewritten", |c| c.aged().at(105, Some(999)).with(|c| c.table.gap.rewritten_xid = Some(105)), "before_gap"),
-        ("rewritten without a time column", |c| c.aged().with(|c| c.table.gap.rewritten_xid = Some(105)), "publish"),
+        ("rewritten", |c| c.aged().at(105, Some(999)).with(|c| c.table.activity.replaced_by = Some(105)), "before_gap"),
+        ("rewritten without a time column", |c| c.aged().with(|c| c.table.activity.replaced_by = Some(105)), "publish"),
         ("rewritten, and the topic would have it", |c| c.at(105, Some(500)).with(|c| {
-            c.table.gap.rewritten_xid = Some(105);
+            c.table.activity.replaced_by = Some(105);
             c.evidence.published[0] = Some((order(105, Some(900)), Some(900_000)));
         }), "publish"),
-        ("updated", |c| c.aged().at(105, Some(-HOUR)).with(|c| c.table.has_updates = true), "before_gap"),
+        ("updated", |c| c.aged().at(105, Some(-HOUR)).with(|c| c.table.activity.has_updates = true), "before_gap"),
         ("updated, and the topic would have it", |c| c.at(105, Some(-100_000)).with(|c| {
-            c.table.has_updates = true;
+            c.table.activity.has_updates = true;
             c.evidence.published[0] = Some((order(99, Some(900)), Some(900_000)));
         }), "publish"),
-        ("updates and a slow clock", |c| c.aged().at(105, Some(-5_000)).with(|c| c.table.has_updates = true), "publish"),
+        ("updates and a slow clock", |c| c.aged().at(105, Some(-5_000)).with(|c| c.table.activity.has_updates = true), "publish"),
         ("unsent", |c| c.aged().at(105, Some(-HOUR)).with(|c| {
             c.table.gap.from_xid = None;
             c.table.gap.is_unsent = true;
@@ -316,7 +316,7 @@ fn a_recovery_overwrites_nothing_on_a_compacted_topic() {
         ("written later, perhaps from a backlog", |c| c.behind(1_500, None).with(|c| c.row.order.commit_us = Some(1_200_000)), "stop: may_overwrite"),
         ("a lower version", |c| c.versions(1, 2).with(|c| c.rules.force = true), "compacted"),
         ("perhaps a schema version", |c| c.versions(1, 2).with(|c| c.table.version_is_guessed = true), "stop: may_overwrite"),
-        ("perhaps not compacted", |c| c.versions(1, 2).with(|c| c.topic().is_compacted = None), "stop: may_overwrite"),
+        ("perhaps not compacted", |c| c.versions(1, 2).with(|c| c.topic().is_unreadable = true), "stop: may_overwrite"),
     ]);
 }
 
@@ -353,66 +353,66 @@ fn witness() -> Witness {
     }
 }
 
+/// The horizon is at `time_ms`, and the witness's row has the transaction id `row_xid`.
+fn table_at(time_ms: i64, witness: Option<Witness>, row_xid: Option<u64>) -> TableRules {
+    let gap = Gap {
+        has_horizon: true,
+        sample: Some(sample(100, time_ms)),
+        from_xid: Some(100),
+        witness,
+        row: row_xid.map(|xid| FoundRow { xid, time_us: None }),
+        ..Gap::default()
+    };
+    TableRules {
+        gap,
+        ..TableRules::default()
+    }
+}
+
 #[test]
 fn a_witness_with_another_transaction_id_shows_an_update_only_if_that_id_is_too_new() {
     for (row_xid, has_updates) in [(101, false), (103, false), (110, true)] {
-        let witness = witness();
-        let bound = Bound {
-            sample: Some(sample(100, 1_000)),
-            has_same_xids: true,
-            witness: Some(&witness),
-            row: Some(FoundRow {
-                xid: row_xid,
-                time_us: None,
-            }),
-            ..Bound::default()
-        };
-        let mut rules = TableRules {
-            unended: vec![(104, 2_000)],
-            ..TableRules::default()
-        };
-        bound.note_changes(&mut rules);
-        assert_eq!(rules.has_updates, has_updates, "{row_xid}");
-        assert_eq!(
-            bound.select(&mut rules).unwrap()[0],
-            Condition::XidFrom(100)
-        );
+        let mut table = table_at(1_000, Some(witness()), Some(row_xid));
+        table.set_dates(&[], Scope::From(104, 2_000));
+        assert_eq!(table.activity.has_updates, has_updates, "{row_xid}");
+        assert_eq!(table.select().unwrap()[0], Condition::XidFrom(100));
     }
 }
 
 #[test]
 fn deletes_need_a_witness_or_a_cutoff_before_the_gap() {
-    let (witness, row) = (
-        witness(),
-        FoundRow {
-            xid: 101,
-            time_us: None,
-        },
-    );
-    let late = Deletes::Cutoff {
-        cutoff_ms: 2_001,
-        gap_ms: 2_000,
-    };
-    for (witness, row, cutoff_ms, expected) in [
-        (Some(&witness), Some(row), None, None),
-        (Some(&witness), Some(row), Some(2_001), Some(late)),
-        (Some(&witness), None, Some(1_800), None),
-        (
-            Some(&witness),
-            None,
-            Some(1_400),
-            Some(Deletes::WitnessIsGone),
-        ),
-        (None, None, Some(1_800), None),
-        (None, None, None, Some(Deletes::Unexplained)),
+    let late = "02.001Z, is later than 1970-01-01T00:00:02.000Z";
+    for (has_witness, row_xid, cutoff_ms, expected) in [
+        (true, Some(101), None, None),
+        (true, Some(101), Some(2_001), Some(late)),
+        (true, None, Some(1_800), None),
+        (true, None, Some(1_400), Some("is gone")),
+        (false, None, Some(1_800), None),
+        (false, None, None, Some(UNEXPLAINED_DELETES)),
     ] {
-        let mut bound = Bound {
-            sample: Some(sample(100, 2_000)),
-            witness,
-            row,
-            ..Bound::default()
-        };
-        bound.activity.has_deletes = true;
-        assert_eq!(bound.find_deletes(cutoff_ms.map(|ms| ms * 1_000)), expected);
+        let mut table = table_at(2_000, has_witness.then(witness), row_xid);
+        table.activity.has_deletes = true;
+        let reason = table.find_deletes(cutoff_ms.map(|ms| ms * 1_000));
+        assert_eq!(reason.is_some(), expected.is_some(), "{reason:?}");
+        assert!(reason.unwrap_or_default().contains(expected.unwrap_or("")));
+    }
+}
+
+#[test]
+fn without_a_horizon_a_cutoff_must_precede_the_offset_or_the_chosen_period() {
+    for (offset_time_ms, since_ms, stops) in [
+        (None, None, true),
+        (Some(1_999), None, true),
+        (Some(2_000), None, false),
+        (Some(2_000), Some(1_000), false),
+        (None, Some(1_999), true),
+        (None, Some(2_000), false),
+    ] {
+        let mut table = TableRules::default();
+        (table.gap.offset_time_ms, table.gap.since_ms) = (offset_time_ms, since_ms);
+        table.activity.has_deletes = true;
+        assert_eq!(table.find_deletes(None), None);
+        let reason = table.find_deletes(Some(2_000_000));
+        assert_eq!(reason.is_some(), stops, "{offset_time_ms:?} {since_ms:?}");
     }
 }

@@ -8,15 +8,17 @@ use crate::recovery::horizon::Checkpoint;
 use crate::recovery::rows::{Order, RoutedRecord, compare};
 use crate::recovery::verdict::Reason;
 
-#[derive(Debug, Clone)]
+/// The default is a topic that does not exist.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Topic {
-    /// Empty if there is no such topic.
     pub(crate) partitions: Vec<Partition>,
-    /// Records up to this timestamp are older than `retention.ms`. `None` without DescribeConfigs.
+    /// Its retention and cleanup policy are unknown without the DescribeConfigs ACL.
+    pub(crate) is_unreadable: bool,
+    /// Records up to this timestamp are older than `retention.ms`.
     pub(crate) expired_ms: Option<i64>,
     /// The same for tombstones and `delete.retention.ms`.
     pub(crate) tombstones_expired_ms: i64,
-    pub(crate) is_compacted: Option<bool>,
+    pub(crate) may_be_compacted: bool,
     pub(crate) max_record_bytes: Option<usize>,
     /// A column sets the records' timestamps, so they do not say when a record was written.
     pub(crate) has_column_timestamps: bool,
@@ -27,19 +29,6 @@ pub(crate) struct Topic {
     /// The `xmax`, time and end offsets of each checkpoint of this very log, oldest first.
     pub(crate) earlier_ends: Vec<(u64, i64, Vec<i64>)>,
 }
-
-/// A topic that does not exist.
-pub(super) static NONE: Topic = Topic {
-    partitions: Vec::new(),
-    expired_ms: Some(i64::MIN),
-    tombstones_expired_ms: i64::MIN,
-    is_compacted: Some(false),
-    max_record_bytes: None,
-    has_column_timestamps: false,
-    has_records_without_id: false,
-    is_replaced: false,
-    earlier_ends: Vec::new(),
-};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Partition {
@@ -61,20 +50,6 @@ pub(crate) struct LastRecord {
     pub(crate) row: Option<(usize, Order)>,
 }
 
-/// How an absent row relates to the records of its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum KeyOrder {
-    RowIsLast,
-    Unproven,
-    RowIsOlder,
-}
-
-impl Default for Topic {
-    fn default() -> Self {
-        NONE.clone()
-    }
-}
-
 impl Topic {
     /// Takes the end offsets that `checkpoints` have for this log. `id` is 0 if the topic has none.
     pub(crate) fn recall(&mut self, name: &str, id: u32, checkpoints: &[Checkpoint]) {
@@ -94,6 +69,10 @@ impl Topic {
         }
     }
 
+    pub(super) fn is_compacted(&self) -> bool {
+        self.may_be_compacted && !self.is_unreadable
+    }
+
     pub(super) fn is_too_large(&self, record: &RoutedRecord) -> bool {
         (self.max_record_bytes).is_some_and(|limit| record.size > limit)
     }
@@ -102,12 +81,12 @@ impl Topic {
 impl Absence<'_> {
     /// Why retention or `DeleteRecords` may have removed the record.
     pub(super) fn removal(&self) -> Option<Reason> {
-        match self.is_within_retention() {
-            Some(true) | None if self.is_log_complete() => None,
+        match (self.topic.is_unreadable, self.is_within_retention()) {
+            (true, _) | (_, true) if self.is_log_complete() => None,
             _ if self.record_ms().is_none() => Some(Reason::Undated),
-            Some(true) => Some(Reason::RecordsDeleted),
-            Some(false) => Some(Reason::Expired),
-            None => Some(Reason::RetentionUnreadable),
+            (true, _) => Some(Reason::RetentionUnreadable),
+            (_, true) => Some(Reason::RecordsDeleted),
+            (_, false) => Some(Reason::Expired),
         }
     }
 
@@ -118,7 +97,7 @@ impl Absence<'_> {
 
     /// Whether a later tombstone may have removed the record, and then itself.
     pub(super) fn tombstone_may_have_expired(&self) -> bool {
-        self.topic.is_compacted != Some(false)
+        self.topic.may_be_compacted
             && self.last_records().is_empty()
             && self.record_ms() <= Some(self.topic.tombstones_expired_ms)
             && !self.follows_offset()
@@ -126,24 +105,18 @@ impl Absence<'_> {
 
     /// For a row whose key may have a later record. A copy of a compacted topic has no holes.
     pub(super) fn may_be_compacted_away(&self) -> bool {
-        let has_holes = || {
-            self.last_records()
+        self.topic.is_compacted()
+            || self
+                .last_records()
                 .iter()
                 .any(|last| self.may_be_in_hole(last))
-        };
-        self.topic.is_compacted.unwrap_or_else(has_holes)
     }
 
-    pub(super) fn key_order(&self, tables: &[TableRules]) -> KeyOrder {
-        let orders = self
-            .last_records()
-            .iter()
-            .map(|last| match self.compare_with(last, tables) {
-                Ordering::Greater => KeyOrder::RowIsLast,
-                Ordering::Equal => KeyOrder::Unproven,
-                Ordering::Less => KeyOrder::RowIsOlder,
-            });
-        orders.max().unwrap_or(KeyOrder::RowIsLast)
+    /// `Greater` if the row provably follows all records of its key, `Less` if it precedes one.
+    pub(super) fn key_order(&self, tables: &[TableRules]) -> Ordering {
+        let lasts = self.last_records().iter();
+        let order = lasts.map(|last| self.compare_with(last, tables)).min();
+        order.unwrap_or(Ordering::Greater)
     }
 
     /// The row's place relative to a record of its key; `Equal` without proof.
@@ -186,16 +159,15 @@ impl Absence<'_> {
 
     /// The stream delivers in commit order, so a row that it never reached follows those that it did.
     fn follows_streamed(&self, last: &LastRecord) -> bool {
-        let may_be_compacted = self.topic.is_compacted != Some(false) && self.may_be_in_hole(last);
         let was_not_reached = (self.evidence.is_exactly_once && self.follows_offset())
-            || (self.was_never_in_topic() && !may_be_compacted);
+            || (self.was_never_in_topic() && !self.may_be_in_hole(last));
         self.is_above_horizon() && !self.table.gap.is_late && was_not_reached
     }
 
     fn may_be_in_hole(&self, last: &LastRecord) -> bool {
         let is_late_enough =
             |ms| self.topic.has_column_timestamps || Some(ms) >= self.committed_from_ms;
-        last.after_hole_ms.is_some_and(is_late_enough)
+        self.topic.may_be_compacted && last.after_hole_ms.is_some_and(is_late_enough)
     }
 
     fn last_records(&self) -> &[LastRecord] {
@@ -215,8 +187,9 @@ impl Absence<'_> {
             .or(self.committed_from_ms)
     }
 
-    fn is_within_retention(&self) -> Option<bool> {
-        Some(self.record_ms().unwrap_or(i64::MIN + 1) > self.topic.expired_ms?)
+    fn is_within_retention(&self) -> bool {
+        let expired_ms = self.topic.expired_ms;
+        !self.topic.is_unreadable && (expired_ms.is_none() || self.record_ms() > expired_ms)
     }
 
     /// The end offsets at the last checkpoint before the row's commit.
@@ -239,7 +212,7 @@ impl Absence<'_> {
         let is_complete = |index: usize| {
             let partition = &partitions[index];
             // The copy of a topic starts at 0 too, but without the records that had expired.
-            (partition.log_start == 0 && self.is_within_retention() == Some(true))
+            (partition.log_start == 0 && self.is_within_retention())
                 || self.starts_earlier(partition)
                 || ends.is_some_and(|ends| partition.log_start <= *ends.get(index).unwrap_or(&0))
         };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::world::{RETENTION, Version, World, hash};
 use crate::kafka::TopicEnds;
 use crate::lsn::Lsn;
-use crate::recovery::decision::{Bound, Evidence, LastRecord, Partition, Rules, TableRules, Topic};
+use crate::recovery::decision::{Evidence, Gap, LastRecord, Partition, Rules, TableRules, Topic};
 use crate::recovery::fingerprints::Fingerprint;
 use crate::recovery::horizon::{Checkpoint, Sample, Scope, Witness};
 use crate::recovery::rows::{Routed, RoutedRecord, Row};
@@ -19,35 +19,33 @@ impl World {
     /// `shared` is the position up to which the server has the stored offset's history. `None` if
     /// rows of the gap may have been deleted.
     pub(super) fn recover(&self, shared: usize) -> Option<Verdicts> {
-        let (samples, witness) = (self.samples(shared), self.witness(shared));
+        let (mut table, mut rules) = self.rules(shared);
+        let samples = self.samples(shared);
         let newest_ms = self
             .witness(self.offset)
             .map(|(_, newest)| newest.commit_ms);
-        let bound = Bound {
-            sample: samples.last().copied(),
-            has_same_xids: !self.setup.has_dump && !samples.is_empty(),
-            offset_time_ms: self.offset_time_ms(),
-            ..self.bound(witness.as_ref())
-        };
-        let has_deletes = bound
+        let first_ms = samples.first().map(|oldest| oldest.time_ms - 1);
+        let gap = &mut table.gap;
+        (gap.has_horizon, gap.sample) = (self.setup.has_horizon, samples.last().copied());
+        gap.from_xid = gap
+            .sample
+            .map(|one| one.xmin)
+            .filter(|_| !self.setup.has_dump);
+        gap.offset_time_ms = self.offset_time_ms();
+        gap.last_delivered_ms = newest_ms.or(first_ms).or(gap.offset_time_ms);
+        if table
             .find_deletes(self.cutoff_ms.map(|ms| ms * 1_000))
-            .is_some();
-        if has_deletes && self.setup.has_horizon {
+            .is_some()
+        {
             return None;
         }
-        let (mut table, mut rules) = self.rules(&samples);
-        bound.note_changes(&mut table);
-        let first_ms = samples.first().map(|oldest| oldest.time_ms - 1);
-        table.gap.last_delivered_ms = newest_ms.or(first_ms).or(bound.offset_time_ms);
-        let conditions = bound.select(&mut table).unwrap_or(vec![Condition::All]);
+        let conditions = table.select().unwrap_or(vec![Condition::All]);
         (rules.is_recovery, rules.publishes) = (true, true);
         Some(self.decide(&conditions, table, &rules))
     }
 
     pub(super) fn verify(&self) -> Verdicts {
-        let (mut table, rules) = self.rules(&self.samples(self.offset));
-        self.bound(self.witness(self.offset).as_ref())
-            .note_changes(&mut table);
+        let (table, rules) = self.rules(self.offset);
         self.decide(&[Condition::All], table, &rules)
     }
 
@@ -79,26 +77,8 @@ impl World {
         Some((position - 1, witness))
     }
 
-    pub(super) fn bound<'w>(&self, witness: Option<&'w (usize, Witness)>) -> Bound<'w> {
-        let event = witness
-            .map(|(index, _)| &self.events[*index])
-            .filter(|event| event.has_row);
-        Bound {
-            witness: witness.map(|(_, witness)| witness),
-            row: event.map(|event| FoundRow {
-                xid: event.order.xid,
-                time_us: event.order.time_us,
-            }),
-            activity: TableActivity {
-                has_deletes: self.has_deletes,
-                has_updates: self.was_updated,
-                replaced_by: self.rewritten_by,
-            },
-            ..Bound::default()
-        }
-    }
-
-    fn rules(&self, samples: &[Sample]) -> (TableRules, Rules) {
+    /// For an offset at `position`.
+    fn rules(&self, position: usize) -> (TableRules, Rules) {
         let is_comparable = self.setup.has_horizon && !self.setup.has_dump;
         // Only the checkpoints of the newest one's topic have end offsets.
         let newest_id = self.readings.last().map(|reading| reading.topic_id);
@@ -136,13 +116,30 @@ impl World {
         let mut table = TableRules {
             time_is_local: self.setup.zone.is_some_and(|zone| zone != 0),
             version_is_guessed: self.setup.version == Version::OfSchema,
+            samples: if is_comparable {
+                self.samples(position)
+            } else {
+                Vec::new()
+            },
+            activity: TableActivity {
+                has_deletes: self.has_deletes,
+                has_updates: self.was_updated,
+                replaced_by: self.rewritten_by,
+            },
             ..TableRules::default()
         };
-        table.set_dates(
-            if is_comparable { samples } else { &[] },
-            &rules.checkpoints,
-            rules.scope,
-        );
+        if let Some((index, witness)) = self.witness(position) {
+            let event = &self.events[index];
+            table.gap = Gap {
+                witness: Some(witness),
+                row: event.has_row.then_some(FoundRow {
+                    xid: event.order.xid,
+                    time_us: event.order.time_us,
+                }),
+                ..Gap::default()
+            };
+        }
+        table.set_dates(&rules.checkpoints, rules.scope);
         (table, rules)
     }
 
@@ -195,13 +192,9 @@ impl World {
         let is_compacted = self.setup.is_compacted;
         Topic {
             partitions: (0..self.partitions).map(partition).collect(),
-            expired_ms: Some(if is_compacted {
-                i64::MIN
-            } else {
-                self.now - RETENTION
-            }),
+            expired_ms: (!is_compacted).then_some(self.now - RETENTION),
             tombstones_expired_ms: self.now - RETENTION,
-            is_compacted: Some(is_compacted),
+            may_be_compacted: is_compacted,
             has_column_timestamps: self.setup.has_column_timestamps,
             ..Topic::default()
         }
