@@ -1,4 +1,4 @@
-//! What makes a record the record of a row, and a set of millions of those in 8 bytes each.
+//! What makes a record the record of a row, and a set of millions of those in 7 bytes each.
 
 use std::hash::BuildHasher as _;
 
@@ -15,7 +15,10 @@ const SEEN: u64 = 1;
 const BUCKET_BITS: u32 = 12;
 const BUCKETS: usize = 1 << BUCKET_BITS;
 
-/// The most fingerprints in one range: 84 MB.
+/// A fingerprint without its highest byte, which its bucket tells. Little-endian.
+type Entry = [u8; 7];
+
+/// The most fingerprints in one range: 74 MB.
 const CAPACITY: usize = 10_500_000;
 
 impl Fingerprint {
@@ -30,6 +33,17 @@ impl Fingerprint {
     }
 }
 
+fn pack(value: u64) -> Entry {
+    let [entry @ .., _] = value.to_le_bytes();
+    entry
+}
+
+fn unpack(entry: Entry) -> u64 {
+    let mut bytes = [0; 8];
+    bytes[..7].copy_from_slice(&entry);
+    u64::from_le_bytes(bytes)
+}
+
 pub(super) fn is_uuid(id: &str) -> bool {
     uuid::Uuid::try_parse_ascii(id.as_bytes()).is_ok()
 }
@@ -38,7 +52,7 @@ pub(super) fn is_uuid(id: &str) -> bool {
 #[derive(Debug)]
 pub(super) struct Fingerprints {
     first_bucket: usize,
-    buckets: Vec<Vec<u64>>,
+    buckets: Vec<Vec<Entry>>,
     len: usize,
     capacity: usize,
 }
@@ -71,7 +85,7 @@ impl Fingerprints {
         if bucket.len() == bucket.capacity() {
             bucket.reserve_exact(bucket.len() / 8 + 16);
         }
-        bucket.push(fingerprint.0);
+        bucket.push(pack(fingerprint.0));
         self.len += 1;
         if self.len > self.capacity && self.buckets.len() > 1 {
             self.len -= self.buckets.pop().map_or(0, |bucket| bucket.len());
@@ -80,9 +94,13 @@ impl Fingerprints {
 
     /// Call this between [`Fingerprints::add`] and [`Fingerprints::mark_seen`].
     pub(super) fn sort(&mut self) {
+        // Aligned integers sort faster than entries.
+        let mut values = Vec::new();
         for bucket in &mut self.buckets {
-            bucket.sort_unstable();
-            bucket.dedup();
+            values.extend(bucket.drain(..).map(unpack));
+            values.sort_unstable();
+            values.dedup();
+            bucket.extend(values.drain(..).map(pack));
         }
     }
 
@@ -90,7 +108,7 @@ impl Fingerprints {
     pub(super) fn mark_seen(&mut self, fingerprint: Fingerprint) -> Option<bool> {
         let bucket = self.bucket_mut(fingerprint)?;
         let found = find(bucket, fingerprint);
-        Some(found.map(|index| bucket[index] |= SEEN).is_some())
+        Some(found.map(|index| bucket[index][0] |= SEEN as u8).is_some())
     }
 
     /// Returns an empty set for the buckets after this one's range, if there are any.
@@ -99,7 +117,7 @@ impl Fingerprints {
         for (mut bucket, target) in
             (self.buckets.into_iter()).zip(&mut absent.buckets[self.first_bucket..])
         {
-            bucket.retain(|entry| entry & SEEN == 0);
+            bucket.retain(|entry| unpack(*entry) & SEEN == 0);
             bucket.shrink_to_fit();
             absent.len += bucket.len();
             *target = bucket;
@@ -112,7 +130,7 @@ impl Fingerprints {
         find(&self.buckets[fingerprint.bucket()], fingerprint).is_some()
     }
 
-    fn bucket_mut(&mut self, fingerprint: Fingerprint) -> Option<&mut Vec<u64>> {
+    fn bucket_mut(&mut self, fingerprint: Fingerprint) -> Option<&mut Vec<Entry>> {
         let index = fingerprint.bucket().checked_sub(self.first_bucket)?;
         self.buckets.get_mut(index)
     }
@@ -120,20 +138,22 @@ impl Fingerprints {
 
 /// Hashes are spread evenly, so a value tells its place in a sorted bucket. That touches two or three cache
 /// lines, where a binary search among millions waits for memory at almost every step.
-fn find(bucket: &[u64], Fingerprint(wanted): Fingerprint) -> Option<usize> {
+fn find(bucket: &[Entry], Fingerprint(wanted): Fingerprint) -> Option<usize> {
+    let wanted = unpack(pack(wanted));
+    let at = |index: usize| unpack(bucket[index]) & !SEEN;
     let last = bucket.len().checked_sub(1)?;
     let estimate =
         |entry: u64| (((entry << BUCKET_BITS >> 32) * bucket.len() as u64) >> 32) as usize;
     let first_guess = estimate(wanted);
-    let mut index = (2 * first_guess).saturating_sub(estimate(bucket[first_guess]));
+    let mut index = (2 * first_guess).saturating_sub(estimate(at(first_guess)));
     index = index.min(last);
-    while index > 0 && bucket[index] & !SEEN > wanted {
+    while index > 0 && at(index) > wanted {
         index -= 1;
     }
-    while index < last && bucket[index] & !SEEN < wanted {
+    while index < last && at(index) < wanted {
         index += 1;
     }
-    (bucket[index] & !SEEN == wanted).then_some(index)
+    (at(index) == wanted).then_some(index)
 }
 
 #[cfg(test)]
@@ -169,8 +189,8 @@ mod tests {
             (500, width - 2_000, 4),
             (512, 0, width / 512),
         ] {
-            let entry = |index: u64| 7 * width + first + index * step;
-            let bucket: Vec<u64> = (0..len).map(|index| entry(index) | (index % 2)).collect();
+            let entry = |index: u64| 0xab7 * width + first + index * step;
+            let bucket = Vec::from_iter((0..len).map(|index| pack(entry(index) | (index % 2))));
             for index in 0..len {
                 assert_eq!(
                     find(&bucket, Fingerprint(entry(index))),
@@ -178,7 +198,7 @@ mod tests {
                 );
                 assert_eq!(find(&bucket, Fingerprint(entry(index) + 2)), None);
             }
-            assert_eq!(find(&bucket, Fingerprint(8 * width - 2)), None);
+            assert_eq!(find(&bucket, Fingerprint(0xab8 * width - 2)), None);
         }
     }
 
