@@ -1,64 +1,40 @@
-//! A background task beside the stream. It runs the heartbeat query, and detects renamed outbox
-//! tables and tables that the publication no longer covers. It never advances an offset.
+//! A background task beside the stream. It schedules heartbeats, runs their query, and checks the
+//! publication. It never advances an offset.
 
+use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, warn};
 
-use super::ownership;
-use super::publication::{self, TableLog};
+use super::publication::PublicationCheck;
 use super::supervisor::Context;
 use crate::config::SourceConnector;
 use crate::credentials::CredentialSource;
 use crate::error::Failure;
-use crate::observability::Telemetry;
-use crate::offset::Ownership;
 use crate::postgres::Session;
-
-/// How often the publication is checked.
-const PUBLICATION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A handle to the task. Dropping it cancels the task.
 pub(super) struct HeartbeatTask {
     beats: mpsc::Receiver<()>,
-    _cancel_on_drop: DropGuard,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl HeartbeatTask {
-    /// Spawns the task, which shares `session` while that is open. The heartbeat query may run for
-    /// any length of time, so it gets a separate session.
     pub(super) fn start(context: &Context, session: &Session) -> Self {
         let (sender, beats) = mpsc::channel(1);
-        let ended = CancellationToken::new();
-        let checks = PeriodicChecks {
-            connector: context.connector.clone(),
-            credential_source: context.credential_source.clone(),
-            ownership: context.ownership.clone(),
-            table_log: context.table_log.clone(),
-            telemetry: context.telemetry.clone(),
-            beats: sender,
-            shared_session: session.clone(),
-            dedicated_session: None,
-            verified_catalog: None,
-            last_warning: None,
+        let (connector, credentials) =
+            (context.connector.clone(), context.credential_source.clone());
+        let check = PublicationCheck::new(context, session);
+        let task = async move {
+            // Either may wait for a lock, which must not hold up the other.
+            tokio::join!(run_heartbeats(connector, credentials, sender), check.run());
         };
-        let until = ended.clone();
-        tokio::spawn(
-            async move {
-                tokio::select! {
-                    () = until.cancelled() => {}
-                    () = checks.run() => {}
-                }
-            }
-            .in_current_span(),
-        );
         Self {
             beats,
-            _cancel_on_drop: ended.drop_guard(),
+            _task: AbortOnDropHandle::new(tokio::spawn(task.in_current_span())),
         }
     }
 
@@ -74,96 +50,52 @@ impl HeartbeatTask {
     }
 }
 
-struct PeriodicChecks {
+/// Signals each heartbeat, and runs `heartbeat.action.query` if it is set. The query may take any
+/// length of time, so it has its own session.
+async fn run_heartbeats(
     connector: Arc<SourceConnector>,
-    credential_source: Arc<CredentialSource>,
-    ownership: Ownership,
-    table_log: TableLog,
-    telemetry: Telemetry,
+    credentials: Arc<CredentialSource>,
     beats: mpsc::Sender<()>,
-    shared_session: Session,
-    dedicated_session: Option<Session>,
-    /// The catalog version at the last check, if that found no problem.
-    verified_catalog: Option<String>,
-    /// The last warning, so that a persistent condition is logged once.
-    last_warning: Option<String>,
+) {
+    let Some(period) = connector.heartbeat.interval else {
+        return pending().await;
+    };
+    let mut ticks = interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut session, mut warning) = (None::<Session>, LastWarning::default());
+    loop {
+        ticks.tick().await;
+        // If the channel is full, the previous heartbeat is still pending, and one record is enough.
+        let _ = beats.try_send(());
+        let Some(query) = &connector.heartbeat.action_query else {
+            continue;
+        };
+        let executing = async {
+            let open = match session.take().filter(|session| !session.is_closed()) {
+                Some(open) => open,
+                None => {
+                    let database = credentials.database(&connector.database);
+                    Session::connect(&database, "heartbeat").await?
+                }
+            };
+            open.execute(query).await?;
+            session = Some(open);
+            Ok(())
+        };
+        warning.log_if_new(executing.await);
+    }
 }
 
-impl PeriodicChecks {
-    async fn run(mut self) {
-        let mut publication =
-            interval_at(Instant::now() + PUBLICATION_INTERVAL, PUBLICATION_INTERVAL);
-        publication.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let pause = self.connector.heartbeat.interval;
-        let mut beats = interval(pause.unwrap_or(Duration::from_secs(u64::from(u32::MAX))));
-        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            let outcome = tokio::select! {
-                _ = beats.tick(), if pause.is_some() => self.run_heartbeat().await,
-                _ = publication.tick() => self.check_publication().await,
-            };
-            if let Err(failure) = outcome {
-                self.dedicated_session = None;
-                self.warn_if_new(failure.to_string());
-            }
-        }
-    }
+/// Logs a persistent failure of periodic work once.
+#[derive(Default)]
+pub(super) struct LastWarning(Option<String>);
 
-    /// Returns the task's own session, and connects if there is none or it is closed.
-    async fn dedicated_session(&mut self) -> Result<Session, Failure> {
-        if let Some(session) = self
-            .dedicated_session
-            .as_ref()
-            .filter(|session| !session.is_closed())
-        {
-            return Ok(session.clone());
+impl LastWarning {
+    pub(super) fn log_if_new(&mut self, outcome: Result<(), Failure>) {
+        let text = outcome.err().map(|failure| failure.to_string());
+        if let Some(new) = text.as_ref().filter(|_| text != self.0) {
+            warn!("{new}");
         }
-        let database = self.credential_source.database(&self.connector.database);
-        let session = Session::connect(&database, "heartbeat").await?;
-        Ok(self.dedicated_session.insert(session).clone())
-    }
-
-    /// Signals that a heartbeat record is due, and runs `heartbeat.action.query` if it is set.
-    async fn run_heartbeat(&mut self) -> Result<(), Failure> {
-        let connector = self.connector.clone();
-        // If the channel is full, the previous heartbeat is still pending, and one record is
-        // enough.
-        let _ = self.beats.try_send(());
-        let Some(query) = &connector.heartbeat.action_query else {
-            return Ok(());
-        };
-        self.dedicated_session().await?.execute(query).await
-    }
-
-    /// If the catalog has changed, resolves renamed tables and refreshes the publication.
-    async fn check_publication(&mut self) -> Result<(), Failure> {
-        let (connector, ownership) = (self.connector.clone(), self.ownership.clone());
-        let telemetry = self.telemetry.clone();
-        let session = match self.shared_session.is_closed() {
-            true => self.dedicated_session().await?,
-            false => self.shared_session.clone(),
-        };
-        // Read first, so that a change during the check leads to another check.
-        let catalog = session.catalog_version(ownership.all().into_keys()).await?;
-        if self.verified_catalog.as_ref() == Some(&catalog) {
-            self.last_warning = None;
-            return Ok(());
-        }
-        let connector =
-            ownership::track_renames(&session, &connector, &ownership, &telemetry).await?;
-        let database = || self.credential_source.database(&connector.database);
-        let log = &self.table_log;
-        let refresh =
-            publication::refresh(&session, &connector, database, &ownership, log, &telemetry);
-        self.verified_catalog = refresh.await?.then_some(catalog);
-        self.last_warning = None;
-        Ok(())
-    }
-
-    fn warn_if_new(&mut self, text: String) {
-        if self.last_warning.as_ref() != Some(&text) {
-            warn!("{text}");
-            self.last_warning = Some(text);
-        }
+        self.0 = text;
     }
 }

@@ -3,16 +3,24 @@
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use tokio::time::sleep;
 use tracing::warn;
 
+use super::heartbeat::LastWarning;
+use super::ownership::track_renames;
 use super::supervisor::Context;
-use crate::config::{Database, RecoveryOptions, SourceConnector};
+use crate::config::{RecoveryOptions, SourceConnector};
+use crate::credentials::CredentialSource;
 use crate::error::Failure;
 use crate::observability::{Telemetry, Trouble};
 use crate::offset::Ownership;
 use crate::postgres::Session;
 use crate::source::{Coverage, LateTable, PublicationReport};
+
+/// How often the publication is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Problems that the readiness probe lists; the log has all of them.
 const LISTED_PROBLEMS: usize = 5;
@@ -133,27 +141,72 @@ pub(super) async fn prepare(
     Ok(report)
 }
 
-/// Adds tables that have begun to match while the connector runs. Returns whether no problem is left.
-pub(super) async fn refresh(
-    session: &Session,
-    connector: &SourceConnector,
-    database: impl FnOnce() -> Database,
-    ownership: &Ownership,
-    log: &TableLog,
-    telemetry: &Telemetry,
-) -> Result<bool, Failure> {
-    let mut coverage = session.coverage(connector).await?;
-    let alter = async {
-        if coverage.has_changes() {
-            // The statement may wait for a lock or a standby, and the stream needs `session`.
-            let own = Session::connect(&database(), "publication").await?;
-            own.alter_publication(&mut coverage).await?;
+/// Detects renamed outbox tables while the connector runs, and adds tables that have begun to match.
+pub(super) struct PublicationCheck {
+    connector: Arc<SourceConnector>,
+    credentials: Arc<CredentialSource>,
+    ownership: Ownership,
+    log: TableLog,
+    telemetry: Telemetry,
+    /// The stream awaits this session, so it only reads the catalog version, which locks no table.
+    shared_session: Session,
+    /// The catalog version at the last check, if that found no problem.
+    verified_catalog: Option<String>,
+}
+
+impl PublicationCheck {
+    pub(super) fn new(context: &Context, session: &Session) -> Self {
+        Self {
+            connector: context.connector.clone(),
+            credentials: context.credential_source.clone(),
+            ownership: context.ownership.clone(),
+            log: context.table_log.clone(),
+            telemetry: context.telemetry.clone(),
+            shared_session: session.clone(),
+            verified_catalog: None,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let mut warning = LastWarning::default();
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            warning.log_if_new(self.check_if_changed().await);
+        }
+    }
+
+    async fn check_if_changed(&mut self) -> Result<(), Failure> {
+        if self.shared_session.is_closed() {
+            self.shared_session = self.connect().await?;
+        }
+        // Read first, so that a change during the check leads to another check.
+        let tables = self.ownership.all().into_keys();
+        let catalog = self.shared_session.catalog_version(tables).await?;
+        if self.verified_catalog.as_ref() != Some(&catalog) {
+            // Listing a publication waits for a lock on any of its tables or their partitions.
+            let session = self.connect().await?;
+            self.verified_catalog = self.check(&session).await?.then_some(catalog);
         }
         Ok(())
-    };
-    let outcome: Result<(), Failure> = alter.await;
-    log.report(&coverage, telemetry);
-    outcome?;
-    (log.report_late(session, connector, ownership, telemetry)).await?;
-    Ok(coverage.problems().is_empty())
+    }
+
+    /// Returns whether no problem is left.
+    async fn check(&self, session: &Session) -> Result<bool, Failure> {
+        let (ownership, telemetry) = (&self.ownership, &self.telemetry);
+        let connector = track_renames(session, &self.connector, ownership, telemetry).await?;
+        let mut coverage = session.coverage(&connector).await?;
+        let altered = session.alter_publication(&mut coverage).await;
+        self.log.report(&coverage, telemetry);
+        altered?;
+        (self
+            .log
+            .report_late(session, &connector, ownership, telemetry))
+        .await?;
+        Ok(coverage.problems().is_empty())
+    }
+
+    async fn connect(&self) -> Result<Session, Failure> {
+        let database = self.credentials.database(&self.connector.database);
+        Session::connect(&database, "publication").await
+    }
 }

@@ -58,10 +58,6 @@ pub(super) struct MissingTable {
 }
 
 impl Coverage {
-    pub(crate) fn has_changes(&self) -> bool {
-        !self.changes.is_empty()
-    }
-
     /// The problems, including tables that are not added yet.
     pub(crate) fn problems(&self) -> Vec<String> {
         let missing = self.changes.iter().flat_map(|change| &change.missing);

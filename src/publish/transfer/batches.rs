@@ -124,7 +124,9 @@ impl Transfer {
                     if self.positions.is_streaming() {
                         // New rows of a late table must not overtake its earlier ones.
                         events
-                            .with_keepalive(self.late_tables.find(session))
+                            .with_keepalive(
+                                self.late_tables.find_before_rows_of(session, relation.oid),
+                            )
                             .await?;
                         self.late_tables.restart_if_found()?;
                     }

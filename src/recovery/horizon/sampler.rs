@@ -14,7 +14,7 @@ use crate::credentials::CredentialSource;
 use crate::error::{Class, Failure, Restart};
 use crate::kafka::WrittenEnds;
 use crate::lsn::Lsn;
-use crate::offset::{Horizon, HorizonTracker, LateJoin, Scope};
+use crate::offset::{Horizon, HorizonTracker, LateJoin, Sample, Scope};
 use crate::postgres::Session;
 use crate::publish::Context;
 use crate::record::wall_clock_ms;
@@ -49,6 +49,30 @@ impl LateTables {
         self.find_if_changed(session, members.await?).await
     }
 
+    /// As [`LateTables::find`], but only if `table` may be one of them. The search waits for a lock on any
+    /// published table, and the rows of other tables can leave it to the next sample.
+    pub(crate) async fn find_before_rows_of(
+        &self,
+        session: &Session,
+        table: u32,
+    ) -> Result<(), Failure> {
+        let publication = &self.connector.publication.name;
+        let members = session.publication_checksum(publication, self.version);
+        let members = members.await?;
+        if let Some(newest) = self.sample_before_change(members) {
+            let added_by = session.membership_xids(publication, table, self.version);
+            if !added_by.await?.iter().any(|xid| is_after(*xid, newest)) {
+                return Ok(());
+            }
+        }
+        self.find_if_changed(session, members).await
+    }
+
+    /// The newest sample, if the publication had other `members` then.
+    fn sample_before_change(&self, members: u64) -> Option<Sample> {
+        (self.horizon.newest_sample()).filter(|_| self.horizon.members() != members)
+    }
+
     /// Ends the attempt if the next one has tables to recover.
     pub(crate) fn restart_if_found(&self) -> Result<(), Failure> {
         if self.options.recovers_gaps && self.horizon.has_late_tables() {
@@ -66,7 +90,7 @@ impl LateTables {
             self.horizon.update(|horizon| horizon.members = members);
             return Ok(());
         };
-        let is_new = |xid: u32| xid.wrapping_sub(newest.xmin as u32) < 1 << 30;
+        let is_new = |xid: u32| is_after(xid, newest);
         let mut added = Vec::new();
         for table in session.late_tables(&self.connector).await? {
             // A sample between the two transaction ids proves that they are not one transaction.
@@ -85,6 +109,11 @@ impl LateTables {
         });
         Ok(())
     }
+}
+
+/// Whether the transaction may have ended after `sample`.
+fn is_after(xid: u32, sample: Sample) -> bool {
+    xid.wrapping_sub(sample.xmin as u32) < 1 << 30
 }
 
 /// Records that `table` is among the `added` ones, and holds its horizon while it misses events.
@@ -117,6 +146,8 @@ fn note_membership(horizon: &mut Horizon, mut table: ComparedTable, added: &[Lat
 pub(crate) struct Sampler {
     pub(crate) late_tables: LateTables,
     open_transactions: OpenTransactions,
+    /// Set once the stream awaits the sampler's session, which then must not wait for a lock on a table.
+    credentials: Option<Arc<CredentialSource>>,
     has_warned: bool,
 }
 
@@ -125,6 +156,7 @@ impl Sampler {
         Self {
             open_transactions: OpenTransactions::after(late_tables.horizon.newest_sample()),
             late_tables,
+            credentials: None,
             has_warned: false,
         }
     }
@@ -135,6 +167,10 @@ impl Sampler {
         let reading = async {
             let reading = session.read_horizon(&late.connector.publication.name, late.version);
             let reading = reading.await?;
+            let session = match late.sample_before_change(reading.members) {
+                Some(_) => &self.own_session_or(session).await?,
+                None => session,
+            };
             late.find_if_changed(session, reading.members).await?;
             Ok::<_, Failure>(reading)
         };
@@ -154,17 +190,26 @@ impl Sampler {
         }
     }
 
+    /// A new session while the stream runs, and `shared` before.
+    async fn own_session_or(&self, shared: &Session) -> Result<Session, Failure> {
+        let Some(credentials) = &self.credentials else {
+            return Ok(shared.clone());
+        };
+        let database = credentials.database(&self.late_tables.connector.database);
+        Session::connect(&database, "horizon").await
+    }
+
     /// Samples about every second while WAL advances.
     pub(crate) fn spawn(
-        self,
+        mut self,
         context: &Context,
         session: Session,
         ends: WrittenEnds,
     ) -> SamplerTask {
         let (sender, samples) = mpsc::channel(1);
         let (requested, late_tables) = (Arc::new(Notify::new()), self.late_tables.clone());
-        let credentials = Arc::clone(&context.credential_source);
-        let task = self.run(session, credentials, ends, Arc::clone(&requested), sender);
+        self.credentials = Some(Arc::clone(&context.credential_source));
+        let task = self.run(session, ends, Arc::clone(&requested), sender);
         SamplerTask {
             late_tables,
             samples,
@@ -176,7 +221,6 @@ impl Sampler {
     async fn run(
         mut self,
         mut session: Session,
-        credentials: Arc<CredentialSource>,
         ends: WrittenEnds,
         requested: Arc<Notify>,
         samples: mpsc::Sender<Option<Lsn>>,
@@ -195,8 +239,7 @@ impl Sampler {
             }
             let sampling = async {
                 if session.is_closed() {
-                    let database = credentials.database(&self.late_tables.connector.database);
-                    session = Session::connect(&database, "horizon").await?;
+                    session = self.own_session_or(&session).await?;
                 }
                 let ends = ends.get();
                 let reading = self.sample(&session).await?;

@@ -103,7 +103,7 @@ fn an_idle_connector_does_not_hold_up_a_server_that_stops() {
 }
 
 /// Sessions are dear to the server: beside the stream there is one, and one more only for a query of
-/// the operator's, which may take long.
+/// the operator's or a check of the publication, which may take long.
 #[test]
 #[ignore = "extended"]
 fn one_session_beside_the_stream_is_enough() {
@@ -111,7 +111,15 @@ fn one_session_beside_the_stream_is_enough() {
     let _walpost = scene.start();
     let sessions = "select count(*) from pg_stat_activity where datname = current_database() \
                     and application_name like 'walpost%' and backend_type = 'client backend'";
+    // The first check of the publication has no catalog version to compare with.
+    let lasting = format!("{sessions} and application_name <> 'walpost publication'");
     wait::until("one session is left", wait::SOON, || {
+        scene.number(&lasting) == Some(1)
+    });
+    wait::throughout("none but the check's", Duration::from_secs(12), || {
+        scene.number(&lasting) == Some(1)
+    });
+    wait::until("the check has ended", wait::SOON, || {
         scene.number(sessions) == Some(1)
     });
     // Longer than it takes until every look at the server was taken.

@@ -3,6 +3,7 @@
 mod delivery;
 mod duplicates;
 mod idle;
+mod locks;
 mod loss;
 mod outage;
 pub(crate) mod restart;
