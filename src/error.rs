@@ -67,7 +67,7 @@ pub struct Failure {
     server_stopping: bool,
     denied: bool,
     kafka_authentication: bool,
-    slot_held: bool,
+    restart: Option<Restart>,
     message: String,
     source: Option<Box<dyn StdError + Send + Sync>>,
     /// In a box, since every result has room for a failure.
@@ -85,7 +85,7 @@ impl Failure {
             server_stopping: false,
             denied: false,
             kafka_authentication: false,
-            slot_held: false,
+            restart: None,
             message: message.into(),
             source: None,
             origin: None,
@@ -230,14 +230,38 @@ impl Failure {
 
     /// Marks that another process streams from the slot.
     #[must_use]
-    pub fn about_held_slot(mut self) -> Self {
-        self.slot_held = true;
-        self
+    pub fn about_held_slot(self) -> Self {
+        self.restarting(Restart::SlotTaken)
     }
 
     /// Whether another process streams from the slot.
     pub fn is_about_held_slot(&self) -> bool {
-        self.slot_held
+        self.restart == Some(Restart::SlotTaken)
+    }
+
+    /// A retriable failure that reading again from the stored offset avoids.
+    pub(crate) fn reread(message: impl Into<String>, cause: &'static str) -> Self {
+        (Self::retriable(message).caused_by(cause)).restarting(Restart::Reread)
+    }
+
+    #[must_use]
+    pub(crate) fn restarting(mut self, restart: Restart) -> Self {
+        self.restart = Some(restart);
+        self
+    }
+
+    pub(crate) fn restart(&self) -> Option<Restart> {
+        self.restart
+    }
+
+    /// The first of an attempt's failures is reported. If a `later` one needs smaller batches, the
+    /// events before the first are still undelivered, so the attempt is repeated in any case.
+    #[must_use]
+    pub(crate) fn followed_by(self, later: Failure) -> Self {
+        match later.restart {
+            Some(Restart::SmallerBatches) => self.restarting(Restart::SmallerBatches),
+            _ => self,
+        }
     }
 
     /// Whether it is a refusal of access.
@@ -266,11 +290,17 @@ impl Failure {
     }
 }
 
-/// The cause of a retriable failure that the next attempt avoids. That attempt starts without a backoff,
-/// and does not count as a retry.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct Restart(pub(crate) &'static str);
+/// Why the next attempt avoids a failure. That attempt starts without a backoff, and does not count as a
+/// retry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Restart {
+    /// Another process took the slot between our check and the start of our stream.
+    SlotTaken,
+    /// The next producer sends smaller batches.
+    SmallerBatches,
+    /// Reading again from the stored offset is enough.
+    Reread,
+}
 
 /// The message followed by each cause, joined by `: `, with placeholders in place of their values.
 impl fmt::Display for Failure {

@@ -22,7 +22,6 @@ pub struct BatchSize(Arc<Mutex<Learned>>);
 struct Learned {
     bytes: Option<usize>,
     suspects: Suspects,
-    revision: u64,
     /// How often the transaction window is divided by [`WINDOW_STEP`].
     window_steps: u32,
     /// When a producer last failed because of a stall, and the timeout that applied.
@@ -41,24 +40,15 @@ impl BatchSize {
         self.lock().bytes
     }
 
-    /// Changes whenever the next producer will send smaller batches.
-    pub(crate) fn revision(&self) -> u64 {
-        self.lock().revision
-    }
-
     /// Limits the batch size of later producers.
     pub(super) fn set_max_bytes(&self, bytes: usize) {
-        let mut learned = self.lock();
-        if learned.bytes.replace(bytes) != Some(bytes) {
-            learned.revision += 1;
-        }
+        self.lock().bytes = Some(bytes);
     }
 
     /// Makes the next producer send each record with one of these [`fingerprint`]s in its own
     /// request.
     pub(super) fn suspect(&self, fingerprints: &[u32]) {
         let mut learned = self.lock();
-        learned.revision += 1;
         for fingerprint in fingerprints {
             *learned.suspects.0.entry(*fingerprint).or_default() += 1;
         }

@@ -21,7 +21,7 @@ use super::rejection::Rejection;
 use super::reports::Reports;
 use super::spans::Spans;
 use super::transaction::PositionRecord;
-use crate::error::Failure;
+use crate::error::{Failure, Restart};
 use crate::kafka::{self, ClientErrors, PolledProducer, Settings};
 use crate::record::{Origin, Record};
 
@@ -282,12 +282,13 @@ impl Client {
             }
             (Code::InvalidRecord | Code::InvalidTimestamp, Some(suspects)) => {
                 self.batch_size.suspect(suspects);
-                Some(Failure::retriable(format!(
+                let failure = Failure::retriable(format!(
                     "produce {} records to topic {:?}: {}; the broker does not name the invalid one",
                     suspects.len(),
                     rejection.topic,
                     kafka::describe(rejection.code)
-                )))
+                ));
+                Some(failure.restarting(Restart::SmallerBatches))
             }
             _ => {
                 self.batch_size.clear_suspects();
@@ -314,5 +315,6 @@ impl Client {
              hold up to {bytes} bytes from now on",
             self.batch_bytes
         ))
+        .restarting(Restart::SmallerBatches)
     }
 }

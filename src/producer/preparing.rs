@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Producer;
-use crate::error::{Failure, Restart};
+use crate::error::Failure;
 use crate::record::{Origin, Record, wall_clock_ms};
 
 /// The result of [`Producer::renew_if_late`].
@@ -175,8 +175,8 @@ impl Producer {
 
 /// The failure of records whose timestamps have become too old for `topic` while they waited.
 pub(super) fn expired_failure(topic: &str) -> Failure {
-    let cause = Restart("the records have waited so long that their timestamps may have expired");
-    Failure::retriable(format!("produce to topic {topic:?}")).caused_by(cause)
+    let cause = "the records have waited so long that their timestamps may have expired";
+    Failure::reread(format!("produce to topic {topic:?}"), cause)
 }
 
 /// The size that librdkafka compares with its limit.

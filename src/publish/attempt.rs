@@ -4,70 +4,127 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 
+use super::context::{Context, Learned};
 use super::dead_letters::ReadFrom;
+use super::forced_commits::Aborted;
+use super::retry::Reason;
 use super::slot_reader::SlotReader;
-use super::startup::{Prepared, prepare};
+use super::startup::{Prepared, Start, prepare};
 use super::stream::RunningStream;
-use super::supervisor::Context;
 use super::transfer::EventSource as _;
-use super::{publication, slot_creation, snapshot, verifier};
+use super::{Recovered, publication, slot_creation, snapshot, verifier};
 use crate::config::{Slot, SnapshotMode, SourceConnector, Worker};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
-use crate::mark::Target;
 use crate::offset::{Decision, Horizon, Partial, Scope, SlotFate, Stored};
-use crate::postgres::ServerIdentity;
+use crate::postgres::{ServerIdentity, is_missing_publication};
 use crate::producer::{BatchSize, Producer, ProducerOptions};
 use crate::source::{CreatedSlot, Foreign, ProtocolSwitch, Replication, SlotState, StartOptions};
 
+/// How an attempt has ended.
+pub(super) enum AttemptEnd {
+    /// A shutdown was requested, or nothing is left to do. `Some` is the result of `walpost recover`.
+    Finished(Option<Box<Recovered>>),
+    Failed {
+        reason: Reason,
+        failure: Failure,
+        /// The complete transactions that were aborted with the Kafka transaction.
+        aborted: Option<Aborted>,
+    },
+}
+
+/// Where startup has led.
+pub(super) enum Started<'c> {
+    Streaming(Box<RunningStream<'c>>),
+    /// See [`AttemptEnd::Finished`].
+    Finished(Option<Box<Recovered>>),
+}
+
+/// Runs to a clean stop, or to the first error.
+pub(super) async fn run(context: &mut Context, learned: &mut Learned) -> AttemptEnd {
+    let stop = context.control.stop.clone();
+    // Nothing is confirmed before the stream runs, so a shutdown may cancel startup at any point.
+    // Creating a slot can wait hours for an open transaction, and a request can take minutes.
+    let started = tokio::select! {
+        biased;
+        started = Attempt { context, learned }.start() => started,
+        () = stop.cancelled() => {
+            info!("shutdown requested before streaming started");
+            return AttemptEnd::Finished(None);
+        }
+    };
+    let (failure, aborted) = match started {
+        Ok(Started::Streaming(stream)) => match stream.run().await {
+            Ok(()) => return AttemptEnd::Finished(None),
+            Err(failed) => failed,
+        },
+        Ok(Started::Finished(recovered)) => return AttemptEnd::Finished(recovered),
+        Err(failure) => (failure, None),
+    };
+    let failure = with_kafka_user(context, classify_access_failure(context, learned, failure));
+    learned.lacked_publication |= is_missing_publication(&failure);
+    AttemptEnd::Failed {
+        reason: Reason::of(&failure, context.observers.horizon.current().0),
+        failure,
+        aborted,
+    }
+}
+
+/// Makes an authentication or permission failure retriable if the connector has worked before,
+/// Kafka has accepted the credentials, or they may have changed since. A standby may have waited
+/// for days. Otherwise it stays a configuration error.
+fn classify_access_failure(context: &Context, learned: &Learned, failure: Failure) -> Failure {
+    let was_accepted = learned.kafka_authenticated && failure.is_about_kafka_authentication();
+    if learned.has_streamed
+        || was_accepted
+        || context
+            .credential_source
+            .may_differ_from(&context.credentials_in_use)
+    {
+        failure.once_worked()
+    } else {
+        failure
+    }
+}
+
+/// Adds the Kafka user name to an authorization failure. With certificate authentication, only the
+/// broker knows the name.
+fn with_kafka_user(context: &Context, failure: Failure) -> Failure {
+    if !failure.is_about_rights() {
+        return failure;
+    }
+    match crate::kafka::sasl_user(&context.connector.delivery.producer) {
+        Some(user) => failure.within(&format!("as kafka user {user:?}")),
+        None => failure,
+    }
+}
+
 pub(super) struct Attempt<'c> {
     pub(super) context: &'c mut Context,
+    pub(super) learned: &'c mut Learned,
 }
 
 impl<'c> Attempt<'c> {
-    pub(super) fn new(context: &'c mut Context) -> Self {
-        Self { context }
-    }
-
-    /// Runs to a clean stop, or to the first error.
-    pub(super) async fn run(self) -> Result<(), Failure> {
-        let stop = self.context.control.stop.clone();
-        // Nothing is confirmed before the stream runs, so a shutdown may cancel startup at any
-        // point. Creating a slot can wait hours for an open transaction, and a request can take
-        // minutes.
-        let begun = tokio::select! {
-            biased;
-            begun = self.start() => begun?,
-            () = stop.cancelled() => {
-                info!("shutdown requested before streaming started");
-                None
-            }
-        };
-        match begun {
-            Some(stream) => stream.run().await,
-            None => Ok(()),
-        }
-    }
-
-    /// Runs startup and any snapshot, and starts the stream; `None` if there is nothing to stream.
-    async fn start(self) -> Result<Option<RunningStream<'c>>, Failure> {
-        let Some((mut ready, decision)) = prepare(self.context).await? else {
-            return Ok(None);
+    /// Runs startup and any snapshot or recovery, and starts the stream.
+    async fn start(self) -> Result<Started<'c>, Failure> {
+        let Some((mut ready, start)) = prepare(self.context, self.learned).await? else {
+            return Ok(Started::Finished(None));
         };
         self.context.connector = Arc::clone(&ready.connector);
         match ready.outdated {
-            Some((until, _)) if decision.streams() => info!(
+            Some((until, _)) if start.streams() => info!(
                 %until,
                 "the database no longer matches the configuration; delivering the earlier rows, then \
                  stopping"
             ),
-            Some((_, failure)) if !matches!(decision, Decision::Stop(_)) => return Err(failure),
-            _ => {}
+            Some((_, failure)) => return Err(failure),
+            None => {}
         }
-        self.begin_marking(&ready, &decision).await?;
-        if let Some(recovery) = ready.recovery.take() {
-            return self.recover(ready, recovery).await;
-        }
+        self.context.observers.begin_attempt(&ready, &start).await?;
+        let decision = match start {
+            Start::Decided(decision) => decision,
+            Start::Recover(recovery) => return self.recover(ready, *recovery).await,
+        };
         let slot = &self.context.connector.slot.name;
         match decision {
             Decision::Create { snapshot } => {
@@ -86,7 +143,7 @@ impl<'c> Attempt<'c> {
                 info!(
                     "the snapshot is already complete; nothing is left to do in snapshot.mode=initial_only"
                 );
-                Ok(None)
+                Ok(Started::Finished(None))
             }
             Decision::Adopt { at } => {
                 info!(
@@ -118,22 +175,6 @@ impl<'c> Attempt<'c> {
         }
     }
 
-    /// Points marking at this attempt's server. An earlier run may have left delivered rows unmarked,
-    /// unless the slot is new.
-    async fn begin_marking(&self, ready: &Prepared, decision: &Decision) -> Result<(), Failure> {
-        let Some(queue) = self.context.mark_queue() else {
-            return Ok(());
-        };
-        queue.begin_attempt(Target {
-            connector: Arc::clone(&ready.connector),
-            server_start_ms: ready.session.server_start_ms().await?,
-        });
-        if !matches!(decision, Decision::Create { .. }) {
-            queue.request_sweep(ready.server.wal_position);
-        }
-        Ok(())
-    }
-
     /// Starts streaming from the existing slot. `resumes`: an earlier run has streamed from it.
     async fn start_from_existing_slot(
         self,
@@ -141,7 +182,7 @@ impl<'c> Attempt<'c> {
         at: ResumePoint,
         partial: Option<Partial>,
         resumes: bool,
-    ) -> Result<Option<RunningStream<'c>>, Failure> {
+    ) -> Result<Started<'c>, Failure> {
         let connector = &self.context.connector;
         let report = publication::prepare(self.context, &ready.session).await?;
         if resumes && report.created {
@@ -172,7 +213,7 @@ impl<'c> Attempt<'c> {
         mut ready: Prepared,
         slot: SlotFate,
         with_snapshot: bool,
-    ) -> Result<Option<RunningStream<'c>>, Failure> {
+    ) -> Result<Started<'c>, Failure> {
         let connector = self.context.connector.clone();
         if with_snapshot {
             let limited = snapshot::limited_to_unsent_rows(self.context, &ready.session).await?;
@@ -193,7 +234,7 @@ impl<'c> Attempt<'c> {
             },
             ..Horizon::default()
         };
-        self.context.horizon.reset(horizon, None);
+        self.context.observers.horizon.reset(horizon, None);
         // A sample from before the slot is valid with the first offset.
         ready.sampler.sample(&ready.session).await?;
         let mut replication = self.connect_replication(&ready.server).await?;
@@ -217,14 +258,21 @@ impl<'c> Attempt<'c> {
         transfer.open_dead_letters(self.context, read_from).await?;
         let mut stored = None;
         if with_snapshot {
-            stored = snapshot::take(self.context, &mut ready, snapshot.as_deref(), at).await?;
+            stored = snapshot::take(
+                self.context,
+                self.learned,
+                &mut ready,
+                snapshot.as_deref(),
+                at,
+            )
+            .await?;
             if stored.is_none() {
-                return Ok(None);
+                return Ok(Started::Finished(None));
             }
         }
         if connector.snapshot.mode == SnapshotMode::InitialOnly {
             info!("the snapshot is complete; stopping (snapshot.mode=initial_only)");
-            return Ok(None);
+            return Ok(Started::Finished(None));
         }
         if slot == SlotFate::PassOver {
             // Closing the connection drops the temporary slot, which releases its WAL.
@@ -341,7 +389,7 @@ impl<'c> Attempt<'c> {
         at: ResumePoint,
         partial: Option<Partial>,
         stored: Option<Stored>,
-    ) -> Result<Option<RunningStream<'c>>, Failure> {
+    ) -> Result<Started<'c>, Failure> {
         let connector = self.context.connector.clone();
         let options = self.start_options(at, partial, ready.foreign);
         if partial.is_some() {
@@ -351,9 +399,9 @@ impl<'c> Attempt<'c> {
         let expected = ready
             .slot_confirmed
             .map_or(at.lsn(), |seen| seen.max(at.lsn()));
-        let mut source = if self.context.streaming.is_usable(ready.server.version) {
+        let mut source = if self.learned.streaming.is_usable(ready.server.version) {
             let switch = ProtocolSwitch {
-                streaming: self.context.streaming.clone(),
+                streaming: self.learned.streaming.clone(),
                 connector: Arc::clone(&connector),
                 credentials: Arc::clone(&self.context.credential_source),
                 server: ready.server.clone(),
@@ -370,7 +418,7 @@ impl<'c> Attempt<'c> {
             .session
             .verify_slot_has_not_moved(name, expected)
             .await?;
-        source.skip_recovered(self.context.horizon.current().1.recovered);
+        source.skip_recovered(self.context.observers.horizon.current().1.recovered);
         if let Some(lock) = ready.lock {
             // From here on the active slot excludes other instances, and only while this process is
             // responsive.
@@ -379,17 +427,17 @@ impl<'c> Attempt<'c> {
         let served = (source.backend_pid(), &ready.session);
         self.context.monitor.set_stream(Some(served));
         log_stream_start(&connector.slot, at.lsn(), slot);
-        self.context.lacked_publication = false;
-        if std::mem::replace(&mut self.context.has_streamed, true) {
+        self.learned.lacked_publication = false;
+        if std::mem::replace(&mut self.learned.has_streamed, true) {
             self.context.telemetry.reconnected();
         }
         let context = &*self.context;
-        let mut reader = SlotReader::new(context, source, at.lsn());
+        let mut reader = SlotReader::new(context, source, at.lsn(), &mut self.learned.stored);
         if let Some(stored) = stored {
             reader.confirm(stored).await?;
         }
         ready.transfer.stream_from(at, partial, reader.unfinished());
-        Ok(Some(RunningStream {
+        Ok(Started::Streaming(Box::new(RunningStream {
             context,
             reader,
             sampler: (ready.sampler).spawn(
@@ -403,7 +451,7 @@ impl<'c> Attempt<'c> {
             heartbeat: ready.heartbeat,
             _permit: ready.permit,
             outdated: ready.outdated,
-        }))
+        })))
     }
 }
 
@@ -440,10 +488,10 @@ pub(crate) fn producer_options(
     }
 }
 
-pub(super) fn open_producer(context: &Context) -> Result<Producer, Failure> {
+pub(super) fn open_producer(context: &Context, learned: &Learned) -> Result<Producer, Failure> {
     Producer::open(&producer_options(
         &context.worker,
         &context.connector,
-        context.batch_size.clone(),
+        learned.batch_size.clone(),
     ))
 }

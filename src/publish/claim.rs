@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::attempt::open_producer;
-use super::supervisor::Context;
+use super::context::{Context, Learned};
 use crate::control::SlotPermit;
 use crate::error::Failure;
 use crate::observability::{Awaited, State, Trouble};
@@ -128,6 +128,7 @@ impl Claim {
     pub(super) async fn acquire(
         &mut self,
         context: &Context,
+        learned: &Learned,
         session: &Session,
         held: bool,
     ) -> Result<ClaimOutcome, Failure> {
@@ -167,7 +168,7 @@ impl Claim {
             });
         }
         if self.producer.is_none() {
-            let producer = open_producer(context)?;
+            let producer = open_producer(context, learned)?;
             context.telemetry.awaits(Awaited::Kafka);
             producer.fence().await?;
             self.producer = Some(producer);

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, warn};
 
+use super::context::Context;
 use super::publication::TableLog;
-use super::supervisor::Context;
 use crate::config::{InvalidOp, SourceConnector};
 use crate::observability::{Telemetry, TopicCounter};
 use crate::outbox::{Dropped, Item, Notices, Replaced, unrouted_warning};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::supervisor::Context;
+use super::context::Context;
 use crate::config;
 use crate::deadletter::{
     Action, Admission, Audit, Body, Cause, ErrorStage, Full, Kept, Letter, Log, RowOperation, Tail,

@@ -9,8 +9,8 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, warn};
 
+use super::context::Context;
 use super::publication::PublicationCheck;
-use super::supervisor::Context;
 use crate::config::SourceConnector;
 use crate::credentials::CredentialSource;
 use crate::error::Failure;

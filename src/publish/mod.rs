@@ -2,21 +2,24 @@
 //!
 //! This module owns the order delivered → stored → confirmed, startup, retries and shutdown. It
 //! knows nothing of wire formats, column names or librdkafka properties. An `attempt` runs from
-//! startup to its first error; the `supervisor` decides by the error's class whether to retry.
+//! startup to its first error; `retry` decides what follows, and the `supervisor` carries that out.
 
 mod attempt;
 mod claim;
+mod context;
 mod counters;
 mod dead_letters;
 mod facts;
 mod forced_commits;
 mod heartbeat;
+mod observers;
 mod outage;
 pub(crate) mod ownership;
 mod positions;
 mod progress;
 mod publication;
 mod recovery;
+mod retry;
 mod slot_creation;
 mod slot_monitor;
 mod slot_reader;
@@ -30,7 +33,8 @@ mod verifier;
 pub(crate) use crate::recovery::horizon::LateTables;
 pub(crate) use crate::recovery::{RecoverOptions, Recovery};
 pub(crate) use attempt::producer_options;
+pub(crate) use context::Context;
 pub(crate) use facts::Facts;
 pub(crate) use recovery::Recovered;
 pub(crate) use startup::{combine_failures, identity};
-pub(crate) use supervisor::{Context, about, recover, run};
+pub(crate) use supervisor::{about, recover, run};

@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
+use super::context::Context;
 use super::forced_commits::ForcedCommits;
-use super::supervisor::Context;
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{OffsetStore, Partial, Stored};
@@ -64,14 +64,18 @@ struct OffsetWriter {
 
 impl Positions {
     /// Starts in the snapshot phase, which lasts until [`Positions::stream_from`] is called.
-    pub(super) fn new(context: &Context, store: Arc<OffsetStore>) -> Self {
+    pub(super) fn new(
+        context: &Context,
+        store: Arc<OffsetStore>,
+        forced_commits: ForcedCommits,
+    ) -> Self {
         Self {
             store,
             reached: None,
             unfinished: Unfinished::default(),
             stored: None,
             closing: false,
-            forced_commits: context.forced_commits.clone(),
+            forced_commits,
             is_commit_forced: false,
             committing: None,
             mode: match &context.connector.delivery.exactly_once {

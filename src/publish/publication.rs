@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::context::Context;
 use super::heartbeat::LastWarning;
 use super::ownership::track_renames;
-use super::supervisor::Context;
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::credentials::CredentialSource;
 use crate::error::Failure;

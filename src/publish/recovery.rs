@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 
 use tracing::{info, warn};
 
-use super::attempt::Attempt;
+use super::attempt::{Attempt, Started};
 use super::dead_letters::ReadFrom;
 use super::startup::Prepared;
-use super::stream::RunningStream;
 use super::{publication, snapshot};
 use crate::error::{Class, Failure};
 use crate::lsn::{Lsn, ResumePoint};
@@ -38,7 +37,7 @@ impl<'c> Attempt<'c> {
         self,
         mut ready: Prepared,
         mut recovery: Recovery,
-    ) -> Result<Option<RunningStream<'c>>, Failure> {
+    ) -> Result<Started<'c>, Failure> {
         let context = &*self.context;
         info!(
             cause = recovery.cause,
@@ -69,7 +68,10 @@ impl<'c> Attempt<'c> {
         };
         let (at, partial) = recovery.resume.unwrap_or((consistent_point, None));
         let horizon = recovery.next_horizon(consistent_point.lsn(), witnesses);
-        context.horizon.replace_keeping_new_samples(horizon);
+        context
+            .observers
+            .horizon
+            .replace_keeping_new_samples(horizon);
         let read_from = match recovery.resume {
             Some(_) => ReadFrom::Stream(at.lsn(), partial),
             None => ReadFrom::Recovery(at.lsn()),
@@ -78,9 +80,10 @@ impl<'c> Attempt<'c> {
         let tables = comparison.summary();
         warn_about_order(&report);
         let mut rows = comparison.into_rows_to_publish();
-        let Some(stored) = snapshot::publish(context, &mut ready, &mut rows, (at, partial)).await?
+        let Some(stored) =
+            snapshot::publish(context, self.learned, &mut ready, &mut rows, (at, partial)).await?
         else {
-            return Ok(None);
+            return Ok(Started::Finished(None));
         };
         (context.telemetry).recovered(
             recovery.cause,
@@ -89,9 +92,9 @@ impl<'c> Attempt<'c> {
         );
         log_result(recovery.cause, &report, at);
         drop(rows);
-        if let Some(once) = &context.recover_once {
-            once.result.set(Some(recovery.result(report, tables)));
-            return Ok(None);
+        if context.recover_once.is_some() {
+            let recovered = Box::new(recovery.result(report, tables));
+            return Ok(Started::Finished(Some(recovered)));
         }
         let replication = self.connect_replication(&ready.server).await?;
         self.start_stream(ready, replication, at, partial, Some(stored))
@@ -107,7 +110,7 @@ impl<'c> Attempt<'c> {
         let context = &*self.context;
         publication::prepare(context, &ready.session).await?;
         ready.sampler.sample(&ready.session).await?;
-        recovery.add_late_tables(&context.horizon);
+        recovery.add_late_tables(&context.observers.horizon);
         ready
             .store
             .prepare_recovery(&recovery.interrupted_horizon());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-use super::supervisor::Context;
+use super::context::Context;
 use crate::error::Failure;
 use crate::observability::Trouble;
 use crate::postgres::Session;

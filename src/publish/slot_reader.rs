@@ -4,8 +4,8 @@ use std::future::Future;
 
 use tokio::time::sleep_until;
 
+use super::context::Context;
 use super::progress::StageProgress;
-use super::supervisor::Context;
 use super::transfer::{BatchEnd, EventSource};
 use crate::error::Failure;
 use crate::lsn::Lsn;
@@ -19,15 +19,23 @@ pub(super) struct SlotReader<'c> {
     context: &'c Context,
     pub(super) source: Source,
     progress: StageProgress,
+    /// The connector's newest stored offset.
+    stored: &'c mut Option<Lsn>,
 }
 
 impl<'c> SlotReader<'c> {
-    pub(super) fn new(context: &'c Context, mut source: Source, at: Lsn) -> Self {
+    pub(super) fn new(
+        context: &'c Context,
+        mut source: Source,
+        at: Lsn,
+        stored: &'c mut Option<Lsn>,
+    ) -> Self {
         source.provide_transaction_metadata(context.connector.routing.transaction_topic.is_some());
         Self {
             context,
             source,
             progress: StageProgress::starting_at(at),
+            stored,
         }
     }
 
@@ -45,7 +53,7 @@ impl<'c> SlotReader<'c> {
     pub(super) async fn confirm(&mut self, stored: Stored) -> Result<(), Failure> {
         let lsn = stored.resume_point().lsn();
         self.progress.stored(lsn)?;
-        self.context.stored.set(Some(lsn));
+        *self.stored = Some(lsn);
         if self.context.connector.confirm_to_slot {
             self.source.confirm(stored).await?;
         }

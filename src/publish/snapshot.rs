@@ -6,8 +6,8 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, interval};
 use tracing::info;
 
+use super::context::{Context, Learned};
 use super::startup::Prepared;
-use super::supervisor::Context;
 use super::transfer::{EventSource, OffsetProgress};
 use crate::config::SourceConnector;
 use crate::error::Failure;
@@ -30,6 +30,7 @@ const METRICS_INTERVAL: Duration = Duration::from_millis(500);
 /// they fit.
 pub(super) async fn take(
     context: &Context,
+    learned: &mut Learned,
     ready: &mut Prepared,
     snapshot_name: Option<&str>,
     at: ResumePoint,
@@ -37,7 +38,7 @@ pub(super) async fn take(
     let connector = &limited_to_unsent_rows(context, &ready.session).await?;
     report_state(context);
     let mut rows = SnapshotReader::open(&connector.database, connector, snapshot_name, at).await?;
-    let taken = publish(context, ready, &mut rows, (at, None)).await;
+    let taken = publish(context, learned, ready, &mut rows, (at, None)).await;
     if let Ok(Some(_)) = &taken {
         context.telemetry.snapshot_completed();
     }
@@ -79,14 +80,13 @@ pub(super) trait TableRows: EventSource {
 /// transaction.
 pub(super) async fn publish(
     context: &Context,
+    learned: &mut Learned,
     ready: &mut Prepared,
     rows: &mut impl TableRows,
     end: (ResumePoint, Option<Partial>),
 ) -> Result<Option<Stored>, Failure> {
     let taken = produce_rows(context, ready, rows, end).await;
-    if ready.transfer.has_found_topic() {
-        context.kafka_authenticated.set(true);
-    }
+    learned.kafka_authenticated |= ready.transfer.has_found_topic();
     if let Ok(Some(_)) = &taken {
         ready.transfer.update_metrics();
     }

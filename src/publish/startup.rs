@@ -6,10 +6,10 @@ use tracing::warn;
 
 use super::attempt::open_producer;
 use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
+use super::context::{Context, Learned};
 use super::facts::{Facts, server_facts, slot_facts};
 use super::heartbeat::HeartbeatTask;
 use super::ownership;
-use super::supervisor::Context;
 use super::transfer::Transfer;
 use crate::config::{OffsetStorage, SourceConnector};
 use crate::control::SlotPermit;
@@ -48,20 +48,34 @@ pub(super) struct Prepared {
     /// See [`Claim::permit`].
     pub(super) permit: Option<SlotPermit>,
     pub(super) sampler: Sampler,
-    /// What to do instead of the decision.
-    pub(super) recovery: Option<Recovery>,
+}
+
+/// How an attempt starts.
+pub(super) enum Start {
+    /// As the stored offset and the slot require.
+    Decided(Decision),
+    /// By publishing the rows that Kafka lacks.
+    Recover(Box<Recovery>),
+}
+
+impl Start {
+    /// Whether it streams from the existing slot at once. Otherwise it may publish existing rows first.
+    pub(super) fn streams(&self) -> bool {
+        matches!(self, Start::Decided(decision) if decision.streams())
+    }
 }
 
 /// Connects, runs the checks and decides how to start. Waits as a standby while another process
 /// holds the slot. Returns `None` on a shutdown request.
 pub(super) async fn prepare(
     context: &mut Context,
-) -> Result<Option<(Prepared, Decision)>, Failure> {
+    learned: &mut Learned,
+) -> Result<Option<(Prepared, Start)>, Failure> {
     context.refresh_credentials();
     if context.options.reads_topics() || context.recover_once.is_some() {
         crate::recovery::id_header(&context.configured)?;
     }
-    if !context.has_streamed {
+    if !learned.has_streamed {
         crate::registry::verify_access(&context.configured.routing.converters).await?;
     }
     let session = Session::connect(&context.configured.database, "setup").await?;
@@ -70,36 +84,45 @@ pub(super) async fn prepare(
     let context = &*context;
     let connector = &context.connector;
     context.monitor.set_server(connector);
-    let (preflight, mut store) = preflight_and_open_store(context, &session).await?;
+    let (preflight, mut store) = preflight_and_open_store(context, learned, &session).await?;
     let (mut slot_wait, mut claim) = (SlotWait::new(context), Claim::default());
-    let (decision, observed) = loop {
+    let (start, observed) = loop {
         let slot = session.slot(&connector.slot.name).await?;
         let held = slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
         let absent = slot.is_none();
-        match claim.acquire(context, &session, held).await? {
+        match claim.acquire(context, learned, &session, held).await? {
             ClaimOutcome::Recheck => continue,
             ClaimOutcome::LockedByOther => slot_wait.report_setup_lock_wait(),
             ClaimOutcome::Proceed => {
-                match load_and_decide(context, &session, &mut store, slot, &preflight.identity)
-                    .await?
+                match load_and_decide(
+                    context,
+                    learned,
+                    &session,
+                    &mut store,
+                    slot,
+                    &preflight.identity,
+                )
+                .await?
                 {
                     // Another instance may have created the slot and stored an offset since the
                     // slot was queried.
-                    (Decision::Stop(_), _)
+                    (Start::Decided(Decision::Stop(_)), _)
                         if absent && session.slot(&connector.slot.name).await?.is_some() =>
                     {
                         continue;
                     }
-                    (Decision::Stop(failure), _) if absent => {
+                    (Start::Decided(Decision::Stop(failure)), _) if absent => {
                         return Err(with_slot_risk(failure, &session, connector).await);
                     }
-                    (Decision::Stop(failure), _) => return Err(failure),
-                    (Decision::Wait { holder }, _) => {
+                    (Start::Decided(Decision::Stop(failure)), _) => return Err(failure),
+                    (Start::Decided(Decision::Wait { holder }), _) => {
                         slot_wait.report_standby(&session, holder).await?
                     }
-                    (Decision::Create { .. } | Decision::SnapshotAgain { .. }, _)
-                        if claim.lock.is_none() =>
-                    {
+                    (
+                        Start::Decided(Decision::Create { .. } | Decision::SnapshotAgain { .. })
+                        | Start::Recover(_),
+                        _,
+                    ) if claim.lock.is_none() => {
                         // The slot excludes nobody until the stream runs. The lock keeps two
                         // instances from both taking a snapshot.
                         claim.lock = session.lock_setup(&connector.slot.name).await?;
@@ -118,7 +141,7 @@ pub(super) async fn prepare(
     };
     let producer = match claim.producer {
         Some(producer) => producer,
-        None => open_producer(context)?,
+        None => open_producer(context, learned)?,
     };
     let (ownership, telemetry) = (&context.ownership, &context.telemetry);
     let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
@@ -133,12 +156,17 @@ pub(super) async fn prepare(
         heartbeat: HeartbeatTask::start(context, &session),
         session,
         connector: following,
-        transfer: Transfer::new(context, producer, Arc::clone(&store), late_tables.clone()),
+        transfer: Transfer::new(
+            context,
+            learned,
+            producer,
+            Arc::clone(&store),
+            late_tables.clone(),
+        ),
         sampler: Sampler::new(late_tables),
-        recovery: observed.recovery,
         store,
         lock: claim.lock,
-        replication: observed.replication.filter(|_| decision.streams()),
+        replication: observed.replication.filter(|_| start.streams()),
         foreign: preflight.foreign(),
         outdated: (!preflight.outdated.is_empty()).then(|| {
             (
@@ -150,7 +178,7 @@ pub(super) async fn prepare(
         slot_confirmed: observed.slot_confirmed,
         permit: claim.permit,
     };
-    Ok(Some((ready, decision)))
+    Ok(Some((ready, start)))
 }
 
 /// Adds the likely reason for a missing slot.
@@ -169,6 +197,7 @@ async fn with_slot_risk(
 /// Runs the preflight check and opens the offset store.
 async fn preflight_and_open_store(
     context: &Context,
+    learned: &mut Learned,
     session: &Session,
 ) -> Result<(Preflight, OffsetStore), Failure> {
     let connector = &context.connector;
@@ -178,7 +207,7 @@ async fn preflight_and_open_store(
         preflight.map_err(combine_failures)
     };
     let opening = OffsetStore::open(&context.worker, connector);
-    let (preflight, opened) = if context.has_streamed {
+    let (preflight, opened) = if learned.has_streamed {
         tokio::try_join!(checking, async { Ok(opening.await) })?
     } else {
         // An invalid configuration must not create anything, not even the offsets topic.
@@ -188,20 +217,25 @@ async fn preflight_and_open_store(
     let store = opened.map_err(|failure| {
         // A recovery can replace an invalidated slot once Kafka is back.
         let slot = preflight.slot.clone().filter(|_| !recovers);
-        prefer_invalidation_error(failure, slot, &preflight.identity, &policy(context))
+        prefer_invalidation_error(
+            failure,
+            slot,
+            &preflight.identity,
+            &policy(context, learned),
+        )
     })?;
     if matches!(context.worker.offsets, OffsetStorage::Topic(_))
         && crate::kafka::authenticate_alike(&context.worker.client, &connector.delivery.producer)
     {
-        context.kafka_authenticated.set(true);
+        learned.kafka_authenticated = true;
     }
     context.telemetry.awaits(Awaited::Postgres);
     Ok((preflight, store))
 }
 
-fn policy(context: &Context) -> Policy {
+fn policy(context: &Context, learned: &Learned) -> Policy {
     Policy {
-        starting: !context.has_streamed,
+        starting: !learned.has_streamed,
         ..Policy::of(&context.connector)
     }
 }
@@ -214,17 +248,17 @@ struct Observed {
     slot_confirmed: Option<Lsn>,
     /// A replication connection that was opened while the offset was read.
     replication: Option<Replication>,
-    recovery: Option<Recovery>,
 }
 
 /// Reads the stored offset and the server's state, and makes the startup decision for `slot`.
 async fn load_and_decide(
     context: &Context,
+    learned: &Learned,
     session: &Session,
     store: &mut OffsetStore,
     slot: Option<SlotState>,
     known: &ServerIdentity,
-) -> Result<(Decision, Observed), Failure> {
+) -> Result<(Start, Observed), Failure> {
     let connector = &context.connector;
     let held = slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
     // The slot's holder also advances the stored offset, so read it only when the slot is free.
@@ -262,39 +296,41 @@ async fn load_and_decide(
         server,
     )
     .await?;
-    context.horizon.reset(facts.horizon.clone(), facts.offset());
-    store.track_horizon(context.horizon.clone());
+    context
+        .observers
+        .horizon
+        .reset(facts.horizon.clone(), facts.offset());
+    store.track_horizon(context.observers.horizon.clone());
     if !held {
         facts.verify(connector)?;
-        if needs_publication_probe(context, session, &facts).await? {
+        if needs_publication_probe(context, learned, session, &facts).await? {
             facts.probe_publication(connector, session).await?;
         }
     }
-    let policy = policy(context);
-    let mut decision = facts.decide(&policy);
+    let policy = policy(context, learned);
+    let decision = facts.decide(&policy);
     let late_tables = LateTables::new(context, connector, facts.server.version);
-    let command = context.recover_once.as_ref().map(|once| once.options);
+    let command = context.recover_once;
     let recovery =
         Recovery::plan(session, &facts, (&policy, &decision), &late_tables, command).await?;
-    if let Some(recovery) = &recovery {
-        // Like a snapshot, it needs the setup lock.
-        let (slot, reason) = (recovery.slot, recovery.reason.clone());
-        decision = Decision::SnapshotAgain { slot, reason };
-    }
+    let start = match recovery {
+        Some(recovery) => Start::Recover(Box::new(recovery)),
+        None => Start::Decided(decision),
+    };
     let observed = Observed {
         slot_confirmed: facts.slot.as_ref().and_then(|slot| slot.confirmed),
         failover: facts.slot.and_then(|slot| slot.failover),
         replication,
-        recovery,
         server: facts.server,
     };
-    Ok((decision, observed))
+    Ok((start, observed))
 }
 
 /// Whether to find out now if the slot can be decoded, because the last stream has failed or a recovery
 /// may follow. Otherwise the stream first delivers what precedes a dropped publication.
 async fn needs_publication_probe(
     context: &Context,
+    learned: &Learned,
     session: &Session,
     facts: &Facts,
 ) -> Result<bool, Failure> {
@@ -303,7 +339,7 @@ async fn needs_publication_probe(
     let position = facts.stored.as_ref().and_then(|stored| stored.position);
     let has_delivered =
         position.and_then(ResumePoint::commit).is_some() || !horizon.samples.is_empty();
-    let has_failed = context.lacked_publication && has_delivered;
+    let has_failed = learned.lacked_publication && has_delivered;
     if has_failed || context.recover_once.is_some() || horizon.recovering.is_some() {
         return Ok(true);
     }
@@ -346,23 +382,6 @@ fn warn_slot_lacks_failover(slot: &str) {
          stop the connector and run ALTER_REPLICATION_SLOT {slot} (FAILOVER true) on a replication \
          connection"
     );
-}
-
-/// Makes an authentication or permission failure retriable if the connector has worked before,
-/// Kafka has accepted the credentials, or they may have changed since. A standby may have waited
-/// for days. Otherwise it stays a configuration error.
-pub(super) fn classify_access_failure(context: &Context, failure: Failure) -> Failure {
-    let was_accepted = context.kafka_authenticated.get() && failure.is_about_kafka_authentication();
-    if context.has_streamed
-        || was_accepted
-        || context
-            .credential_source
-            .may_differ_from(&context.credentials_in_use)
-    {
-        failure.once_worked()
-    } else {
-        failure
-    }
 }
 
 /// The server, database and slot to store with the offset, so that an offset of another cluster is

@@ -8,9 +8,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout, t
 use tokio_util::sync::DropGuard;
 use tracing::{info, warn};
 
+use super::context::Context;
+use super::forced_commits::Aborted;
 use super::heartbeat::HeartbeatTask;
 use super::slot_reader::SlotReader;
-use super::supervisor::Context;
 use super::transfer::{OffsetProgress, Transfer};
 use crate::control::SlotPermit;
 use crate::credentials;
@@ -51,10 +52,10 @@ pub(super) struct RunningStream<'c> {
 
 impl RunningStream<'_> {
     /// Runs until a shutdown is requested (`Ok`) or an error occurs.
-    pub(super) async fn run(mut self) -> Result<(), Failure> {
+    pub(super) async fn run(mut self) -> Result<(), (Failure, Option<Aborted>)> {
         self.report_state();
         match self.run_until_shutdown().await {
-            Ok(deadline) => self.shut_down(deadline).await,
+            Ok(deadline) => (self.shut_down(deadline).await).map_err(|failure| (failure, None)),
             Err(failure) => Err(self.flush_before_failure(failure).await),
         }
     }
@@ -225,7 +226,10 @@ impl RunningStream<'_> {
         if crate::sabotage::is("hasty") {
             return self.reader.source.stop().await;
         }
-        let left = self.flush(deadline).await?;
+        let flushed = self.flush(deadline).await;
+        let left = self.transfer.undelivered();
+        self.transfer.abort().await;
+        flushed?;
         if self.reader.source.in_transaction() {
             warn!("stopped inside a transaction, its events will be redelivered");
         } else if left > 0 {
@@ -249,33 +253,38 @@ impl RunningStream<'_> {
     /// Stores and confirms what Kafka has acknowledged before the attempt ends with `failure`.
     /// Otherwise a poison event or a configuration error would cause the earlier events to be
     /// redelivered.
-    async fn flush_before_failure(mut self, failure: Failure) -> Failure {
-        let failure = self.transfer.with_table_name(failure);
+    async fn flush_before_failure(mut self, failure: Failure) -> (Failure, Option<Aborted>) {
+        let mut failure = self.transfer.with_table_name(failure);
         // Stale credentials cannot store an offset either.
         if failure.class() == Class::Internal || self.has_stale_credentials() {
             self.transfer.abort().await;
-            return failure;
+            return (failure, None);
         }
         let deadline = if self.context.control.stop.is_cancelled() {
             self.context.shutdown_deadline()
         } else {
             Instant::now() + self.context.worker.shutdown_timeout
         };
-        if failure.class() == Class::Poison {
-            // This is only an optimization, so errors are ignored.
-            let _failed_or_late = timeout_at(deadline, self.transfer.store_poison_position()).await;
+        // This is only an optimization, so its error is not reported.
+        if failure.class() == Class::Poison
+            && let Ok(Err(second)) =
+                timeout_at(deadline, self.transfer.store_poison_position()).await
+        {
+            failure = failure.followed_by(second);
         }
         if let Err(second) = self.flush(deadline).await {
             tracing::debug!(error = %second, "could not store the last offset");
+            failure = failure.followed_by(second);
         }
-        failure
+        let aborted = self.transfer.aborted();
+        self.transfer.abort().await;
+        (failure, aborted)
     }
 
-    /// Waits until everything possible is acknowledged, stored and confirmed, and aborts the rest.
-    /// Returns the number of events still undelivered at the deadline.
-    async fn flush(&mut self, deadline: Instant) -> Result<u64, Failure> {
+    /// Waits until everything possible is acknowledged, stored and confirmed, at most until `deadline`.
+    async fn flush(&mut self, deadline: Instant) -> Result<(), Failure> {
         self.transfer.close();
-        let mut failed = None;
+        let mut flushed: Result<(), Failure> = Ok(());
         while !self.transfer.is_flushed() {
             let outcome = match timeout_at(deadline, self.transfer.next_progress()).await {
                 Ok(Ok(reached)) => self.apply_progress(reached).await,
@@ -283,11 +292,11 @@ impl RunningStream<'_> {
                 Err(_) => break,
             };
             // Continue after an error: other delivered offsets can still be stored.
-            failed = failed.or(outcome.err());
+            flushed = match (flushed, outcome) {
+                (Err(first), Err(second)) => Err(first.followed_by(second)),
+                (first, second) => first.and(second),
+            };
         }
-        let left = self.transfer.undelivered();
-        self.context.aborted.set(self.transfer.aborted());
-        self.transfer.abort().await;
-        failed.map_or(Ok(left), Err)
+        flushed
     }
 }

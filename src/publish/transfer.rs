@@ -19,11 +19,12 @@ use late::LateRecords;
 use unmarked::{UndeliveredRows, row_to_mark};
 use unpublishable::earlier_rejection;
 
+use super::context::{Context, Learned};
 use super::counters::{DeliveryCounters, DropReporter};
 use super::dead_letters::{DeadLetterQueue, Unpublishable};
 use super::positions::Positions;
 use super::progress::BatchCommits;
-use super::supervisor::{Context, RejectedEvent};
+use super::retry::RejectedEvent;
 use crate::error::{Class, Failure};
 use crate::lsn::{Lsn, ResumePoint};
 use crate::observability::Telemetry;
@@ -132,17 +133,18 @@ impl Transfer {
     /// `store`.
     pub(super) fn new(
         context: &Context,
+        learned: &Learned,
         mut producer: Producer,
         store: Arc<OffsetStore>,
         late_tables: LateTables,
     ) -> Self {
-        if context.precheck_records {
+        if learned.plan.precheck_records {
             producer.be_wary();
         }
         Self {
             producer,
             producer_failed: false,
-            positions: Positions::new(context, store),
+            positions: Positions::new(context, store, learned.plan.forced_commits.clone()),
             outbox: Outbox::new(&context.connector, &context.run_id).with_marking(&context.options),
             resolver: Resolver::new(&context.connector.routing.converters),
             telemetry: context.telemetry.clone(),
@@ -156,11 +158,15 @@ impl Transfer {
             has_sent_event: false,
             last_complete: None,
             tolerate: context.connector.errors.tolerate,
-            rejected_events: context.rejected_events.clone(),
+            rejected_events: learned.plan.rejected_events.clone(),
             dead_letters: None,
             witnesses: Witnesses::new(context),
             late_tables,
-            to_mark: context.mark_queue().cloned().map(UndeliveredRows::new),
+            to_mark: context
+                .observers
+                .mark_queue()
+                .cloned()
+                .map(UndeliveredRows::new),
         }
     }
 

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::DropGuard;
 use tracing::{debug, error, warn};
 
-use super::supervisor::Context;
+use super::context::Context;
 use crate::background::{self, SessionFactory};
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::error::Failure;
@@ -52,9 +52,9 @@ pub(super) fn start(context: &Context) -> Result<Option<DropGuard>, Failure> {
         sessions: context.session_factory(),
         options: context.options.clone(),
         interval,
-        horizon: context.horizon.clone(),
+        horizon: context.observers.horizon.clone(),
         telemetry: context.telemetry.clone(),
-        state: Arc::clone(&context.verifier),
+        state: Arc::clone(&context.observers.verifier),
     };
     context.telemetry.verifies(interval);
     background::spawn("verify", async move || verifier.run().await).map(Some)

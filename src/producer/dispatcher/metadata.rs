@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Dispatcher, Urgency};
-use crate::error::{Failure, Restart};
+use crate::error::Failure;
 use crate::producer::retention::TIMELY_MS;
 use crate::producer::watch::{LookupResult, UnassignedRecords};
 
@@ -104,8 +104,8 @@ impl Dispatcher {
         if in_flight {
             self.deleted_in_flight.push(name.to_owned());
         }
-        let failure = Failure::retriable(format!("produce to topic {name:?}"));
-        self.fail(failure.caused_by(Restart("it was deleted or recreated")));
+        let attempt = format!("produce to topic {name:?}");
+        self.fail(Failure::reread(attempt, "it was deleted or recreated"));
     }
 
     /// Records how long records have waited, and fails the producer if it has stalled.

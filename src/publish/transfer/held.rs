@@ -6,7 +6,7 @@ use super::unmarked::{RowToMark, row_to_mark};
 use super::unpublishable::report_skipped;
 use super::{EventSource, Transfer, resume_point_after, wall_clock_ms};
 use crate::deadletter::Letter;
-use crate::error::{Class, Failure, Restart};
+use crate::error::{Class, Failure};
 use crate::lsn::ResumePoint;
 use crate::outbox::{Conversion, Item, Pending};
 use crate::publish::dead_letters::Unpublishable;
@@ -150,9 +150,8 @@ impl Transfer {
             Some(_) if can_commit => self.positions.force_commit(),
             Some(held) => {
                 let failure = format!("prepare an event for topic {:?}", held.record.topic);
-                let cause =
-                    Restart("still waiting, so the earlier transactions are committed first");
-                return Err(Failure::retriable(failure).caused_by(cause));
+                let cause = "still waiting, so the earlier transactions are committed first";
+                return Err(Failure::reread(failure, cause));
             }
         }
         Ok(())

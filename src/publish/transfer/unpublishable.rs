@@ -11,8 +11,9 @@ use crate::error::{Class, Failure};
 use crate::lsn::{Lsn, ResumePoint};
 use crate::observability::{Awaited, Telemetry};
 use crate::outbox::Item;
+use crate::publish::context::Context;
 use crate::publish::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
-use crate::publish::supervisor::{Context, RejectedEvent};
+use crate::publish::retry::RejectedEvent;
 use crate::record::{Origin, Record, TableIndex};
 use crate::source::row::Operation;
 

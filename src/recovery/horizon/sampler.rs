@@ -11,7 +11,7 @@ use tracing::{Instrument as _, debug, warn};
 use super::reading::{OpenTransactions, Reading};
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::credentials::CredentialSource;
-use crate::error::{Class, Failure, Restart};
+use crate::error::{Class, Failure};
 use crate::kafka::WrittenEnds;
 use crate::lsn::Lsn;
 use crate::offset::{Horizon, HorizonTracker, LateJoin, Sample, Scope};
@@ -38,7 +38,7 @@ impl LateTables {
         Self {
             connector: Arc::clone(connector),
             options: context.options.clone(),
-            horizon: context.horizon.clone(),
+            horizon: context.observers.horizon.clone(),
             version,
         }
     }
@@ -76,8 +76,11 @@ impl LateTables {
     /// Ends the attempt if the next one has tables to recover.
     pub(crate) fn restart_if_found(&self) -> Result<(), Failure> {
         if self.options.recovers_gaps && self.horizon.has_late_tables() {
-            let cause = Restart("its earlier rows are recovered first");
-            return Err(Failure::retriable("a table entered the publication late").caused_by(cause));
+            let cause = "its earlier rows are recovered first";
+            return Err(Failure::reread(
+                "a table entered the publication late",
+                cause,
+            ));
         }
         Ok(())
     }

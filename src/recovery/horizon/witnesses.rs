@@ -56,7 +56,7 @@ impl Witnesses {
             connector: Arc::clone(&context.connector),
             options: context.options.clone(),
             ownership: context.ownership.clone(),
-            horizon: context.horizon.clone(),
+            horizon: context.observers.horizon.clone(),
             columns: FastMap::default(),
             tables: Vec::new(),
             open: Vec::new(),

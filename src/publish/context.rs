@@ -1,0 +1,131 @@
+//! What the attempts of a connector share: its setup, and what they have learned.
+
+use std::sync::{Arc, OnceLock};
+
+use tokio::time::Instant;
+
+use super::RecoverOptions;
+use super::observers::Observers;
+use super::publication::TableLog;
+use super::retry::RetryPlan;
+use super::slot_monitor::{MonitorHandle, SlotMonitor};
+use crate::background::SessionFactory;
+use crate::config::{Definition, RecoveryOptions, SourceConnector, Worker};
+use crate::control::Control;
+use crate::credentials::{CredentialSource, Credentials};
+use crate::lsn::Lsn;
+use crate::observability::Telemetry;
+use crate::offset::Ownership;
+use crate::producer::BatchSize;
+use crate::source::Streaming;
+
+/// A connector's configuration and handles. Only the startup of an attempt changes it.
+pub(crate) struct Context {
+    pub(super) worker: Arc<Worker>,
+    /// The connector as configured.
+    pub(super) configured: Arc<SourceConnector>,
+    /// The connector, pinned to the server that this attempt has connected to.
+    pub(crate) connector: Arc<SourceConnector>,
+    pub(crate) options: RecoveryOptions,
+    pub(crate) credential_source: Arc<CredentialSource>,
+    /// The credentials that this attempt uses.
+    pub(super) credentials_in_use: Credentials,
+    pub(super) telemetry: Telemetry,
+    pub(super) monitor: MonitorHandle,
+    /// Shutdown and pause requests.
+    pub(super) control: Control,
+    shutdown_deadline: OnceLock<Instant>,
+    /// A run id for Debezium's context headers.
+    pub(super) run_id: String,
+    /// The connector's outbox tables.
+    pub(crate) ownership: Ownership,
+    pub(super) table_log: TableLog,
+    pub(crate) observers: Observers,
+    /// Set for `walpost recover`, which does not stream.
+    pub(super) recover_once: Option<RecoverOptions>,
+}
+
+/// What earlier attempts have found out.
+pub(super) struct Learned {
+    /// The connector has streamed, so an authentication failure is no longer a configuration error.
+    pub(super) has_streamed: bool,
+    /// Kafka has accepted the producer's credentials, possibly hours before streaming begins.
+    pub(super) kafka_authenticated: bool,
+    /// The last stream has failed at a change from a time without the publication.
+    pub(super) lacked_publication: bool,
+    /// The newest stored offset.
+    pub(super) stored: Option<Lsn>,
+    /// The largest batch that the brokers accept.
+    pub(super) batch_size: BatchSize,
+    pub(super) streaming: Streaming,
+    pub(super) plan: RetryPlan,
+}
+
+impl Context {
+    pub(super) fn new(
+        worker: Arc<Worker>,
+        connector: Arc<SourceConnector>,
+        definition: Definition,
+        telemetry: Telemetry,
+        control: Control,
+    ) -> (Self, Learned, SlotMonitor) {
+        let options = definition.recovery_options(&connector);
+        let learned = Learned {
+            has_streamed: false,
+            kafka_authenticated: false,
+            lacked_publication: false,
+            stored: None,
+            batch_size: BatchSize::default(),
+            streaming: Streaming::new(definition.streams_in_progress(&connector)),
+            plan: RetryPlan::default(),
+        };
+        let credentials_in_use = Credentials::of_source(&worker, &connector);
+        let credential_source = CredentialSource::new(definition, credentials_in_use.clone());
+        let (monitor, handle) = SlotMonitor::new(
+            &connector,
+            Arc::clone(&credential_source),
+            telemetry.clone(),
+            control.stop.clone(),
+        );
+        let context = Self {
+            worker,
+            credentials_in_use,
+            credential_source,
+            configured: Arc::clone(&connector),
+            connector,
+            telemetry,
+            monitor: handle,
+            control,
+            shutdown_deadline: OnceLock::new(),
+            run_id: uuid::Uuid::new_v4().to_string(),
+            ownership: Ownership::default(),
+            table_log: TableLog::new(&options),
+            options,
+            observers: Observers::default(),
+            recover_once: None,
+        };
+        (context, learned, monitor)
+    }
+
+    /// The one deadline for all remaining shutdown work. The timeout starts at the first call.
+    pub(super) fn shutdown_deadline(&self) -> Instant {
+        *self
+            .shutdown_deadline
+            .get_or_init(|| Instant::now() + self.worker.shutdown_timeout)
+    }
+
+    pub(super) fn session_factory(&self) -> SessionFactory {
+        SessionFactory {
+            worker: Arc::clone(&self.worker),
+            credentials: Arc::clone(&self.credential_source),
+            ownership: self.ownership.clone(),
+        }
+    }
+
+    /// Applies the currently configured credentials to the worker and connector configuration.
+    pub(super) fn refresh_credentials(&mut self) {
+        self.credentials_in_use = self.credential_source.now();
+        self.credentials_in_use
+            .apply_to_source(&mut self.worker, &mut self.configured);
+    }
+}

@@ -1,0 +1,69 @@
+//! Marking and recovery, which observe delivery but take no part in it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+
+use super::context::Context;
+use super::startup::{Prepared, Start};
+use super::verifier::VerifierState;
+use crate::error::Failure;
+use crate::mark::{MarkQueue, Marker, MarkerOptions, Target};
+use crate::offset::{Decision, HorizonTracker};
+
+/// The observers' state, which outlasts the attempts.
+#[derive(Default)]
+pub(crate) struct Observers {
+    pub(crate) horizon: HorizonTracker,
+    pub(super) verifier: Arc<Mutex<VerifierState>>,
+    marker: Option<Marker>,
+    /// [`Observers::finish`] could not mark all delivered rows.
+    pub(super) has_unmarked_rows: bool,
+}
+
+impl Observers {
+    /// Starts the marking thread, if `mark.sent.statement` is set.
+    pub(super) fn start(context: &mut Context) -> Result<(), Failure> {
+        if context.options.mark_statement.is_some() {
+            context.observers.marker = Some(Marker::start(MarkerOptions {
+                sessions: context.session_factory(),
+                options: context.options.clone(),
+                horizon: context.observers.horizon.clone(),
+                telemetry: context.telemetry.clone(),
+            })?);
+        }
+        Ok(())
+    }
+
+    /// Points marking at this attempt's server. An earlier run may have left delivered rows unmarked,
+    /// unless the slot is new.
+    pub(super) async fn begin_attempt(
+        &self,
+        ready: &Prepared,
+        start: &Start,
+    ) -> Result<(), Failure> {
+        let Some(queue) = self.mark_queue() else {
+            return Ok(());
+        };
+        queue.begin_attempt(Target {
+            connector: Arc::clone(&ready.connector),
+            server_start_ms: ready.session.server_start_ms().await?,
+        });
+        if !matches!(start, Start::Decided(Decision::Create { .. })) {
+            queue.request_sweep(ready.server.wal_position);
+        }
+        Ok(())
+    }
+
+    /// Waits until the delivered rows are marked as sent.
+    pub(super) async fn finish(&mut self, timeout: Duration) {
+        if let Some(marker) = self.marker.take() {
+            self.has_unmarked_rows = !marker.finish(timeout).await;
+        }
+    }
+
+    pub(super) fn mark_queue(&self) -> Option<&MarkQueue> {
+        self.marker.as_ref().map(|marker| &marker.queue)
+    }
+}
