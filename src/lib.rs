@@ -9,6 +9,7 @@ mod admin;
 pub mod avro;
 mod background;
 mod backoff;
+mod check_result;
 mod cli;
 pub mod cluster;
 pub mod commands;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use super::check_broker::{NOT_CHECKED, topic_creation_warning, transaction_timeout};
+use super::check_broker::{check_transaction_timeout, topic_creation_warning};
 use super::check_topics::check_topics;
 use super::recover::{check_comparison, stored_late_tables};
+use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::{
     Config, Connector, DeadLetters, RecoveryOptions, SinkConnector, SnapshotMode, SourceConnector,
     Worker,
@@ -18,7 +19,7 @@ use crate::producer::{BatchSize, Producer};
 use crate::publish::{self, Facts, Recovery, ownership};
 use crate::recovery::State;
 use crate::sink;
-use crate::source::{Preflight, Replication, SYNCHRONOUS_STANDBY, SlotHolder, UNIDENTIFIED_HOLDER};
+use crate::source::{Replication, SYNCHRONOUS_STANDBY, SlotHolder, UNIDENTIFIED_HOLDER};
 
 /// One line of the report.
 #[derive(Debug)]
@@ -33,138 +34,133 @@ pub struct Finding {
 
 /// Looks at everything; each finding stands by itself.
 pub async fn check(config: &Config) -> Vec<Finding> {
+    findings(check_connectors(config).await)
+}
+
+/// Converts results to the released type, in which only the text marks a warning.
+pub(crate) fn findings(report: Vec<Checks>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for connector in &config.connectors {
-        let mut report = |subject, outcome| {
-            findings.push(Finding {
-                connector: connector.name().to_owned(),
-                subject,
-                outcome,
-            });
-        };
-        if let Some(converters) = connector.converters() {
-            for outcome in crate::registry::check(converters).await {
-                report("schema registry", outcome);
-            }
-        }
-        match connector {
-            Connector::Source(source) => {
-                let kafka = probe(&config.worker, source).await;
-                let options = config.definition.recovery_options(source);
-                let mut is_reachable = true;
-                let mut note = |subject, outcome: Result<_, _>| {
-                    is_reachable &= outcome.is_ok() || !matches!(subject, "kafka" | "postgres");
-                    report(subject, outcome);
-                };
-                look(&config.worker, source, &options, kafka, &mut note).await;
-                if is_reachable {
-                    for (subject, text) in check_topics(&config.worker, source).await {
-                        report(subject, Ok(text));
-                    }
-                }
-            }
-            Connector::Sink(sink) => look_at_sink(sink, &mut report).await,
-            Connector::Reconciliation(reconciliation) => {
-                for (subject, outcome) in crate::reconcile::check(reconciliation).await {
-                    report(subject, outcome);
-                }
-            }
-        }
+    for Checks { connector, results } in report {
+        findings.extend(results.into_iter().map(|(subject, outcome)| Finding {
+            connector: connector.clone(),
+            subject: subject.label(),
+            outcome: match outcome {
+                Outcome::Failed(failure) => Err(failure),
+                other => Ok(other.to_string()),
+            },
+        }));
     }
     findings
 }
 
-async fn look_at_sink(
-    sink: &SinkConnector,
-    report: &mut impl FnMut(&'static str, Result<String, Failure>),
-) {
-    let standing = sink::partition_lags(sink).await;
-    let kafka_answers = standing.is_ok();
-    report(
-        "kafka",
-        standing.map(|partitions| {
-            let lag: u64 = partitions.iter().map(sink::PartitionLag::lag).sum();
-            format!("{} partitions, {lag} records to apply", partitions.len())
-        }),
-    );
+pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {
+    let (worker, mut report) = (&config.worker, Vec::new());
+    for connector in &config.connectors {
+        let mut checks = Checks::new(connector.name());
+        if let Some(converters) = connector.converters() {
+            for outcome in crate::registry::check(converters).await {
+                checks.add(Subject::SchemaRegistry, outcome);
+            }
+        }
+        match connector {
+            Connector::Source(source) => {
+                checks.add(Subject::Kafka, probe(worker, source).await);
+                let options = config.definition.recovery_options(source);
+                check_source(worker, source, &options, IdleSlot::Decode, &mut checks).await;
+                if !checks.has_failed(Subject::Kafka) && !checks.has_failed(Subject::Postgres) {
+                    check_topics(worker, source, &mut checks).await;
+                }
+            }
+            Connector::Sink(sink) => check_sink(sink, &mut checks).await,
+            Connector::Reconciliation(it) => crate::reconcile::check(it, &mut checks).await,
+        }
+        report.push(checks);
+    }
+    report
+}
+
+async fn check_sink(sink: &SinkConnector, checks: &mut Checks) {
+    let lags = sink::partition_lags(sink).await.map(|partitions| {
+        let lag: u64 = partitions.iter().map(sink::PartitionLag::lag).sum();
+        format!("{} partitions, {lag} records to apply", partitions.len())
+    });
+    let kafka_answers = lags.is_ok();
+    checks.add(Subject::Kafka, lags);
     if kafka_answers {
-        report("inbox memory", sink::describe_inbox_retention(sink).await);
+        let retention = sink::check_inbox_retention(sink).await;
+        checks.add(Subject::InboxRetention, retention);
     }
     if kafka_answers && let Some(topics) = sink.errors.letters_in_use() {
         let log = Log::new(&sink.name, topics, &sink.producer);
-        report("dead letters", dead_letters(&log, topics, true).await);
+        checks.add(Subject::DeadLetters, dead_letters(&log, topics, true).await);
     }
     let db = match Transactional::connect(&sink.database, "check").await {
         Ok(db) => db,
-        Err(failure) => return report("postgres", Err(failure)),
+        Err(failure) => return checks.add(Subject::Postgres, Outcome::Failed(failure)),
     };
     if kafka_answers {
-        let topics = sink::check_topics(&db, sink).await;
-        let is_readable = topics.is_ok();
-        report("topics", topics);
-        if is_readable {
-            match sink::check_records(sink).await {
-                Ok(warnings) => {
-                    for warning in warnings {
-                        report("records", Ok(format!("warning: {warning}")));
-                    }
+        checks.add(Subject::Topics, sink::check_topics(&db, sink).await);
+    }
+    if kafka_answers && !checks.has_failed(Subject::Topics) {
+        match sink::check_records(sink).await {
+            Ok(warnings) => {
+                for warning in warnings {
+                    checks.warn(Subject::Records, warning);
                 }
-                Err(failure) => report("records", Ok(format!("{NOT_CHECKED}{failure}"))),
             }
+            Err(failure) => checks.add(Subject::Records, Outcome::NotChecked(failure.to_string())),
         }
     }
-    for (subject, outcome) in sink::check(&db, sink).await {
-        report(subject, outcome);
-    }
+    sink::check(&db, sink, checks).await;
 }
 
-/// Looks at all that a source needs, with what is known of `kafka`.
-pub(crate) async fn look(
+/// Whether a check may occupy an idle slot, to find changes that Postgres cannot decode.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum IdleSlot {
+    Decode,
+    /// The slot may belong to a live connector that is about to reconnect.
+    Leave,
+}
+
+/// Checks all that a source needs. `checks` already has the result of [`probe`].
+pub(crate) async fn check_source(
     worker: &Worker,
     connector: &SourceConnector,
     options: &RecoveryOptions,
-    kafka: Result<String, Failure>,
-    report: &mut impl FnMut(&'static str, Result<String, Failure>),
+    idle_slot: IdleSlot,
+    checks: &mut Checks,
 ) {
-    let kafka_answers = kafka.is_ok();
-    report("kafka", kafka);
-    if kafka_answers && let Some(warning) = topic_creation_warning(connector).await {
-        report("topics", Ok(warning));
-    }
+    let kafka_answers = !checks.has_failed(Subject::Kafka);
     if kafka_answers {
-        for outcome in transaction_timeout(connector).await {
-            report("transactions", outcome);
+        if let Some(warning) = topic_creation_warning(connector).await {
+            checks.warn(Subject::Topics, warning);
         }
+        check_transaction_timeout(connector, checks).await;
     }
     let session = match Session::connect(&connector.database, "check").await {
         Ok(session) => session,
-        Err(failure) => return report("postgres", Err(failure)),
+        Err(failure) => return checks.add(Subject::Postgres, Outcome::Failed(failure)),
     };
     let service = session.service().await;
     if let Some(service) = service {
-        report("service", Ok(service.name.to_owned()));
+        checks.add(Subject::Service, service.name.to_owned());
         if let Some(risk) = service.slot_risk(&connector.slot.name) {
-            report("service", Ok(format!("warning: {risk}")));
+            checks.warn(Subject::Service, risk);
         }
     }
     if connector.slot.failover
         && let Some(risk) = session.failover_slot_risk(service).await
     {
-        report("failover", Ok(format!("warning: {risk}")));
+        checks.warn(Subject::Failover, risk);
     }
     let server = session.identify_source(&connector.database).await;
-    report("postgres", server.map(|server| describe(&session, &server)));
+    checks.add(Subject::Postgres, server.map(|it| describe(&session, &it)));
     let connector = &connector.at(session.host());
     let replication = Replication::connect(&connector.database).await;
-    report(
-        "replication",
-        replication.map(|_| "opened a replication connection".to_owned()),
-    );
+    let opened = replication.map(|_| "opened a replication connection".to_owned());
+    checks.add(Subject::Replication, opened);
     if let Ok(true) = session.would_be_synchronous_standby().await {
-        report(
-            "synchronous replication",
-            Ok(format!("warning: {SYNCHRONOUS_STANDBY}")),
-        );
+        checks.warn(Subject::SynchronousReplication, SYNCHRONOUS_STANDBY);
     }
     let following = match kafka_answers {
         true => {
@@ -175,54 +171,36 @@ pub(crate) async fn look(
         false => None,
     };
     let connector = following.as_ref().unwrap_or(connector);
-    match session.preflight(connector).await {
-        Ok(mut preflight) if preflight.outdated.is_empty() => {
-            let is_warning = |note: &mut String| note.starts_with(Preflight::WARNING);
-            let warnings: Vec<String> = preflight.notes.extract_if(.., is_warning).collect();
-            report("database objects", Ok(preflight.summary()));
-            for warning in warnings {
-                report("database objects", Ok(warning));
-            }
-        }
-        Ok(Preflight {
-            outdated: failures, ..
-        })
-        | Err(failures) => {
-            for failure in failures {
-                report("database objects", Err(failure));
-            }
-        }
+    for outcome in session.preflight_outcomes(connector).await {
+        checks.add(Subject::DatabaseObjects, outcome);
     }
     if kafka_answers {
-        report("offsets", OffsetStore::survey(worker, connector).await);
+        checks.add(
+            Subject::Offsets,
+            OffsetStore::survey(worker, connector).await,
+        );
     }
     if kafka_answers && let Some(topics) = connector.errors.letters_in_use() {
         let log = Log::new(&connector.name, topics, &connector.delivery.producer);
-        report(
-            "dead letters",
-            dead_letters(&log, topics, topics.by_aggregate).await,
-        );
+        let outcome = dead_letters(&log, topics, topics.by_aggregate).await;
+        checks.add(Subject::DeadLetters, outcome);
     }
     if options.mark_statement.is_some() || options.unsent_condition.is_some() {
         let outcome = crate::mark::check(&session, connector, options).await;
-        report("marking", outcome);
+        checks.add(Subject::Marking, outcome);
     }
     if kafka_answers && options.reads_topics() {
-        report(
-            "comparison",
-            check_comparison(&session, connector, options).await,
-        );
+        let outcome = check_comparison(&session, connector, options).await;
+        checks.add(Subject::Comparison, outcome);
     }
     if kafka_answers {
-        report(
-            "start-up",
-            decision(worker, connector, options, &session).await,
-        );
+        let outcome = decision(worker, connector, options, &session, idle_slot, checks).await;
+        checks.add(Subject::Startup, outcome);
     } else if connector.snapshot.mode != SnapshotMode::NoData
         && let Ok(None) = session.slot(&connector.slot.name).await
         && let Err(failure) = session.check_snapshot(connector).await
     {
-        report("start-up", Err(failure));
+        checks.add(Subject::Startup, Outcome::Failed(failure));
     }
 }
 
@@ -264,9 +242,15 @@ async fn decision(
     connector: &SourceConnector,
     options: &RecoveryOptions,
     session: &Session,
-) -> Result<String, Failure> {
-    let facts = Facts::read(worker, connector, session).await?;
+    idle_slot: IdleSlot,
+    checks: &mut Checks,
+) -> Result<Outcome, Failure> {
+    let mut facts = Facts::read(worker, connector, session).await?;
     facts.verify(connector)?;
+    // With a misspelled publication.name, decoding would show a gap where there is none.
+    if idle_slot == IdleSlot::Decode && !checks.has_failed(Subject::DatabaseObjects) {
+        Box::pin(facts.probe_publication(connector, session)).await?;
+    }
     let policy = Policy::of(connector);
     let decision = facts.decide(&policy);
     let late_tables = stored_late_tables(&Arc::new(connector.clone()), options.clone(), &facts);
@@ -275,34 +259,54 @@ async fn decision(
         let reason = recovery.reason.clone();
         let recovered = recovery.dry_run(session, &late_tables).await?;
         let rows = recovered.report.count(State::Missing);
-        return Ok(format!(
-            "warning: {reason}; would recover {rows} rows, then stream"
-        ));
+        let text = format!("{reason}; would recover {rows} rows, then stream");
+        return Ok(Outcome::Warning(text));
     }
     if let Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } = decision {
         session.check_snapshot(connector).await?;
     }
-    match decision {
-        Decision::Stop(failure) => Err(failure),
-        Decision::Create { snapshot: true } => {
-            Ok("would create the slot, publish the existing rows, then stream".to_owned())
+    Ok(Outcome::Passed(match decision {
+        Decision::Stop(failure) => return Err(failure),
+        Decision::Create { snapshot } => return Ok(Outcome::WouldCreateSlot { snapshot }),
+        Decision::Adopt { at } => {
+            format!("would stream from the slot's confirmed LSN, {}", at.lsn())
         }
-        Decision::Create { snapshot: false } => Ok("would create the slot and stream".to_owned()),
-        Decision::Adopt { at } => Ok(format!(
-            "would stream from the slot's confirmed LSN, {}",
-            at.lsn()
-        )),
-        Decision::Resume { at, .. } => Ok(format!("would resume from {}", at.lsn())),
+        Decision::Resume { at, .. } => format!("would resume from {}", at.lsn()),
         Decision::Wait { holder } => {
-            let waits = format!("would wait as standby: the slot is in use by {holder}");
-            Ok(match session.verify_holder(connector).await? {
-                SlotHolder::Unidentified => format!("{waits}; warning: {UNIDENTIFIED_HOLDER}"),
-                SlotHolder::None | SlotHolder::SameConnector => waits,
-            })
+            if let SlotHolder::Unidentified = session.verify_holder(connector).await? {
+                checks.warn(Subject::Startup, UNIDENTIFIED_HOLDER);
+            }
+            format!("would wait as standby: the slot is in use by {holder}")
         }
         Decision::SnapshotAgain { reason, .. } => {
-            Ok(format!("would start the snapshot again: {reason}"))
+            format!("would start the snapshot again: {reason}")
         }
-        Decision::Done => Ok("nothing left to do in snapshot.mode=initial_only".to_owned()),
+        Decision::Done => "nothing left to do in snapshot.mode=initial_only".to_owned(),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn findings_keep_their_released_text() {
+        let mut checks = Checks::new("shop");
+        checks.warn(Subject::DatabaseObjects, "no key");
+        checks.add(
+            Subject::Startup,
+            Outcome::WouldCreateSlot { snapshot: true },
+        );
+        checks.add(Subject::Kafka, Outcome::Failed(Failure::config("denied")));
+        let found = findings(vec![checks]);
+        assert!(found.iter().all(|finding| finding.connector == "shop"));
+        let found = (found.iter()).map(|it| (it.subject, it.outcome.as_deref().ok()));
+        let creates = "would create the slot, publish the existing rows, then stream";
+        let expected = [
+            ("database objects", Some("warning: no key")),
+            ("start-up", Some(creates)),
+            ("kafka", None),
+        ];
+        assert_eq!(Vec::from_iter(found), expected);
     }
 }

@@ -5,14 +5,12 @@ use std::time::Duration;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::timeout;
 
+use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::{SourceConnector, TopicCreation};
 use crate::error::Failure;
 use crate::kafka::{Admin, Creation, TopicSpec};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Begins a finding that could not be verified.
-pub(crate) const NOT_CHECKED: &str = "not checked: ";
 
 /// Stands in for the names of outbox topics, which come from rows. It is never created.
 const SAMPLE_TOPIC: &str = "walpost-validate-only";
@@ -31,11 +29,11 @@ async fn settings<const N: usize>(
 pub(crate) async fn topic_creation_warning(connector: &SourceConnector) -> Option<String> {
     if let Some(creation) = &connector.delivery.topic_creation {
         let rejection = timeout(TIMEOUT, rejected_group(connector, creation)).await;
-        return Some(format!("warning: {}", rejection.ok()??));
+        return Some(rejection.ok()??.to_string());
     }
     let [enabled] = settings(connector, ["auto.create.topics.enable"]).await?;
     (enabled? == "false").then(|| {
-        "warning: the broker has auto.create.topics.enable=false, so a missing topic blocks delivery; \
+        "the broker has auto.create.topics.enable=false, so a missing topic blocks delivery; \
          create the topics, or set topic.creation.default.partitions and \
          topic.creation.default.replication.factor"
             .to_owned()
@@ -65,27 +63,28 @@ async fn rejected_group(connector: &SourceConnector, creation: &TopicCreation) -
     None
 }
 
-/// Findings about the transaction timeout of exactly-once delivery.
-pub(super) async fn transaction_timeout(
-    connector: &SourceConnector,
-) -> Vec<Result<String, Failure>> {
+/// Compares the transaction timeout of exactly-once delivery with the broker's limits.
+pub(super) async fn check_transaction_timeout(connector: &SourceConnector, checks: &mut Checks) {
     let Some(exactly_once) = &connector.delivery.exactly_once else {
-        return Vec::new();
+        return;
     };
     let ours = exactly_once.timeout.as_millis();
     let millis = |text: &String| text.parse::<u128>().ok();
     let names = ["transaction.max.timeout.ms", "log.retention.ms"];
     let [maximum, retention] = settings(connector, names).await.unwrap_or_default();
-    let mut findings = Vec::new();
     match maximum.as_ref().and_then(millis) {
-        Some(maximum) if ours > maximum => findings.push(Err(Failure::config(format!(
-            "the transaction timeout of {ours} ms is above the broker's \
-             transaction.max.timeout.ms={maximum}; lower producer.override.transaction.timeout.ms"
-        )))),
+        Some(maximum) if ours > maximum => {
+            let failure = Failure::config(format!(
+                "the transaction timeout of {ours} ms is above the broker's \
+                 transaction.max.timeout.ms={maximum}; lower producer.override.transaction.timeout.ms"
+            ));
+            checks.add(Subject::Transactions, Outcome::Failed(failure));
+        }
         Some(_) => {}
-        None => findings.push(Ok(format!(
-            "{NOT_CHECKED}the broker's transaction.max.timeout.ms, which needs DESCRIBE_CONFIGS on the cluster"
-        ))),
+        None => {
+            let text = "the broker's transaction.max.timeout.ms, which needs DESCRIBE_CONFIGS on the cluster";
+            checks.add(Subject::Transactions, Outcome::NotChecked(text.to_owned()));
+        }
     }
     let groups = connector.delivery.topic_creation.iter();
     let of_groups = groups
@@ -95,10 +94,10 @@ pub(super) async fn transaction_timeout(
     if let Some(shortest) = of_groups.chain(&retention).filter_map(millis).min()
         && shortest < 2 * ours
     {
-        findings.push(Ok(format!(
-            "warning: new topics get retention.ms={shortest}, so Kafka can delete events before their \
+        let text = format!(
+            "new topics get retention.ms={shortest}, so Kafka can delete events before their \
              transaction commits; keep it above twice producer.override.transaction.timeout.ms ({ours})"
-        )));
+        );
+        checks.warn(Subject::Transactions, text);
     }
-    findings
 }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::check_broker::NOT_CHECKED;
 use super::partitioner::{Evidence, KeySample, sample_keys};
+use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::{
     OffsetStorage, Place, RecoveryOptions, SourceConnector, TransformKind, Worker,
 };
@@ -17,24 +17,34 @@ const MAX_SAMPLED_TOPICS: usize = 20;
 /// Beyond this, the round trips of a transaction to one broker dominate its latency.
 const MANY_PARTITIONS_PER_BROKER: usize = 16;
 
-/// Subjects and findings. None is an error, because delivery does not depend on them.
+/// No result is a failure, because delivery does not depend on them.
 pub(super) async fn check_topics(
     worker: &Worker,
     connector: &SourceConnector,
-) -> Vec<(&'static str, String)> {
+    checks: &mut Checks,
+) {
     let topics = match Topics::find(worker, connector).await {
         Ok(topics) => topics,
-        Err(failure) => return vec![("partitioner", not_checked(&failure))],
+        Err(failure) => return checks.add(Subject::Partitioner, not_checked(&failure)),
     };
-    let partitioner = topics.partitioner_findings(connector).await.into_iter();
-    let latency = topics.transaction_latency(connector);
-    (partitioner.map(|text| ("partitioner", text)))
-        .chain(latency.map(|text| ("transactions", text)))
-        .collect()
+    for outcome in topics.partitioner_findings(connector).await {
+        checks.add(Subject::Partitioner, outcome);
+    }
+    if let Some(text) = topics.transaction_latency(connector) {
+        checks.add(Subject::Transactions, text);
+    }
 }
 
-fn not_checked(failure: &Failure) -> String {
-    format!("{NOT_CHECKED}the partitioner of existing records: {failure}")
+fn not_checked(failure: &Failure) -> Outcome {
+    Outcome::NotChecked(format!("the partitioner of existing records: {failure}"))
+}
+
+/// Whether a topic's keys fit the configured partitioner, in the order of the report.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    Yes,
+    Unknown,
+    No,
 }
 
 /// The connector's topics that exist.
@@ -70,7 +80,7 @@ impl Topics {
     }
 
     /// One finding for each group of topics with the same result.
-    async fn partitioner_findings(&self, connector: &SourceConnector) -> Vec<String> {
+    async fn partitioner_findings(&self, connector: &SourceConnector) -> Vec<Outcome> {
         let partitioned = self.leaders.iter().filter(|(_, leaders)| leaders.len() > 1);
         let mut topics: Vec<String> = partitioned.map(|(topic, _)| topic.clone()).collect();
         if topics.is_empty() || has_partition_column(connector) {
@@ -86,17 +96,22 @@ impl Topics {
         for (topic, sample) in samples {
             let result = match sample {
                 Ok(sample) => judge(&sample, KeyPartitioner::of(producer)),
-                Err(_) => Some((NOT_CHECKED, "sampling keys needs the READ ACL".to_owned())),
+                Err(_) => Some((Fit::Unknown, "sampling keys needs the READ ACL".to_owned())),
             };
             if let Some(result) = result {
                 groups.entry(result).or_default().push(topic);
             }
         }
-        let findings = groups.iter().map(|((prefix, text), topics)| {
-            format!("{prefix}{}: {text}{}", topics.join(", "), self.caveat())
+        let findings = groups.iter().map(|((fit, text), topics)| {
+            let text = format!("{}: {text}{}", topics.join(", "), self.caveat());
+            match fit {
+                Fit::Yes => Outcome::Passed(text),
+                Fit::Unknown => Outcome::NotChecked(text),
+                Fit::No => Outcome::Warning(text),
+            }
         });
         let omitted = (omitted > 0)
-            .then(|| format!("{NOT_CHECKED}the partitioner of {omitted} further topics"));
+            .then(|| Outcome::NotChecked(format!("the partitioner of {omitted} further topics")));
         findings.chain(omitted).collect()
     }
 
@@ -118,24 +133,23 @@ impl Topics {
     }
 }
 
-/// The prefix and text of a topic's finding.
-fn judge(sample: &KeySample, configured: KeyPartitioner) -> Option<(&'static str, String)> {
-    const WARNING: &str = "warning: ";
+/// `None` if the sample shows nothing.
+fn judge(sample: &KeySample, configured: KeyPartitioner) -> Option<(Fit, String)> {
     let (evidence, name) = (sample.evidence(), configured.name());
     Some(match evidence.partitioner() {
         None if evidence == Evidence::Nothing => return None,
-        Some(found) if found == configured => ("", format!("{evidence}, as configured")),
+        Some(found) if found == configured => (Fit::Yes, format!("{evidence}, as configured")),
         Some(found) => (
-            WARNING,
+            Fit::No,
             format!(
                 "{evidence}, but the connector uses {name}, so keys would change partition and lose \
                  their order; set producer.override.partitioner={}",
                 found.name()
             ),
         ),
-        None if sample.fits(configured) => ("", format!("{evidence}; {name} fits them")),
+        None if sample.fits(configured) => (Fit::Yes, format!("{evidence}; {name} fits them")),
         None => (
-            WARNING,
+            Fit::No,
             format!(
                 "{evidence}; {name} puts some in another partition, so let consumers catch up \
                  before the connector takes over from another producer"

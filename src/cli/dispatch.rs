@@ -10,7 +10,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::{Cli, Command, Dlq, Offsets, ReferenceFormat, manual};
-use crate::commands::{self, Finding};
+use crate::commands;
 use crate::config::{self, Connector, LoadRequest, Loaded, Problem, properties};
 use crate::error::{Class, Failure};
 use crate::observability::{flush_log, init_logging, queue_logs, write_log};
@@ -78,13 +78,13 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             ended
         }),
         Command::Check(files) => with(load(&files.request())?, |loaded| {
-            let findings = block_on(async {
+            let (text, code) = crate::check_result::render(&block_on(async {
                 Ok(match loaded.config.connectors.is_empty() {
-                    true => cluster::check(&loaded.config).await,
-                    false => commands::check(&loaded.config).await,
+                    true => cluster::check_cluster(&loaded.config).await,
+                    false => crate::admin::check::check_connectors(&loaded.config).await,
                 })
-            })?;
-            report(&findings)
+            })?);
+            answer(&redact(&text)).map(|()| code)
         }),
         Command::Offsets { action } => match action {
             Offsets::Show(file) => with(load(&file.request())?, |loaded| {
@@ -270,32 +270,6 @@ fn ignores_hangup() -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask & 1 == 1)
-}
-
-/// Prints one line a finding; the exit code is that of the first that fails.
-fn report(findings: &[Finding]) -> Result<u8, Failure> {
-    let mut code = 0;
-    let mut text = String::new();
-    for finding in findings {
-        let (mark, outcome) = match &finding.outcome {
-            Ok(outcome) if outcome.starts_with("warning: ") => ("WARN", outcome.clone()),
-            Ok(outcome) => ("ok", outcome.clone()),
-            Err(failure) => {
-                code = if code == 0 {
-                    failure.class().exit_code()
-                } else {
-                    code
-                };
-                ("FAIL", failure.to_string())
-            }
-        };
-        text.push_str(&format!(
-            "{mark:<5}{}: {}: {outcome}\n",
-            finding.connector, finding.subject
-        ));
-    }
-    answer(&redact(&text))?;
-    Ok(code)
 }
 
 /// Loads the configuration. What is no file may be the name of a connector in the worker's cluster.

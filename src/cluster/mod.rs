@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 pub use crate::state::Target;
 pub use configs::{Configs, Entry, Restart, task};
 pub use states::{Known, States, StatusRecord, StatusRecord as Said};
+pub(crate) use survey::check_cluster;
 pub use survey::{check, definition};
 
 use crate::config::{Config, OffsetStorage, Properties};

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::{CONFIGS, access, taken};
 use super::{Configs, Entry, Target};
-use crate::admin::{self, Finding};
+use crate::admin::check::{Finding, check_connectors, findings};
+use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::{Config, Definition, Problem, Worker};
 use crate::error::Failure;
 use crate::kafka::{Admin, CompactedTopic};
@@ -15,21 +16,23 @@ const ALL: &str = "cluster";
 
 /// What [`super::run`] would do with each connector of the cluster, and whether it could.
 pub async fn check(config: &Config) -> Vec<Finding> {
-    let finding = |subject, outcome| Finding {
-        connector: ALL.to_owned(),
-        subject,
-        outcome,
-    };
+    findings(check_cluster(config).await)
+}
+
+pub(crate) async fn check_cluster(config: &Config) -> Vec<Checks> {
+    let mut checks = Checks::new(ALL);
     let connectors = match read(config).await {
         Ok(connectors) => connectors,
-        Err(failure) => return vec![finding("connectors", Err(failure))],
+        Err(failure) => {
+            checks.add(Subject::Connectors, Outcome::Failed(failure));
+            return vec![checks];
+        }
     };
-    let mut findings = Vec::new();
-    findings.push(finding("workers", workers(&config.worker).await));
+    checks.add(Subject::Workers, workers(&config.worker).await);
     let Some(connectors) = connectors else {
         let text = "would create the cluster's topics; there is no connector yet";
-        findings.push(finding("connectors", Ok(text.to_owned())));
-        return findings;
+        checks.add(Subject::Connectors, text.to_owned());
+        return vec![checks];
     };
     let connectors = connectors.borrow();
     let taken = |(_, entry): &(&str, &Entry)| taken::refusal(&entry.properties).is_none();
@@ -38,16 +41,17 @@ pub async fn check(config: &Config) -> Vec<Finding> {
         connectors.iter().filter(taken).count(),
     );
     let text = format!("{ours} of {all} would run here");
-    findings.push(finding("connectors", Ok(text)));
+    checks.add(Subject::Connectors, text);
     let entries = connectors.iter();
     let entries: Vec<_> = entries
         .map(|(name, entry)| (name.to_owned(), entry.clone()))
         .collect();
     drop(connectors);
+    let mut report = vec![checks];
     for (name, entry) in entries {
-        findings.extend(look(&config.definition, &name, &entry).await);
+        report.extend(check_entry(&config.definition, &name, &entry).await);
     }
-    findings
+    report
 }
 
 /// A connector of the cluster by its name, for whoever would else read it from a file.
@@ -102,24 +106,19 @@ async fn workers(worker: &Worker) -> Result<String, Failure> {
 }
 
 /// One connector: whether it would run here, and what stands in its way.
-async fn look(worker: &Definition, name: &str, entry: &Entry) -> Vec<Finding> {
-    let finding = |subject, outcome| Finding {
-        connector: name.to_owned(),
-        subject,
-        outcome,
-    };
+async fn check_entry(worker: &Definition, name: &str, entry: &Entry) -> Vec<Checks> {
+    let mut checks = Checks::new(name);
     if let Some(reason) = taken::refusal(&entry.properties) {
-        return vec![finding(
-            "take-over",
-            Ok(format!("would be ignored: {reason}")),
-        )];
+        checks.add(Subject::Takeover, format!("would be ignored: {reason}"));
+        return vec![checks];
     }
     let loaded = match crate::credentials::resolve(&worker.with(name, &entry.properties.0)).await {
         Ok(loaded) => loaded,
         Err(problems) => {
-            let problems = problems.iter().map(Problem::to_string);
-            let failures = problems.map(|text| finding("take-over", Err(Failure::config(text))));
-            return failures.collect();
+            for text in problems.iter().map(Problem::to_string) {
+                checks.add(Subject::Takeover, Outcome::Failed(Failure::config(text)));
+            }
+            return vec![checks];
         }
     };
     for notice in &loaded.notices {
@@ -130,7 +129,8 @@ async fn look(worker: &Definition, name: &str, entry: &Entry) -> Vec<Finding> {
         Target::Paused => "would be paused, as it is",
         Target::Stopped => "would be stopped, as it is",
     };
-    let mut findings = vec![finding("take-over", Ok(would.to_owned()))];
-    findings.extend(admin::check(&loaded.config).await);
-    findings
+    checks.add(Subject::Takeover, would.to_owned());
+    let mut report = vec![checks];
+    report.extend(check_connectors(&loaded.config).await);
+    report
 }

@@ -7,8 +7,8 @@ use tracing::warn;
 
 use super::causes::Cause;
 use super::topics::Topics;
-use crate::admin::check;
-use crate::admin::check_broker::NOT_CHECKED;
+use crate::admin::check::{IdleSlot, check_source, probe};
+use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::{SnapshotMode, SourceConnector, TopicCreation, Worker};
 use crate::error::{Class, Failure};
 use crate::outbox::{Outbox, Poison};
@@ -25,38 +25,36 @@ pub(super) async fn startup(
     worker: &Worker,
     connector: &SourceConnector,
 ) -> Result<Vec<String>, Failure> {
-    let (mut failures, mut unchecked) = (Vec::new(), Vec::new());
-    let mut take = |subject: &str, outcome: Result<String, Failure>| match outcome {
-        Ok(found) if found.starts_with("would create the slot") => {
-            let slot = &connector.slot.name;
-            warn!("slot {slot:?} does not exist, so walpost {found}");
-            unchecked.push(format!(
-                "whether a new slot {slot:?} starts where the live connector stops"
-            ));
-        }
-        Ok(found) => unchecked.extend(found.strip_prefix(NOT_CHECKED).map(str::to_owned)),
-        Err(failure) if failure.is_about_rights() => {
-            unchecked.push(format!("{subject}: {failure}"))
-        }
-        Err(failure) => failures.push(failure),
-    };
+    let mut checks = Checks::new(&connector.name);
     if let Err(failure) = crate::registry::verify_access(&connector.routing.converters).await {
-        take("schema registry", Err(failure));
+        checks.add(Subject::SchemaRegistry, Outcome::Failed(failure));
     }
     if connector.heartbeat.interval.is_some()
         && let Err(failure) = Outbox::new(connector, "").convert_heartbeat(wall_clock_ms())
     {
-        take("heartbeat", Err(failure));
+        checks.add(Subject::Heartbeat, Outcome::Failed(failure));
     }
-    let kafka = check::probe(worker, connector).await;
-    check::look(
-        worker,
-        connector,
-        &crate::config::RecoveryOptions::default(),
-        kafka,
-        &mut take,
-    )
-    .await;
+    checks.add(Subject::Kafka, probe(worker, connector).await);
+    let options = crate::config::RecoveryOptions::default();
+    check_source(worker, connector, &options, IdleSlot::Leave, &mut checks).await;
+    let (mut failures, mut unchecked) = (Vec::new(), Vec::new());
+    for (subject, outcome) in checks.results {
+        match outcome {
+            Outcome::Passed(_) | Outcome::Warning(_) => {}
+            Outcome::WouldCreateSlot { .. } => {
+                let slot = &connector.slot.name;
+                warn!("slot {slot:?} does not exist, so walpost {outcome}");
+                unchecked.push(format!(
+                    "whether a new slot {slot:?} starts where the live connector stops"
+                ));
+            }
+            Outcome::NotChecked(text) => unchecked.push(text),
+            Outcome::Failed(failure) if failure.is_about_rights() => {
+                unchecked.push(format!("{}: {failure}", subject.label()));
+            }
+            Outcome::Failed(failure) => failures.push(failure),
+        }
+    }
     match failures.is_empty() {
         true => Ok(unchecked),
         false => {

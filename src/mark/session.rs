@@ -8,6 +8,7 @@ use super::tables::{
     checked_tables, find_partition_key_in, find_table_without_unique_ids, may_share_ids,
     verify_distinct_ids, verify_locked_by_statement,
 };
+use crate::check_result::Outcome;
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::error::Failure;
 use crate::postgres::{Prepared, Session, WRITE, number};
@@ -51,10 +52,11 @@ pub(crate) async fn check(
     session: &Session,
     connector: &SourceConnector,
     options: &RecoveryOptions,
-) -> Result<String, Failure> {
+) -> Result<Outcome, Failure> {
     let Some(statement) = &options.mark_statement else {
         checked_tables(session, connector, options).await?;
-        return Ok("warning: without mark.sent.statement, delivered rows stay unsent".to_owned());
+        let text = "without mark.sent.statement, delivered rows stay unsent";
+        return Ok(Outcome::Warning(text.to_owned()));
     };
     let session = Session::connect(&connector.database, "check").await?;
     let marking = MarkSession::open(session, connector, options).await?;
@@ -62,22 +64,24 @@ pub(crate) async fn check(
     let condition = options.unsent_condition.as_deref().unwrap_or_default();
     let properties = format!("{} {condition}", statement.sql);
     if let Some((table, column)) = find_partition_key_in(session, tables, &properties).await? {
-        return Ok(format!(
-            "warning: table {table} is partitioned by {column}; a row that marking would move to \
+        return Ok(Outcome::Warning(format!(
+            "table {table} is partitioned by {column}; a row that marking would move to \
              another published partition stays unsent; see docs/marking.md#partitioned-tables"
-        ));
+        )));
     }
     if let Some(table) = find_table_without_unique_ids(session, tables).await? {
-        return Ok(format!(
-            "warning: no unique index of table {table} has only the id column; marking fails if rows \
+        return Ok(Outcome::Warning(format!(
+            "no unique index of table {table} has only the id column; marking fails if rows \
              share an id, and may be slow"
-        ));
+        )));
     }
     Ok(match options.unsent_condition {
-        Some(_) => "mark.sent.statement and mark.unsent.condition work".to_owned(),
-        None => "warning: mark.sent.statement works, but without mark.unsent.condition a snapshot \
-                 also publishes sent rows, and a restart can mark rows again"
-            .to_owned(),
+        Some(_) => Outcome::Passed("mark.sent.statement and mark.unsent.condition work".to_owned()),
+        None => Outcome::Warning(
+            "mark.sent.statement works, but without mark.unsent.condition a snapshot also publishes \
+             sent rows, and a restart can mark rows again"
+                .to_owned(),
+        ),
     })
 }
 

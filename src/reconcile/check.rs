@@ -6,29 +6,30 @@ use super::pipeline::Pipeline;
 use super::repair::Repairs;
 use super::row_security::with_remedy;
 use super::{ReconcileRequest, databases, pooler_rejected, report};
+use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::{ReadModel, Reconciliation};
 use crate::error::Failure;
 use crate::postgres::transaction_pooler;
 
 /// Tries what a run needs and changes nothing. Each outcome stands by itself.
-pub(crate) async fn check(
-    reconciliation: &Reconciliation,
-) -> Vec<(&'static str, Result<String, Failure>)> {
+pub(crate) async fn check(reconciliation: &Reconciliation, checks: &mut Checks) {
     // A failure to connect is reported below, for its side.
     for database in databases(reconciliation) {
         if let Ok(Some(host)) = transaction_pooler(database).await {
-            return vec![("connection", Err(pooler_rejected(database, &host)))];
+            let failure = pooler_rejected(database, &host);
+            return checks.add(Subject::Connection, Outcome::Failed(failure));
         }
     }
-    let mut found = vec![("source", source(reconciliation).await.map_err(with_remedy))];
+    checks.add(
+        Subject::Source,
+        source(reconciliation).await.map_err(with_remedy),
+    );
     if let Some(read) = &reconciliation.read {
-        found.push((
-            "read model",
-            read_model(read, reconciliation.row_security)
-                .await
-                .map_err(with_remedy),
-        ));
-        found.push(("events", events(reconciliation, read).await));
+        let outcome = read_model(read, reconciliation.row_security).await;
+        checks.add(Subject::ReadModel, outcome.map_err(with_remedy));
+        if let Err(failure) = events(reconciliation, read, checks).await {
+            checks.add(Subject::Events, Outcome::Failed(failure));
+        }
     }
     let repairs = ReconcileRequest {
         repair_log: reconciliation.repair_log.is_some(),
@@ -40,12 +41,9 @@ pub(crate) async fn check(
     };
     if repairs.repair_log || repairs.repair_read {
         let prepared = Repairs::prepare(reconciliation, &repairs).await;
-        found.push((
-            "repairs",
-            prepared.map(|_| "the statements are valid".to_owned()),
-        ));
+        let outcome = prepared.map(|_| "the statements are valid".to_owned());
+        checks.add(Subject::Repairs, outcome);
     }
-    found
 }
 
 async fn source(reconciliation: &Reconciliation) -> Result<String, Failure> {
@@ -66,8 +64,17 @@ async fn read_model(read: &ReadModel, row_security: bool) -> Result<String, Fail
     Ok(format!("{} can be compared", server.session().host()))
 }
 
-async fn events(reconciliation: &Reconciliation, read: &ReadModel) -> Result<String, Failure> {
+async fn events(
+    reconciliation: &Reconciliation,
+    read: &ReadModel,
+    checks: &mut Checks,
+) -> Result<(), Failure> {
     let mut pipeline =
         Pipeline::open(&reconciliation.database, read, reconciliation.wait, false).await?;
-    pipeline.describe().await
+    let (progress, warning) = pipeline.describe().await?;
+    checks.add(Subject::Events, progress);
+    if let Some(warning) = warning {
+        checks.warn(Subject::Events, warning);
+    }
+    Ok(())
 }

@@ -60,8 +60,8 @@ impl Consumer {
         self.read.consumer.get("group.id").unwrap_or_default()
     }
 
-    /// Describes how many partitions the consumer has read to their ends.
-    pub(super) async fn describe(&mut self) -> Result<String, Failure> {
+    /// Describes how many partitions the consumer has read to their ends, and warns of an unknown group.
+    pub(super) async fn describe(&mut self) -> Result<(String, Option<String>), Failure> {
         let partitions = self.ask_kafka(ConsumerGroup::partitions).await?;
         let progress = self.progress(&partitions).await?;
         let (count, unread) = (partitions.len(), progress.unread.len());
@@ -69,13 +69,9 @@ impl Consumer {
             "{} of {count} partitions read to their ends",
             count - unread
         );
-        Ok(match progress.has_offsets || self.has_members().await? {
-            true => text,
-            false => format!(
-                "{text}; warning: consumer group {:?}: {UnknownGroup}",
-                self.group_id()
-            ),
-        })
+        let is_known = progress.has_offsets || self.has_members().await?;
+        let warning = format!("consumer group {:?}: {UnknownGroup}", self.group_id());
+        Ok((text, (!is_known).then_some(warning)))
     }
 
     /// Waits until the consumer has applied every record that exists now; returns false at `deadline`.

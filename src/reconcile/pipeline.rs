@@ -135,15 +135,13 @@ impl Pipeline {
         }
     }
 
-    /// How far each part of the way is.
-    pub(super) async fn describe(&mut self) -> Result<String, Failure> {
+    /// The progress of the slot and the consumer, and a warning about the consumer group.
+    pub(super) async fn describe(&mut self) -> Result<(String, Option<String>), Failure> {
         let published = self.published().await?;
         let published = published.map_or_else(|| "nothing".to_owned(), |lsn| lsn.to_string());
-        let read = self.consumer.describe().await?;
-        Ok(format!(
-            "slot {:?} has confirmed {published}; {read}",
-            self.slot
-        ))
+        let (read, warning) = self.consumer.describe().await?;
+        let progress = format!("slot {:?} has confirmed {published}; {read}", self.slot);
+        Ok((progress, warning))
     }
 
     async fn confirmed(&self, mark: Lsn, deadline: Instant) -> Result<bool, Failure> {

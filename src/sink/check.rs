@@ -4,28 +4,21 @@ use super::inbox;
 use super::offset_client::OffsetClient;
 use super::rename::reject_if_renamed;
 use super::store::StoredOffsets;
+use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::{SinkConnector, Statement, Versions};
 use crate::error::Failure;
 use crate::postgres::Transactional;
 
-/// Checks the server, `apply.statement`, the inbox and the settings. Returns each check's name and
-/// result.
-pub(crate) async fn check(
-    db: &Transactional,
-    sink: &SinkConnector,
-) -> Vec<(&'static str, Result<String, Failure>)> {
-    let mut findings = vec![
-        ("postgres", check_server(db).await),
-        (
-            "apply.statement",
-            check_statement(db, &sink.statement).await,
-        ),
-        ("inbox", check_inbox(db, sink).await),
-        ("time zone", check_time_zone(db).await),
-    ];
-    let read_only = read_only_warning(db).await.transpose();
-    findings.extend(read_only.map(|outcome| ("read-only", outcome)));
-    findings
+/// Checks the server, `apply.statement`, the inbox and the settings.
+pub(crate) async fn check(db: &Transactional, sink: &SinkConnector, checks: &mut Checks) {
+    checks.add(Subject::Postgres, check_server(db).await);
+    let statement = check_statement(db, &sink.statement).await;
+    checks.add(Subject::ApplyStatement, statement);
+    checks.add(Subject::Inbox, check_inbox(db, sink).await);
+    checks.add(Subject::TimeZone, check_time_zone(db).await);
+    if let Some(warning) = read_only_warning(db).await.transpose() {
+        checks.add(Subject::ReadOnly, warning.map(Outcome::Warning));
+    }
 }
 
 /// Fails if the sink may not read one of its topics, or has a predecessor under another name.
@@ -134,7 +127,7 @@ async fn read_only_warning(db: &Transactional) -> Result<Option<String>, Failure
         WHERE name = 'default_transaction_read_only' AND reset_val = 'on'";
     let rows = db.rows("read default_transaction_read_only", IS_ON).await?;
     Ok((!rows.is_empty()).then(|| {
-        "warning: default_transaction_read_only is on, but the sink writes regardless; to stop its \
+        "default_transaction_read_only is on, but the sink writes regardless; to stop its \
          writes, pause or stop it, or revoke its user's privileges on the table inbox"
             .to_owned()
     }))

@@ -70,7 +70,7 @@ pub(crate) use offsets::{
 pub use position::check_commit_metadata;
 use progress::Progress;
 pub(crate) use rename::adopt as adopt_offsets;
-pub(crate) use retention::describe_inbox_retention;
+pub(crate) use retention::check_inbox_retention;
 use task::Task;
 
 /// What the tasks of a sink and its background jobs share.

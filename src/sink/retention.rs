@@ -11,6 +11,7 @@ use tracing::{debug, warn};
 use super::Context;
 use super::offset_client::{OffsetClient, blocking};
 use super::position::TopicPartition;
+use crate::check_result::Outcome;
 use crate::config::SinkConnector;
 use crate::error::{Class, Failure};
 use crate::kafka::{Admin, classify, failed_with};
@@ -132,18 +133,24 @@ async fn inbox_retention(
 }
 
 /// Describes how long inbox rows are kept, for `walpost check`.
-pub(crate) async fn describe_inbox_retention(sink: &SinkConnector) -> Result<String, Failure> {
+pub(crate) async fn check_inbox_retention(sink: &SinkConnector) -> Result<Outcome, Failure> {
     let topic_partitions = OffsetClient::new(sink)?
         .run_once(sink, OffsetClient::partitions)
         .await?;
-    match inbox_retention(sink, &topic_partitions).await? {
-        InboxRetention::AtLeast(keep) => Ok(format!(
-            "inbox rows are kept for {} hours, and longer while the topics have older records",
-            keep.as_secs() / 3600
-        )),
-        InboxRetention::Forever => Ok("inbox rows are kept forever".to_owned()),
-        InboxRetention::Unknown(warning) => Ok(warning),
-        InboxRetention::Invalid(failure) => Err(failure),
+    Ok(inbox_retention(sink, &topic_partitions).await?.into())
+}
+
+impl From<InboxRetention> for Outcome {
+    fn from(retention: InboxRetention) -> Self {
+        match retention {
+            InboxRetention::AtLeast(keep) => Self::Passed(format!(
+                "inbox rows are kept for {} hours, and longer while the topics have older records",
+                keep.as_secs() / 3600
+            )),
+            InboxRetention::Forever => Self::Passed("inbox rows are kept forever".to_owned()),
+            InboxRetention::Unknown(warning) => Self::Warning(warning),
+            InboxRetention::Invalid(failure) => Self::Failed(failure),
+        }
     }
 }
 
@@ -249,5 +256,20 @@ async fn delete_older_than(sink: &SinkConnector, age_ms: i64) -> Result<(), Fail
             Some(reached) => from = literal(reached),
             None => return Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_topic_retention_is_a_warning_of_check() {
+        let unknown = InboxRetention::Unknown("never cleaned up".to_owned());
+        assert!(matches!(Outcome::from(unknown), Outcome::Warning(_)));
+        assert!(matches!(
+            Outcome::from(InboxRetention::Forever),
+            Outcome::Passed(_)
+        ));
     }
 }

@@ -15,6 +15,7 @@ use super::service::UNMANAGED;
 use super::slot::SlotState;
 use super::snapshot::is_read_with_parent;
 use super::tables::TableState;
+use crate::check_result::Outcome;
 use crate::config::{Autocreate, SnapshotMode, SourceConnector};
 use crate::error::Failure;
 use crate::postgres::{ServerIdentity, Session, identifier, number, qualified};
@@ -45,11 +46,25 @@ impl Session {
     /// All problems found.
     pub async fn preflight(&self, connector: &SourceConnector) -> Result<Preflight, Vec<Failure>> {
         let mut check = Check::new(self, connector);
-        let found = check.run().await;
-        check
-            .problems
-            .extend(check.isolated.drain(..).map(Failure::config));
+        let found = check.run_strictly().await;
         check.finish(found)
+    }
+
+    /// [`Session::preflight`] as check results: a summary and the warnings, or else the failures.
+    pub(crate) async fn preflight_outcomes(&self, connector: &SourceConnector) -> Vec<Outcome> {
+        let mut check = Check::new(self, connector);
+        let found = check.run_strictly().await;
+        let warnings = std::mem::take(&mut check.advice);
+        match check.finish(found) {
+            Ok(preflight) if preflight.outdated.is_empty() => {
+                let summary = std::iter::once(Outcome::Passed(preflight.summary()));
+                (summary.chain(warnings.into_iter().map(Outcome::Warning))).collect()
+            }
+            Ok(Preflight {
+                outdated: failures, ..
+            })
+            | Err(failures) => failures.into_iter().map(Outcome::Failed).collect(),
+        }
     }
 
     /// [`Session::preflight`] without the problems of individual tables, which must not stop the
@@ -105,9 +120,6 @@ impl Session {
 }
 
 impl Preflight {
-    /// Starts a note about a probable mistake.
-    pub(crate) const WARNING: &str = "warning: ";
-
     /// What rows of tables mean that are not ours.
     pub fn foreign(&self) -> Foreign {
         match self.tables.is_empty() && !self.outdated.is_empty() {
@@ -139,6 +151,8 @@ struct Check<'a> {
     unpublished: Vec<u32>,
     changes: Vec<PublicationChange>,
     warnings: Vec<String>,
+    /// Warnings that only the preflight check reports; a running connector does not log them.
+    advice: Vec<String>,
     notes: Vec<String>,
     /// Rows that were written under older names may wait in the slot.
     has_backlog: bool,
@@ -172,6 +186,7 @@ impl<'a> Check<'a> {
             unpublished: Vec::new(),
             changes: Vec::new(),
             warnings: Vec::new(),
+            advice: Vec::new(),
             notes: Vec::new(),
             has_backlog: false,
             streaming: false,
@@ -181,13 +196,8 @@ impl<'a> Check<'a> {
     fn finish(mut self, found: Result<Found, Failure>) -> Result<Preflight, Vec<Failure>> {
         match found {
             Ok((identity, slot, tables)) if self.problems.is_empty() => {
-                let missing = self.changes.iter().flat_map(|change| &change.missing);
-                let missing = missing
-                    .filter(|_| self.has_backlog)
-                    .map(|table| &table.problem);
-                let warnings = self.warnings.iter().chain(missing);
-                self.notes
-                    .extend(warnings.map(|text| format!("{}{text}", Preflight::WARNING)));
+                let warnings = self.advice.into_iter().map(Outcome::Warning);
+                self.notes.extend(warnings.map(|it| it.to_string()));
                 Ok(Preflight {
                     identity,
                     slot,
@@ -267,8 +277,21 @@ impl<'a> Check<'a> {
         if slot.is_none() {
             self.may_snapshot(&tables);
         }
+        self.advice.append(&mut self.warnings);
+        if self.has_backlog {
+            let missing = self.changes.iter().flat_map(|change| &change.missing);
+            self.advice
+                .extend(missing.map(|table| table.problem.clone()));
+        }
         let labels = tables.iter().map(TableState::label).collect();
         Ok((identity, slot, labels))
+    }
+
+    /// [`Check::run`], with the problems of individual tables as failures.
+    async fn run_strictly(&mut self) -> Result<Found, Failure> {
+        let found = self.run().await;
+        (self.problems).extend(self.isolated.drain(..).map(Failure::config));
+        found
     }
 
     fn problem(&mut self, text: String) {

@@ -26,8 +26,9 @@ pub use self::polled::RelayOptions;
 use self::server::Login;
 use self::survey::Stream;
 use super::shell::{program, quoted};
-use crate::admin::check::{look, probe};
+use crate::admin::check::{IdleSlot, check_source, probe};
 use crate::admin::partitioner::{Samples, sample_keys};
+use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::{Connector, LoadRequest, Secret, load};
 use crate::error::{Class, Failure};
 use crate::postgres::Session;
@@ -332,49 +333,43 @@ async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 
             return Class::Config.exit_code();
         }
     };
-    let mut code = 0;
+    let mut code = None;
     for connector in &config.connectors {
         let Connector::Source(source) = connector else {
             continue;
         };
         let answer = tokio::time::timeout(KAFKA, probe(&config.worker, source)).await;
-        let late = || Err(Failure::retriable("timed out"));
-        let mut kafka = answer.unwrap_or_else(|_| late());
-        if let Err(failure) = &kafka
-            && failure.class() == Class::Retriable
-        {
+        let kafka = answer.unwrap_or_else(|_| Err(Failure::retriable("timed out")));
+        let is_unreachable = matches!(&kafka, Err(failure) if failure.class() == Class::Retriable);
+        if is_unreachable && let Err(failure) = &kafka {
             dialogue.tell(format!(
                 "Kafka cannot be reached from here ({failure}); the file is written anyway, and `run` waits \
                  for it"
             ));
-            kafka = late();
         }
-        look(
+        let mut checks = Checks::new(&source.name);
+        checks.add(Subject::Kafka, kafka);
+        let options = config.definition.recovery_options(source);
+        check_source(
             &config.worker,
             source,
-            &config.definition.recovery_options(source),
-            kafka,
-            &mut |subject, outcome| {
-                if let Ok(text) = &outcome
-                    && text.starts_with("warning: ")
-                {
-                    dialogue.tell(text);
-                }
-                if let Err(failure) = outcome
-                    && !(subject == "kafka" && failure.class() == Class::Retriable)
-                {
-                    dialogue.tell(format!("still to do: {subject}: {failure}"));
-                    code = if code == 0 {
-                        failure.class().exit_code()
-                    } else {
-                        code
-                    };
-                }
-            },
+            &options,
+            IdleSlot::Leave,
+            &mut checks,
         )
         .await;
+        for (subject, outcome) in checks.results {
+            match outcome {
+                Outcome::Warning(_) => dialogue.tell(outcome.to_string()),
+                Outcome::Failed(failure) if !(subject == Subject::Kafka && is_unreachable) => {
+                    dialogue.tell(format!("still to do: {}: {failure}", subject.label()));
+                    code.get_or_insert(failure.class().exit_code());
+                }
+                _ => {}
+            }
+        }
     }
-    code
+    code.unwrap_or(0)
 }
 
 /// What to type next.

@@ -45,10 +45,9 @@ impl<'a> Check<'a> {
         let payload = &router.options.payload;
         let is_oid = |column: &ColumnState| column.is_oid && column.name == *payload;
         if table.parent.is_none() && table.columns.iter().any(is_oid) {
-            self.notes.push(format!(
-                "{}the payload column \"{payload}\" of {} has the type oid, so records contain the number \
+            self.advice.push(format!(
+                "the payload column \"{payload}\" of {} has the type oid, so records contain the number \
                  of a large object instead of its content; use text, jsonb or bytea (in JPA, remove @Lob)",
-                super::Preflight::WARNING,
                 table.label()
             ));
         }

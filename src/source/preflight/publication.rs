@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::{Check, Preflight, SCHEMAS_SINCE, Severity};
+use super::{Check, SCHEMAS_SINCE, Severity};
 use crate::config::Autocreate;
 use crate::error::Failure;
 use crate::postgres::identifier;
@@ -345,18 +345,16 @@ impl Check<'_> {
             ));
         }
         if entry.is_some() && state.needs_identity && table.lacks_identity {
-            self.notes.push(format!(
-                "{}{} or its new partitions have no usable replica identity, so Postgres rejects the \
+            self.advice.push(format!(
+                "{} or its new partitions have no usable replica identity, so Postgres rejects the \
                  updates and deletes that the publication publishes (give it a primary key, or publish \
                  only inserts)",
-                Preflight::WARNING,
                 table.label()
             ));
         } else if !state.needs_identity && table.lacks_identity && needs_updates(self.connector) {
-            self.notes.push(format!(
-                "{}table.op.invalid.behavior and transaction metadata do not see updates and deletes of \
+            self.advice.push(format!(
+                "table.op.invalid.behavior and transaction metadata do not see updates and deletes of \
                  {}; give it a primary key, and let the publication publish them",
-                Preflight::WARNING,
                 table.label()
             ));
         }
@@ -405,11 +403,10 @@ impl Check<'_> {
             if needs_updates(self.connector)
                 && identity_statements(self.connector, tables).is_none()
             {
-                self.notes.push(format!(
-                    "{}publication \"{name}\" will not publish updates and deletes, because a table has no \
+                self.advice.push(format!(
+                    "publication \"{name}\" will not publish updates and deletes, because a table has no \
                      usable replica identity; table.op.invalid.behavior and transaction metadata will \
-                     not see them",
-                    Preflight::WARNING
+                     not see them"
                 ));
             }
         } else {

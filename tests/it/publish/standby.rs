@@ -144,6 +144,14 @@ fn an_unidentified_slot_holder_is_a_warning() {
     scene.sql(&format!(
         "select pg_create_logical_replication_slot('{name}', 'pgoutput', true)"
     ));
+    let connector = scene.connector();
+    let name = &connector.name;
+    run_files(&["check"], &scene.worker(), &[&connector])
+        .expect(0)
+        .says(&[
+            &format!("WARN {name}: start-up: warning: cannot verify that the slot's holder"),
+            &format!("ok   {name}: start-up: would wait as standby"),
+        ]);
     let mut standby = scene.spawn().allowing("cannot verify");
     standby.wait_complaint(&["cannot verify that the slot's holder"]);
     standby.wait_ready();
