@@ -96,6 +96,8 @@ pub struct TableIndex(pub u8);
 impl TableIndex {
     /// No table: the record of a position, which travels among the events.
     pub const POSITION: Self = Self(u8::MAX);
+    /// No table: a logical message, or a record that walpost generates.
+    pub(crate) const NONE: Self = Self(u8::MAX - 1);
 }
 
 /// Milliseconds since the epoch by this machine's clock; 0 before 1970.

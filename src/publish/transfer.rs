@@ -4,6 +4,7 @@ mod batches;
 mod held;
 mod late;
 mod recheck;
+mod table_names;
 mod unmarked;
 mod unpublishable;
 
@@ -16,6 +17,7 @@ use tracing::info;
 pub(super) use batches::OffsetProgress;
 use held::HeldRecord;
 use late::LateRecords;
+use table_names::TableNames;
 use unmarked::{UndeliveredRows, row_to_mark};
 use unpublishable::earlier_rejection;
 
@@ -31,7 +33,7 @@ use crate::observability::Telemetry;
 use crate::offset::OffsetStore;
 use crate::outbox::{Conversion, Item, Outbox, Pending};
 use crate::producer::Producer;
-use crate::record::{Origin, Record, TableIndex, wall_clock_ms};
+use crate::record::{Origin, Record, wall_clock_ms};
 use crate::recovery::horizon::{LateTables, Witnesses};
 use crate::registry::Resolver;
 use crate::source::Unfinished;
@@ -98,7 +100,7 @@ pub(super) struct Transfer {
     counters: DeliveryCounters,
     drop_reporter: DropReporter,
     late: LateRecords,
-    tables: Vec<String>,
+    tables: TableNames,
     held: Option<HeldRecord>,
     batch: BatchEnd,
     /// The number of events enqueued from the Postgres transaction being read.
@@ -151,7 +153,7 @@ impl Transfer {
             counters: DeliveryCounters::default(),
             drop_reporter: DropReporter::new(context),
             late: LateRecords::default(),
-            tables: Vec::new(),
+            tables: TableNames::default(),
             held: None,
             batch: BatchEnd::default(),
             open_transaction_events: 0,
@@ -233,7 +235,7 @@ impl Transfer {
     /// Enqueues, drops, dead-letters or holds one event. Returns whether it is held.
     fn process_event(&mut self, item: &Item<'_>, now_ms: i64) -> Result<bool, Failure> {
         let is_blocked = self.is_aggregate_blocked(item);
-        let origin = origin(&mut self.tables, item);
+        let origin = self.tables.origin(item);
         let end = resume_point_after(item);
         match self.route_and_enqueue(item, origin, is_blocked, now_ms)? {
             EventOutcome::Dropped => Ok(false),
@@ -342,8 +344,7 @@ impl Transfer {
 
     /// Adds the table's name to a failure that is about a row.
     pub(super) fn with_table_name(&self, failure: Failure) -> Failure {
-        let origin = failure.origin();
-        match origin.and_then(|origin| self.tables.get(usize::from(origin.table.0))) {
+        match failure.origin().and_then(|origin| self.tables.name(origin)) {
             Some(table) => failure.within(&format!("table {table}")),
             None => failure,
         }
@@ -381,34 +382,4 @@ fn log_truncate(change: &Change<'_>) {
         lsn = %change.lsn,
         "an outbox table was truncated; its events are not affected"
     );
-}
-
-/// The LSN, table and commit time that identify an event in errors.
-fn origin(tables: &mut Vec<String>, item: &Item<'_>) -> Origin {
-    let table = match item {
-        Item::Change(change) => table_index(tables, change.relation),
-        Item::Message(_) => TableIndex(0),
-    };
-    Origin {
-        lsn: item.lsn(),
-        table,
-        committed_us: item.commit().map(|commit| commit.time_us),
-    }
-}
-
-/// The table's index in `tables`, to which it is added if new. All tables beyond the 255th share
-/// the last index.
-fn table_index(tables: &mut Vec<String>, relation: &Relation) -> TableIndex {
-    let is = |name: &String| {
-        name.len() == relation.schema.len() + 1 + relation.table.len()
-            && name.starts_with(&relation.schema)
-            && name.ends_with(&relation.table)
-    };
-    let index = tables.iter().position(is).unwrap_or_else(|| {
-        if tables.len() < usize::from(u8::MAX) {
-            tables.push(format!("{}.{}", relation.schema, relation.table));
-        }
-        tables.len() - 1
-    });
-    TableIndex(u8::try_from(index).unwrap_or(u8::MAX))
 }

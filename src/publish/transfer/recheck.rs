@@ -5,7 +5,7 @@
 
 use tokio::time::sleep_until;
 
-use super::{Transfer, origin, wall_clock_ms};
+use super::{Transfer, wall_clock_ms};
 use crate::error::Failure;
 use crate::outbox::{Item, Outcome};
 use crate::postgres::Session;
@@ -74,7 +74,7 @@ impl Transfer {
                 Some(Event::Message(message)) => break Item::Message(message),
             }
         };
-        let origin = origin(&mut self.tables, &item);
+        let origin = self.tables.origin(&item);
         let outcome = self
             .resolver
             .record_of(&mut self.outbox, &item, wall_clock_ms());

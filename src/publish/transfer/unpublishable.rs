@@ -119,7 +119,7 @@ impl Transfer {
                 .positions
                 .resume_point()
                 .map_or(Lsn::MIN, ResumePoint::lsn),
-            table: TableIndex(0),
+            table: TableIndex::NONE,
             committed_us: None,
         }
     }

@@ -116,3 +116,16 @@ fn converters_and_transforms_that_need_a_struct_still_get_one() {
         }
     }
 }
+
+#[test]
+fn an_error_about_a_message_names_no_table() {
+    let mut scene = scene("UTF8");
+    scene.sql(&file("message.sql"));
+    scene.event("k", 1);
+    scene.sql("select walpost_emit('order', 'k', 'T', jsonb_build_array(repeat('x', 5000)))");
+    let connector = connector(&scene).set("producer.override.max.request.size", "3000");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.expect_exit(4, &[&scene.topic("order")]);
+    let log = walpost.log();
+    assert!(!log.contains("table public.outbox: "), "{log}");
+}

@@ -179,3 +179,28 @@ fn a_generated_column_matters_only_where_it_is_read() {
     }
     assert_eq!(scene.records("order").len(), 1);
 }
+
+#[test]
+#[ignore = "extended"]
+fn an_error_names_its_table_among_hundreds() {
+    let mut scene = Scene::new("tables");
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
+    for n in 1..=260 {
+        scene.sql(&format!(
+            "create table outbox_{n} (like outbox including all)"
+        ));
+    }
+    let connector = (scene.connector())
+        .set("table.include.list", "public.outbox_[0-9]+")
+        .set("producer.override.max.request.size", "3000");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("");
+    walpost.wait_streaming();
+    for n in 1..=260 {
+        let size = if n == 259 { 5_000 } else { 1 };
+        scene.sql(&format!(
+            "insert into outbox_{n} (aggregatetype, aggregateid, payload)
+             values ('order', 'k', jsonb_build_array(repeat('x', {size})))"
+        ));
+    }
+    walpost.expect_exit(4, &["table public.outbox_259: "]);
+}
