@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::context::{Context, Learned};
 use super::dead_letters::ReadFrom;
 use super::forced_commits::Aborted;
+use super::observers::ObserverTasks;
+use super::pipeline::EventSource as _;
 use super::retry::Reason;
 use super::slot_reader::SlotReader;
 use super::startup::{Prepared, Start, prepare};
 use super::stream::RunningStream;
-use super::transfer::EventSource as _;
-use super::{Recovered, publication, slot_creation, snapshot, verifier};
+use super::{Recovered, publication, slot_creation, snapshot};
 use crate::config::{Slot, SnapshotMode, SourceConnector, Worker};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
@@ -198,8 +200,8 @@ impl<'c> Attempt<'c> {
             None => Replication::connect_for(connector).await?,
         };
         replication.expect(&ready.server).await?;
-        let (transfer, read_from) = (&mut ready.transfer, ReadFrom::Stream(at.lsn(), partial));
-        transfer.open_dead_letters(self.context, read_from).await?;
+        let (pipeline, read_from) = (&mut ready.pipeline, ReadFrom::Stream(at.lsn(), partial));
+        pipeline.open_dead_letters(self.context, read_from).await?;
         self.start_stream(ready, replication, at, partial, None)
             .await
     }
@@ -241,7 +243,7 @@ impl<'c> Attempt<'c> {
         if with_snapshot {
             // Stored before the slot exists, so that after a crash the slot is not mistaken for one
             // that an operator prepared.
-            ready.transfer.begin_snapshot().await?;
+            ready.pipeline.begin_snapshot().await?;
         }
         let created = self.create_slot(&ready, &mut replication, slot).await?;
         let (snapshot, at) = match (created, slot) {
@@ -254,8 +256,8 @@ impl<'c> Attempt<'c> {
             true => ReadFrom::Snapshot(at.lsn()),
             false => ReadFrom::Stream(at.lsn(), None),
         };
-        let transfer = &mut ready.transfer;
-        transfer.open_dead_letters(self.context, read_from).await?;
+        let pipeline = &mut ready.pipeline;
+        pipeline.open_dead_letters(self.context, read_from).await?;
         let mut stored = None;
         if with_snapshot {
             stored = snapshot::take(
@@ -350,9 +352,9 @@ impl<'c> Attempt<'c> {
         let replication = self.connect_replication(&ready.server).await?;
         let options = self.start_options(at, Some(behind), ready.foreign);
         let mut source = replication.start(options).await?;
-        ready.transfer.enable_prechecks();
+        ready.pipeline.sender.producer.be_wary();
         ready
-            .transfer
+            .pipeline
             .verify_next_event(&mut source, &ready.session)
             .await?;
         source.stop().await
@@ -394,7 +396,7 @@ impl<'c> Attempt<'c> {
         let options = self.start_options(at, partial, ready.foreign);
         if partial.is_some() {
             // The next event may be the one that ended the last stream.
-            ready.transfer.enable_prechecks();
+            ready.pipeline.sender.producer.be_wary();
         }
         let expected = ready
             .slot_confirmed
@@ -436,21 +438,18 @@ impl<'c> Attempt<'c> {
         if let Some(stored) = stored {
             reader.confirm(stored).await?;
         }
-        ready.transfer.stream_from(at, partial, reader.unfinished());
+        ready.pipeline.stream_from(at, partial, reader.unfinished());
+        let ends = ready.pipeline.sender.producer.end_offsets();
         Ok(Started::Streaming(Box::new(RunningStream {
             context,
             reader,
-            sampler: (ready.sampler).spawn(
-                context,
-                ready.session.clone(),
-                ready.transfer.end_offsets(),
-            ),
-            transfer: ready.transfer,
-            _verifier: verifier::start(context)?,
+            observers: ObserverTasks::start(context, ready.sampler, &ready.session, ends)?,
+            pipeline: ready.pipeline,
             session: ready.session,
             heartbeat: ready.heartbeat,
             _permit: ready.permit,
             outdated: ready.outdated,
+            metrics_due: Instant::now(),
         })))
     }
 }

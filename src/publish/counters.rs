@@ -10,7 +10,7 @@ use super::context::Context;
 use super::publication::TableLog;
 use crate::config::{InvalidOp, SourceConnector};
 use crate::observability::{Telemetry, TopicCounter};
-use crate::outbox::{Dropped, Item, Notices, Replaced, unrouted_warning};
+use crate::outbox::{Dropped, Item, Outbox, Replaced, unrouted_warning};
 use crate::record::{FastMap, Record};
 
 /// The minimum time between two log messages about updates of outbox rows.
@@ -48,11 +48,8 @@ impl DeliveryCounters {
         !self.topics.is_empty()
     }
 
-    /// Registers a topic, if it is new, and returns its index.
+    /// Registers a new topic, and returns its index.
     pub(super) fn add_topic(&mut self, topic: &str, counter: TopicCounter) -> usize {
-        if let Some(known) = self.find(topic) {
-            return known;
-        }
         let index = self.topics.len();
         self.topics.push((counter, TopicCounts::default()));
         self.index.insert(topic.to_owned(), index);
@@ -112,6 +109,8 @@ pub(super) struct DropReporter {
     table_log: TableLog,
     /// OIDs of the unrouted tables that were reported to `table_log`.
     unrouted: HashSet<u32>,
+    /// Dropped events that are not in the metrics yet, by reason.
+    dropped: Vec<(&'static str, u64)>,
     updates: u64,
     last: Option<Instant>,
     /// The columns that have been warned about, with their table.
@@ -124,15 +123,22 @@ impl DropReporter {
             connector: Arc::clone(&context.connector),
             table_log: context.table_log.clone(),
             unrouted: HashSet::new(),
+            dropped: Vec::new(),
             updates: 0,
             last: None,
             warned_columns: HashSet::new(),
         }
     }
 
-    /// Counts replaced values and timestamps, and logs the first one of each column.
-    pub(super) fn replaced(&mut self, telemetry: &Telemetry, notices: &Notices) {
-        for (what, count) in [("value", notices.values), ("timestamp", notices.times)] {
+    /// Adds a batch's dropped events and replaced values to the metrics, and logs the first replacement
+    /// in each column.
+    pub(super) fn report(&mut self, telemetry: &Telemetry, outbox: &mut Outbox) {
+        for (reason, count) in self.dropped.drain(..) {
+            telemetry.dropped(reason, count);
+        }
+        let notices = outbox.take_notices();
+        let replaced = [("value", notices.values), ("timestamp", notices.times)];
+        for (what, count) in replaced.into_iter().chain(outbox.take_losses()) {
             if count > 0 {
                 telemetry.replaced(what, count);
             }
@@ -166,8 +172,12 @@ impl DropReporter {
     }
 
     /// Counts a dropped event, and logs unrouted tables and updates of outbox rows.
-    pub(super) fn dropped(&mut self, telemetry: &Telemetry, item: &Item<'_>, dropped: Dropped) {
-        telemetry.dropped(label(dropped), 1);
+    pub(super) fn dropped(&mut self, item: &Item<'_>, dropped: Dropped) {
+        let reason = label(dropped);
+        match self.dropped.iter_mut().find(|(known, _)| *known == reason) {
+            Some((_, count)) => *count += 1,
+            None => self.dropped.push((reason, 1)),
+        }
         if let (Dropped::NotRouted, Item::Change(change)) = (dropped, item)
             && self.unrouted.insert(change.relation.oid)
         {

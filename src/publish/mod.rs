@@ -6,6 +6,7 @@
 
 mod attempt;
 mod claim;
+mod commit;
 mod context;
 mod counters;
 mod dead_letters;
@@ -15,7 +16,7 @@ mod heartbeat;
 mod observers;
 mod outage;
 pub(crate) mod ownership;
-mod positions;
+mod pipeline;
 mod progress;
 mod publication;
 mod recovery;
@@ -27,8 +28,7 @@ mod snapshot;
 mod startup;
 mod stream;
 mod supervisor;
-mod transfer;
-mod verifier;
+mod timer;
 
 pub(crate) use crate::recovery::horizon::LateTables;
 pub(crate) use crate::recovery::{RecoverOptions, Recovery};

@@ -1,5 +1,10 @@
 //! Marking and recovery, which observe delivery but take no part in it.
 
+mod events;
+mod tasks;
+mod unmarked;
+mod verifier;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,16 +12,18 @@ use tokio::sync::Mutex;
 
 use super::context::Context;
 use super::startup::{Prepared, Start};
-use super::verifier::VerifierState;
 use crate::error::Failure;
 use crate::mark::{MarkQueue, Marker, MarkerOptions, Target};
 use crate::offset::{Decision, HorizonTracker};
+pub(super) use events::EventObserver;
+pub(super) use tasks::ObserverTasks;
+use verifier::VerifierState;
 
 /// The observers' state, which outlasts the attempts.
 #[derive(Default)]
 pub(crate) struct Observers {
     pub(crate) horizon: HorizonTracker,
-    pub(super) verifier: Arc<Mutex<VerifierState>>,
+    verifier: Arc<Mutex<VerifierState>>,
     marker: Option<Marker>,
     /// [`Observers::finish`] could not mark all delivered rows.
     pub(super) has_unmarked_rows: bool,
@@ -63,7 +70,7 @@ impl Observers {
         }
     }
 
-    pub(super) fn mark_queue(&self) -> Option<&MarkQueue> {
+    fn mark_queue(&self) -> Option<&MarkQueue> {
         self.marker.as_ref().map(|marker| &marker.queue)
     }
 }

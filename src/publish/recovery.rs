@@ -76,7 +76,7 @@ impl<'c> Attempt<'c> {
             Some(_) => ReadFrom::Stream(at.lsn(), partial),
             None => ReadFrom::Recovery(at.lsn()),
         };
-        ready.transfer.open_dead_letters(context, read_from).await?;
+        ready.pipeline.open_dead_letters(context, read_from).await?;
         let tables = comparison.summary();
         warn_about_order(&report);
         let mut rows = comparison.into_rows_to_publish();
@@ -114,7 +114,7 @@ impl<'c> Attempt<'c> {
         ready
             .store
             .prepare_recovery(&recovery.interrupted_horizon());
-        ready.transfer.begin_snapshot().await?;
+        ready.pipeline.begin_snapshot().await?;
         if recovery.slot == SlotFate::Replace {
             ready
                 .session

@@ -5,12 +5,13 @@ use std::future::Future;
 use tokio::time::sleep_until;
 
 use super::context::Context;
+use super::pipeline::{BatchEnd, EventSource};
 use super::progress::StageProgress;
-use super::transfer::{BatchEnd, EventSource};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::observability::{self, Stage};
 use crate::offset::Stored;
+use crate::postgres::Session;
 use crate::source::row::Event;
 use crate::source::{Source, Unfinished};
 
@@ -19,6 +20,8 @@ pub(super) struct SlotReader<'c> {
     context: &'c Context,
     pub(super) source: Source,
     progress: StageProgress,
+    /// The pid that the slot monitor knows.
+    walsender: i32,
     /// The connector's newest stored offset.
     stored: &'c mut Option<Lsn>,
 }
@@ -33,9 +36,26 @@ impl<'c> SlotReader<'c> {
         source.provide_transaction_metadata(context.connector.routing.transaction_topic.is_some());
         Self {
             context,
+            walsender: source.backend_pid(),
             source,
             progress: StageProgress::starting_at(at),
             stored,
+        }
+    }
+
+    /// Waits until there is something to read, unless the pipeline `has_work` already. Cancel-safe.
+    pub(super) async fn fill_unless(&mut self, has_work: bool) -> Result<(), Failure> {
+        match has_work {
+            true => Ok(()),
+            false => self.source.fill().await,
+        }
+    }
+
+    /// Tells the slot monitor if a change of protocol has started another walsender.
+    pub(super) fn report_walsender(&mut self, session: &Session) {
+        let pid = self.source.backend_pid();
+        if std::mem::replace(&mut self.walsender, pid) != pid {
+            self.context.monitor.set_stream(Some((pid, session)));
         }
     }
 

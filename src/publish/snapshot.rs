@@ -7,8 +7,8 @@ use tokio::time::{Instant, interval};
 use tracing::info;
 
 use super::context::{Context, Learned};
+use super::pipeline::{EventSource, OffsetProgress};
 use super::startup::Prepared;
-use super::transfer::{EventSource, OffsetProgress};
 use crate::config::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::ResumePoint;
@@ -86,13 +86,13 @@ pub(super) async fn publish(
     end: (ResumePoint, Option<Partial>),
 ) -> Result<Option<Stored>, Failure> {
     let taken = produce_rows(context, ready, rows, end).await;
-    learned.kafka_authenticated |= ready.transfer.has_found_topic();
+    learned.kafka_authenticated |= ready.pipeline.sender.has_found_topic();
     if let Ok(Some(_)) = &taken {
-        ready.transfer.update_metrics();
+        ready.pipeline.update_metrics();
     }
     context.telemetry.snapshot(None);
-    ready.transfer.abort().await;
-    taken.map_err(|failure| ready.transfer.with_table_name(failure))
+    ready.pipeline.sender.abort().await;
+    taken.map_err(|failure| ready.pipeline.with_table_name(failure))
 }
 
 /// Produces the rows of a snapshot or a recovery, and then stores the offset `at` from which the stream
@@ -103,7 +103,7 @@ async fn produce_rows<R: TableRows>(
     snapshot: &mut R,
     (at, partial): (ResumePoint, Option<Partial>),
 ) -> Result<Option<Stored>, Failure> {
-    let transfer = &mut ready.transfer;
+    let pipeline = &mut ready.pipeline;
     let mut control = context.control.clone();
     report_state(context);
     let mut reporter = ProgressReporter::new(context, R::NAME);
@@ -113,8 +113,8 @@ async fn produce_rows<R: TableRows>(
         // A continuous flow of rows would starve other tasks, including the session that holds the
         // setup lock.
         yield_now().await;
-        let reads = transfer.has_room() && !control.is_paused();
-        let holds = transfer.is_holding_record();
+        let reads = pipeline.has_room() && !control.is_paused();
+        let holds = pipeline.is_holding_record();
         tokio::select! {
             biased;
             () = context.control.stop.cancelled() => {
@@ -122,7 +122,7 @@ async fn produce_rows<R: TableRows>(
                 return Ok(None);
             }
             () = control.pause_changed() => report_state(context),
-            reached = transfer.next_progress() => match reached? {
+            reached = pipeline.next_progress() => match reached? {
                 Some(OffsetProgress::Delivered(_)) => {
                     // If the lock was lost, another instance may have replaced the slot.
                     if let Some(lock) = &ready.lock {
@@ -137,18 +137,18 @@ async fn produce_rows<R: TableRows>(
             },
             _ = ticks.tick() => {
                 reporter.report(&snapshot.progress());
-                transfer.update_metrics();
+                pipeline.update_metrics();
             }
             () = std::future::ready(()), if reads && holds => {
-                transfer.read(snapshot, &ready.session, false).await?;
+                pipeline.read(snapshot, &ready.session, false).await?;
             }
             filled = snapshot.fill(), if unread && reads => {
                 filled?;
                 unread = snapshot.ask().await?;
                 if unread {
-                    transfer.read(snapshot, &ready.session, false).await?;
+                    pipeline.read(snapshot, &ready.session, false).await?;
                 } else {
-                    transfer.end_snapshot(at, partial)?;
+                    pipeline.end_snapshot(at, partial)?;
                 }
             }
         }

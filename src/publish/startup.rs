@@ -9,8 +9,9 @@ use super::claim::{Claim, ClaimOutcome, SlotWait, sleep_or_shutdown};
 use super::context::{Context, Learned};
 use super::facts::{Facts, server_facts, slot_facts};
 use super::heartbeat::HeartbeatTask;
+use super::observers::EventObserver;
 use super::ownership;
-use super::transfer::Transfer;
+use super::pipeline::Pipeline;
 use crate::config::{OffsetStorage, SourceConnector};
 use crate::control::SlotPermit;
 use crate::error::{Class, Failure};
@@ -32,7 +33,7 @@ pub(super) struct Prepared {
     pub(super) session: Session,
     pub(super) store: Arc<OffsetStore>,
     pub(super) heartbeat: HeartbeatTask,
-    pub(super) transfer: Transfer,
+    pub(super) pipeline: Pipeline,
     /// Excludes other instances until the slot is active.
     pub(super) lock: Option<SetupLock>,
     /// The replication connection, if startup has already opened one.
@@ -156,12 +157,12 @@ pub(super) async fn prepare(
         heartbeat: HeartbeatTask::start(context, &session),
         session,
         connector: following,
-        transfer: Transfer::new(
+        pipeline: Pipeline::new(
             context,
             learned,
             producer,
             Arc::clone(&store),
-            late_tables.clone(),
+            EventObserver::new(context, late_tables.clone()),
         ),
         sampler: Sampler::new(late_tables),
         store,

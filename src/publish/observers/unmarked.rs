@@ -8,9 +8,6 @@ use crate::mark::{Ids, MAX_BYTES, MarkQueue};
 use crate::outbox::Item;
 use crate::recovery::horizon::Witnesses;
 
-/// A row's transaction id and the text of its id column.
-pub(super) type RowToMark<T> = (u32, T);
-
 /// The rows up to one resume point.
 #[derive(Default)]
 struct Rows {
@@ -22,6 +19,10 @@ struct Rows {
 pub(super) struct UndeliveredRows {
     queue: MarkQueue,
     tables: HashSet<u32>,
+    /// The transaction id of the last event; `None` for a logical message, and for a row without an id.
+    last_xid: Option<u32>,
+    /// The text of its id column. The event's record may be held until the row is no longer available.
+    last_id: Vec<u8>,
     /// The rows after the last sealed resume point.
     open: Rows,
     /// How many of them belong to complete transactions.
@@ -31,20 +32,13 @@ pub(super) struct UndeliveredRows {
     bytes: usize,
 }
 
-/// `None` for a logical message, and for a row without an id.
-pub(super) fn row_to_mark<'a>(item: &Item<'a>, columns: &Witnesses) -> Option<RowToMark<&'a [u8]>> {
-    let Item::Change(change) = item else {
-        return None;
-    };
-    let id = change.new_text(columns.id_position(change.relation.oid)?)?;
-    Some((change.commit.map_or(Ids::VISIBLE, |commit| commit.xid), id))
-}
-
 impl UndeliveredRows {
     pub(super) fn new(queue: MarkQueue) -> Self {
         Self {
             queue,
             tables: HashSet::new(),
+            last_xid: None,
+            last_id: Vec::new(),
             open: Rows::default(),
             complete: 0,
             sealed: VecDeque::new(),
@@ -59,9 +53,27 @@ impl UndeliveredRows {
         }
     }
 
-    pub(super) fn on_enqueued(&mut self, (xid, id): RowToMark<&[u8]>) {
+    pub(super) fn on_event(&mut self, item: &Item<'_>, columns: &Witnesses) {
+        self.last_xid = None;
+        if let Item::Change(change) = item
+            && let Some(position) = columns.id_position(change.relation.oid)
+            && let Some(id) = change.new_text(position)
+        {
+            self.last_xid = Some(change.commit.map_or(Ids::VISIBLE, |commit| commit.xid));
+            id.clone_into(&mut self.last_id);
+        }
+    }
+
+    /// Records that the last event's record was enqueued.
+    pub(super) fn on_enqueued(&mut self) {
+        let Some(xid) = self.last_xid.take() else {
+            return;
+        };
         match self.bytes + self.open.ids.bytes() < MAX_BYTES {
-            true => self.open.ids.push(xid, &String::from_utf8_lossy(id)),
+            true => self
+                .open
+                .ids
+                .push(xid, &String::from_utf8_lossy(&self.last_id)),
             false => self.open.is_truncated = true,
         }
     }

@@ -8,12 +8,12 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::DropGuard;
 use tracing::{debug, error, warn};
 
-use super::context::Context;
 use crate::background::{self, SessionFactory};
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::error::Failure;
 use crate::observability::Telemetry;
 use crate::offset::HorizonTracker;
+use crate::publish::context::Context;
 use crate::record::wall_clock_ms;
 use crate::recovery::{Comparison, KnownMissing, Report, State, VerifyRequest, wait_for_connector};
 

@@ -5,7 +5,7 @@
 
 use tokio::time::sleep_until;
 
-use super::{Transfer, wall_clock_ms};
+use super::{Pipeline, wall_clock_ms};
 use crate::error::Failure;
 use crate::outbox::{Item, Outcome};
 use crate::postgres::Session;
@@ -23,7 +23,7 @@ enum NextEvent {
     NotReceived,
 }
 
-impl Transfer {
+impl Pipeline {
     /// Checks that the first event of `source` can be published. Only the broker can tell for sure,
     /// so the event is sent in a separate transaction, which is aborted.
     ///
@@ -37,13 +37,7 @@ impl Transfer {
         loop {
             match self.convert_next_event(source, session).await? {
                 NextEvent::Record(mut record, origin) => {
-                    self.producer.prepare_for(&record).await?;
-                    self.producer
-                        .renew_if_late(&mut record, origin.committed_us);
-                    let tried = match self.producer.enqueue(&record, origin) {
-                        Ok(()) => self.producer.abort_when_acknowledged().await,
-                        rejected => rejected,
-                    };
+                    let tried = self.sender.send_and_abort(&mut record, origin).await;
                     return tried.map_err(|failure| self.with_table_name(failure));
                 }
                 NextEvent::Harmless => return Ok(()),

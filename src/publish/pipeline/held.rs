@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use super::unmarked::{RowToMark, row_to_mark};
-use super::unpublishable::report_skipped;
-use super::{EventSource, Transfer, resume_point_after, wall_clock_ms};
+use super::poison::report_skipped;
+use super::{EventSource, Pipeline, resume_point_after, wall_clock_ms};
 use crate::deadletter::Letter;
-use crate::error::{Class, Failure};
+use crate::error::Failure;
 use crate::lsn::ResumePoint;
 use crate::outbox::{Conversion, Item, Pending};
 use crate::publish::dead_letters::Unpublishable;
@@ -37,10 +36,9 @@ pub(super) struct HeldRecord {
     letter: Option<(Letter, String)>,
     /// The resume point after the record, if it is a non-transactional message.
     end: Option<ResumePoint>,
-    row: Option<RowToMark<Vec<u8>>>,
 }
 
-impl Transfer {
+impl Pipeline {
     /// Holds the record of an event until its topic and schema id are known.
     pub(super) fn hold(
         &mut self,
@@ -49,7 +47,7 @@ impl Transfer {
         pending: Option<Box<Pending>>,
         origin: Origin,
     ) {
-        let letter = self.dead_letters.as_ref().map(|letters| {
+        let letter = self.poison.dead_letters.as_ref().map(|letters| {
             // The reason is not known yet.
             let trouble = Unpublishable::RejectedByKafka(String::new());
             let letter = letters.build_letter(&self.outbox, item, trouble);
@@ -62,7 +60,6 @@ impl Transfer {
             is_event: true,
             letter,
             end: resume_point_after(item),
-            row: row_to_mark(item, &self.witnesses).map(|(xid, id)| (xid, id.to_vec())),
         });
     }
 
@@ -87,7 +84,9 @@ impl Transfer {
                 self.hold_internal(record, pending, Some(boundary.commit.time_us))
             }
             Ok(Conversion::Dropped(_)) => {}
-            Err(failure) if self.tolerate => report_skipped(&self.telemetry, &failure),
+            Err(failure) if self.poison.tolerate => {
+                report_skipped(&self.sender.telemetry, &failure)
+            }
             Err(failure) => return Err(failure),
         }
         Ok(self.held.is_some())
@@ -110,7 +109,6 @@ impl Transfer {
             is_event: false,
             letter: None,
             end: None,
-            row: None,
         });
     }
 
@@ -131,10 +129,10 @@ impl Transfer {
         events: &mut impl EventSource,
     ) -> Result<(), Failure> {
         self.update_metrics();
-        if !self.producer.has_whole() {
+        if !self.sender.producer.has_whole() {
             return events.with_keepalive(self.enqueue_held()).await;
         }
-        let can_commit = self.producer.has_only_complete();
+        let can_commit = self.sender.producer.has_only_complete();
         let timeout = if can_commit {
             COMMIT_AFTER
         } else {
@@ -147,7 +145,7 @@ impl Transfer {
         events.with_keepalive(limited).await?;
         match &self.held {
             None => {}
-            Some(_) if can_commit => self.positions.force_commit(),
+            Some(_) if can_commit => self.position.is_commit_forced = true,
             Some(held) => {
                 let failure = format!("prepare an event for topic {:?}", held.record.topic);
                 let cause = "still waiting, so the earlier transactions are committed first";
@@ -173,13 +171,13 @@ impl Transfer {
             pending,
             wall_clock_ms()
         ));
-        let mut completing = std::pin::pin!(self.producer.keep_sending_during(completing));
+        let mut completing = std::pin::pin!(self.sender.producer.keep_sending_during(completing));
         if let Ok(completed) = tokio::time::timeout(SLOW_REGISTRY, &mut completing).await {
             return Ok(completed??);
         }
-        self.telemetry.waits_for_registry(true);
+        self.sender.telemetry.waits_for_registry(true);
         let completed = completing.await;
-        self.telemetry.waits_for_registry(false);
+        self.sender.telemetry.waits_for_registry(false);
         Ok(completed??)
     }
 
@@ -191,57 +189,36 @@ impl Transfer {
             return Ok(());
         };
         let prepared = match completed {
-            Ok(()) => self.producer.prepare_for(record).await,
-            failed => failed,
+            Ok(()) => self.sender.prepare(record, *origin).await,
+            Err(failure) => Err(failure),
         };
-        let outcome = match prepared {
-            Ok(()) => {
-                let lateness = self.producer.renew_if_late(record, origin.committed_us);
-                let topic = record.topic.as_ref();
-                self.late.add(topic, lateness);
-                let index = self.counters.add_topic(topic, self.telemetry.topic(topic));
-                let sent = self.producer.enqueue(record, *origin);
-                if sent.is_ok() {
-                    self.counters.count(index, record);
-                }
-                sent
-            }
-            Err(failure) => Err(failure.at(*origin).of_event(record.event_id())),
-        };
-        let Some(HeldRecord {
-            origin,
-            is_event,
-            letter,
-            end,
-            row,
-            ..
-        }) = self.held.take()
-        else {
+        let Some(held) = self.held.take() else {
             return Ok(());
         };
-        match (outcome, letter) {
-            (Err(failure), letter) if self.tolerate && failure.class() == Class::Poison => {
-                let Some((mut letter, raw_topic)) = letter else {
-                    report_skipped(&self.telemetry, &failure);
-                    return Ok(());
-                };
+        let (sender, origin) = (&mut self.sender, held.origin);
+        let outcome = match prepared {
+            Ok(topic) => sender.enqueue(topic, &held.record, origin),
+            Err(failure) => Err(failure.at(origin).of_event(held.record.event_id())),
+        };
+        let is_enqueued = outcome.is_ok();
+        match (outcome, held.letter) {
+            (Ok(()), _) => {}
+            (Err(failure), _) if !self.poison.tolerates(&failure) => return Err(failure),
+            (Err(failure), None) => report_skipped(&sender.telemetry, &failure),
+            (Err(failure), Some((mut letter, raw_topic))) => {
                 letter.reason = failure.to_string();
-                self.send_dead_letter(&letter, &raw_topic, origin, wall_clock_ms())?;
-                self.mark_complete(end)
+                (self.poison).send_dead_letter(
+                    sender,
+                    &letter,
+                    &raw_topic,
+                    origin,
+                    wall_clock_ms(),
+                )?;
             }
-            (Ok(()), _) => {
-                if let Some((rows, (xid, id))) = self.to_mark.as_mut().zip(row) {
-                    rows.on_enqueued((xid, &id));
-                }
-                if is_event && !std::mem::replace(&mut self.has_sent_event, true) && !self.tolerate
-                {
-                    // This may be the event that stopped the last run. The events after it must not
-                    // be published again at every start.
-                    self.producer.pause_until_acknowledged();
-                }
-                self.mark_complete(end)
-            }
-            (Err(failure), _) => Err(failure),
+        }
+        match held.is_event {
+            true => self.finish_event(is_enqueued, held.end),
+            false => Ok(()),
         }
     }
 }

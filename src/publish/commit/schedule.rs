@@ -5,7 +5,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::config::{Boundary, ExactlyOnce};
-use crate::offset::Stored;
 
 /// The minimum time between commits while rows arrive, so that they share the cost of a commit.
 /// After an idle period the first row is committed at once.
@@ -34,8 +33,6 @@ pub(super) struct CommitSchedule {
     records: u64,
     /// When the last commit started.
     last_commit: Option<Instant>,
-    /// The offset that the last commit stored, until it is taken.
-    stored: Option<Stored>,
 }
 
 impl CommitSchedule {
@@ -46,7 +43,6 @@ impl CommitSchedule {
             began: None,
             records: 0,
             last_commit: None,
-            stored: None,
         }
     }
 
@@ -107,18 +103,8 @@ impl CommitSchedule {
         self.last_commit = Some(Instant::now());
     }
 
-    /// Resets the open transaction, and keeps the offset that the commit stored.
-    pub(super) fn on_commit_finished(&mut self, stored: Option<Stored>) {
+    pub(super) fn on_commit_finished(&mut self) {
         self.began = None;
         self.records = 0;
-        self.stored = stored;
-    }
-
-    pub(super) fn has_stored(&self) -> bool {
-        self.stored.is_some()
-    }
-
-    pub(super) fn take_stored(&mut self) -> Option<Stored> {
-        self.stored.take()
     }
 }

@@ -3,12 +3,11 @@
 mod batches;
 mod held;
 mod late;
+mod poison;
 mod recheck;
+mod sender;
 mod table_names;
-mod unmarked;
-mod unpublishable;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,25 +15,23 @@ use tracing::info;
 
 pub(super) use batches::OffsetProgress;
 use held::HeldRecord;
-use late::LateRecords;
+use poison::PoisonHandler;
+use sender::Sender;
 use table_names::TableNames;
-use unmarked::{UndeliveredRows, row_to_mark};
-use unpublishable::earlier_rejection;
 
+use super::commit::{Committer, Position, committer};
 use super::context::{Context, Learned};
-use super::counters::{DeliveryCounters, DropReporter};
-use super::dead_letters::{DeadLetterQueue, Unpublishable};
-use super::positions::Positions;
+use super::counters::DropReporter;
+use super::dead_letters::Unpublishable;
+use super::observers::EventObserver;
 use super::progress::BatchCommits;
-use super::retry::RejectedEvent;
-use crate::error::{Class, Failure};
-use crate::lsn::{Lsn, ResumePoint};
-use crate::observability::Telemetry;
+use super::timer::Timer;
+use crate::error::Failure;
+use crate::lsn::ResumePoint;
 use crate::offset::OffsetStore;
 use crate::outbox::{Conversion, Item, Outbox, Pending};
 use crate::producer::Producer;
 use crate::record::{Origin, Record, wall_clock_ms};
-use crate::recovery::horizon::{LateTables, Witnesses};
 use crate::registry::Resolver;
 use crate::source::Unfinished;
 use crate::source::row::{Change, Event, Operation, Relation};
@@ -68,7 +65,7 @@ pub(super) trait EventSource {
 enum Lookup {
     /// The table's columns must be bound to the router before its rows are converted.
     Binding(Arc<Relation>),
-    /// The held record needs its topic or schema id: see [`Transfer::resolve_held`].
+    /// The held record needs its topic or schema id: see [`Pipeline::resolve_held`].
     Topic,
 }
 
@@ -88,34 +85,23 @@ pub(super) struct BatchEnd {
     pub(super) commits: Option<BatchCommits>,
 }
 
-/// The pipeline from events to offsets: router, producer, dead-letter queue and offset tracking.
-pub(super) struct Transfer {
-    producer: Producer,
-    /// The producer has failed, and its error has been returned.
-    producer_failed: bool,
-    positions: Positions,
+/// The way from events to offsets.
+pub(super) struct Pipeline {
     outbox: Outbox,
     resolver: Resolver,
-    telemetry: Telemetry,
-    counters: DeliveryCounters,
-    drop_reporter: DropReporter,
-    late: LateRecords,
     tables: TableNames,
+    drop_reporter: DropReporter,
+    poison: PoisonHandler,
     held: Option<HeldRecord>,
+    pub(super) sender: Sender,
     batch: BatchEnd,
     /// The number of events enqueued from the Postgres transaction being read.
     open_transaction_events: u64,
-    /// Whether this attempt has enqueued an event.
-    has_sent_event: bool,
-    /// The end of the last complete transaction or non-transactional message.
-    last_complete: Option<Lsn>,
-    tolerate: bool,
-    rejected_events: HashMap<RejectedEvent, String>,
-    dead_letters: Option<DeadLetterQueue>,
-    witnesses: Witnesses,
-    late_tables: LateTables,
-    /// `None` without `mark.sent.statement`.
-    to_mark: Option<UndeliveredRows>,
+    position: Position,
+    committer: Box<dyn Committer>,
+    /// For the next commit, and the end of a replay's pause.
+    timer: Timer,
+    observer: EventObserver,
 }
 
 /// The result of routing and enqueuing an event.
@@ -130,7 +116,7 @@ enum EventOutcome {
     Unpublishable(Unpublishable),
 }
 
-impl Transfer {
+impl Pipeline {
     /// Creates the pipeline of one attempt, which writes to `producer` and stores offsets in
     /// `store`.
     pub(super) fn new(
@@ -138,42 +124,26 @@ impl Transfer {
         learned: &Learned,
         mut producer: Producer,
         store: Arc<OffsetStore>,
-        late_tables: LateTables,
+        observer: EventObserver,
     ) -> Self {
         if learned.plan.precheck_records {
             producer.be_wary();
         }
         Self {
-            producer,
-            producer_failed: false,
-            positions: Positions::new(context, store, learned.plan.forced_commits.clone()),
             outbox: Outbox::new(&context.connector, &context.run_id).with_marking(&context.options),
             resolver: Resolver::new(&context.connector.routing.converters),
-            telemetry: context.telemetry.clone(),
-            counters: DeliveryCounters::default(),
-            drop_reporter: DropReporter::new(context),
-            late: LateRecords::default(),
             tables: TableNames::default(),
+            drop_reporter: DropReporter::new(context),
+            poison: PoisonHandler::new(context, &learned.plan),
             held: None,
+            sender: Sender::new(producer, context.telemetry.clone()),
             batch: BatchEnd::default(),
             open_transaction_events: 0,
-            has_sent_event: false,
-            last_complete: None,
-            tolerate: context.connector.errors.tolerate,
-            rejected_events: learned.plan.rejected_events.clone(),
-            dead_letters: None,
-            witnesses: Witnesses::new(context),
-            late_tables,
-            to_mark: context
-                .observers
-                .mark_queue()
-                .cloned()
-                .map(UndeliveredRows::new),
+            position: Position::default(),
+            committer: committer(context, store, &learned.plan.forced_commits),
+            timer: Timer::new(),
+            observer,
         }
-    }
-
-    pub(super) fn end_offsets(&self) -> crate::kafka::WrittenEnds {
-        self.producer.end_offsets()
     }
 
     /// Processes buffered events until the buffer is empty, the producer is full or the time slice
@@ -190,7 +160,7 @@ impl Transfer {
         let now_ms = wall_clock_ms();
         let began = Instant::now();
         let mut events_moved = 0_u32;
-        while self.producer.has_room() && !self.positions.is_commit_forced() {
+        while self.sender.producer.has_room() && !self.position.is_commit_forced {
             events_moved += 1;
             if events_moved.is_multiple_of(EVENTS_PER_CLOCK_CHECK) && began.elapsed() > TIME_SLICE {
                 return Ok(None);
@@ -213,14 +183,13 @@ impl Transfer {
                     continue;
                 }
                 Event::Idle(point) => {
-                    self.set_resume_point(Some(point))?;
+                    self.set_resume_point(point)?;
                     continue;
                 }
                 Event::Change(change) => {
                     if matches!(change.operation, Operation::Truncate) {
                         log_truncate(&change);
                     }
-                    self.witnesses.on_change(&change);
                     Item::Change(change)
                 }
                 Event::Message(message) => Item::Message(message),
@@ -234,50 +203,39 @@ impl Transfer {
 
     /// Enqueues, drops, dead-letters or holds one event. Returns whether it is held.
     fn process_event(&mut self, item: &Item<'_>, now_ms: i64) -> Result<bool, Failure> {
-        let is_blocked = self.is_aggregate_blocked(item);
+        self.observer.on_event(item);
         let origin = self.tables.origin(item);
-        let end = resume_point_after(item);
-        match self.route_and_enqueue(item, origin, is_blocked, now_ms)? {
-            EventOutcome::Dropped => Ok(false),
-            EventOutcome::Enqueued => {
-                if let Some(rows) = &mut self.to_mark
-                    && let Some(row) = row_to_mark(item, &self.witnesses)
-                {
-                    rows.on_enqueued(row);
-                }
-                self.open_transaction_events += u64::from(end.is_none());
-                self.mark_complete(end)?;
-                Ok(false)
-            }
+        let is_enqueued = match self.route_and_enqueue(item, origin, now_ms)? {
+            EventOutcome::Dropped => return Ok(false),
             EventOutcome::Hold(record, pending) => {
-                self.open_transaction_events += u64::from(end.is_none());
                 self.hold(item, record, pending, origin);
-                Ok(true)
+                return Ok(true);
             }
-            EventOutcome::Unpublishable(trouble) => {
-                self.dead_letter_or_skip(item, origin, trouble, now_ms)?;
-                self.mark_complete(end)?;
-                Ok(false)
+            EventOutcome::Enqueued => true,
+            EventOutcome::Unpublishable(why) => {
+                let (outbox, sender) = (&self.outbox, &mut self.sender);
+                (self.poison).dead_letter_or_skip(outbox, sender, (item, origin), why, now_ms)?;
+                false
             }
-        }
+        };
+        self.finish_event(is_enqueued, resume_point_after(item))?;
+        Ok(false)
     }
 
-    /// Routes one event and enqueues its record. `is_blocked`: its aggregate has a pending
-    /// dead-letter record.
     fn route_and_enqueue(
         &mut self,
         item: &Item<'_>,
         origin: Origin,
-        is_blocked: bool,
         now_ms: i64,
     ) -> Result<EventOutcome, Failure> {
+        let is_blocked = self.poison.is_aggregate_blocked(&self.outbox, item);
         let (mut record, pending) = match self.outbox.convert(item, now_ms) {
             Ok(Conversion::Record(record, pending)) => (record, pending),
             Ok(Conversion::Dropped(dropped)) => {
-                self.drop_reporter.dropped(&self.telemetry, item, dropped);
+                self.drop_reporter.dropped(item, dropped);
                 return Ok(EventOutcome::Dropped);
             }
-            Err(poison) if self.tolerate => {
+            Err(poison) if self.poison.tolerate => {
                 return Ok(EventOutcome::Unpublishable(Unpublishable::Poison(poison)));
             }
             Err(poison) => return Err(poison.into()),
@@ -285,51 +243,54 @@ impl Transfer {
         if is_blocked {
             return Ok(EventOutcome::Unpublishable(Unpublishable::AggregateBlocked));
         }
-        if let Some(reason) = earlier_rejection(&self.rejected_events, item, &record) {
-            return match self.tolerate {
+        if let Some(reason) = self.poison.earlier_rejection(item, &record) {
+            return match self.poison.tolerate {
                 true => Ok(EventOutcome::Unpublishable(Unpublishable::RejectedByKafka(
                     reason.clone(),
                 ))),
                 false => Err(Failure::poison(reason.clone())),
             };
         }
-        let lateness = self
-            .producer
-            .renew_if_late(&mut record, origin.committed_us);
-        self.late.add(&record.topic, lateness);
-        let known = self.counters.find(&record.topic);
-        let Some(topic) = known.filter(|_| pending.is_none() && !self.producer.is_unsure(&record))
-        else {
+        self.sender.renew_if_late(&mut record, origin);
+        let topic = pending
+            .is_none()
+            .then(|| self.sender.prepared_topic(&record));
+        let Some(topic) = topic.flatten() else {
             return Ok(EventOutcome::Hold(record.into_owned(), pending));
         };
-        match self.producer.enqueue(&record, origin) {
-            Ok(()) => {
-                self.counters.count(topic, &record);
-                Ok(EventOutcome::Enqueued)
-            }
-            Err(failure) if self.tolerate && failure.class() == Class::Poison => Ok(
-                EventOutcome::Unpublishable(Unpublishable::RejectedByProducer(failure)),
-            ),
+        match self.sender.enqueue(topic, &record, origin) {
+            Ok(()) => Ok(EventOutcome::Enqueued),
+            Err(failure) if self.poison.tolerates(&failure) => Ok(EventOutcome::Unpublishable(
+                Unpublishable::RejectedByProducer(failure),
+            )),
             Err(failure) => Err(failure),
         }
     }
 
-    /// Records that a transaction or a non-transactional message has ended at `end`. Does nothing
-    /// for `None`.
-    fn mark_complete(&mut self, end: Option<ResumePoint>) -> Result<(), Failure> {
-        if let Some(end) = end {
-            self.producer.source_committed();
-            self.last_complete = Some(end.lsn());
-            self.positions.on_source_commit(end.lsn(), &self.producer);
+    /// Follows each event that was enqueued, dead-lettered or skipped, whether or not it was held. `end`
+    /// is the resume point after it, if it has one.
+    fn finish_event(&mut self, is_enqueued: bool, end: Option<ResumePoint>) -> Result<(), Failure> {
+        if is_enqueued {
+            self.observer.on_enqueued();
+            self.open_transaction_events += u64::from(end.is_none());
+            if self.poison.take_first_event() {
+                self.sender.producer.pause_until_acknowledged();
+            }
         }
+        end.map_or(Ok(()), |end| self.end_transaction(end))
+    }
+
+    /// Records that a transaction or a non-transactional message has ended at `end`.
+    fn end_transaction(&mut self, end: ResumePoint) -> Result<(), Failure> {
+        let producer = &mut self.sender.producer;
+        self.position.is_commit_forced |= self.committer.on_transaction_end(end.lsn(), producer);
         self.set_resume_point(end)
     }
 
-    /// Makes `end`, if any, the resume point of the open batch.
-    fn set_resume_point(&mut self, end: Option<ResumePoint>) -> Result<(), Failure> {
-        let Some(end) = end else { return Ok(()) };
+    /// Makes `end` the resume point of the open batch.
+    fn set_resume_point(&mut self, end: ResumePoint) -> Result<(), Failure> {
         self.end_batch_at(end);
-        match &mut self.dead_letters {
+        match &mut self.poison.dead_letters {
             Some(letters) => letters.advance_to(end.lsn()),
             None => Ok(()),
         }
@@ -337,9 +298,7 @@ impl Transfer {
 
     fn end_batch_at(&mut self, end: ResumePoint) {
         self.batch.last = Some(end);
-        if let Some(rows) = &mut self.to_mark {
-            rows.on_resume_point();
-        }
+        self.observer.on_resume_point();
     }
 
     /// Adds the table's name to a failure that is about a row.
@@ -352,7 +311,7 @@ impl Transfer {
 
     /// Adds a Postgres commit to the open batch, and records the end of its transaction.
     fn on_commit(&mut self, point: ResumePoint) -> Result<(), Failure> {
-        self.witnesses.on_commit(point);
+        self.observer.on_commit(point);
         let events = std::mem::take(&mut self.open_transaction_events);
         if let Some(commit) = point.commit() {
             let before = self.batch.commits;
@@ -362,7 +321,7 @@ impl Transfer {
                 events: before.map_or(0, |before| before.events) + events,
             });
         }
-        self.mark_complete(Some(point))
+        self.end_transaction(point)
     }
 }
 

@@ -1,0 +1,182 @@
+//! Commits each offset in the Kafka transaction of the events before it.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::schedule::CommitSchedule;
+use super::{Committer, Position, Write};
+use crate::config;
+use crate::error::Failure;
+use crate::lsn::Lsn;
+use crate::offset::{OffsetStore, Partial, Stored};
+use crate::producer::{Moved, PositionRecord, Producer};
+use crate::publish::forced_commits::{Aborted, ForcedCommits};
+
+pub(super) struct ExactlyOnce {
+    store: Arc<OffsetStore>,
+    schedule: CommitSchedule,
+    forced_commits: ForcedCommits,
+    /// The end of the last complete transaction or non-transactional message.
+    last_complete: Option<Lsn>,
+    /// The delivered part of a transaction that the current commit stores.
+    committing: Option<Partial>,
+    /// The offset that the last commit stored, until it is taken.
+    stored: Option<Stored>,
+}
+
+impl ExactlyOnce {
+    pub(super) fn new(
+        store: Arc<OffsetStore>,
+        options: &config::ExactlyOnce,
+        forced_commits: ForcedCommits,
+    ) -> Self {
+        Self {
+            store,
+            schedule: CommitSchedule::new(options),
+            forced_commits,
+            last_complete: None,
+            committing: None,
+            stored: None,
+        }
+    }
+
+    /// Whether there is a newer offset or a change of the outbox tables to store.
+    fn has_unstored_offset(&self, position: &Position) -> bool {
+        position.lsn() > position.stored.map(|(at, _)| at.lsn()) || self.store.owes_tables()
+    }
+}
+
+/// Whether a commit now would split a Postgres transaction, or publish nothing of it.
+fn is_mid_transaction(position: &Position, producer: &Producer) -> bool {
+    position.unfinished.is_open && !producer.has_only_complete()
+}
+
+impl Committer for ExactlyOnce {
+    fn begin_snapshot<'a>(&'a self, producer: &'a mut Producer) -> Write<'a, ()> {
+        Box::pin(async move {
+            let record = self.store.snapshot_record()?;
+            producer.commit_now(&record).await.map(drop)
+        })
+    }
+
+    fn on_progress(
+        &mut self,
+        moved: Moved,
+        position: &mut Position,
+        _producer: &Producer,
+    ) -> Option<Lsn> {
+        let Moved::Committed(committed) = moved else {
+            return None;
+        };
+        self.schedule.on_commit_finished();
+        self.stored = Stored::with(&committed);
+        let at = self.stored.as_ref()?.resume_point();
+        position.stored = Some((at, self.committing));
+        Some(at.lsn())
+    }
+
+    fn poll_stored(
+        &mut self,
+        _position: &mut Position,
+        _cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Stored>, Failure>> {
+        match self.stored.take() {
+            Some(stored) => Poll::Ready(Ok(Some(stored))),
+            None => Poll::Pending,
+        }
+    }
+
+    fn is_flushed(&self, position: &Position, producer: Option<&Producer>) -> bool {
+        let Some(producer) = producer.filter(|producer| producer.is_sound()) else {
+            return true;
+        };
+        let has_unstored = self.schedule.has_records() || self.has_unstored_offset(position);
+        !producer.is_committing()
+            && self.stored.is_none()
+            && (is_mid_transaction(position, producer) || !has_unstored)
+    }
+
+    fn on_transaction_end(&mut self, end: Lsn, producer: &mut Producer) -> bool {
+        producer.source_committed();
+        self.last_complete = Some(end);
+        producer.has_only_complete() && self.forced_commits.is_due_after(end)
+    }
+
+    fn on_batch_sealed(&mut self, producer: &Producer) {
+        self.schedule.set_record_count(producer.uncommitted());
+    }
+
+    fn must_stop_at_commit(&self) -> bool {
+        self.schedule.must_stop_at_commit()
+    }
+
+    /// A Postgres transaction is split only if the Kafka transaction has become too large or too old.
+    fn commit_at(&self, position: &Position, producer: &Producer) -> Option<Instant> {
+        if producer.is_committing() || !producer.is_sound() {
+            return None;
+        }
+        if producer.is_cut() || position.is_commit_forced {
+            return Some(Instant::now());
+        }
+        if is_mid_transaction(position, producer) {
+            return self.schedule.deadline();
+        }
+        let has_unstored = self.has_unstored_offset(position);
+        if position.closing {
+            return (has_unstored || self.schedule.has_records()).then(Instant::now);
+        }
+        self.schedule.due_at(has_unstored)
+    }
+
+    fn commit(&mut self, position: &mut Position, producer: &mut Producer) -> Result<(), Failure> {
+        position.is_commit_forced = false;
+        // The open transaction's first event may have been read, but rejected.
+        self.committing = match producer.has_only_complete() {
+            true => position.unfinished.left_out,
+            false => position.unfinished.read,
+        };
+        let record = match position.reached {
+            Some(at) => self.store.record(at, self.committing)?,
+            None => {
+                if self.schedule.is_first() {
+                    warn!(
+                        "the existing rows do not fit into one kafka transaction and are committed \
+                         in parts: if the snapshot is interrupted, they are redelivered; raise \
+                         transaction.max.records and producer.override.transaction.timeout.ms to \
+                         avoid that"
+                    );
+                }
+                self.store.snapshot_record()?
+            }
+        };
+        self.schedule.on_commit_started();
+        producer.commit(&record)
+    }
+
+    /// `None` if there are complete transactions to commit.
+    fn poison_position(
+        &self,
+        position: &Position,
+        producer: &Producer,
+    ) -> Result<Option<PositionRecord>, Failure> {
+        match (position.reached, position.unfinished.read_but_last) {
+            (Some(at), Some(behind))
+                if position.unfinished.is_open && producer.is_sound() && !producer.has_whole() =>
+            {
+                let committed = position.stored.filter(|(stored, _)| *stored == at);
+                let partial = committed.and_then(|(_, partial)| partial);
+                self.store.stop_record(at, partial, behind).map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn uncommitted(&self, producer: &Producer) -> Option<Aborted> {
+        let until = self.last_complete.filter(|_| producer.has_whole())?;
+        let by_kafka = !producer.is_sound();
+        Some(Aborted { until, by_kafka })
+    }
+}

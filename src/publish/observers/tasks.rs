@@ -1,0 +1,88 @@
+//! The observers' tasks that run as long as a stream: the horizon's sampler and the verifier.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tokio_util::sync::DropGuard;
+
+use super::verifier;
+use crate::error::Failure;
+use crate::kafka::WrittenEnds;
+use crate::lsn::Lsn;
+use crate::postgres::Session;
+use crate::publish::context::Context;
+use crate::recovery::horizon::{Sampler, SamplerTask};
+
+/// How long a clean stop reads on to reach a last sample of the horizon. By default, Postgres flushes
+/// an asynchronous commit within 600 ms.
+const LAST_SAMPLE_WAIT: Duration = Duration::from_millis(800);
+
+/// It does not try if the sample is more than this many bytes of WAL ahead.
+const LAST_SAMPLE_DISTANCE: u64 = 1 << 20;
+
+/// The last sample that a clean stop waits for.
+struct LastSample {
+    /// `None` until it is taken.
+    lsn: Option<Lsn>,
+    deadline: Instant,
+}
+
+/// Dropping it ends the tasks.
+pub(in crate::publish) struct ObserverTasks {
+    sampler: SamplerTask,
+    _verifier: Option<DropGuard>,
+    is_stopping: bool,
+    last_sample: Option<LastSample>,
+}
+
+impl ObserverTasks {
+    pub(in crate::publish) fn start(
+        context: &Context,
+        sampler: Sampler,
+        session: &Session,
+        ends: WrittenEnds,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            sampler: sampler.spawn(context, session.clone(), ends),
+            _verifier: verifier::start(context)?,
+            is_stopping: false,
+            last_sample: None,
+        })
+    }
+
+    /// Resolves when a task has made progress. An error ends the attempt. Cancel-safe.
+    pub(in crate::publish) async fn changed(&mut self) -> Result<(), Failure> {
+        match (self.sampler.next().await?, &mut self.last_sample) {
+            (Some(lsn), Some(sample)) => sample.lsn = Some(lsn),
+            _ if self.is_stopping => self.last_sample = None,
+            _ => self.sampler.restart_for_late_tables()?,
+        }
+        Ok(())
+    }
+
+    pub(in crate::publish) fn on_shutdown(&mut self, context: &Context) {
+        self.is_stopping = true;
+        if !context.control.is_paused() {
+            self.sampler.sample_now();
+            let wait = LAST_SAMPLE_WAIT.min(context.worker.shutdown_timeout / 5);
+            self.last_sample = Some(LastSample {
+                lsn: None,
+                deadline: Instant::now() + wait,
+            });
+        }
+    }
+
+    /// During a shutdown: until when the stream should read on, given its resume LSN and received LSN.
+    pub(in crate::publish) fn read_until(
+        &mut self,
+        reached: Option<Lsn>,
+        received: Lsn,
+    ) -> Option<Instant> {
+        self.last_sample.take_if(|sample| {
+            let is_reached_or_far =
+                |lsn: Lsn| Some(lsn) <= reached || lsn.bytes_since(received) > LAST_SAMPLE_DISTANCE;
+            sample.lsn.is_some_and(is_reached_or_far) || Instant::now() >= sample.deadline
+        });
+        self.last_sample.as_ref().map(|sample| sample.deadline)
+    }
+}

@@ -1,0 +1,192 @@
+//! Dead-letters or skips events that cannot be published.
+
+use std::collections::HashMap;
+
+use tokio::time::Instant;
+use tracing::error;
+
+use super::sender::Sender;
+use super::{Pipeline, wall_clock_ms};
+use crate::deadletter::{Audit, Letter};
+use crate::error::{Class, Failure};
+use crate::lsn::Lsn;
+use crate::observability::{Awaited, Telemetry};
+use crate::outbox::{Item, Outbox};
+use crate::publish::context::Context;
+use crate::publish::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
+use crate::publish::retry::{RejectedEvent, RetryPlan};
+use crate::record::{Origin, Record, TableIndex};
+use crate::source::row::Operation;
+
+/// What an attempt does about poison events.
+pub(super) struct PoisonHandler {
+    /// `errors.tolerance=all`.
+    pub(super) tolerate: bool,
+    pub(super) dead_letters: Option<DeadLetterQueue>,
+    rejected_events: HashMap<RejectedEvent, String>,
+    has_sent_event: bool,
+}
+
+impl PoisonHandler {
+    pub(super) fn new(context: &Context, plan: &RetryPlan) -> Self {
+        Self {
+            tolerate: context.connector.errors.tolerate,
+            dead_letters: None,
+            rejected_events: plan.rejected_events.clone(),
+            has_sent_event: false,
+        }
+    }
+
+    pub(super) fn tolerates(&self, failure: &Failure) -> bool {
+        self.tolerate && failure.class() == Class::Poison
+    }
+
+    /// Whether the event that was just enqueued must be acknowledged before any other is sent. The first
+    /// may be the one that stopped the last run, and later ones must not be published again at every start.
+    pub(super) fn take_first_event(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_sent_event, true) && !self.tolerate
+    }
+
+    /// Whether the event's aggregate has a pending dead-letter record.
+    pub(super) fn is_aggregate_blocked(&self, outbox: &Outbox, item: &Item<'_>) -> bool {
+        let letters = self.dead_letters.as_ref();
+        letters.is_some_and(|letters| letters.is_aggregate_blocked(outbox, item))
+    }
+
+    /// Dead-letters a tolerated event that cannot be published, or skips it if there is no
+    /// dead-letter queue.
+    pub(super) fn dead_letter_or_skip(
+        &mut self,
+        outbox: &Outbox,
+        sender: &mut Sender,
+        (item, origin): (&Item<'_>, Origin),
+        why: Unpublishable,
+        now_ms: i64,
+    ) -> Result<(), Failure> {
+        #[cfg(feature = "sabotage")]
+        if crate::sabotage::is("skip") {
+            return Ok(());
+        }
+        if let Some(letters) = &self.dead_letters {
+            let letter = letters.build_letter(outbox, item, why);
+            let raw_topic = outbox.raw_topic(item);
+            return self.send_dead_letter(sender, &letter, &raw_topic, origin, now_ms);
+        }
+        match why {
+            // Already logged and counted when Kafka rejected it.
+            Unpublishable::RejectedByKafka(_) | Unpublishable::AggregateBlocked => {}
+            Unpublishable::Poison(poison) => report_skipped(&sender.telemetry, &poison),
+            Unpublishable::RejectedByProducer(failure) => {
+                report_skipped(&sender.telemetry, &failure)
+            }
+        }
+        Ok(())
+    }
+
+    /// Enqueues a dead-letter record in place of its event.
+    pub(super) fn send_dead_letter(
+        &mut self,
+        sender: &mut Sender,
+        letter: &Letter,
+        raw_topic: &str,
+        origin: Origin,
+        now_ms: i64,
+    ) -> Result<(), Failure> {
+        let Some(letters) = &mut self.dead_letters else {
+            return Err(Failure::internal("a dead letter without a topic for it"));
+        };
+        let record = letters.register(letter, raw_topic, now_ms)?;
+        match record {
+            Some(record) => enqueue_internal(sender, &record, origin).map_err(|failure| {
+                // The new failure has no origin, so that it is not tolerated as well.
+                let attempt = format!("store the dead letter of {}", letter.describe());
+                Failure::new(failure.class(), attempt).caused_by(failure)
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Until when reading is paused for the replay of an aggregate.
+    pub(super) fn paused_until(&self) -> Option<Instant> {
+        self.dead_letters.as_ref()?.paused_until()
+    }
+
+    /// The reason why Kafka rejected this event's record in an earlier attempt, if it did.
+    pub(super) fn earlier_rejection(
+        &self,
+        item: &Item<'_>,
+        record: &Record<'_>,
+    ) -> Option<&String> {
+        if self.rejected_events.is_empty() {
+            return None;
+        }
+        let id = record.event_id();
+        // A repeated snapshot has the row at another LSN.
+        let anywhere = id.is_some()
+            && matches!(item, Item::Change(change) if matches!(change.operation, Operation::Read { .. }));
+        if anywhere {
+            let found = self
+                .rejected_events
+                .iter()
+                .find(|((_, known), _)| *known == id);
+            return found.map(|(_, reason)| reason);
+        }
+        self.rejected_events.get(&(item.lsn(), id))
+    }
+}
+
+impl Pipeline {
+    /// Opens the dead-letter queue, if one is configured, and prepares its topics. Call this before
+    /// the first event.
+    pub(in crate::publish) async fn open_dead_letters(
+        &mut self,
+        context: &Context,
+        read_from: ReadFrom,
+    ) -> Result<(), Failure> {
+        let Some(letters) = DeadLetterQueue::open(context, read_from).await? else {
+            return Ok(());
+        };
+        for topic in letters.topics() {
+            self.sender.prepare_topic(topic).await?;
+        }
+        self.poison.dead_letters = Some(letters);
+        context.telemetry.awaits(Awaited::Postgres);
+        Ok(())
+    }
+
+    /// Applies a record from the audit topic, and enqueues the reply, if any.
+    pub(super) fn apply_audit(&mut self, audit: &Audit) -> Result<(), Failure> {
+        let origin = self.internal_origin();
+        let letters = self.poison.dead_letters.as_mut();
+        match letters.and_then(|letters| letters.apply_audit(audit, wall_clock_ms())) {
+            Some(answer) => enqueue_internal(&mut self.sender, &answer, origin),
+            None => Ok(()),
+        }
+    }
+
+    /// The origin of a record that walpost generates itself and that has no row.
+    pub(super) fn internal_origin(&self) -> Origin {
+        Origin {
+            lsn: self.position.lsn().unwrap_or(Lsn::MIN),
+            table: TableIndex::NONE,
+            committed_us: None,
+        }
+    }
+}
+
+/// Enqueues a dead-letter or audit record, whose topic was prepared at startup.
+fn enqueue_internal(
+    sender: &mut Sender,
+    record: &Record<'_>,
+    origin: Origin,
+) -> Result<(), Failure> {
+    let topic = sender.find_topic(&record.topic);
+    let topic = topic.ok_or_else(|| Failure::internal("a dead letter without a topic for it"))?;
+    sender.enqueue(topic, record, origin)
+}
+
+pub(super) fn report_skipped(telemetry: &Telemetry, why: &impl std::fmt::Display) {
+    telemetry.error(Class::Poison);
+    telemetry.dropped("poison", 1);
+    error!(error = %why, "skipping an event (errors.tolerance=all)");
+}

@@ -1,0 +1,161 @@
+//! Passes records to the producer, and reports what becomes of them.
+
+use tracing::warn;
+
+use super::late::LateRecords;
+use crate::error::Failure;
+use crate::observability::{Queue, Telemetry, Trouble};
+use crate::producer::Producer;
+use crate::publish::counters::DeliveryCounters;
+use crate::record::{Origin, Record};
+
+/// A topic that the producer has looked up.
+#[derive(Clone, Copy)]
+pub(super) struct PreparedTopic(usize);
+
+/// The producer of one attempt, with its metrics.
+pub(in crate::publish) struct Sender {
+    pub(in crate::publish) producer: Producer,
+    /// The producer has failed, and its error has been returned.
+    pub(super) has_failed: bool,
+    pub(super) telemetry: Telemetry,
+    counters: DeliveryCounters,
+    late: LateRecords,
+}
+
+impl Sender {
+    pub(super) fn new(producer: Producer, telemetry: Telemetry) -> Self {
+        Self {
+            producer,
+            has_failed: false,
+            telemetry,
+            counters: DeliveryCounters::default(),
+            late: LateRecords::default(),
+        }
+    }
+
+    /// Enqueues a record. Every event, dead letter and heartbeat reaches the producer here.
+    pub(super) fn enqueue(
+        &mut self,
+        topic: PreparedTopic,
+        record: &Record<'_>,
+        origin: Origin,
+    ) -> Result<(), Failure> {
+        self.producer.enqueue(record, origin)?;
+        self.counters.count(topic.0, record);
+        Ok(())
+    }
+
+    /// The record's topic, unless the record needs [`Sender::prepare`].
+    pub(super) fn prepared_topic(&mut self, record: &Record<'_>) -> Option<PreparedTopic> {
+        let topic = self.find_topic(&record.topic)?;
+        (!self.producer.is_unsure(record)).then_some(topic)
+    }
+
+    /// Looks up or creates the record's topic, and renews a timestamp that would expire there. Cancel-safe.
+    pub(super) async fn prepare(
+        &mut self,
+        record: &mut Record<'_>,
+        origin: Origin,
+    ) -> Result<PreparedTopic, Failure> {
+        self.producer.prepare_for(record).await?;
+        self.renew_if_late(record, origin);
+        Ok(self.add_topic(&record.topic))
+    }
+
+    /// Looks up or creates a topic, for [`Sender::find_topic`].
+    pub(super) async fn prepare_topic(&mut self, topic: &str) -> Result<(), Failure> {
+        self.producer.prepare(topic).await?;
+        self.add_topic(topic);
+        Ok(())
+    }
+
+    pub(super) fn find_topic(&self, topic: &str) -> Option<PreparedTopic> {
+        self.counters.find(topic).map(PreparedTopic)
+    }
+
+    fn add_topic(&mut self, topic: &str) -> PreparedTopic {
+        let known = self.counters.find(topic);
+        PreparedTopic(
+            known.unwrap_or_else(|| self.counters.add_topic(topic, self.telemetry.topic(topic))),
+        )
+    }
+
+    pub(super) fn renew_if_late(&mut self, record: &mut Record<'_>, origin: Origin) {
+        let lateness = self.producer.renew_if_late(record, origin.committed_us);
+        self.late.add(&record.topic, lateness);
+    }
+
+    /// Finds out whether Kafka accepts the attempt's first record, in a transaction that is aborted.
+    pub(super) async fn send_and_abort(
+        &mut self,
+        record: &mut Record<'_>,
+        origin: Origin,
+    ) -> Result<(), Failure> {
+        let topic = self.prepare(record, origin).await?;
+        self.enqueue(topic, record, origin)?;
+        // The record is not delivered, so it must not count.
+        (self.counters, self.late) = Default::default();
+        self.producer.abort_when_acknowledged().await
+    }
+
+    /// Closes the open batch's counts, which then wait for its acknowledgement.
+    pub(super) fn seal_counts(&mut self) {
+        self.counters.seal();
+        self.late.report(&self.telemetry);
+    }
+
+    /// Whether the producer has looked up a topic, and so has authenticated.
+    pub(in crate::publish) fn has_found_topic(&self) -> bool {
+        self.counters.has_topics()
+    }
+
+    /// The number of enqueued events that are unacknowledged or uncommitted.
+    pub(in crate::publish) fn undelivered(&self) -> u64 {
+        let waiting = self.producer.in_flight().records;
+        waiting.max(self.producer.uncommitted())
+    }
+
+    /// Updates the metrics for acknowledged records, the producer queue and Kafka errors.
+    pub(super) fn update_metrics(&mut self, waits_for_kafka: bool, kafka_error: Option<String>) {
+        let waiting = self.producer.in_flight();
+        let open = self.undelivered();
+        self.counters.acknowledged(open);
+        // Records in an unfinished commit count as queued, like unacknowledged ones.
+        let waits = match self.producer.is_committing() {
+            true => open,
+            false => waiting.records,
+        };
+        self.telemetry.queue(Queue {
+            records: usize::try_from(waits).unwrap_or(usize::MAX),
+            bytes: usize::try_from(waiting.bytes).unwrap_or(usize::MAX),
+            fill_ratio: self.producer.fill_ratio(),
+            waits_for_kafka,
+        });
+        self.telemetry.trouble(Trouble::Kafka, kafka_error);
+    }
+
+    /// Aborts the open Kafka transaction, so that none of it becomes visible. Logs and counts the possible
+    /// duplicates and reorderings that the producer has detected.
+    pub(in crate::publish) async fn abort(&mut self) {
+        self.producer.abandon().await;
+        let anomalies = self.producer.take_anomalies();
+        for (topic, records) in anomalies.unconfirmed {
+            self.telemetry.unconfirmed(records);
+            warn!(
+                topic,
+                records,
+                "a record was not acknowledged with an offset; it will be sent again and may be a \
+                 duplicate"
+            );
+        }
+        for topic in anomalies.reordered {
+            self.telemetry.possible_reordering();
+            warn!(
+                topic,
+                "records may be out of order: while requests were in flight, the topic was deleted or \
+                 the broker lost the producer's sequence numbers"
+            );
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Ends a stream: reads to a transaction boundary, and stores and confirms what Kafka has.
+
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tracing::{info, warn};
+
+use super::RunningStream;
+use crate::error::{Class, Failure};
+use crate::observability::State;
+use crate::publish::forced_commits::Aborted;
+
+impl RunningStream<'_> {
+    /// After a shutdown request, reads to the end of the open transaction and as far as the observers
+    /// ask, at most until the shutdown deadline.
+    pub(super) async fn drain(&mut self) -> Result<(), Failure> {
+        info!("shutdown requested");
+        self.context.telemetry.state(State::Stopping);
+        let deadline = self.context.shutdown_deadline();
+        self.observers.on_shutdown(self.context);
+        loop {
+            let status_due = self.maintain_connection().await?;
+            let source = &self.reader.source;
+            let wanted = self
+                .observers
+                .read_until(self.pipeline.resume_lsn(), source.received());
+            if Instant::now() >= deadline || (!source.in_transaction() && wanted.is_none()) {
+                return Ok(());
+            }
+            let wake_at = wanted.unwrap_or(deadline).min(deadline).min(status_due);
+            let (reads, holds) = (self.pipeline.has_room(), self.pipeline.is_holding_record());
+            tokio::select! {
+                biased;
+                progress = self.pipeline.next_progress() => self.apply_progress(progress?).await?,
+                () = sleep_until(wake_at) => {}
+                changed = self.observers.changed() => changed?,
+                filled = self.reader.fill_unless(holds), if reads => {
+                    filled?;
+                    self.read(true).await?;
+                }
+            }
+        }
+    }
+
+    /// Shuts down cleanly: flushes, stores and confirms the offset, and closes the stream.
+    pub(super) async fn close(mut self) -> Result<(), Failure> {
+        #[cfg(feature = "sabotage")]
+        if crate::sabotage::is("hasty") {
+            return self.reader.source.stop().await;
+        }
+        let flushed = self.flush(self.context.shutdown_deadline()).await;
+        let left = self.pipeline.sender.undelivered();
+        self.pipeline.sender.abort().await;
+        flushed?;
+        if self.reader.source.in_transaction() {
+            warn!("stopped inside a transaction, its events will be redelivered");
+        } else if left > 0 {
+            warn!(
+                events = left,
+                "stopped before kafka acknowledged all events; the rest will be redelivered"
+            );
+        }
+        self.reader.source.stop().await?;
+        if self.context.connector.slot.drop_on_stop {
+            let slot = &self.context.connector.slot.name;
+            self.session.drop_slot(slot).await?;
+            warn!(
+                slot,
+                "dropped the slot (slot.drop.on.stop); rows written from now on are not streamed"
+            );
+        }
+        Ok(())
+    }
+
+    /// Stores and confirms what Kafka has acknowledged before the attempt ends with `failure`.
+    /// Otherwise a poison event or a configuration error would cause the earlier events to be
+    /// redelivered.
+    pub(super) async fn flush_before_failure(
+        mut self,
+        failure: Failure,
+    ) -> (Failure, Option<Aborted>) {
+        let mut failure = self.pipeline.with_table_name(failure);
+        // Stale credentials cannot store an offset either.
+        if failure.class() == Class::Internal || self.has_stale_credentials() {
+            self.pipeline.sender.abort().await;
+            return (failure, None);
+        }
+        let deadline = if self.context.control.stop.is_cancelled() {
+            self.context.shutdown_deadline()
+        } else {
+            Instant::now() + self.context.worker.shutdown_timeout
+        };
+        // This is only an optimization, so its error is not reported.
+        if failure.class() == Class::Poison
+            && let Ok(Err(second)) =
+                timeout_at(deadline, self.pipeline.store_poison_position()).await
+        {
+            failure = failure.followed_by(second);
+        }
+        if let Err(second) = self.flush(deadline).await {
+            tracing::debug!(error = %second, "could not store the last offset");
+            failure = failure.followed_by(second);
+        }
+        let aborted = self.pipeline.uncommitted();
+        self.pipeline.sender.abort().await;
+        (failure, aborted)
+    }
+
+    /// Waits until everything possible is acknowledged, stored and confirmed, at most until `deadline`.
+    async fn flush(&mut self, deadline: Instant) -> Result<(), Failure> {
+        self.pipeline.close();
+        let mut flushed: Result<(), Failure> = Ok(());
+        while !self.pipeline.is_flushed() {
+            let outcome = match timeout_at(deadline, self.pipeline.next_progress()).await {
+                Ok(Ok(reached)) => self.apply_progress(reached).await,
+                Ok(Err(failure)) => Err(failure),
+                Err(_) => break,
+            };
+            // Continue after an error: other delivered offsets can still be stored.
+            flushed = match (flushed, outcome) {
+                (Err(first), Err(second)) => Err(first.followed_by(second)),
+                (first, second) => first.and(second),
+            };
+        }
+        flushed
+    }
+}
