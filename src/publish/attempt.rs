@@ -109,7 +109,7 @@ pub(super) struct Attempt<'c> {
 impl<'c> Attempt<'c> {
     /// Runs startup and any snapshot or recovery, and starts the stream.
     async fn start(self) -> Result<Started<'c>, Failure> {
-        let Some((mut ready, start)) = prepare(self.context, self.learned).await? else {
+        let Some((ready, start)) = prepare(self.context, self.learned).await? else {
             return Ok(Started::Finished(None));
         };
         self.context.connector = Arc::clone(&ready.connector);
