@@ -1,6 +1,6 @@
 //! What the live connector may read although the file does not: other publications, and change events.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::causes::Cause;
 use super::report::{Report, sample};
@@ -9,6 +9,7 @@ use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::outbox::{message_topic, raw_topic};
 use crate::postgres::{Session, literal};
+use crate::source::catalog::{Publication, Table};
 
 const ATTEMPT: &str = "read the live connector's slot and publication";
 
@@ -24,28 +25,30 @@ pub(super) fn router_columns(connector: &SourceConnector) -> (Vec<String>, Vec<S
         .unzip()
 }
 
-/// A condition on [`published_tables`]: the table has an id column. A publication for all tables says nothing
-/// about their purpose, so there it also needs a routing column.
-pub(super) fn possible_outbox(connector: &SourceConnector) -> String {
+/// Whether the table has an id column. A publication for all tables says nothing about their purpose, so
+/// there it also needs a routing column.
+pub(super) fn may_be_outbox(
+    connector: &SourceConnector,
+    publication: &Publication,
+    table: &Table,
+) -> bool {
     let (ids, routes) = router_columns(connector);
-    let [has_id, has_route] = [ids, routes].map(|names| {
-        let names: Vec<String> = names.iter().map(|name| literal(name)).collect();
-        format!(
-            "EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname IN ({}))",
-            names.join(", ")
-        )
-    });
-    format!("({has_id} AND ({has_route} OR NOT puballtables))")
+    let has_any = |names: &[String]| names.iter().any(|name| table.column(name).is_some());
+    has_any(&ids) && (has_any(&routes) || !publication.all_tables)
 }
 
-/// The `FROM` and `WHERE` clauses of a query for the tables `c` of a publication.
-pub(super) fn published_tables(publication: &str) -> String {
-    format!(
-        "FROM pg_publication_tables t JOIN pg_publication p USING (pubname) \
-         JOIN pg_namespace n ON nspname = schemaname \
-         JOIN pg_class c ON relnamespace = n.oid AND relname = tablename WHERE pubname = {}",
-        literal(publication)
-    )
+/// For each table that the publication sends: its OID, that of its root, and its row filter.
+async fn sent_rows(
+    session: &Session,
+    publication: &Publication,
+    tables: &[Table],
+) -> Result<Vec<(u32, (u32, Option<String>))>, Failure> {
+    let mut filters = session.row_filters(publication, tables).await?;
+    let root = |table: &Table| *table.ancestors.last().unwrap_or(&table.oid);
+    let sent = tables.iter().filter(|table| publication.sends(table));
+    Ok(sent
+        .map(|it| (it.oid, (root(it), filters.remove(&it.oid))))
+        .collect())
 }
 
 /// Reports if the slot's walsender reads another publication, with rows that the file's publication lacks.
@@ -69,26 +72,26 @@ pub(super) async fn compare_publications(
     else {
         return Ok(());
     };
-    let columns = format!(
-        "c.oid, to_jsonb(t) ->> 'rowfilter' AS row_filter, {} AS is_outbox",
-        possible_outbox(connector)
-    );
+    let tables = session.all_tables().await?;
+    let publication = session.publication_of(connector).await?;
+    let covered = sent_rows(session, &publication, &tables).await?;
     // A partitioned table may be published as its root or as its leaves.
-    let sql = format!(
-        "SELECT json_build_array(l.oid::regclass::text, l.is_outbox) FROM (SELECT {columns} {}) AS l \
-         WHERE NOT EXISTS (SELECT FROM (SELECT {columns} {}) AS o \
-         WHERE coalesce(pg_partition_root(o.oid)::oid, o.oid) = coalesce(pg_partition_root(l.oid)::oid, l.oid) \
-         AND (o.row_filter IS NULL OR o.row_filter = l.row_filter))",
-        published_tables(live),
-        published_tables(ours)
-    );
-    let lacking: Vec<(String, bool)> = session.json(ATTEMPT, &sql).await?;
-    let [outboxes, others] = [true, false].map(|wanted| {
-        let tables = lacking.iter().filter(|(_, is_outbox)| *is_outbox == wanted);
-        tables
-            .map(|(name, _)| name.clone())
-            .collect::<BTreeSet<_>>()
-    });
+    let covered: HashSet<_> = covered.into_iter().map(|(_, rows)| rows).collect();
+    let publication = session.publication(live).await?.unwrap_or_default();
+    let mut lacking = sent_rows(session, &publication, &tables).await?;
+    lacking.retain(|(_, rows)| !covered.contains(rows) && !covered.contains(&(rows.0, None)));
+    let lacking: Vec<u32> = lacking.into_iter().map(|(oid, _)| oid).collect();
+    let (mut outboxes, mut others) = (BTreeSet::new(), BTreeSet::new());
+    for table in session.tables(&lacking).await? {
+        let name = match table.is_visible {
+            true => table.name.1.clone(),
+            false => table.label(),
+        };
+        match may_be_outbox(connector, &publication, &table) {
+            true => outboxes.insert(name),
+            false => others.insert(name),
+        };
+    }
     if !outboxes.is_empty() {
         report.note(Cause::new(
             format!(
@@ -112,11 +115,8 @@ pub(super) async fn change_event_topics(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<BTreeSet<String>, Failure> {
-    let sql = "SELECT schemaname, tablename FROM pg_tables";
-    let rows = session.rows("list the tables", sql).await?;
-    let topics = rows
-        .iter()
-        .filter_map(|row| Some(raw_topic(connector, row.get(0)?, row.get(1)?)));
+    let tables = session.all_tables().await?;
+    let topics = (tables.iter()).map(|table| raw_topic(connector, &table.name.0, &table.name.1));
     Ok(topics.chain([message_topic(connector)]).collect())
 }
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::causes::Cause;
 use super::display;
-use super::live::{possible_outbox, published_tables, router_columns};
+use super::live::{may_be_outbox, router_columns};
 use super::report::sample;
 use crate::config::{Renamed, SourceConnector, Worker};
 use crate::error::Failure;
@@ -19,8 +19,6 @@ use crate::offset::{OffsetStore, Own, OwnTables, is_complete};
 use crate::postgres::Session;
 use crate::postgres::row::Cell;
 use crate::source::row::{Change, Operation, Relation};
-
-const ATTEMPT: &str = "list the published tables that the file omits";
 
 /// A longer value is considered as an event id only in a known id column.
 const ID_BYTES_MAX: usize = 256;
@@ -56,12 +54,7 @@ impl OmittedTables {
     ) -> Result<(Self, Option<Cause>), Failure> {
         let stored = stored_tables(session, worker, connector).await?;
         let (inventory, _) = session.inventory(connector, &stored).await?;
-        let sql = format!(
-            "SELECT json_build_array(c.oid::bigint, nspname, relname, {}) {}",
-            possible_outbox(connector),
-            published_tables(&connector.publication.name)
-        );
-        let published: Vec<(u32, String, String, bool)> = session.json(ATTEMPT, &sql).await?;
+        let publication = session.publication_of(connector).await?;
         let mut omitted = Self {
             listed: inventory.own,
             renamed: inventory.renamed,
@@ -72,14 +65,15 @@ impl OmittedTables {
         let mut lost: BTreeSet<_> = given_up.map(|name| label(&name.0, &name.1)).collect();
         // Another connector may share the publication.
         let knows_all = !stored.is_empty() && is_complete(&stored);
-        for (oid, schema, table, is_outbox) in published {
-            let is_live = stored.contains_key(&oid);
-            if omitted.listed.contains_key(&oid) || (knows_all && !is_live) {
-                continue;
-            }
-            lost.extend(is_live.then(|| label(&schema, &table)));
-            omitted.outboxes.extend(is_outbox.then_some(oid));
-            omitted.tables.insert(oid, Own::Table(schema, table));
+        let mut tables = session.all_tables().await?;
+        tables.retain(|table| publication.sends(table) && !omitted.listed.contains_key(&table.oid));
+        tables.retain(|table| !knows_all || stored.contains_key(&table.oid));
+        let oids: Vec<u32> = tables.iter().map(|table| table.oid).collect();
+        for table in session.tables(&oids).await? {
+            lost.extend(stored.contains_key(&table.oid).then(|| table.label()));
+            let is_outbox = may_be_outbox(connector, &publication, &table);
+            omitted.outboxes.extend(is_outbox.then_some(table.oid));
+            (omitted.tables).insert(table.oid, Own::Table(table.name.0, table.name.1));
         }
         let difference = (!lost.is_empty()).then(|| {
             Cause::new(
@@ -115,12 +109,8 @@ impl OmittedTables {
         if self.contains(relation) || self.tables.is_empty() || self.listed.contains_key(&oid) {
             return Ok(self.contains(relation));
         }
-        let sql = format!(
-            "WITH RECURSIVE tree (oid) AS (SELECT {oid}::oid UNION SELECT inhparent FROM tree \
-             JOIN pg_inherits ON inhrelid = tree.oid) SELECT to_json(oid::bigint) FROM tree"
-        );
-        let ancestors: Vec<u32> = session.json(ATTEMPT, &sql).await?;
-        let has_ancestor_in = |of: &OwnTables| ancestors.iter().any(|oid| of.contains_key(oid));
+        let lineage = session.lineage(oid).await?;
+        let has_ancestor_in = |of: &OwnTables| lineage.iter().any(|it| of.contains_key(&it.oid));
         if has_ancestor_in(&self.tables) && !has_ancestor_in(&self.listed) {
             let name = Own::Table(relation.schema.clone(), relation.table.clone());
             self.tables.insert(oid, name);

@@ -4,10 +4,11 @@
 //! update moves a row to another partition, and when a trigger or function copies it. The statement's
 //! text cannot show this, but the transaction's statistics do.
 
-use super::tables::{oid_array, with_descendants};
+use super::tables::with_descendants;
 use crate::error::Failure;
 use crate::postgres::{Prepared, Session, sqlstate};
 use crate::source::ComparedTable;
+use crate::source::catalog::oid_array;
 
 const INSERTED: &str = "WP010";
 

@@ -30,7 +30,7 @@ pub(crate) use ids::Ids;
 pub(crate) use queue::{MAX_BYTES, MarkQueue};
 pub(crate) use session::check;
 pub(crate) use sweep::mark_published;
-pub(crate) use tables::{ID_INDEX_COLUMNS, checked_tables, find_table_without_unique_ids};
+pub(crate) use tables::{checked_tables, find_table_without_unique_ids};
 
 /// What the marking thread needs of its connector.
 pub(crate) struct MarkerOptions {

@@ -60,16 +60,16 @@ pub(crate) async fn check(
     };
     let session = Session::connect(&connector.database, "check").await?;
     let marking = MarkSession::open(session, connector, options).await?;
-    let (session, tables) = (&marking.session, &marking.tables);
+    let tables = &marking.tables;
     let condition = options.unsent_condition.as_deref().unwrap_or_default();
     let properties = format!("{} {condition}", statement.sql);
-    if let Some((table, column)) = find_partition_key_in(session, tables, &properties).await? {
+    if let Some((table, column)) = find_partition_key_in(tables, &properties) {
         return Ok(Outcome::Warning(format!(
             "table {table} is partitioned by {column}; a row that marking would move to \
              another published partition stays unsent; see docs/marking.md#partitioned-tables"
         )));
     }
-    if let Some(table) = find_table_without_unique_ids(session, tables).await? {
+    if let Some(table) = find_table_without_unique_ids(tables) {
         return Ok(Outcome::Warning(format!(
             "no unique index of table {table} has only the id column; marking fails if rows \
              share an id, and may be slow"
@@ -100,7 +100,7 @@ impl MarkSession {
         let tables = checked_tables(&session, connector, options).await?;
         verify_distinct_ids(&tables)?;
         let guard = InsertGuard::new(&session, &tables).await?;
-        let may_share_ids = may_share_ids(&session, &tables).await?;
+        let may_share_ids = may_share_ids(&tables);
         if options.unsent_condition.is_none() {
             // Nothing else would show that a policy hides rows from the statement.
             (session.run("configure the session", "SET row_security = off")).await?;

@@ -2,9 +2,10 @@
 
 use crate::config::{RecoveryOptions, SourceConnector};
 use crate::error::Failure;
-use crate::postgres::{Session, identifier, literal};
+use crate::postgres::{Session, identifier};
 use crate::recovery::outbox_tables;
 use crate::source::ComparedTable;
+use crate::source::catalog::{self, oid_array};
 
 /// The outbox tables, if the unsent condition is valid for each.
 pub(crate) async fn checked_tables(
@@ -31,38 +32,16 @@ pub(super) fn verify_distinct_ids(tables: &[ComparedTable]) -> Result<(), Failur
 }
 
 /// A table's label and a column of its partition key, other than the id, that occurs in `sql`.
-pub(super) async fn find_partition_key_in<'t>(
-    session: &Session,
+pub(super) fn find_partition_key_in<'t>(
     tables: &'t [ComparedTable],
     sql: &str,
-) -> Result<Option<(&'t str, String)>, Failure> {
-    for table in tables {
+) -> Option<(&'t str, &'t String)> {
+    tables.iter().find_map(|table| {
         let is_used =
-            |column: &String| table.columns.id.as_ref() != Some(column) && mentions(sql, column);
-        let columns = partition_key_columns(session, table).await?;
-        if let Some(column) = columns.into_iter().find(is_used) {
-            return Ok(Some((&table.label, column)));
-        }
-    }
-    Ok(None)
-}
-
-/// The columns in the partition keys of the table and its partitions, also those in expressions.
-async fn partition_key_columns(
-    session: &Session,
-    table: &ComparedTable,
-) -> Result<Vec<String>, Failure> {
-    let sql = format!(
-        "SELECT DISTINCT attname FROM pg_partition_tree({}) t \
-         JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = t.relid AND refobjid = t.relid \
-         AND deptype = 'i' JOIN pg_attribute ON attrelid = t.relid AND attnum = objsubid",
-        table.oid()
-    );
-    let rows = session.rows("read the partition keys", &sql).await?;
-    Ok(rows
-        .iter()
-        .filter_map(|row| row.get(0).map(str::to_owned))
-        .collect())
+            |column: &&String| table.columns.id.as_ref() != Some(*column) && mentions(sql, column);
+        let column = table.state.partition_columns().into_iter().find(is_used)?;
+        Some((table.label.as_str(), column))
+    })
 }
 
 fn mentions(sql: &str, column: &str) -> bool {
@@ -75,11 +54,11 @@ pub(super) async fn verify_locked_by_statement(
     session: &Session,
     tables: &[ComparedTable],
 ) -> Result<(), Failure> {
+    let ancestors = tables.iter().flat_map(|it| it.state.ancestors.clone());
     let sql = format!(
-        "SELECT bool_or(relation = ANY ({oids}) OR relation IN \
-         (SELECT pg_partition_ancestors(oid) FROM unnest({oids}) oid)) \
+        "SELECT bool_or(relation = ANY ({})) \
          FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock'",
-        oids = oid_array(tables.iter().map(ComparedTable::oid))
+        oid_array(tables.iter().map(ComparedTable::oid).chain(ancestors))
     );
     let row = session.row("read the statement's locks", &sql).await?;
     if row.get(0) == Some("f") && !tables.is_empty() {
@@ -91,68 +70,22 @@ pub(super) async fn verify_locked_by_statement(
     Ok(())
 }
 
-/// An SQL expression for the column `a` of the table `c`: the number of columns in its narrowest unique
-/// index that has no other column than those of the partition key, which Postgres requires in it. NULL
-/// without such an index. Only 1 rules out that two rows have the same value.
-pub(crate) const ID_INDEX_COLUMNS: &str = "(SELECT min(indnkeyatts) FROM pg_index, \
-    LATERAL (SELECT (indkey::int2[])[0:indnkeyatts - 1]) i (keys) \
-    WHERE indrelid = c.oid AND indisunique AND indisvalid AND indpred IS NULL AND a.attnum = ANY (keys) \
-    AND keys <@ (a.attnum || ARRAY(SELECT own.attnum FROM pg_partitioned_table \
-    JOIN pg_attribute part ON part.attrelid = partrelid AND part.attnum = ANY (partattrs) \
-    JOIN pg_attribute own ON own.attrelid = c.oid AND own.attname = part.attname \
-    WHERE partrelid IN (SELECT relid FROM pg_partition_tree(c.oid) UNION SELECT pg_partition_ancestors(c.oid)))))";
+fn id_width(table: &ComparedTable) -> Option<usize> {
+    table.state.unique_width(table.columns.id.as_ref()?)
+}
 
-/// The label of a table that lacks an index of [`ID_INDEX_COLUMNS`] for its id.
-pub(crate) async fn find_table_without_unique_ids<'t>(
-    session: &Session,
-    tables: &'t [ComparedTable],
-) -> Result<Option<&'t str>, Failure> {
-    for table in tables {
-        if !id_column_meets(session, table, &format!("{ID_INDEX_COLUMNS} > 0")).await? {
-            return Ok(Some(&table.label));
-        }
-    }
-    Ok(None)
+/// The label of a table without a unique index on its id, alone or with the partition key.
+pub(crate) fn find_table_without_unique_ids(tables: &[ComparedTable]) -> Option<&str> {
+    let table = tables.iter().find(|table| id_width(table).is_none())?;
+    Some(&table.label)
 }
 
 /// Whether Postgres allows two rows with one id. An index covers neither other tables nor children.
-pub(super) async fn may_share_ids(
-    session: &Session,
-    tables: &[ComparedTable],
-) -> Result<bool, Failure> {
-    let is_enforced = format!("{ID_INDEX_COLUMNS} = 1 AND (relkind = 'p' OR NOT relhassubclass)");
-    match tables {
-        [table] => Ok(!id_column_meets(session, table, &is_enforced).await?),
-        _ => Ok(true),
-    }
-}
-
-async fn id_column_meets(
-    session: &Session,
-    table: &ComparedTable,
-    condition: &str,
-) -> Result<bool, Failure> {
-    let sql = format!(
-        "SELECT FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
-         WHERE c.oid = {} AND a.attname = {} AND {condition}",
-        table.oid(),
-        literal(table.columns.id.as_deref().unwrap_or_default()),
-    );
-    let rows = session.rows("read the outbox's indexes", &sql).await?;
-    Ok(!rows.is_empty())
+pub(super) fn may_share_ids(tables: &[ComparedTable]) -> bool {
+    !matches!(tables, [table] if id_width(table) == Some(1) && !table.state.has_children)
 }
 
 /// A query for the column `oid` of the tables, and of their current partitions and children.
 pub(super) fn with_descendants(tables: &[ComparedTable]) -> String {
-    format!(
-        "WITH RECURSIVE tree (oid) AS (SELECT unnest({}) \
-         UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid) SELECT oid FROM tree",
-        oid_array(tables.iter().map(ComparedTable::oid))
-    )
-}
-
-/// An SQL array.
-pub(super) fn oid_array(oids: impl Iterator<Item = u32>) -> String {
-    let oids: Vec<String> = oids.map(|oid| oid.to_string()).collect();
-    format!("'{{{}}}'::oid[]", oids.join(","))
+    catalog::with_descendants(&oid_array(tables.iter().map(ComparedTable::oid)))
 }

@@ -183,7 +183,7 @@ impl PublicationCheck {
         let tables = self.ownership.all().into_keys();
         let catalog = self.shared_session.catalog_version(tables).await?;
         if self.verified_catalog.as_ref() != Some(&catalog) {
-            // Listing a publication waits for a lock on any of its tables or their partitions.
+            // Changing the publication may wait for a lock or a standby.
             let session = self.connect().await?;
             self.verified_catalog = self.check(&session).await?.then_some(catalog);
         }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::database::ComparedDatabase;
-use super::row_security::POLICIES_HIDE_NOTHING;
+use super::row_security::policies_hide_nothing;
 use super::verdict::KeySides;
 use crate::config::{Query, Reconciliation, Statement};
 use crate::error::Failure;
@@ -74,7 +74,8 @@ impl Cutoff {
         let sources = self.sources.join(" UNION ALL ");
         let sql = format!(
             "SET LOCAL row_security = on; SELECT {WITH_MARGIN} FROM ({sources}) AS c (cutoff, recorded_at); \
-             {POLICIES_HIDE_NOTHING}"
+             {}",
+            policies_hide_nothing()
         );
         let rows = source
             .session()

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use tokio_postgres::{Row, SimpleQueryRow};
 
 use super::key_type::KeyType;
-use super::row_security::POLICIES_HIDE_NOTHING;
+use super::row_security::policies_hide_nothing;
 use super::verdict::VersionedState;
 use crate::config::{Database, Parameter, Query, Statement};
 use crate::error::Failure;
@@ -58,7 +58,7 @@ impl ComparedDatabase {
             session,
             queries: described,
         };
-        let policies = opened.inspect(POLICIES_HIDE_NOTHING).await?;
+        let policies = opened.inspect(&policies_hide_nothing()).await?;
         opened.row_security |= policies.iter().any(|row| row.get(0) == Some("t"));
         if !opened.row_security {
             opened

@@ -2,16 +2,17 @@
 //! `row_security = off`, which makes a policy an error, unless the policies hide nothing.
 
 use crate::error::Failure;
+use crate::source::catalog::POLICIES_ALLOW_ALL;
 
 /// Whether the policies of the tables that the open transaction has locked show this role every row; NULL if
 /// none applies. Behind a view the policies of its owner apply instead, so a view makes it false.
-pub(super) const POLICIES_HIDE_NOTHING: &str = "SELECT bool_and((\
-           SELECT bool_or(polpermissive AND qual = 'true') AND bool_and(polpermissive OR qual = 'true') \
-           FROM pg_policy, pg_get_expr(polqual, polrelid) AS qual \
-           WHERE polrelid = c.oid AND polcmd IN ('r', '*') \
-           AND EXISTS (SELECT FROM unnest(polroles) AS role WHERE role = 0 OR pg_has_role(role, 'USAGE'))\
-         ) IS TRUE) FROM pg_class c JOIN pg_locks l ON l.relation = c.oid AND l.pid = pg_backend_pid() \
-         WHERE row_security_active(c.oid) OR relkind = 'v' AND relnamespace <> 'pg_catalog'::regnamespace";
+pub(super) fn policies_hide_nothing() -> String {
+    format!(
+        "SELECT bool_and({POLICIES_ALLOW_ALL}) \
+         FROM pg_class c JOIN pg_locks l ON l.relation = c.oid AND l.pid = pg_backend_pid() \
+         WHERE row_security_active(c.oid) OR relkind = 'v' AND relnamespace <> 'pg_catalog'::regnamespace"
+    )
+}
 
 /// Adds the remedies that the server's error lacks.
 pub(super) fn with_remedy(failure: Failure) -> Failure {

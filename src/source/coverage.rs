@@ -10,7 +10,7 @@
 
 use tracing::info;
 
-use super::preflight::SCHEMAS_SINCE;
+use super::catalog::{SCHEMAS_SINCE, oid_array};
 use crate::error::Failure;
 use crate::postgres::{Session, is_refusal, sqlstate};
 
@@ -85,11 +85,8 @@ impl Session {
         &self,
         tables: impl Iterator<Item = u32>,
     ) -> Result<String, Failure> {
-        let tables: Vec<String> = tables.map(|oid| oid.to_string()).collect();
-        let columns = format!(
-            "pg_attribute WHERE attrelid = ANY ('{{{}}}'::oid[]) AND attnum > 0",
-            tables.join(",")
-        );
+        let tables = oid_array(tables);
+        let columns = format!("pg_attribute WHERE attrelid = ANY ({tables}) AND attnum > 0");
         let mut catalogs = vec![
             "pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't'",
             "pg_namespace",

@@ -4,9 +4,11 @@
 //! creation, unless [`Session::may_have_missed_rows`] finds that both are of one transaction. A start
 //! reports the rows that are newer than the slot's `catalog_xmin`.
 
+use std::collections::HashMap;
+
 use serde::Deserialize;
 
-use super::preflight::SCHEMAS_SINCE;
+use super::catalog::{Member, Publication, Table, oid_array, with_descendants};
 use crate::config::SourceConnector;
 use crate::error::Failure;
 use crate::postgres::{Session, is_refusal, literal};
@@ -31,19 +33,38 @@ pub(crate) struct LateTable {
     name: String,
 }
 
-/// A partitioned table has no gap if its partitions were published before it: each leaf that is older than
-/// its membership, directly or through an ancestor.
-const BY_TABLE: &str = "SELECT r.oid, r.xmin, r.cmin, r.prpubid, r.prrelid FROM pg_publication_rel r \
-    JOIN pg_class c ON c.oid = r.prrelid WHERE CASE c.relkind WHEN 'p' THEN (\
-    SELECT bool_and(EXISTS (SELECT FROM pg_partition_ancestors(t.relid) a \
-    JOIN pg_publication_rel o ON o.prrelid = a.relid WHERE o.prpubid = r.prpubid AND o.oid < r.oid)) \
-    FROM pg_partition_tree(c.oid) t WHERE t.isleaf AND t.relid::oid < r.oid) IS NOT TRUE ELSE true END";
-
-/// OIDs are assigned in order, and a schema covers the tables that are created later.
-const BY_SCHEMA: &str = " UNION ALL SELECT s.oid, s.xmin, s.cmin, s.pnpubid, c.oid \
-    FROM pg_publication_namespace s JOIN pg_class c ON c.relnamespace = s.pnnspid AND c.oid < s.oid \
-    WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND NOT EXISTS (\
-    SELECT FROM pg_publication_rel o WHERE (o.prrelid, o.prpubid) = (c.oid, s.pnpubid) AND o.oid < s.oid)";
+/// The tables that existed before their row in the publication, and had no earlier one. OIDs are assigned
+/// in order.
+fn added_after_creation<'a>(
+    publication: &'a Publication,
+    tables: &'a [Table],
+) -> Vec<(&'a Member, &'a Table)> {
+    let was_named_before = |oid: &u32, member: &Member| {
+        (publication.tables.get(oid)).is_some_and(|other| other.oid < member.oid)
+    };
+    // A partitioned table has no gap if each leaf that is older than its membership was published before
+    // it, directly or through an ancestor.
+    let mut is_gapless = HashMap::new();
+    for leaf in tables.iter().filter(|table| !table.partitioned) {
+        for root in &leaf.ancestors {
+            if let Some(member) = publication.tables.get(root).filter(|it| leaf.oid < it.oid) {
+                let mut lineage = leaf.ancestors.iter().chain([&leaf.oid]);
+                *is_gapless.entry(*root).or_insert(true) &=
+                    lineage.any(|oid| was_named_before(oid, member));
+            }
+        }
+    }
+    let mut found = Vec::new();
+    for table in tables {
+        let by_name = publication.tables.get(&table.oid);
+        let by_name = by_name.filter(|_| is_gapless.get(&table.oid) != Some(&true));
+        let by_schema = publication.schemas.get(&table.name.0).filter(|it| {
+            table.ancestors.is_empty() && table.oid < it.oid && !was_named_before(&table.oid, it)
+        });
+        found.extend(by_name.into_iter().chain(by_schema).map(|it| (it, table)));
+    }
+    found
+}
 
 impl Session {
     /// The late tables of the connector's publication, including those that are not outbox tables.
@@ -51,24 +72,35 @@ impl Session {
         &self,
         connector: &SourceConnector,
     ) -> Result<Vec<LateTable>, Failure> {
-        let has_schemas = self.version().await? / 10_000 >= SCHEMAS_SINCE;
-        let by_schema = if has_schemas { BY_SCHEMA } else { "" };
+        let publication = self.publication_of(connector).await?;
+        let tables = self.all_tables().await?;
+        let rows: Vec<String> = (added_after_creation(&publication, &tables).iter())
+            .map(|(member, table)| {
+                let (label, name) = (literal(&table.label()), literal(&table.qualified()));
+                let (oid, xid, command) = (member.oid, member.xid, member.command);
+                format!(
+                    "({oid}, '{xid}'::xid, {command}, {}, {label}, {name})",
+                    table.oid
+                )
+            })
+            .collect();
+        if rows.is_empty() {
+            return Ok(Vec::new());
+        }
         // DDL rewrites a table's row in pg_class, but not the dependency of its row type, whose `xmin`
         // is therefore the transaction that created the table.
         let sql = format!(
-            "SELECT json_build_array(m.oid::bigint, c.oid::bigint, n.nspname || '.' || c.relname, \
-             (NOT m.xid = p.xmin AND age(m.xid) BETWEEN 0 AND (SELECT age(catalog_xmin) \
-             FROM pg_replication_slots WHERE slot_name = {})) IS TRUE, m.xid::text::bigint, \
-             d.xmin::text::bigint, CASE WHEN m.cid::text::bigint > ALL (SELECT e.cmin::text::bigint \
-             FROM pg_depend e WHERE (e.refclassid, e.refobjid) = (d.refclassid, c.oid) AND e.xmin = d.xmin \
-             AND e.objid < m.oid) THEN m.cid::text::bigint END, format('%I.%I', n.nspname, c.relname)) \
-             FROM ({BY_TABLE}{by_schema}) m (oid, xid, cid, publication, relation) \
-             JOIN pg_publication p ON p.oid = m.publication JOIN pg_class c ON c.oid = m.relation \
-             JOIN pg_namespace n ON n.oid = c.relnamespace \
-             JOIN pg_depend d ON d.classid = 'pg_type'::regclass AND d.objid = c.reltype AND d.deptype = 'i' \
-             WHERE p.pubname = {} AND NOT d.xmin = m.xid",
+            "SELECT json_build_array(m.oid, relation, label, (NOT xid = '{}'::xid AND age(xid) BETWEEN 0 AND \
+             (SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = {})) IS TRUE, \
+             xid::text::bigint, d.xmin::text::bigint, CASE WHEN command > ALL (SELECT e.cmin::text::bigint \
+             FROM pg_depend e WHERE (e.refclassid, e.refobjid) = (d.refclassid, d.refobjid) \
+             AND e.xmin = d.xmin AND e.objid < m.oid::oid) THEN command END, name) \
+             FROM (VALUES {}) m (oid, xid, command, relation, label, name) \
+             JOIN pg_depend d ON d.refclassid = 'pg_class'::regclass AND d.refobjid = relation::oid \
+             AND d.classid = 'pg_type'::regclass AND d.deptype = 'i' WHERE NOT d.xmin = xid",
+            publication.xid,
             literal(&connector.slot.name),
-            literal(&connector.publication.name)
+            rows.join(", ")
         );
         self.json("look for tables that were added to the publication", &sql)
             .await
@@ -80,13 +112,13 @@ impl Session {
         let Some(command) = table.command else {
             return Ok(true);
         };
-        let (oid, name) = (table.oid, &table.name);
+        let (tree, name) = (with_descendants(&oid_array([table.oid])), &table.name);
         let (added, created) = (table.xid, table.created_by);
         let age = format!("(SELECT least(age('{added}'::xid), age('{created}'::xid)))");
         // Open writers come first, so that one that commits meanwhile shows in the last statement.
         let sql = format!(
             "SET LOCAL lock_timeout = '100ms'; SET LOCAL row_security = off; \
-             SELECT FROM pg_class c WHERE oid IN (SELECT {oid}::oid UNION SELECT relid FROM pg_partition_tree({oid})) \
+             SELECT FROM pg_class c WHERE oid IN ({tree}) \
              AND (pg_stat_get_tuples_deleted(oid) > 0 OR pg_is_in_recovery() OR relfilenode NOT IN (0, oid) \
              OR EXISTS (SELECT FROM pg_locks w JOIN pg_locks x USING (virtualtransaction) \
              WHERE w.relation = c.oid AND w.mode = 'RowExclusiveLock' AND age(x.transactionid) >= {age})); \
@@ -97,6 +129,43 @@ impl Session {
             Ok(writes) => Ok(!writes.is_empty()),
             Err(failure) if is_refusal(&failure) => Ok(true),
             Err(failure) => Err(failure),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::source::catalog::tests::{member, tree};
+
+    #[test]
+    fn a_table_is_late_unless_all_its_older_rows_were_published() {
+        // Tables with their memberships, the membership of schema `a`, and the result.
+        for (named, schema, expected) in [
+            (&[(1, 50)][..], None, &[(50, 1)][..]),
+            (&[(10, 50)], None, &[(50, 10)]),
+            (&[(11, 40), (12, 41), (10, 50)], None, &[(40, 11), (41, 12)]),
+            (&[(12, 41), (10, 50)], None, &[(41, 12), (50, 10)]),
+            (&[], Some(5), &[(5, 1), (5, 2), (5, 3)]),
+            (
+                &[(1, 4), (2, 6)],
+                Some(5),
+                &[(4, 1), (5, 2), (5, 3), (6, 2)],
+            ),
+        ] {
+            let publication = Publication {
+                tables: (named.iter().map(|(table, oid)| (*table, member(*oid)))).collect(),
+                schemas: (schema.iter().map(|oid| ("a".to_owned(), member(*oid)))).collect(),
+                ..Publication::default()
+            };
+            let tables = tree();
+            let found = added_after_creation(&publication, &tables);
+            let mut found: Vec<_> = found
+                .iter()
+                .map(|(it, table)| (it.oid, table.oid))
+                .collect();
+            found.sort_unstable();
+            assert_eq!(found, expected, "{named:?} {schema:?}");
         }
     }
 }

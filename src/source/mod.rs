@@ -3,7 +3,7 @@
 //! Owns: the format of the stream, the slot and the publication, the catalog, the snapshot. Never: a
 //! topic, a Kafka client, a position that was not stored first.
 
-mod catalog;
+pub(crate) mod catalog;
 mod coverage;
 mod holder;
 mod identity;
@@ -28,12 +28,12 @@ mod snapshot;
 mod stream;
 mod streaming;
 mod synchronous;
-mod tables;
 mod temporary;
 #[cfg(test)]
 mod tests;
 mod transaction;
 
+pub(crate) use catalog::SCHEMAS_SINCE;
 pub(crate) use coverage::Coverage;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub(crate) use late_tables::LateTable;
@@ -45,7 +45,6 @@ pub(crate) use outbox_rows::{
 pub use outboxes::{OutboxColumns, OutboxTable};
 pub use ownership::Inventory;
 pub use preflight::Preflight;
-pub(crate) use preflight::SCHEMAS_SINCE;
 pub use publication::PublicationReport;
 pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub use slot::{Holder, ServerSample, SlotState};

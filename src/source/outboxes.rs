@@ -1,7 +1,8 @@
 //! Which tables of a database look like an outbox, and which of their columns is which.
 
+use super::catalog::Table;
 use crate::error::Failure;
-use crate::postgres::{Session, literal, qualified};
+use crate::postgres::{Session, qualified};
 
 /// Names of columns as people write them, in lower case and without `_`, the surest first.
 const ID: &[&str] = &["id", "eventid", "messageid", "outboxid", "uuid"];
@@ -61,6 +62,15 @@ pub struct OutboxTable {
 }
 
 impl OutboxTable {
+    fn new(table: &Table) -> Result<Self, &'static str> {
+        let (schema, name) = table.name.clone();
+        Ok(Self {
+            schema,
+            name,
+            columns: OutboxColumns::find(&column_names(table))?,
+        })
+    }
+
     /// `schema.table`, for people.
     pub fn label(&self) -> String {
         format!("{}.{}", self.schema, self.name)
@@ -72,34 +82,15 @@ impl OutboxTable {
     }
 }
 
-/// Every table that is no partition, with its columns, if one of them could hold a payload.
-const TABLES: &str = "SELECT n.nspname, c.relname, json_agg(a.attname ORDER BY a.attnum) \
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-    JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
-    WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition \
-    AND n.nspname NOT IN ('pg_catalog', 'information_schema')";
-
 impl Session {
     /// The tables that look like an outbox.
     ///
     /// # Errors
     /// The catalog cannot be read.
     pub async fn outbox_tables(&self) -> Result<Vec<OutboxTable>, Failure> {
-        let names: Vec<String> = PAYLOAD.iter().map(|name| literal(name)).collect();
-        let condition = format!(
-            "EXISTS (SELECT FROM pg_attribute p WHERE p.attrelid = c.oid AND NOT p.attisdropped \
-             AND replace(lower(p.attname), '_', '') IN ({}))",
-            names.join(", ")
-        );
-        let tables = self.tables_with_columns(&condition).await?;
-        let found = tables.into_iter().filter_map(|(schema, name, columns)| {
-            let columns = OutboxColumns::find(&columns).ok()?;
-            Some(OutboxTable {
-                schema,
-                name,
-                columns,
-            })
-        });
+        let payload = format!("^({})$", PAYLOAD.join("|"));
+        let tables = self.tables_matching(None, &payload).await?;
+        let found = tables.iter().flat_map(OutboxTable::new);
         Ok(found.collect())
     }
 
@@ -108,47 +99,24 @@ impl Session {
     /// # Errors
     /// There is none, or not exactly one, or it is not clear which of its columns is which.
     pub async fn outbox_table(&self, wanted: &str) -> Result<OutboxTable, Failure> {
-        let text = literal(wanted);
-        let condition = format!(
-            "(n.nspname || '.' || c.relname = {text} \
-             OR c.relname = {text} AND pg_table_is_visible(c.oid))"
-        );
-        let mut tables = self.tables_with_columns(&condition).await?;
-        let Some((schema, name, columns)) = tables.pop() else {
+        let Some(table) = self.table_named(wanted).await? else {
             return Err(Failure::config(format!(
                 "this database has no table {wanted}; use schema.table, which is case-sensitive"
             )));
         };
-        match OutboxColumns::find(&columns) {
-            Ok(columns) => Ok(OutboxTable {
-                schema,
-                name,
-                columns,
-            }),
-            Err(missing) => Err(Failure::config(format!(
+        OutboxTable::new(&table).map_err(|missing| {
+            Failure::config(format!(
                 "no column of {wanted} is clearly {missing} (it has {}); write the connector file by \
                  hand and name the columns in transforms.outbox.table.field.event.id, .key and \
                  .payload and in transforms.outbox.route.by.field",
-                columns.join(", ")
-            ))),
-        }
+                column_names(&table).join(", ")
+            ))
+        })
     }
+}
 
-    async fn tables_with_columns(
-        &self,
-        condition: &str,
-    ) -> Result<Vec<(String, String, Vec<String>)>, Failure> {
-        const ATTEMPT: &str = "look for outbox tables";
-        let sql = format!("{TABLES} AND {condition} GROUP BY 1, 2 ORDER BY 1, 2");
-        let rows = self.rows(ATTEMPT, &sql).await?;
-        let table = |row: &tokio_postgres::SimpleQueryRow| {
-            let text = |index| row.get(index).unwrap_or_default().to_owned();
-            let columns = serde_json::from_str(row.get(2).unwrap_or("[]"))
-                .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))?;
-            Ok((text(0), text(1), columns))
-        };
-        rows.iter().map(table).collect()
-    }
+fn column_names(table: &Table) -> Vec<String> {
+    table.columns.iter().map(|it| it.name.clone()).collect()
 }
 
 #[cfg(test)]

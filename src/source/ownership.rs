@@ -3,8 +3,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use super::relation::TableName;
-use super::selection::CatalogTable;
+use super::catalog::{Publication, Table};
 use crate::config::{Renamed, SourceConnector, TableFilter};
 use crate::error::Failure;
 use crate::lsn::Lsn;
@@ -48,13 +47,13 @@ impl Session {
         const ATTEMPT: &str = "read the server's position";
         let mut catalog = self.all_tables().await?;
         catalog.retain(|table| !table.unlogged);
-        let published = self.published_names(&connector.publication.name).await?;
+        let publication = self.publication_of(connector).await?;
         // After the catalog: what it no longer shows was committed before.
         let until = number(
             ATTEMPT,
             self.row(ATTEMPT, END).await?.get(0).unwrap_or_default(),
         )?;
-        let inventory = take_inventory(&connector.tables, known, &catalog, &published);
+        let inventory = take_inventory(&connector.tables, known, &catalog, &publication);
         let ordinary = catalog.iter().filter(|table| !table.partitioned);
         let ordinary = ordinary.map(|table| table.oid);
         let ordinary = ordinary
@@ -74,10 +73,14 @@ const END: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_
 fn take_inventory(
     filter: &TableFilter,
     known: &OwnTables,
-    catalog: &[CatalogTable],
-    published: &HashSet<TableName>,
+    catalog: &[Table],
+    publication: &Publication,
 ) -> Inventory {
-    let sent = sent(catalog, published);
+    // A root counts as published if a partition is.
+    let included = catalog.iter().filter(|table| publication.includes(table));
+    let sent: HashSet<&u32> = included
+        .flat_map(|table| table.ancestors.iter().chain([&table.oid]))
+        .collect();
     let mut tables = HashMap::new();
     let mut given_up = HashMap::new();
     for table in catalog {
@@ -88,7 +91,7 @@ fn take_inventory(
             let before = (old_schema.clone(), old_name.clone());
             if before == table.name || filter.excludes(schema, name) {
                 given_up.insert(table.oid, table.name.clone());
-            } else if sent.contains(&table.oid) {
+            } else if sent.contains(&&table.oid) {
                 tables.insert(table.oid, before);
             }
         }
@@ -129,28 +132,12 @@ fn take_inventory(
     }
 }
 
-/// The tables whose rows the publication sends, under their own name, a partition's or a root's.
-fn sent(catalog: &[CatalogTable], published: &HashSet<TableName>) -> HashSet<u32> {
-    let named: HashSet<u32> = catalog
-        .iter()
-        .filter(|table| published.contains(&table.name))
-        .map(|table| table.oid)
-        .collect();
-    let mut sent = named.clone();
-    for table in catalog {
-        if named.contains(&table.oid) {
-            sent.extend(&table.ancestors);
-        } else if table.ancestors.iter().any(|oid| named.contains(oid)) {
-            sent.insert(table.oid);
-        }
-    }
-    sent
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::{NameFilter, Pattern};
+    use crate::source::catalog::TableName;
+    use crate::source::catalog::tests::publication;
 
     const OUTBOX: u32 = 10;
 
@@ -177,18 +164,18 @@ mod tests {
         Own::Table("public".to_owned(), table.to_owned())
     }
 
-    fn table(oid: u32, table: &str, ancestors: &[u32]) -> CatalogTable {
-        CatalogTable {
+    fn table(oid: u32, table: &str, ancestors: &[u32]) -> Table {
+        Table {
             oid,
             name: name(table),
             ancestors: ancestors.to_vec(),
-            ..CatalogTable::default()
+            ..Table::default()
         }
     }
 
     /// With everything published.
-    fn inventory(filter: &TableFilter, known: &OwnTables, catalog: &[CatalogTable]) -> Inventory {
-        let published = catalog.iter().map(|table| table.name.clone()).collect();
+    fn inventory(filter: &TableFilter, known: &OwnTables, catalog: &[Table]) -> Inventory {
+        let published = publication(catalog.iter().map(|table| table.oid));
         take_inventory(filter, known, catalog, &published)
     }
 
@@ -236,7 +223,7 @@ mod tests {
         let here = [table(OUTBOX, "old", &[])];
         let found = inventory(&filter(&["outbox"], &["old"]), &known(), &here);
         assert_eq!((found.own, found.former), Default::default());
-        let nothing = HashSet::new();
+        let nothing = Publication::default();
         let found = take_inventory(&filter(&["outbox"], &[]), &known(), &here, &nothing);
         assert_eq!((found.own, found.renamed), Default::default());
         assert_eq!(found.former, known(), "rows from before may wait");
@@ -269,7 +256,7 @@ mod tests {
             table(14, "leaf_of_another", &[15]),
         ];
         // The root is sent when only its partitions are named.
-        let published = HashSet::from([name("new_leaf"), name("leaf_of_another")]);
+        let published = publication([13, 14]);
         let found = take_inventory(&filter, &known, &here, &published);
         let mut own_now = self::known();
         own_now.insert(13, Own::PartitionOf(OUTBOX));

@@ -6,22 +6,18 @@ mod publication;
 
 use std::collections::HashSet;
 
+use super::catalog::{Table, TableName};
 use super::coverage::{Coverage, PublicationChange};
 use super::outboxes::OutboxTable;
-use super::relation::TableName;
 use super::replication::{Foreign, Replication};
 use super::selection::Selection;
 use super::service::UNMANAGED;
 use super::slot::SlotState;
 use super::snapshot::is_read_with_parent;
-use super::tables::TableState;
 use crate::check_result::Outcome;
 use crate::config::{Autocreate, SnapshotMode, SourceConnector};
 use crate::error::Failure;
 use crate::postgres::{ServerIdentity, Session, identifier, number, qualified};
-
-/// First version whose publications can hold all tables of a schema.
-pub(crate) const SCHEMAS_SINCE: u32 = 15;
 
 /// What a server that is fit looks like.
 #[derive(Debug)]
@@ -101,7 +97,7 @@ impl Session {
             has_backlog: true,
             ..Check::new(self, connector)
         };
-        check.tables(self.version().await? / 10_000).await?;
+        check.tables().await?;
         let fatal = check.problems.iter().chain(&check.outdated);
         check.isolated.extend(fatal.map(ToString::to_string));
         Ok(check.into_coverage())
@@ -114,7 +110,7 @@ impl Session {
     ) -> Result<Coverage, Failure> {
         let mut check = Check::new(self, connector);
         check.has_backlog = self.slot(&connector.slot.name).await?.is_some();
-        check.tables(self.version().await? / 10_000).await?;
+        check.tables().await?;
         Ok(check.into_coverage())
     }
 }
@@ -233,7 +229,7 @@ impl<'a> Check<'a> {
     }
 
     /// Checks the connector's tables and their publication; having no table is a problem.
-    async fn tables(&mut self, server_major: u32) -> Result<Vec<TableState>, Failure> {
+    async fn tables(&mut self) -> Result<Vec<Table>, Failure> {
         let (selection, tables) = self.session.own_tables(&self.connector.tables).await?;
         let unlogged = unlogged(&selection);
         if tables.is_empty() {
@@ -241,7 +237,7 @@ impl<'a> Check<'a> {
         } else {
             self.warnings.extend(unlogged);
         }
-        self.publication(&selection, &tables, server_major).await?;
+        self.publication(&tables).await?;
         self.classify();
         Ok(tables)
     }
@@ -267,7 +263,7 @@ impl<'a> Check<'a> {
         let slot = self.session.slot(&self.connector.slot.name).await?;
         self.slot(slot.as_ref()).await?;
         self.has_backlog = slot.is_some();
-        let tables = self.tables(identity.version / 10_000).await?;
+        let tables = self.tables().await?;
         for table in &self.connector.tables.renamed {
             self.notes.push(format!(
                 "{}.{} is now {}.{}; its rows are still published; put the new name into table.include.list",
@@ -283,7 +279,7 @@ impl<'a> Check<'a> {
             self.advice
                 .extend(missing.map(|table| table.problem.clone()));
         }
-        let labels = tables.iter().map(TableState::label).collect();
+        let labels = tables.iter().map(Table::label).collect();
         Ok((identity, slot, labels))
     }
 
@@ -423,21 +419,20 @@ impl<'a> Check<'a> {
         Ok(())
     }
 
-    fn may_snapshot(&mut self, tables: &[TableState]) {
+    fn may_snapshot(&mut self, tables: &[Table]) {
         if self.connector.snapshot.mode == SnapshotMode::NoData {
             return;
         }
         let user = identifier(&self.connector.database.user);
         let connector = self.connector;
-        let denied =
-            |table: &&TableState| !table.may_select && !is_read_with_parent(connector, table);
+        let denied = |table: &&Table| !table.may_select && !is_read_with_parent(connector, table);
         for table in tables.iter().filter(denied) {
             self.problem(format!(
                 "permission denied: the snapshot cannot read {}; run: GRANT USAGE ON SCHEMA {} TO {user}; \
                  GRANT SELECT ON {} TO {user} (or set snapshot.mode=no_data)",
                 table.label(),
-                identifier(&table.schema),
-                qualified(&table.schema, &table.table)
+                identifier(&table.name.0),
+                table.qualified()
             ));
         }
     }

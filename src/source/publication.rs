@@ -1,10 +1,7 @@
-//! The publication: what it contains, and creating it.
+//! Creating the publication, and the statements that change it.
 
-use std::collections::BTreeMap;
-
+use super::catalog::{Publication, Table, TableName};
 use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
-use super::relation::TableName;
-use super::tables::TableState;
 use crate::config::{Autocreate, InvalidOp, SourceConnector, TransformKind};
 use crate::error::Failure;
 use crate::postgres::{Session, identifier, literal, qualified};
@@ -16,22 +13,6 @@ pub struct PublicationReport {
     pub created: bool,
     /// The statements that were run; empty when it was left as it was.
     pub statements: Vec<String>,
-}
-
-/// A publication as the catalog describes it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct PublicationState {
-    pub(super) all_tables: bool,
-    /// Our role may alter it.
-    pub(super) owned: bool,
-    pub(super) inserts: bool,
-    /// The value of `publish` that adds inserts to its operations.
-    pub(super) with_inserts: String,
-    /// It publishes updates or deletes, for which its tables need a replica identity.
-    pub(super) needs_identity: bool,
-    pub(super) via_root: bool,
-    /// Tables that it names itself, each with [`TableState::has_children`].
-    pub(super) tables: BTreeMap<TableName, bool>,
 }
 
 impl Session {
@@ -104,48 +85,6 @@ impl Session {
         let reader = (row.get(0)).map(|slot| format!("the reader of slot \"{slot}\""));
         Ok(reader.or(is_starting.then(|| "a connector that is creating its slot".to_owned())))
     }
-
-    /// The publication, or `None` when there is none of that name.
-    pub(super) async fn publication(
-        &self,
-        name: &str,
-    ) -> Result<Option<PublicationState>, Failure> {
-        let attempt = format!("look up publication \"{name}\"");
-        let sql = format!(
-            "SELECT puballtables, pubinsert, pubviaroot, pg_has_role(pubowner, 'USAGE'), \
-             pubupdate OR pubdelete, concat_ws(', ', 'insert', CASE WHEN pubupdate THEN 'update' END, \
-             CASE WHEN pubdelete THEN 'delete' END, CASE WHEN pubtruncate THEN 'truncate' END) \
-             FROM pg_publication WHERE pubname = {}",
-            literal(name)
-        );
-        let rows = self.rows(&attempt, &sql).await?;
-        let Some(row) = rows.first() else {
-            return Ok(None);
-        };
-        let sql = format!(
-            "SELECT n.nspname, c.relname, c.relkind = 'r' AND c.relhassubclass \
-             FROM pg_publication p \
-             JOIN pg_publication_rel r ON r.prpubid = p.oid JOIN pg_class c ON c.oid = r.prrelid \
-             JOIN pg_namespace n ON n.oid = c.relnamespace WHERE p.pubname = {}",
-            literal(name)
-        );
-        let tables = self.rows(&attempt, &sql).await?;
-        Ok(Some(PublicationState {
-            all_tables: row.get(0) == Some("t"),
-            inserts: row.get(1) == Some("t"),
-            via_root: row.get(2) == Some("t"),
-            owned: row.get(3) == Some("t"),
-            with_inserts: row.get(5).unwrap_or_default().to_owned(),
-            needs_identity: row.get(4) == Some("t"),
-            tables: tables
-                .iter()
-                .map(|row| {
-                    let text = |index| row.get(index).unwrap_or_default().to_owned();
-                    ((text(0), text(1)), row.get(2) == Some("t"))
-                })
-                .collect(),
-        }))
-    }
 }
 
 /// A table in a publication's statement. Without `ONLY`, it would stand for its children too.
@@ -155,10 +94,7 @@ fn member((schema, table): &TableName, has_children: bool) -> String {
 }
 
 /// Rejects a publication that the connector's mode cannot maintain.
-pub(super) fn verify_mode(
-    connector: &SourceConnector,
-    state: &PublicationState,
-) -> Result<(), Failure> {
+pub(super) fn verify_mode(connector: &SourceConnector, state: &Publication) -> Result<(), Failure> {
     if state.all_tables && connector.publication.autocreate == Autocreate::Filtered {
         return Err(Failure::config(format!(
             "publication \"{}\" is FOR ALL TABLES, so publication.autocreate.mode = filtered \
@@ -193,9 +129,9 @@ pub(super) fn inserts_only(connector: &SourceConnector) -> &'static str {
 /// only inserts. A table is altered only for a connector that [`needs_updates`].
 pub(super) fn identity_statements(
     connector: &SourceConnector,
-    tables: &[TableState],
+    tables: &[Table],
 ) -> Option<Vec<String>> {
-    let keyless = tables.iter().filter(|table| table.lacks_identity);
+    let keyless = tables.iter().filter(|table| table.lacks_identity());
     keyless
         .map(|table| {
             table
@@ -208,7 +144,7 @@ pub(super) fn identity_statements(
 /// One statement, or several that must run in one transaction.
 pub(super) fn create_statement(
     connector: &SourceConnector,
-    tables: &[TableState],
+    tables: &[Table],
 ) -> Result<String, Failure> {
     let name = identifier(&connector.publication.name);
     let identities = identity_statements(connector, tables);
@@ -235,7 +171,7 @@ pub(super) fn create_statement(
     }
     let members: Vec<String> = tables
         .iter()
-        .map(|table| member(&table.name(), table.has_children))
+        .map(|table| member(&table.name, table.has_children))
         .collect();
     let create = format!(
         "CREATE PUBLICATION {name} FOR TABLE {}{with}",

@@ -2,22 +2,12 @@
 
 use std::sync::Arc;
 
+use super::catalog::Table;
 use super::row::Relation;
 use crate::config::TableFilter;
 use crate::error::Failure;
 use crate::offset::{Own, Ownership};
 use crate::record::FastMap;
-
-/// A table's name: schema and table.
-pub(super) type TableName = (String, String);
-
-/// A relation's own entry in the catalog, or that of a table it is a partition or child of.
-#[derive(Debug, Clone)]
-pub(super) struct Ancestor {
-    pub(super) oid: u32,
-    pub(super) name: TableName,
-    pub(super) partitioned: bool,
-}
 
 /// The tables that the stream has described in this session.
 #[derive(Debug)]
@@ -58,7 +48,7 @@ impl Relations {
     pub(super) fn describe(
         &mut self,
         mut relation: Relation,
-        ancestors: Option<&[Ancestor]>,
+        ancestors: Option<&[Table]>,
     ) -> Described {
         let oid = relation.oid;
         let named = self.filter.names(&relation.schema, &relation.table);
@@ -96,7 +86,7 @@ impl Relations {
     pub(super) fn may_be_ours(
         &self,
         relation: &Relation,
-        ancestors: Option<&[Ancestor]>,
+        ancestors: Option<&[Table]>,
     ) -> Option<bool> {
         if self.ownership.find(relation.oid).is_some()
             || self.filter.names(&relation.schema, &relation.table)
@@ -109,7 +99,7 @@ impl Relations {
         Some(ancestors?.iter().any(|ancestor| self.is_outbox(ancestor)))
     }
 
-    fn is_outbox(&self, ancestor: &Ancestor) -> bool {
+    fn is_outbox(&self, ancestor: &Table) -> bool {
         let (schema, table) = &ancestor.name;
         self.filter.names(schema, table)
             || matches!(self.ownership.find(ancestor.oid), Some(Own::Table(..)))
@@ -129,7 +119,7 @@ impl Relations {
     }
 
     /// Why a table is ours that the file does not name: by its present name, or by an ancestor.
-    fn inherited(&self, relation: &Relation, ancestors: &[Ancestor]) -> Option<Own> {
+    fn inherited(&self, relation: &Relation, ancestors: &[Table]) -> Option<Own> {
         let root = ancestors.iter().find(|ancestor| self.is_outbox(ancestor))?;
         let table = Own::Table(root.name.0.clone(), root.name.1.clone());
         if root.oid == relation.oid {
@@ -166,11 +156,12 @@ mod tests {
         Relations::new(filter(include), Ownership::default())
     }
 
-    fn ancestor(oid: u32, table: &str) -> Ancestor {
-        Ancestor {
+    fn ancestor(oid: u32, table: &str) -> Table {
+        Table {
             oid,
             name: ("public".to_owned(), table.to_owned()),
             partitioned: true,
+            ..Table::default()
         }
     }
 

@@ -1,26 +1,11 @@
-//! The tables of the database, and which of them a connector's lists select.
+//! Which tables of the database a connector's lists select.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
-use serde::Deserialize;
-
-use super::relation::TableName;
+use super::catalog::{Table, TableName};
 use crate::config::TableFilter;
 use crate::error::Failure;
 use crate::postgres::Session;
-
-/// An ordinary or partitioned table.
-#[derive(Debug, Clone, Default, Deserialize)]
-pub(super) struct CatalogTable {
-    pub(super) oid: u32,
-    pub(super) name: TableName,
-    pub(super) partitioned: bool,
-    pub(super) unlogged: bool,
-    /// Tables that it is a partition of, nearest first.
-    pub(super) ancestors: Vec<u32>,
-    /// Tables that it inherits from by `INHERITS`, at any depth, highest OID first.
-    pub(super) parents: Vec<u32>,
-}
 
 /// What a connector's lists select.
 #[derive(Debug, Default)]
@@ -29,38 +14,28 @@ pub(super) struct Selection {
     pub(super) tables: Vec<u32>,
     /// For each table that is selected only because it inherits from another, that table.
     pub(super) parents: HashMap<u32, TableName>,
-    /// The partitions of the outbox tables.
-    pub(super) partitions: HashSet<TableName>,
     /// Tables that would be outbox tables, but no publication can contain them.
     pub(super) unlogged: Vec<TableName>,
 }
 
-const TABLES: &str = "WITH RECURSIVE inherited (child, parent) AS (\
-    SELECT inhrelid, inhparent FROM pg_inherits JOIN pg_class p ON p.oid = inhparent \
-    WHERE p.relkind IN ('r', 'f') UNION \
-    SELECT child, inhparent FROM inherited JOIN pg_inherits ON inhrelid = parent) \
-    SELECT json_build_array(c.oid::bigint, ARRAY[n.nspname, c.relname], c.relkind = 'p', \
-    c.relpersistence = 'u', CASE WHEN c.relispartition THEN ARRAY(SELECT a.relid::oid::bigint \
-    FROM pg_partition_ancestors(c.oid) a WHERE a.relid <> c.oid) ELSE '{}' END, \
-    coalesce(i.parents, '{}')) \
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-    LEFT JOIN (SELECT child, array_agg(parent::bigint ORDER BY parent DESC) AS parents \
-    FROM inherited GROUP BY child) i ON i.child = c.oid \
-    WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' \
-    AND n.nspname NOT IN ('pg_catalog', 'information_schema') AND n.nspname NOT LIKE 'pg\\_toast%' \
-    ORDER BY n.nspname, c.relname";
-
 impl Session {
-    /// Every permanent table of the database, by name.
-    pub(super) async fn all_tables(&self) -> Result<Vec<CatalogTable>, Failure> {
-        self.json("list the tables that match table.include.list", TABLES)
-            .await
+    /// Describes the tables that `filter` selects, in the order of the selection.
+    pub(super) async fn own_tables(
+        &self,
+        filter: &TableFilter,
+    ) -> Result<(Selection, Vec<Table>), Failure> {
+        let selection = Selection::new(filter, &self.all_tables().await?);
+        let mut tables = self.tables(&selection.tables).await?;
+        for table in &mut tables {
+            table.listed_parent = selection.parents.get(&table.oid).cloned();
+        }
+        Ok((selection, tables))
     }
 }
 
 impl Selection {
-    pub(super) fn new(filter: &TableFilter, catalog: &[CatalogTable]) -> Self {
-        let takes = |table: &CatalogTable| filter.takes(&table.name.0, &table.name.1);
+    pub(super) fn new(filter: &TableFilter, catalog: &[Table]) -> Self {
+        let takes = |table: &Table| filter.takes(&table.name.0, &table.name.1);
         let listed: HashMap<u32, &TableName> = catalog
             .iter()
             .filter(|table| !table.unlogged && takes(table))
@@ -78,7 +53,7 @@ impl Selection {
                     selection.unlogged.push(table.name.clone());
                 }
             } else if is_partition {
-                selection.partitions.insert(table.name.clone());
+                continue;
             } else if listed.contains_key(&table.oid) {
                 selection.tables.push(table.oid);
             } else if let Some(parent) = parent {
@@ -90,5 +65,31 @@ impl Selection {
         children.sort_unstable();
         selection.tables.append(&mut children);
         selection
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Pattern;
+    use crate::source::catalog::tests::tree;
+
+    #[test]
+    fn a_root_stands_for_its_partitions_and_children_follow_their_parent() {
+        for (include, tables, children) in [
+            ("a.t1", &[1, 2, 3][..], 2),
+            ("a.t[13]", &[1, 3, 2], 1),
+            ("a.t10|b.*|c.*", &[10], 0),
+            ("b.*|d.*", &[11, 12, 14], 0),
+        ] {
+            let mut filter = TableFilter {
+                partitions: true,
+                ..TableFilter::default()
+            };
+            filter.tables.include = vec![Pattern::new(include).unwrap()];
+            let selection = Selection::new(&filter, &tree());
+            assert_eq!(selection.tables, tables, "{include}");
+            assert_eq!(selection.parents.len(), children, "{include}");
+        }
     }
 }

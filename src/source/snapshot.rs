@@ -9,10 +9,10 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::catalog::{Publication, Table, oid_array, with_descendants};
 use super::lock_watch::{BACKEND, LockWatch};
 use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
-use super::tables::{Published, PublishedTable, TableState};
 use crate::config::{Database, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::ResumePoint;
@@ -20,14 +20,15 @@ use crate::postgres::protocol::{parse_data_row, parse_row_description};
 use crate::postgres::row::{Span, Tuple};
 use crate::postgres::{
     BACKEND_PID, BlockingWatch, Connection, Doing, Purpose, Session, TextRow, identifier,
-    qualified, unexpected_tag,
+    unexpected_tag,
 };
 
 /// The rows of all outbox tables at one moment.
 pub struct SnapshotReader {
     connection: Connection,
     at: ResumePoint,
-    waiting: VecDeque<TableToRead>,
+    /// The statements to read, each with its table.
+    waiting: VecDeque<(Table, String)>,
     state: State,
     spans: Vec<Span>,
     progress: SnapshotProgress,
@@ -55,17 +56,11 @@ pub struct SnapshotProgress {
 }
 
 #[derive(Debug)]
-struct TableToRead {
-    state: TableState,
-    sql: String,
-}
-
-#[derive(Debug)]
 enum State {
     /// No statement is running.
     Between,
     /// A statement was sent; its columns are not described yet.
-    Asked(Box<TableState>),
+    Asked(Box<Table>),
     /// Rows arrive.
     Reading(Arc<Relation>),
 }
@@ -89,13 +84,10 @@ impl SnapshotReader {
     ) -> Result<SnapshotReader, Failure> {
         let mut reader = Self::begin(db, snapshot_name, at).await?;
         let session = Session::connect(db, "snapshot catalog").await?;
-        let tables = tables_to_read(&session, connector, reader.connection.server_major()).await?;
-        reader.progress = SnapshotProgress {
-            tables_total: tables.len(),
-            estimated_rows: estimate(&tables),
-            ..SnapshotProgress::default()
-        };
-        reader.waiting = tables.into();
+        let tables = tables_to_read(&session, connector).await?;
+        let estimated_rows = estimate(&tables);
+        reader.queue(tables);
+        reader.progress.estimated_rows = estimated_rows;
         Ok(reader)
     }
 
@@ -168,15 +160,12 @@ impl SnapshotReader {
     }
 
     /// Sets the statements to read next, each with its table.
-    pub(super) fn queue(&mut self, statements: Vec<(TableState, String)>) {
+    pub(super) fn queue(&mut self, statements: Vec<(Table, String)>) {
         self.progress = SnapshotProgress {
             tables_total: statements.len(),
             ..SnapshotProgress::default()
         };
-        let statements = statements.into_iter();
-        self.waiting = statements
-            .map(|(state, sql)| TableToRead { state, sql })
-            .collect();
+        self.waiting = statements.into();
     }
 
     /// Runs a query with a small result under the snapshot, while no table is being read.
@@ -228,17 +217,17 @@ impl SnapshotReader {
         if let Some(oid) = self.unchecked.take() {
             self.verify_not_rewritten(oid).await?;
         }
-        let Some(next) = self.waiting.pop_front() else {
+        let Some((table, sql)) = self.waiting.pop_front() else {
             self.progress.table = None;
             return Ok(false);
         };
-        self.progress.table = Some(next.state.label());
+        self.progress.table = Some(table.label());
         // With `off`, a policy that would filter the query is an error instead. That covers a policy
         // added since the check, and other tables that an overridden statement reads.
-        let row_security = next.state.row_security;
-        let sql = format!("SET LOCAL row_security = {row_security}; {}", next.sql);
-        self.unchecked = Some(next.state.oid);
-        self.state = State::Asked(Box::new(next.state));
+        let row_security = table.row_security;
+        let sql = format!("SET LOCAL row_security = {row_security}; {sql}");
+        self.unchecked = Some(table.oid);
+        self.state = State::Asked(Box::new(table));
         let sent = self.connection.send_query(&sql).await;
         sent.map(|()| true).map_err(|failure| self.explain(failure))
     }
@@ -248,9 +237,8 @@ impl SnapshotReader {
     async fn verify_not_rewritten(&mut self, oid: u32) -> Result<(), Failure> {
         // The query sees `pg_class` as of the snapshot, and the function as it is now.
         let sql = format!(
-            "WITH RECURSIVE tree (oid) AS (SELECT {oid}::oid UNION \
-             SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid) \
-             SELECT 1 FROM pg_class JOIN tree USING (oid) WHERE relfilenode <> pg_relation_filenode(oid)"
+            "SELECT 1 FROM pg_class WHERE oid IN ({}) AND relfilenode <> pg_relation_filenode(oid)",
+            with_descendants(&oid_array([oid]))
         );
         let attempt = self.attempt();
         match self.query(&attempt, &sql).await?.is_empty() {
@@ -354,16 +342,14 @@ impl SnapshotReader {
             )));
         };
         for column in &mut columns {
-            column.key = table
-                .columns
-                .iter()
-                .any(|known| known.key && known.name == column.name);
+            column.key = table.column(&column.name).is_some()
+                && table.is_in_identity(table.identity, &column.name);
         }
         let relation = Arc::new(Relation {
             oid: table.oid,
-            schema: table.schema.clone(),
-            table: table.table.clone(),
-            replica_identity: table.identity.bytes().next().unwrap_or(b'd'),
+            schema: table.name.0.clone(),
+            table: table.name.1.clone(),
+            replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
             columns,
         });
         self.state = State::Reading(Arc::clone(&relation));
@@ -383,29 +369,23 @@ impl fmt::Debug for SnapshotReader {
 impl Session {
     /// Checks that a snapshot would see every row.
     pub(crate) async fn check_snapshot(&self, connector: &SourceConnector) -> Result<(), Failure> {
-        tables_to_read(self, connector, self.version().await? / 10_000)
-            .await
-            .map(drop)
+        tables_to_read(self, connector).await.map(drop)
     }
 }
 
-pub(super) fn reject_row_security(tables: &[TableState], user: &str) -> Result<(), Failure> {
-    let filtered = |table: &&TableState| table.row_security && !table.policies_allow_all;
+pub(super) fn reject_row_security(tables: &[Table], user: &str) -> Result<(), Failure> {
+    let filtered = |table: &&Table| table.row_security && !table.policies_allow_all;
     let Some(first) = tables.iter().find(filtered) else {
         return Ok(());
     };
-    let labels: Vec<String> = tables
-        .iter()
-        .filter(filtered)
-        .map(TableState::label)
-        .collect();
+    let labels: Vec<String> = tables.iter().filter(filtered).map(Table::label).collect();
     let user = identifier(user);
     Err(Failure::config(format!(
         "row-level security may hide rows of {} from role {user}; run ALTER ROLE {user} BYPASSRLS, \
          or, if no restrictive policy applies, CREATE POLICY walpost ON {} FOR SELECT TO {user} \
          USING (true); streaming is not affected, so snapshot.mode=no_data needs neither",
         labels.join(", "),
-        qualified(&first.schema, &first.table)
+        first.qualified()
     )))
 }
 
@@ -414,25 +394,21 @@ pub(super) fn reject_row_security(tables: &[TableState], user: &str) -> Result<(
 async fn tables_to_read(
     session: &Session,
     connector: &SourceConnector,
-    server_major: u32,
-) -> Result<Vec<TableToRead>, Failure> {
-    let publication = session.publication(&connector.publication.name).await?;
-    let via_root = publication.map_or(connector.publication.via_partition_root, |p| p.via_root);
-    let published = session.published(&connector.publication.name).await?;
+) -> Result<Vec<(Table, String)>, Failure> {
+    let publication = session.publication_of(connector).await?;
     let (_, tables) = session.own_tables(&connector.tables).await?;
-    let by_leaves = |table: &TableState| {
-        table.partitioned && !via_root && select_override(connector, table).is_none()
+    let by_leaves = |table: &Table| {
+        table.partitioned && !publication.via_root && select_override(connector, table).is_none()
     };
-    let leaves = |table: &TableState| -> Vec<u32> {
-        let leaves = table.leaves.iter().flatten();
-        let taken = leaves.filter(|(_, (schema, leaf))| connector.tables.takes_leaf(schema, leaf));
-        taken.map(|(oid, _)| *oid).collect()
+    let leaves = |table: &Table| -> Vec<u32> {
+        let is_taken = |leaf: &&Table| connector.tables.takes_leaf(&leaf.name.0, &leaf.name.1);
+        table.leaves().filter(is_taken).map(|it| it.oid).collect()
     };
     let oids: Vec<u32> = (tables.iter().filter(|table| by_leaves(table)))
         .flat_map(leaves)
         .collect();
     let states = session.tables(&oids).await?.into_iter();
-    let mut states: HashMap<u32, TableState> = states.map(|leaf| (leaf.oid, leaf)).collect();
+    let mut states: HashMap<u32, Table> = states.map(|leaf| (leaf.oid, leaf)).collect();
     let mut found = Vec::new();
     for table in tables {
         if by_leaves(&table) {
@@ -447,61 +423,51 @@ async fn tables_to_read(
         .map(|mut state| {
             let sql = match select_override(connector, &state) {
                 Some(sql) => sql.trim().trim_end_matches(';').to_owned(),
-                None => select(&state, &published, server_major),
+                None => select(&state, &publication),
             };
-            (state.schema, state.table) = state.configured_name(&connector.tables);
-            TableToRead { state, sql }
+            state.name = state.configured_name(&connector.tables);
+            (state, sql)
         })
         .collect())
 }
 
 /// The statement of `snapshot.select.statement.overrides` for a table.
-fn select_override<'c>(connector: &'c SourceConnector, table: &TableState) -> Option<&'c String> {
-    let (schema, name) = connector.tables.known_as(&table.schema, &table.table);
+fn select_override<'c>(connector: &'c SourceConnector, table: &Table) -> Option<&'c String> {
+    let (schema, name) = connector.tables.known_as(&table.name.0, &table.name.1);
     let overrides = &connector.snapshot.select_overrides;
     overrides.get(&format!("{schema}.{name}"))
 }
 
 /// Whether the statement that overrides its parent's snapshot returns this table's rows too.
-pub(super) fn is_read_with_parent(connector: &SourceConnector, table: &TableState) -> bool {
+pub(super) fn is_read_with_parent(connector: &SourceConnector, table: &Table) -> bool {
     let (schema, name) = table.configured_name(&connector.tables);
     let overrides = &connector.snapshot.select_overrides;
     select_override(connector, table).is_none()
         && overrides.contains_key(&format!("{schema}.{name}"))
 }
 
-/// The columns that the stream has, in its order.
-pub(super) fn published_columns(
-    table: &TableState,
-    entry: Option<&PublishedTable>,
-    server_major: u32,
-) -> Vec<String> {
-    let columns = table.columns.iter().filter(|column| match entry {
-        Some(entry) => entry.has(column, server_major),
-        None => !column.generated,
-    });
-    columns.map(|column| column.name.clone()).collect()
-}
-
-fn select(table: &TableState, published: &Published, server_major: u32) -> String {
-    let columns = published_columns(table, published.get(&table.name()), server_major);
-    let columns: Vec<String> = columns.iter().map(|name| identifier(name)).collect();
+fn select(table: &Table, publication: &Publication) -> String {
+    let columns = publication.columns(table);
+    let columns: Vec<String> = columns.iter().map(|it| identifier(&it.name)).collect();
     // Tables that inherit from it are read separately, with their own columns.
     let only = if table.partitioned { "" } else { "ONLY " };
     format!(
         "SELECT {} FROM {only}{}",
         columns.join(", "),
-        qualified(&table.schema, &table.table)
+        table.qualified()
     )
 }
 
-fn estimate(tables: &[TableToRead]) -> Option<u64> {
+fn estimate(tables: &[(Table, String)]) -> Option<u64> {
     let mut sum = 0.0;
-    for table in tables {
-        if table.state.rows < 0.0 {
+    for (table, _) in tables {
+        let rows: f64 = (table.published_as(false).iter())
+            .map(|leaf| leaf.rows)
+            .sum();
+        if rows < 0.0 {
             return None;
         }
-        sum += table.state.rows;
+        sum += rows;
     }
     // An estimate: whole rows, and far below 2^53.
     format!("{sum:.0}").parse().ok()

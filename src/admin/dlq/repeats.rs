@@ -35,7 +35,7 @@ impl Repeats {
             Some(_) => outbox_tables(session, connector, options).await?,
             None => Vec::new(),
         };
-        let ambiguous = find_table_without_unique_ids(session, &marked_tables).await?;
+        let ambiguous = find_table_without_unique_ids(&marked_tables);
         Ok(Self {
             published: HashMap::new(),
             has_unique_ids: ambiguous.is_none(),

@@ -6,8 +6,9 @@ use super::dialogue::Dialogue;
 use super::install::ROLE;
 use super::outbox::Outbox;
 use crate::error::Failure;
-use crate::postgres::{Session, is_refusal, literal};
+use crate::postgres::{Session, is_refusal};
 use crate::source::OutboxTable;
+use crate::source::catalog::{Member, Publication};
 
 /// The default of `publication.name`.
 pub(super) const PUBLICATION: &str = "dbz_publication";
@@ -53,18 +54,16 @@ pub(super) async fn rights(
     stream: &Stream,
 ) -> Result<Rights, Failure> {
     // The new role needs a grant on the table, and a publication that it cannot create itself.
-    let sql = format!(
-        "SELECT rolsuper OR rolcreaterole, \
-         ({} OR has_database_privilege(current_database(), 'CREATE')) \
-         AND NOT EXISTS (SELECT FROM pg_class WHERE oid = to_regclass({}) \
-         AND NOT pg_has_role(relowner, 'USAGE')), coalesce(current_schema(), 'public') \
-         FROM pg_roles WHERE rolname = current_user",
-        stream.published,
-        table.map_or_else(|| "NULL".to_owned(), |table| literal(&table.qualified()))
-    );
-    let row = session.row("read the role's privileges", &sql).await?;
+    let sql = "SELECT rolsuper OR rolcreaterole, has_database_privilege(current_database(), 'CREATE'), \
+               coalesce(current_schema(), 'public') FROM pg_roles WHERE rolname = current_user";
+    let row = session.row("read the role's privileges", sql).await?;
+    let table = match table {
+        Some(table) => session.table_named(&table.label()).await?,
+        None => None,
+    };
     let role = free(session, ROLE, "rolname FROM pg_roles").await?;
-    let can_publish = row.get(1) == Some("t");
+    let can_publish =
+        (stream.published || row.get(1) == Some("t")) && table.is_none_or(|table| table.owned);
     Ok(Rights {
         can_publish,
         can_create_role: can_publish
@@ -166,29 +165,31 @@ pub(super) async fn stream(
 }
 
 /// The publication that holds the table: Debezium's default, or else the one with the fewest others.
-/// One with `only_inserts` must also have every row and column. Postgres 14 lacks the catalog columns for
-/// that, hence `to_jsonb`.
+/// One with `only_inserts` must also have every row and column.
 async fn publication_of(
     session: &Session,
     table: &OutboxTable,
     only_inserts: bool,
 ) -> Result<Option<String>, Failure> {
-    let table = literal(&table.qualified());
-    let tree =
-        format!("SELECT {table}::regclass UNION SELECT relid FROM pg_partition_tree({table})");
-    let sql = format!(
-        "SELECT p.pubname FROM pg_publication p JOIN pg_publication_tables t USING (pubname) \
-         WHERE p.pubinsert AND NOT ({only_inserts} AND (p.pubupdate OR p.pubdelete OR EXISTS (\
-         SELECT FROM pg_publication_rel r WHERE r.prpubid = p.oid AND r.prrelid IN ({tree}) \
-         AND coalesce(to_jsonb(r) ->> 'prqual', to_jsonb(r) ->> 'prattrs') IS NOT NULL))) \
-         GROUP BY 1 HAVING bool_or(to_regclass(format('%I.%I', t.schemaname, \
-         t.tablename)) IN ({tree})) \
-         ORDER BY p.pubname <> '{PUBLICATION}', count(*), 1 LIMIT 1"
-    );
-    let rows = session
-        .rows("look for the table's publication", &sql)
-        .await?;
-    Ok(rows.first().and_then(|row| row.get(0)).map(str::to_owned))
+    let Some(table) = session.table_named(&table.label()).await? else {
+        return Ok(None);
+    };
+    let is_restricted = |member: &Member| member.has_row_filter || member.column_list.is_some();
+    let fits = |it: &Publication| {
+        let mut members = table
+            .with_partitions()
+            .filter_map(|table| it.tables.get(&table.oid));
+        it.inserts
+            && table.with_partitions().any(|table| it.sends(table))
+            && !(only_inserts && (it.needs_identity || members.any(is_restricted)))
+    };
+    let tables = session.all_tables().await?;
+    let rank = |it: Publication| {
+        let size = tables.iter().filter(|table| it.sends(table)).count();
+        (it.name != PUBLICATION, size, it.name)
+    };
+    let publications = session.publications(None).await?.into_iter();
+    Ok(publications.filter(fits).map(rank).min().map(|best| best.2))
 }
 
 async fn slots(session: &Session) -> Result<Vec<String>, Failure> {

@@ -50,7 +50,7 @@ impl LateTables {
     }
 
     /// As [`LateTables::find`], but only if `table` may be one of them. The search waits for a lock on any
-    /// published table, and the rows of other tables can leave it to the next sample.
+    /// outbox with a row filter, and the rows of other tables can leave it to the next sample.
     pub(crate) async fn find_before_rows_of(
         &self,
         session: &Session,

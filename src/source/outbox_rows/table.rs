@@ -1,7 +1,7 @@
 //! An outbox table together with its partitions or children. One statement reads all of them, because a
 //! key's events may be spread over several.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::OutboxReader;
 use super::columns::RowColumns;
@@ -9,18 +9,17 @@ use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables, insert_o
 use crate::config::{RecoveryOptions, Router, SourceConnector};
 use crate::error::Failure;
 use crate::postgres::{Session, identifier, literal, number, qualified};
-use crate::source::relation::TableName;
+use crate::source::catalog::{Publication, Table, TableName};
 use crate::source::replication::first;
 use crate::source::row::Relation;
-use crate::source::snapshot::{published_columns, reject_row_security};
-use crate::source::tables::{Published, TableState};
+use crate::source::snapshot::reject_row_security;
 
 #[derive(Debug, Clone)]
 pub(crate) struct ComparedTable {
     /// `schema.table` as the configuration knows it.
     pub(crate) label: String,
     pub(crate) columns: RowColumns,
-    pub(super) state: TableState,
+    pub(crate) state: Table,
     /// The names of the columns that the stream has.
     pub(super) published: Vec<String>,
     /// The columns that decide a record's topic, id and timestamp, if its content does not count.
@@ -65,16 +64,15 @@ impl Session {
         options: &RecoveryOptions,
         router_of: impl Fn(&str, &str) -> Option<&'c Router>,
     ) -> Result<Vec<ComparedTable>, Failure> {
-        let publication = self.publication(&connector.publication.name).await?;
-        let via_root = publication.map_or(connector.publication.via_partition_root, |p| p.via_root);
-        let published = self.published(&connector.publication.name).await?;
-        let server_major = self.version().await? / 10_000;
+        let publication = self.publication_of(connector).await?;
         let (_, tables) = self.own_tables(&connector.tables).await?;
-        let (roots, children): (Vec<_>, Vec<_>) =
-            tables.into_iter().partition(|table| table.parent.is_none());
+        let row_filters = self.row_filters(&publication, &tables).await?;
+        let (roots, children): (Vec<_>, Vec<_>) = tables
+            .into_iter()
+            .partition(|table| table.listed_parent.is_none());
         let mut compared = Vec::new();
         for state in roots {
-            let members = members(connector, &state, &children, &published, via_root);
+            let members = members(connector, &state, &children, &publication, &row_filters);
             let (schema, table) = state.configured_name(&connector.tables);
             let mut names = members.values().map(|member| &member.sent_as.1);
             let Some(router) = names.find_map(|(schema, table)| router_of(schema, table)) else {
@@ -83,20 +81,16 @@ impl Session {
             let typed: Vec<_> = (state.columns.iter())
                 .map(|column| (column.name.as_str(), column.type_oid))
                 .collect();
-            let names = state.published_as(via_root);
-            let entry = names.iter().find_map(|name| published.get(name));
             let columns = RowColumns::find(&typed, router, options);
-            let time = state
-                .columns
-                .iter()
-                .find(|column| Some(&column.name) == columns.time.as_ref());
+            let time = columns.time.as_ref().and_then(|name| state.column(name));
+            let published = publication.columns(&state).into_iter();
             compared.push(ComparedTable {
                 time_of_older_rows: time.and_then(|column| column.missing_value.clone()),
                 label: format!("{schema}.{table}"),
                 identifying: identifying_columns(connector, router)
                     .filter(|_| columns.has_uuid_ids()),
                 columns,
-                published: published_columns(&state, entry, server_major),
+                published: published.map(|column| column.name.clone()).collect(),
                 unsent_condition: options.unsent_condition.clone(),
                 members,
                 state,
@@ -142,7 +136,7 @@ impl Session {
             let (id, ids) = (identifier(table.columns.id.as_ref()?), literal(ids));
             Some(format!(
                 " UNION ALL SELECT {id}::text FROM {} WHERE {id} = ANY ({ids})",
-                qualified(&table.state.schema, &table.state.table)
+                table.state.qualified()
             ))
         });
         let sql = format!(
@@ -192,39 +186,28 @@ fn identifying_columns(connector: &SourceConnector, router: &Router) -> Option<V
 
 fn members(
     connector: &SourceConnector,
-    root: &TableState,
-    children: &[TableState],
-    published: &Published,
-    via_root: bool,
+    root: &Table,
+    children: &[Table],
+    publication: &Publication,
+    row_filters: &HashMap<u32, String>,
 ) -> BTreeMap<u32, Member> {
-    let member = |published_as: &TableName, sent_as| {
-        let entry = published.get(published_as);
-        Member {
-            sent_as,
-            is_published: entry.is_some(),
-            row_filter: entry.and_then(|entry| entry.rowfilter.clone()),
-        }
+    let member = |sender: &Table, name: &TableName| Member {
+        sent_as: (sender.oid, name.clone()),
+        is_published: publication.has(sender),
+        row_filter: row_filters.get(&sender.oid).cloned(),
     };
     let (filter, root_name) = (&connector.tables, root.configured_name(&connector.tables));
     if !root.partitioned {
-        let children = children
-            .iter()
-            .filter(|child| child.parent == Some(root.name()));
+        let children =
+            (children.iter()).filter(|child| child.listed_parent.as_ref() == Some(&root.name));
         let tables = std::iter::once(root).chain(children);
-        return tables
-            .map(|table| {
-                (
-                    table.oid,
-                    member(&table.name(), (table.oid, root_name.clone())),
-                )
-            })
-            .collect();
+        return tables.map(|it| (it.oid, member(it, &root_name))).collect();
     }
-    (root.leaves.iter().flatten())
-        .filter(|(_, (schema, leaf))| via_root || filter.takes_leaf(schema, leaf))
-        .map(|(oid, name)| match via_root {
-            true => (*oid, member(&root.name(), (root.oid, root_name.clone()))),
-            false => (*oid, member(name, (*oid, name.clone()))),
+    root.leaves()
+        .filter(|leaf| publication.via_root || filter.takes_leaf(&leaf.name.0, &leaf.name.1))
+        .map(|leaf| match publication.via_root {
+            true => (leaf.oid, member(root, &root_name)),
+            false => (leaf.oid, member(leaf, &leaf.name)),
         })
         .collect()
 }
@@ -328,7 +311,7 @@ impl ComparedTable {
 
     /// What follows FROM, with a WHERE clause for the members and their row filters.
     pub(super) fn source(&self) -> String {
-        let name = qualified(&self.state.schema, &self.state.table);
+        let name = self.state.qualified();
         let mut by_filter: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
         for (oid, member) in &self.members {
             let filter = member.row_filter.as_deref().unwrap_or("true");
@@ -407,7 +390,7 @@ impl OutboxReader {
         table: &ComparedTable,
     ) -> Result<Option<i64>, Failure> {
         const ATTEMPT: &str = "read the outbox cleanup's cutoff";
-        let name = qualified(&table.state.schema, "walpost_cleanup");
+        let name = qualified(&table.state.name.0, "walpost_cleanup");
         let exists = format!("SELECT to_regclass({})", literal(&name));
         if first(&self.snapshot.query(ATTEMPT, &exists).await?, 0).is_none() {
             return Ok(None);

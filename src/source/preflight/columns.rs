@@ -6,18 +6,17 @@ use super::{Check, Severity};
 use crate::config::{NameAdjustment, Place, Router};
 use crate::outbox::{self, Dropped, TableRouter};
 use crate::postgres::identifier;
-use crate::source::relation::TableName;
-use crate::source::tables::{ColumnState, PublishedTable, TableState};
+use crate::source::catalog::{Column, Table, TableName};
 
 const HEADERS: &str = "table.field.event.headers";
 
 impl<'a> Check<'a> {
     /// The routers that take the table's rows; its partitions may have different ones.
-    pub(super) fn routers(&mut self, table: &TableState, via_root: bool) -> Vec<TableRouter<'a>> {
+    pub(super) fn routers(&mut self, table: &Table, via_root: bool) -> Vec<TableRouter<'a>> {
         let connector = self.connector;
         let mut names = vec![table.configured_name(&connector.tables)];
-        if table.leaves.is_some() && !via_root {
-            names = table.published_as(via_root);
+        if table.leaves().next().is_some() && !via_root {
+            names = table.leaves().map(|leaf| leaf.name.clone()).collect();
             names.retain(|(schema, leaf)| connector.tables.takes_leaf(schema, leaf));
         }
         let mut routers: Vec<TableRouter<'a>> = Vec::new();
@@ -25,7 +24,7 @@ impl<'a> Check<'a> {
             match outbox::router_of(connector, schema, name) {
                 Ok(router) if routers.iter().any(|known| known.alias == router.alias) => {}
                 Ok(router) => routers.push(router),
-                Err(Dropped::NotRouted) if table.parent.is_none() => {
+                Err(Dropped::NotRouted) if table.listed_parent.is_none() => {
                     self.warnings
                         .push(outbox::unrouted_warning(connector, schema, name));
                 }
@@ -41,10 +40,10 @@ impl<'a> Check<'a> {
         routers
     }
 
-    fn large_object(&mut self, table: &TableState, router: &TableRouter<'_>) {
+    fn large_object(&mut self, table: &Table, router: &TableRouter<'_>) {
         let payload = &router.options.payload;
-        let is_oid = |column: &ColumnState| column.is_oid && column.name == *payload;
-        if table.parent.is_none() && table.columns.iter().any(is_oid) {
+        let is_oid = |column: &Column| column.is_oid && column.name == *payload;
+        if table.listed_parent.is_none() && table.columns.iter().any(is_oid) {
             self.advice.push(format!(
                 "the payload column \"{payload}\" of {} has the type oid, so records contain the number \
                  of a large object instead of its content; use text, jsonb or bytea (in JPA, remove @Lob)",
@@ -53,13 +52,12 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Why columns that the routers need do not arrive. `entry` is `None` until the table is published.
+    /// Why columns that the routers need do not arrive. `sent` is `None` until the table is published.
     pub(super) fn column_problems(
         &self,
-        table: &TableState,
+        table: &Table,
         routers: &[TableRouter<'_>],
-        entry: Option<&PublishedTable>,
-        server_major: u32,
+        sent: Option<&[&Column]>,
     ) -> Vec<(Severity, String)> {
         // The routers then look for adjusted names, which the catalog does not know.
         if self.connector.routing.values.field_names != NameAdjustment::None {
@@ -69,14 +67,14 @@ impl<'a> Check<'a> {
         let mut problems = Vec::new();
         for router in routers {
             for (property, wanted) in router_columns(router.options) {
-                let column = table.columns.iter().find(|column| column.name == wanted);
-                let problem = match column {
+                let problem = match table.column(wanted) {
                     Some(column) if property == HEADERS && !may_hold_json(column) => {
                         let reason = "its type is not json, jsonb or text".to_owned();
                         Some((Severity::Outdated, reason))
                     }
-                    Some(column) => (self.obstacle(&name, column, entry, server_major))
-                        .map(|reason| (Severity::Fatal, reason)),
+                    Some(column) => {
+                        (self.obstacle(&name, column, sent)).map(|reason| (Severity::Fatal, reason))
+                    }
                     None => {
                         let reason =
                             format!("it does not exist{}", close_to(wanted, &table.columns));
@@ -100,11 +98,10 @@ impl<'a> Check<'a> {
     fn obstacle(
         &self,
         (schema, table): &TableName,
-        column: &ColumnState,
-        entry: Option<&PublishedTable>,
-        server_major: u32,
+        column: &Column,
+        sent: Option<&[&Column]>,
     ) -> Option<String> {
-        let published = entry.is_some_and(|entry| entry.has(column, server_major));
+        let published = sent.is_some_and(|sent| sent.iter().any(|it| it.name == column.name));
         if !published && column.generated {
             return Some(
                 "it is a generated column, which Postgres does not publish; use a plain \
@@ -113,7 +110,7 @@ impl<'a> Check<'a> {
                     .to_owned(),
             );
         }
-        if !published && entry.is_some() {
+        if !published && sent.is_some() {
             return Some(format!(
                 "the publication's column list leaves it out; run: ALTER PUBLICATION {} SET \
                  TABLE with the column added, for every table it holds",
@@ -172,7 +169,7 @@ fn router_columns(router: &Router) -> Vec<(&'static str, &str)> {
 }
 
 /// Also true for every user-defined type, which may be a domain over text.
-fn may_hold_json(column: &ColumnState) -> bool {
+fn may_hold_json(column: &Column) -> bool {
     const FIRST_NORMAL_OID: u32 = 16_384;
     let types = [
         Type::JSON,
@@ -185,7 +182,7 @@ fn may_hold_json(column: &ColumnState) -> bool {
 }
 
 /// ` (did you mean "x"?)` for a column of nearly that name.
-fn close_to(wanted: &str, columns: &[ColumnState]) -> String {
+fn close_to(wanted: &str, columns: &[Column]) -> String {
     let plain = |name: &str| name.to_lowercase().replace('_', "");
     columns
         .iter()

@@ -1,28 +1,26 @@
 //! Whether the publication delivers what we need of it, or can be created.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::{Check, SCHEMAS_SINCE, Severity};
+use super::{Check, Severity};
 use crate::config::Autocreate;
 use crate::error::Failure;
 use crate::postgres::identifier;
+use crate::source::catalog::{Publication, Table, TableName};
 use crate::source::coverage::{MissingTable, PublicationChange};
 use crate::source::publication::{
-    PublicationState, alter_statement, create_statement, identity_statements, inserts_only,
-    needs_updates, verify_mode,
+    alter_statement, create_statement, identity_statements, inserts_only, needs_updates,
+    verify_mode,
 };
-use crate::source::relation::TableName;
-use crate::source::selection::Selection;
-use crate::source::tables::{Published, PublishedTable, TableState};
 
 const NEEDS_IDENTITY: &str = "first give it a primary key as its replica identity, or let the \
     publication publish only inserts; otherwise Postgres will reject its updates and deletes";
 
 /// An existing publication, and what it means for the connector.
 struct Existing {
-    state: PublicationState,
-    published: Published,
-    server_major: u32,
+    state: Publication,
+    /// By the OID of the sender; only a start reports them.
+    row_filters: HashMap<u32, String>,
     /// It publishes at least one of our tables.
     in_use: bool,
     /// The mode lets us add tables to it.
@@ -32,27 +30,19 @@ struct Existing {
 }
 
 impl Check<'_> {
-    pub(super) async fn publication(
-        &mut self,
-        selection: &Selection,
-        tables: &[TableState],
-        server_major: u32,
-    ) -> Result<(), Failure> {
+    pub(super) async fn publication(&mut self, tables: &[Table]) -> Result<(), Failure> {
         let settings = &self.connector.publication;
         let Some(state) = self.session.publication(&settings.name).await? else {
             self.can_create(tables).await?;
             if settings.autocreate != Autocreate::NoTables {
                 for table in tables {
                     let routers = self.routers(table, settings.via_partition_root);
-                    self.add_problems(
-                        table,
-                        self.column_problems(table, &routers, None, server_major),
-                    );
+                    self.add_problems(table, self.column_problems(table, &routers, None));
                 }
             }
             return Ok(());
         };
-        let existing = self.existing(state, tables, server_major).await?;
+        let existing = self.existing(state, tables).await?;
         if !existing.state.inserts {
             self.without_inserts(&existing);
         }
@@ -69,34 +59,16 @@ impl Check<'_> {
         if !self.streaming {
             self.problems
                 .extend(verify_mode(self.connector, &existing.state).err());
-            self.removals(&existing, selection, tables);
+            self.removals(&existing, tables);
         }
         Ok(())
     }
 
-    async fn existing(
-        &self,
-        state: PublicationState,
-        tables: &[TableState],
-        server_major: u32,
-    ) -> Result<Existing, Failure> {
+    async fn existing(&self, state: Publication, tables: &[Table]) -> Result<Existing, Failure> {
         let settings = &self.connector.publication;
-        let mut published = self.session.published(&settings.name).await?;
-        let bare = |table: &&TableState| table.partitioned && table.leaves.is_none();
-        for table in tables.iter().filter(bare) {
-            // The server lists partitions, and this table has none yet.
-            let named = state.all_tables || state.tables.contains_key(&table.name());
-            let of_schema = || self.session.publishes_schema(&settings.name, &table.schema);
-            if named || (server_major >= SCHEMAS_SINCE && of_schema().await?) {
-                let whole = || PublishedTable::whole(table.name());
-                published.entry(table.name()).or_insert_with(whole);
-            }
-        }
-        let entries: Vec<&PublishedTable> = (tables.iter())
-            .flat_map(|table| table.published_as(state.via_root))
-            .filter_map(|name| published.get(&name))
-            .collect();
-        let in_use = !entries.is_empty();
+        let mut senders = (tables.iter()).flat_map(|table| table.published_as(state.via_root));
+        let in_use = tables.iter().any(|table| state.sender(table).is_some());
+        let is_filtered = senders.any(|sender| state.has_row_filter(sender));
         let extensible = match settings.autocreate {
             Autocreate::Filtered => true,
             // A publication without our tables may be another subscriber's. With a row filter it may be
@@ -104,16 +76,22 @@ impl Check<'_> {
             Autocreate::AllTables => {
                 (in_use || (self.has_backlog && !self.tables_are_optional()))
                     && !settings.tolerate_mismatch
-                    && entries.iter().all(|entry| entry.rowfilter.is_none())
+                    && !is_filtered
             }
             Autocreate::NoTables | Autocreate::Disabled => false,
         };
+        let (mut row_filters, mut other_reader) = (HashMap::new(), None);
+        if !self.streaming {
+            row_filters = self.session.row_filters(&state, tables).await?;
+            if settings.autocreate == Autocreate::Filtered {
+                other_reader = self.session.other_reader(&self.connector.slot.name).await?;
+            }
+        }
         Ok(Existing {
-            other_reader: self.session.other_reader(&self.connector.slot.name).await?,
             extensible: extensible && !state.all_tables,
             state,
-            published,
-            server_major,
+            row_filters,
+            other_reader,
             in_use,
         })
     }
@@ -124,7 +102,7 @@ impl Check<'_> {
             || self.connector.publication.autocreate == Autocreate::NoTables
     }
 
-    fn add_problems(&mut self, table: &TableState, problems: Vec<(Severity, String)>) {
+    fn add_problems(&mut self, table: &Table, problems: Vec<(Severity, String)>) {
         let problems = problems.into_iter();
         self.table_problems
             .extend(problems.map(|(severity, text)| (table.oid, severity, text)));
@@ -163,18 +141,17 @@ impl Check<'_> {
         None
     }
 
-    fn undeliverable(&mut self, table: &TableState, text: String, existing: &Existing) {
+    fn undeliverable(&mut self, table: &Table, text: String, existing: &Existing) {
         let problem = self.unless_accepted(text, existing);
         self.add_problems(table, problem.into_iter().collect());
     }
 
     /// One table of ours in an existing publication.
-    fn table(&mut self, table: &TableState, existing: &Existing) {
-        let (state, published) = (&existing.state, &existing.published);
+    fn table(&mut self, table: &Table, existing: &Existing) {
+        let state = &existing.state;
         let mode = self.connector.publication.autocreate;
-        let names = table.published_as(state.via_root);
-        // All leaves share the column list of their root.
-        let entry = names.iter().find_map(|name| published.get(name));
+        let senders = table.published_as(state.via_root);
+        let entry = state.sender(table);
         if entry.is_none() && !self.connector.tables.has_lists() && mode != Autocreate::Filtered {
             return; // Without lists, the publication chooses the tables.
         }
@@ -182,12 +159,13 @@ impl Check<'_> {
         if entry.is_some() || existing.extensible {
             let routers = self.routers(table, state.via_root);
             if mode != Autocreate::NoTables {
-                unfit = self.column_problems(table, &routers, entry, existing.server_major);
+                let sent = entry.map(|_| state.columns(table));
+                unfit = self.column_problems(table, &routers, sent.as_deref());
             }
         }
-        let missing: Vec<String> = (names.iter())
-            .filter(|name| !published.contains_key(*name))
-            .map(|(schema, name)| format!("{schema}.{name}"))
+        let missing: Vec<String> = (senders.iter())
+            .filter(|sender| !state.has(sender))
+            .map(|sender| sender.label())
             .collect();
         if !missing.is_empty() {
             self.unpublished.push(table.oid);
@@ -206,9 +184,9 @@ impl Check<'_> {
                 self.undeliverable(table, text, existing);
             }
         }
-        self.table_notes(table, entry, state);
+        self.table_notes(table, entry, existing);
         if table.partitioned && !state.via_root {
-            self.by_name_only(table, &names);
+            self.by_name_only(table, &senders);
         }
     }
 
@@ -221,12 +199,12 @@ impl Check<'_> {
     }
 
     /// Plans to add the table, or reports why its `missing` parts stay unpublished.
-    fn addition(&mut self, table: &TableState, missing: &[String], existing: &Existing) {
+    fn addition(&mut self, table: &Table, missing: &[String], existing: &Existing) {
         let (settings, state) = (&self.connector.publication, &existing.state);
-        let statement = alter_statement(&settings.name, "ADD", &table.name(), table.has_children);
+        let statement = alter_statement(&settings.name, "ADD", &table.name, table.has_children);
         let may_alter = state.owned && table.owned;
         let at_start = settings.autocreate == Autocreate::Filtered && !self.streaming;
-        let keyless = state.needs_identity && table.lacks_identity;
+        let keyless = state.needs_identity && table.lacks_identity();
         let may_narrow =
             at_start && existing.other_reader.is_none() && !needs_updates(self.connector);
         let narrow = may_narrow.then(|| {
@@ -237,7 +215,7 @@ impl Check<'_> {
         let breaks_writes = keyless && safeguard.is_none();
         if missing.is_empty() {
             // Its present partitions are published, but only the root covers later ones.
-            let unnamed = table.partitioned && !state.tables.contains_key(&table.name());
+            let unnamed = table.partitioned && !state.tables.contains_key(&table.oid);
             if unnamed && at_start && existing.extensible && may_alter && !breaks_writes {
                 self.change(statement, safeguard, None);
             }
@@ -247,7 +225,7 @@ impl Check<'_> {
             true => format!("{} ({NEEDS_IDENTITY})", self.lacks(missing)),
             false => self.lacks(missing),
         };
-        let text = if state.via_root && table.is_leaf_of(&existing.published) {
+        let text = if state.via_root && state.includes(table) {
             format!(
                 "publication \"{}\" publishes partitions under their root's name, so \
                  table.include.list must name the root of {}",
@@ -293,19 +271,22 @@ impl Check<'_> {
     }
 
     /// In mode `filtered`, a start removes the tables that are not ours.
-    fn removals(&mut self, existing: &Existing, selection: &Selection, tables: &[TableState]) {
+    fn removals(&mut self, existing: &Existing, tables: &[Table]) {
         let state = &existing.state;
         let settings = &self.connector.publication;
         // Nothing matches: a typing error must not empty a publication that others may use.
         if settings.autocreate != Autocreate::Filtered || tables.is_empty() {
             return;
         }
-        let ours: HashSet<TableName> = tables.iter().map(TableState::name).collect();
-        for (table, has_children) in &state.tables {
-            if ours.contains(table) || selection.partitions.contains(table) {
+        let ours = tables.iter().flat_map(Table::with_partitions);
+        let ours: HashSet<&TableName> = ours.map(|table| &table.name).collect();
+        let members = state.tables.values();
+        let members: BTreeMap<_, _> = members.map(|it| (&it.name, it.has_children)).collect();
+        for (table, has_children) in members {
+            if ours.contains(table) {
                 continue;
             }
-            let statement = alter_statement(&settings.name, "DROP", table, *has_children);
+            let statement = alter_statement(&settings.name, "DROP", table, has_children);
             if let Some(reader) = &existing.other_reader {
                 self.warnings.push(format!(
                     "publication \"{}\" keeps {}.{}, which table.include.list does not match, because \
@@ -331,27 +312,23 @@ impl Check<'_> {
         }
     }
 
-    fn table_notes(
-        &mut self,
-        table: &TableState,
-        entry: Option<&PublishedTable>,
-        state: &PublicationState,
-    ) {
-        if let Some(filter) = entry.and_then(|entry| entry.rowfilter.as_ref()) {
+    fn table_notes(&mut self, table: &Table, entry: Option<&Table>, existing: &Existing) {
+        let (state, keyless) = (&existing.state, table.lacks_identity());
+        if let Some(filter) = entry.and_then(|entry| existing.row_filters.get(&entry.oid)) {
             // The expression is the operator's own text, from the catalog.
             self.notes.push(format!(
                 "the publication has a row filter on {}: rows outside of {filter} never arrive",
                 table.label()
             ));
         }
-        if entry.is_some() && state.needs_identity && table.lacks_identity {
+        if entry.is_some() && state.needs_identity && keyless {
             self.advice.push(format!(
                 "{} or its new partitions have no usable replica identity, so Postgres rejects the \
                  updates and deletes that the publication publishes (give it a primary key, or publish \
                  only inserts)",
                 table.label()
             ));
-        } else if !state.needs_identity && table.lacks_identity && needs_updates(self.connector) {
+        } else if !state.needs_identity && keyless && needs_updates(self.connector) {
             self.advice.push(format!(
                 "table.op.invalid.behavior and transaction metadata do not see updates and deletes of \
                  {}; give it a primary key, and let the publication publish them",
@@ -361,8 +338,8 @@ impl Check<'_> {
     }
 
     /// Partitions count under their own names, and some are not taken by them.
-    fn by_name_only(&mut self, table: &TableState, leaves: &[TableName]) {
-        let takes = |(schema, name): &&TableName| self.connector.tables.takes_leaf(schema, name);
+    fn by_name_only(&mut self, table: &Table, leaves: &[&Table]) {
+        let takes = |leaf: &Table| self.connector.tables.takes_leaf(&leaf.name.0, &leaf.name.1);
         let passed_over = leaves.iter().filter(|leaf| !takes(leaf)).count();
         if passed_over > 0 {
             self.notes.push(format!(
@@ -374,7 +351,7 @@ impl Check<'_> {
     }
 
     /// Whether the publication can be created, as far as rights can be read.
-    async fn can_create(&mut self, tables: &[TableState]) -> Result<(), Failure> {
+    async fn can_create(&mut self, tables: &[Table]) -> Result<(), Failure> {
         if tables.is_empty() && self.connector.publication.autocreate != Autocreate::NoTables {
             return Ok(()); // said already
         }
@@ -396,7 +373,7 @@ impl Check<'_> {
         let foreign: Vec<String> = tables
             .iter()
             .filter(|table| !table.owned)
-            .map(TableState::label)
+            .map(Table::label)
             .collect();
         if row.get(0) == Some("t") && foreign.is_empty() {
             self.notes.push(format!("will run: {statement}"));

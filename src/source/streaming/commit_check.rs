@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::Fallback;
 use crate::error::Failure;
 use crate::postgres::{Session, literal};
-use crate::source::preflight::SCHEMAS_SINCE;
+use crate::source::SCHEMAS_SINCE;
 use crate::source::synchronous;
 
 /// A commit is streamed before it is visible, for as long as it waits for a synchronous standby.

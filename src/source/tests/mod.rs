@@ -2,6 +2,7 @@
 
 mod access;
 mod boundaries;
+mod catalog;
 mod connectors;
 mod preflights;
 mod server;

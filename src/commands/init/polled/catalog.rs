@@ -1,13 +1,15 @@
 //! What the catalog records about a table's columns.
 
+use std::collections::HashMap;
+
 use serde::Deserialize;
 
 use crate::error::Failure;
-use crate::mark::ID_INDEX_COLUMNS;
-use crate::postgres::{Session, literal};
+use crate::postgres::Session;
+use crate::source::catalog::{self, oid_array};
 
 /// The types that matter for a column's role. A domain has the kind of its base type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Kind {
     Boolean,
@@ -20,10 +22,12 @@ pub(super) enum Kind {
     Bytes,
     Timestamp,
     Oid,
+    #[default]
     Other,
 }
 
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
 pub(super) struct Column {
     pub(super) name: String,
     /// The name, quoted if SQL needs that.
@@ -93,7 +97,7 @@ pub(super) fn among(word: &str, list: &str) -> bool {
     list.split(' ').any(|known| known == word)
 }
 
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone)]
 pub(super) struct Table {
     pub(super) schema: String,
     pub(super) name: String,
@@ -132,8 +136,8 @@ pub(super) fn names<'c>(columns: impl IntoIterator<Item = &'c Column>) -> String
     names.join(", ")
 }
 
-const TABLES: &str = "SELECT json_build_object('schema', n.nspname, 'name', c.relname, \
-    'sql', format('%I.%I', n.nspname, c.relname), 'columns', json_agg(json_build_object(\
+/// What only `init` asks about columns. Printing a CHECK constraint waits for a lock on its table.
+const COLUMNS: &str = "SELECT json_build_array(a.attrelid::bigint, json_agg(json_build_object(\
     'name', a.attname, 'sql', quote_ident(a.attname), \
     'kind', CASE WHEN b.typtype = 'e' THEN 'enum' WHEN b.typcategory = 'S' THEN 'text' \
         WHEN b.typname IN ('int2', 'int4', 'int8') THEN 'integer' \
@@ -142,44 +146,40 @@ const TABLES: &str = "SELECT json_build_object('schema', n.nspname, 'name', c.re
         WHEN b.typname = 'bool' THEN 'boolean' WHEN b.typname = 'bytea' THEN 'bytes' \
         WHEN b.typname IN ('uuid', 'numeric', 'oid') THEN b.typname::text ELSE 'other' END, \
     'int4', b.typname = 'int4', 'date', b.typname = 'date', \
-    'without_time_zone', b.typname = 'timestamp', \
-    'partitions', EXISTS (SELECT FROM pg_partition_tree(c.oid) p \
-        JOIN pg_attribute k ON k.attrelid = p.relid AND k.attname = a.attname \
-        JOIN pg_depend e ON e.classid = 'pg_class'::regclass AND e.objid = p.relid \
-        AND e.objsubid = k.attnum AND e.refobjid = p.relid AND e.deptype = 'i'), \
-    'nullable', NOT (a.attnotnull OR t.typnotnull), \
-    'default', nullif(regexp_replace(coalesce(pg_get_expr(d.adbin, d.adrelid), \
-        pg_get_expr(t.typdefaultbin, 0)), '^NULL::.*', ''), ''), \
-    'serial', a.attidentity <> '' OR coalesce(pg_get_expr(d.adbin, d.adrelid) LIKE 'nextval(%', false), \
-    'primary', EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND contype = 'p' \
-        AND conkey = ARRAY[a.attnum]), \
-    'indexed', EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indkey[0] = a.attnum), \
-    'identifies_row', {id_index_columns} IS NOT NULL, \
-    'distinct', EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indisunique \
-        AND indnkeyatts = 1 AND indkey[0] = a.attnum AND indpred IS NULL), \
-    'unique_with', ARRAY(SELECT k.attname FROM pg_index JOIN pg_attribute k ON k.attrelid = indrelid \
-        AND k.attnum = ANY (indkey) WHERE indrelid = c.oid AND indisvalid AND indisunique AND a.attnum = ANY (indkey)), \
-    'padded', b.typname = 'bpchar', \
+    'without_time_zone', b.typname = 'timestamp', 'padded', b.typname = 'bpchar', \
+    'default', pg_get_expr(t.typdefaultbin, 0), 'serial', a.attidentity <> '', \
+    'indexed', EXISTS (SELECT FROM pg_index WHERE indrelid = a.attrelid AND indisvalid AND indkey[0] = a.attnum), \
     'labels', ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = b.oid ORDER BY enumsortorder), \
     'checks', ARRAY(SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE contype = 'c' \
-        AND (conrelid = c.oid AND conkey = ARRAY[a.attnum] OR contypid = t.oid) ORDER BY conname)\
-    ) ORDER BY a.attnum)) \
-    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-    JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
-        AND a.attgenerated = '' \
-    JOIN pg_type t ON t.oid = a.atttypid \
+        AND (conrelid = a.attrelid AND conkey = ARRAY[a.attnum] OR contypid = t.oid) ORDER BY conname)\
+    ) ORDER BY a.attnum)) FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid \
     JOIN pg_type b ON b.oid = coalesce(nullif(t.typbasetype, 0), t.oid) \
-    LEFT JOIN pg_attrdef d ON d.adrelid = c.oid AND d.adnum = a.attnum \
-    WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't' \
-    AND n.nspname NOT IN ('pg_catalog', 'information_schema')";
+    WHERE a.attrelid = ANY ($1) AND a.attnum > 0 AND a.attgenerated = '' GROUP BY a.attrelid";
+
+/// Adds what the model of the catalog knows to a row of [`COLUMNS`].
+fn complete(mut column: Column, table: &catalog::Table) -> Option<Column> {
+    let (known, name) = (table.column(&column.name)?, column.name.clone());
+    column.nullable = !known.not_null;
+    column.serial |= (known.default.as_ref()).is_some_and(|sql| sql.starts_with("nextval("));
+    let default = known.default.clone().or(column.default.take());
+    column.default = default.filter(|sql| !sql.starts_with("NULL::"));
+    column.partitions = table.partition_columns().contains(&name);
+    column.identifies_row = table.unique_width(&name).is_some();
+    for key in (table.keys.iter()).filter(|key| key.is_valid && key.has(&name)) {
+        let is_alone = key.key_count == 1 && key.columns[0] == name;
+        column.primary |= is_alone && key.is_primary;
+        column.distinct |= is_alone && !key.is_partial;
+        column
+            .unique_with
+            .extend(key.columns.iter().filter(|it| !it.is_empty()).cloned());
+    }
+    Some(column)
+}
 
 /// The table `table` or `schema.table`.
 pub(super) async fn named(session: &Session, wanted: &str) -> Result<Table, Failure> {
-    let text = literal(wanted);
-    let condition = format!(
-        "(n.nspname || '.' || c.relname = {text} OR c.relname = {text} AND pg_table_is_visible(c.oid))"
-    );
-    tables(session, &condition).await?.pop().ok_or_else(|| {
+    let found = Vec::from_iter(session.table_named(wanted).await?);
+    tables(session, found).await?.pop().ok_or_else(|| {
         Failure::config(format!(
             "this database has no table {wanted}; use schema.table, which is case-sensitive, and name \
              a partitioned table instead of its partition"
@@ -189,23 +189,24 @@ pub(super) async fn named(session: &Session, wanted: &str) -> Result<Table, Fail
 
 /// The tables whose name or topic column suggests events.
 pub(super) async fn plausible(session: &Session) -> Result<Vec<Table>, Failure> {
-    let condition = "(n.nspname || '.' || c.relname ~* 'out_?box|event|message|kafka' \
-        OR EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname ~* 'topic'))";
-    tables(session, condition).await
+    let found = session.tables_matching(Some("out_?box|event|message|kafka"), "topic");
+    tables(session, found.await?).await
 }
 
-async fn tables(session: &Session, condition: &str) -> Result<Vec<Table>, Failure> {
-    const ATTEMPT: &str = "read the columns of outbox tables";
-    let tables = TABLES.replace("{id_index_columns}", ID_INDEX_COLUMNS);
-    let sql = format!(
-        "{tables} AND {condition} GROUP BY n.nspname, c.relname ORDER BY n.nspname, c.relname"
-    );
-    let rows = session.rows(ATTEMPT, &sql).await?;
-    let tables = rows.iter().map(|row| {
-        serde_json::from_str(row.get(0).unwrap_or_default())
-            .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))
+async fn tables(session: &Session, found: Vec<catalog::Table>) -> Result<Vec<Table>, Failure> {
+    let sql = COLUMNS.replace("$1", &oid_array(found.iter().map(|table| table.oid)));
+    let columns = session.json::<(u32, Vec<Column>)>("read the columns of outbox tables", &sql);
+    let mut columns: HashMap<u32, Vec<Column>> = columns.await?.into_iter().collect();
+    let tables = found.into_iter().filter_map(|table| {
+        let columns = columns.remove(&table.oid)?.into_iter();
+        Some(Table {
+            columns: columns.filter_map(|it| complete(it, &table)).collect(),
+            schema: table.name.0,
+            name: table.name.1,
+            sql: table.sql,
+        })
     });
-    tables.collect()
+    Ok(tables.collect())
 }
 
 pub(super) async fn count(

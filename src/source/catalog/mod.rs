@@ -1,0 +1,207 @@
+//! The model of the catalog: [`Table`] and [`Publication`], and the queries that read them.
+//!
+//! Reading the model takes no lock on a user's table, so it never waits behind a migration. That rules
+//! out `pg_publication_tables`, `pg_partition_tree`, and `pg_get_expr` with a table; what they return is
+//! derived here. The one exception is [`Session::row_filters`].
+
+mod facts;
+mod publication;
+mod table;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::HashMap;
+
+use serde::de::DeserializeOwned;
+
+use crate::error::Failure;
+use crate::postgres::{Session, literal};
+pub(crate) use publication::{Member, Publication, SCHEMAS_SINCE};
+pub(crate) use table::{Column, Table, TableName};
+
+/// The fields that every [`Table`] has. The flag for a detach came with Postgres 14, hence `to_jsonb`.
+const LISTED: &str = "c.oid::bigint, ARRAY[n.nspname, c.relname] AS name, \
+    c.relkind = 'p' AS partitioned, c.relkind = 'f' AS is_foreign, c.relpersistence = 'u' AS unlogged, \
+    c.relkind = 'r' AND c.relhassubclass AS has_children, pg_has_role(c.relowner, 'USAGE') AS owned, \
+    ARRAY(SELECT json_build_array(inhparent::bigint, to_jsonb(i) @> '{\"inhdetachpending\": true}') \
+    FROM pg_inherits i WHERE inhrelid = c.oid) AS inherits";
+
+/// The fields that the partitions of a described table have too. Each column of a partition key, also
+/// one in an expression, depends on its own table.
+const KEYS: &str = "c.relreplident AS identity, c.reltuples AS rows, \
+    ARRAY(SELECT to_json(k) FROM (SELECT indnkeyatts AS key_count, indisprimary AS is_primary, \
+    indisreplident AS is_identity, indimmediate AS is_immediate, indisvalid AS is_valid, \
+    indpred IS NOT NULL AS is_partial, ARRAY(SELECT coalesce((SELECT attname FROM pg_attribute \
+    WHERE attrelid = indrelid AND attnum = number), '') FROM unnest(indkey) number) AS columns \
+    FROM pg_index WHERE indrelid = c.oid AND indisunique ORDER BY indisprimary DESC, indexrelid) k) AS keys, \
+    ARRAY(SELECT attname FROM pg_depend JOIN pg_attribute ON attrelid = objid AND attnum = objsubid \
+    WHERE c.relkind = 'p' AND classid = 'pg_class'::regclass AND objid = c.oid AND refobjid = c.oid \
+    AND deptype = 'i') AS partition_key";
+
+/// The fields of a described table, besides its columns. The functions return NULL for a table that was just dropped.
+const DESCRIBED: &str = "true AS is_described, format('%I.%I', n.nspname, c.relname) AS sql, \
+    current_setting('server_version_num')::int / 10000 AS server_major, \
+    pg_table_is_visible(c.oid) IS TRUE AS is_visible, row_security_active(c.oid) AS row_security, \
+    (has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')) IS TRUE AS may_select";
+
+const COLUMNS: &str = "ARRAY(SELECT to_json(a) FROM (SELECT attname AS name, atttypid::bigint AS type_oid, \
+    attgenerated <> '' AS generated, attgenerated = 's' AS stored, \
+    attnotnull OR typnotnull AS not_null, typoutput = 'oidout'::regproc AS is_oid, \
+    CASE WHEN atthasdef AND attgenerated = '' THEN (SELECT pg_get_expr(adbin, 0) FROM pg_attrdef \
+    WHERE adrelid = attrelid AND adnum = attnum) END AS default, \
+    CASE WHEN atttypid IN (1114, 1184) THEN (attmissingval::text::text[])[1] END AS missing_value \
+    FROM pg_attribute JOIN pg_type y ON y.oid = atttypid \
+    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) a) AS columns";
+
+/// An SQL expression: whether the policies of the table `c` let our role read every row. `pg_get_expr`
+/// prints a constant without the table.
+pub(crate) const POLICIES_ALLOW_ALL: &str = "(SELECT bool_or(polpermissive AND allows) \
+    AND bool_and(polpermissive OR allows) FROM (SELECT polpermissive, \
+    CASE WHEN polqual::text NOT LIKE '{CONST %' THEN false ELSE pg_get_expr(polqual, 0) = 'true' END AS allows \
+    FROM pg_policy WHERE polrelid = c.oid AND polcmd IN ('r', '*') AND EXISTS (SELECT FROM unnest(polroles) r \
+    WHERE CASE r WHEN 0 THEN true ELSE pg_has_role(r, 'USAGE') END)) p) IS TRUE";
+
+const FROM: &str = "FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.relkind IN ('r', 'p', 'f') AND c.relpersistence <> 't' \
+    AND n.nspname NOT IN ('pg_catalog', 'information_schema')";
+
+const NO_PARTITION: &str = "c.relkind <> 'f' AND NOT c.relispartition";
+
+impl Session {
+    /// Every permanent table of the database, by name. None is described.
+    pub(crate) async fn all_tables(&self) -> Result<Vec<Table>, Failure> {
+        let mut tables = self.read_tables(&select(LISTED, "true")).await?;
+        tables.retain(|table| !table.is_foreign);
+        Ok(tables)
+    }
+
+    /// A table, followed by those that it is a partition or child of, highest OID first. None is described.
+    pub(crate) async fn lineage(&self, oid: u32) -> Result<Vec<Table>, Failure> {
+        let condition = is_in(&with_ancestors(&oid_array([oid])));
+        let mut tables = self.read_tables(&select(LISTED, &condition)).await?;
+        tables.sort_by_key(|table| (table.oid != oid, u32::MAX - table.oid));
+        Ok(tables)
+    }
+
+    /// Describes these tables in this order, without those that are gone.
+    pub(crate) async fn tables(&self, oids: &[u32]) -> Result<Vec<Table>, Failure> {
+        let condition = is_in(&format!(
+            "SELECT unnest({})",
+            oid_array(oids.iter().copied())
+        ));
+        let tables = self.describe(&condition).await?.into_iter();
+        let mut tables: HashMap<u32, Table> = tables.map(|table| (table.oid, table)).collect();
+        Ok(oids.iter().filter_map(|oid| tables.remove(oid)).collect())
+    }
+
+    /// Describes `schema.table`, or `table` in the search path, unless it is a partition.
+    pub(crate) async fn table_named(&self, name: &str) -> Result<Option<Table>, Failure> {
+        let condition = format!(
+            "{NO_PARTITION} AND (n.nspname || '.' || c.relname = {name} \
+             OR c.relname = {name} AND pg_table_is_visible(c.oid))",
+            name = literal(name)
+        );
+        Ok(self.describe(&condition).await?.pop())
+    }
+
+    /// Describes the tables, without partitions, whose `schema.table` or one of whose columns matches a
+    /// regular expression. Case and the underscores of a column do not count.
+    pub(crate) async fn tables_matching(
+        &self,
+        table: Option<&str>,
+        column: &str,
+    ) -> Result<Vec<Table>, Failure> {
+        let condition = format!(
+            "{NO_PARTITION} AND (n.nspname || '.' || c.relname ~* {} OR EXISTS (SELECT FROM pg_attribute \
+             WHERE attrelid = c.oid AND attnum > 0 AND replace(attname, '_', '') ~* {}))",
+            table.map_or_else(|| "NULL".to_owned(), literal),
+            literal(column)
+        );
+        self.describe(&condition).await
+    }
+
+    /// The parent tables that have all of these columns, each with only its columns described.
+    pub(crate) async fn parents_with(&self, columns: &[&str]) -> Result<Vec<Table>, Failure> {
+        let names: Vec<String> = columns.iter().map(|name| literal(name)).collect();
+        let condition = format!(
+            "(c.relkind = 'p' OR c.relkind = 'r' AND c.relhassubclass) AND ARRAY[{}]::name[] <@ \
+             ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid)",
+            names.join(", ")
+        );
+        let fields = format!("{LISTED}, {COLUMNS}");
+        self.read_tables(&select(&fields, &condition)).await
+    }
+
+    /// The tables that meet a condition on `c` and `n`, by name, each with its partitions.
+    async fn describe(&self, condition: &str) -> Result<Vec<Table>, Failure> {
+        let wanted = "ARRAY(TABLE wanted)";
+        let relatives = format!(
+            "({}) UNION ({}) EXCEPT TABLE wanted",
+            with_ancestors(wanted),
+            with_descendants(wanted)
+        );
+        let fields = format!(
+            "{LISTED}, {KEYS}, {COLUMNS}, {DESCRIBED}, \
+             c.relrowsecurity AND {POLICIES_ALLOW_ALL} AS policies_allow_all"
+        );
+        let sql = format!(
+            "WITH wanted AS (SELECT c.oid {FROM} AND {condition}) {} UNION ALL {}",
+            select(&fields, &is_in("TABLE wanted")),
+            select(&format!("{LISTED}, {KEYS}"), &is_in(&relatives))
+        );
+        Ok(table::assemble(self.read_tables(&sql).await?))
+    }
+
+    async fn read_tables(&self, sql: &str) -> Result<Vec<Table>, Failure> {
+        let tables = self.json("read tables from the catalog", sql).await?;
+        Ok(table::link(tables))
+    }
+
+    /// Rows whose first column is JSON.
+    pub(crate) async fn json<T: DeserializeOwned>(
+        &self,
+        attempt: &str,
+        sql: &str,
+    ) -> Result<Vec<T>, Failure> {
+        // The planner overestimates catalog queries, and compiling takes longer than the query.
+        let sql = format!("SET LOCAL jit = off; {sql}");
+        let rows = self.rows(attempt, &sql).await?;
+        rows.iter()
+            .map(|row| {
+                serde_json::from_str(row.get(0).unwrap_or_default())
+                    .map_err(|error| Failure::internal(attempt).caused_by(error))
+            })
+            .collect()
+    }
+}
+
+fn select(fields: &str, condition: &str) -> String {
+    format!("SELECT to_json(t) FROM (SELECT {fields} {FROM} AND {condition}) t")
+}
+
+fn is_in(query: &str) -> String {
+    format!("c.oid IN ({query})")
+}
+
+/// An SQL array.
+pub(crate) fn oid_array(oids: impl IntoIterator<Item = u32>) -> String {
+    let oids: Vec<String> = oids.into_iter().map(|oid| oid.to_string()).collect();
+    format!("'{{{}}}'::oid[]", oids.join(","))
+}
+
+/// A query for the column `oid` of the tables in an SQL array, and of their partitions and children. It
+/// serves statements that must see the tree of their own snapshot.
+pub(crate) fn with_descendants(oids: &str) -> String {
+    walk(oids, "inhparent", "inhrelid")
+}
+
+fn with_ancestors(oids: &str) -> String {
+    walk(oids, "inhrelid", "inhparent")
+}
+
+fn walk(oids: &str, from: &str, to: &str) -> String {
+    format!(
+        "WITH RECURSIVE tree (oid) AS (SELECT unnest({oids}) \
+         UNION SELECT {to} FROM pg_inherits JOIN tree ON {from} = tree.oid) SELECT oid FROM tree"
+    )
+}

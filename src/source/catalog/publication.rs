@@ -1,0 +1,188 @@
+//! A publication, and which tables and columns it sends. The rules are those of `pg_publication_tables`.
+
+use std::collections::HashMap;
+
+use serde::Deserialize;
+
+use super::{Column, Table, TableName, oid_array};
+use crate::config::SourceConnector;
+use crate::error::Failure;
+use crate::postgres::{Session, literal};
+
+/// First version whose publications can hold all tables of a schema.
+pub(crate) const SCHEMAS_SINCE: u32 = 15;
+
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Publication {
+    pub(crate) name: String,
+    /// The transaction that created it, or last changed its options.
+    pub(crate) xid: u32,
+    /// Our role may alter it.
+    pub(crate) owned: bool,
+    pub(crate) all_tables: bool,
+    pub(crate) via_root: bool,
+    pub(crate) inserts: bool,
+    /// The value of `publish` that adds inserts to its operations.
+    pub(crate) with_inserts: String,
+    /// It publishes updates or deletes, for which its tables need a replica identity.
+    pub(crate) needs_identity: bool,
+    /// It publishes stored generated columns, which Postgres 18 can.
+    pub(crate) generated_columns: bool,
+    /// The tables that it names itself, by OID.
+    pub(crate) tables: HashMap<u32, Member>,
+    pub(crate) schemas: HashMap<String, Member>,
+}
+
+/// The catalog row that puts a table or a schema into a publication.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Member {
+    /// Adding the table again creates another row.
+    pub(crate) oid: u32,
+    /// The transaction and the command that added it.
+    pub(crate) xid: u32,
+    pub(crate) command: u32,
+    pub(crate) name: TableName,
+    /// See [`Table::has_children`].
+    pub(crate) has_children: bool,
+    pub(crate) column_list: Option<Vec<String>>,
+    pub(crate) has_row_filter: bool,
+}
+
+impl Publication {
+    fn covers(&self, table: &Table) -> bool {
+        let by_place = self.all_tables || self.schemas.contains_key(&table.name.0);
+        self.tables.contains_key(&table.oid) || (by_place && !table.unlogged && !table.is_foreign)
+    }
+
+    fn covers_ancestor(&self, table: &Table) -> bool {
+        let mut ancestors = table.ancestors.iter().zip(&table.ancestor_schemas);
+        ancestors.any(|(oid, schema)| {
+            (self.all_tables && self.via_root)
+                || self.tables.contains_key(oid)
+                || self.schemas.contains_key(schema)
+        })
+    }
+
+    /// Whether it sends the table's rows, under any name.
+    pub(crate) fn includes(&self, table: &Table) -> bool {
+        self.covers(table) || self.covers_ancestor(table)
+    }
+
+    /// Whether it does so, and not under the name of an ancestor.
+    pub(crate) fn has(&self, table: &Table) -> bool {
+        self.includes(table) && !(self.via_root && self.covers_ancestor(table))
+    }
+
+    /// Whether it sends rows under the table's name, so that `pg_publication_tables` lists it.
+    pub(crate) fn sends(&self, table: &Table) -> bool {
+        self.has(table) && (self.via_root || !table.partitioned)
+    }
+
+    /// The first table under whose name it sends rows of `table`.
+    pub(crate) fn sender<'t>(&self, table: &'t Table) -> Option<&'t Table> {
+        let senders = table.published_as(self.via_root);
+        senders.into_iter().find(|sender| self.has(sender))
+    }
+
+    /// The row with the sender's column list and row filter. Neither applies in a published schema.
+    fn restriction(&self, sender: &Table) -> Option<&Member> {
+        let applies = self.has(sender) && !self.schemas.contains_key(&sender.name.0);
+        self.tables.get(&sender.oid).filter(|_| applies)
+    }
+
+    pub(crate) fn has_row_filter(&self, sender: &Table) -> bool {
+        (self.restriction(sender)).is_some_and(|member| member.has_row_filter)
+    }
+
+    /// The columns that the stream has, or would have if the table were added. Partitions are taken to
+    /// share one column list.
+    pub(crate) fn columns<'t>(&self, table: &'t Table) -> Vec<&'t Column> {
+        let sender = self.sender(table);
+        let list = sender.and_then(|sender| self.restriction(sender)?.column_list.as_ref());
+        let is_sent = |column: &&Column| match list {
+            Some(names) => names.contains(&column.name),
+            None => !column.generated || (column.stored && self.generated_columns),
+        };
+        table.columns.iter().filter(is_sent).collect()
+    }
+}
+
+/// `to_jsonb` reads the columns that older versions lack.
+const PUBLICATION: &str = "pubname AS name, p.xmin::text::bigint AS xid, \
+    pg_has_role(pubowner, 'USAGE') AS owned, puballtables AS all_tables, pubviaroot AS via_root, \
+    pubinsert AS inserts, pubupdate OR pubdelete AS needs_identity, \
+    concat_ws(', ', 'insert', CASE WHEN pubupdate THEN 'update' END, CASE WHEN pubdelete THEN 'delete' END, \
+    CASE WHEN pubtruncate THEN 'truncate' END) AS with_inserts, \
+    to_jsonb(p) @> '{\"pubgencols\": \"s\"}' AS generated_columns, \
+    (SELECT coalesce(json_object_agg(prrelid, m), '{}') FROM (SELECT prrelid, r.oid::bigint, \
+    r.xmin::text::bigint AS xid, r.cmin::text::bigint AS command, ARRAY[nspname, relname] AS name, \
+    relkind = 'r' AND relhassubclass AS has_children, j ->> 'prqual' IS NOT NULL AS has_row_filter, \
+    CASE WHEN j ->> 'prattrs' IS NOT NULL THEN ARRAY(SELECT attname FROM pg_attribute \
+    WHERE attrelid = prrelid AND j -> 'prattrs' @> to_jsonb(attnum)) END AS column_list \
+    FROM pg_publication_rel r JOIN pg_class c ON c.oid = prrelid JOIN pg_namespace n ON n.oid = relnamespace, \
+    to_jsonb(r) j WHERE prpubid = p.oid) m) AS tables";
+
+const SCHEMAS: &str = "(SELECT coalesce(json_object_agg(nspname, m), '{}') FROM (SELECT nspname, \
+    s.oid::bigint, s.xmin::text::bigint AS xid, s.cmin::text::bigint AS command \
+    FROM pg_publication_namespace s JOIN pg_namespace n ON n.oid = pnnspid WHERE pnpubid = p.oid) m)";
+
+impl Session {
+    /// The publications of the database, or only the one of this name.
+    pub(crate) async fn publications(
+        &self,
+        name: Option<&str>,
+    ) -> Result<Vec<Publication>, Failure> {
+        let schemas = match self.version().await? / 10_000 >= SCHEMAS_SINCE {
+            true => SCHEMAS,
+            false => "'{}'::json",
+        };
+        let sql = format!(
+            "SELECT to_json(t) FROM (SELECT {PUBLICATION}, {schemas} AS schemas \
+             FROM pg_publication p WHERE pubname = {}) t",
+            name.map_or_else(|| "pubname".to_owned(), literal)
+        );
+        self.json("read publications from the catalog", &sql).await
+    }
+
+    pub(crate) async fn publication(&self, name: &str) -> Result<Option<Publication>, Failure> {
+        Ok(self.publications(Some(name)).await?.pop())
+    }
+
+    /// The connector's publication. While it does not exist, it has no tables.
+    pub(crate) async fn publication_of(
+        &self,
+        connector: &SourceConnector,
+    ) -> Result<Publication, Failure> {
+        let publication = self.publication(&connector.publication.name).await?;
+        Ok(publication.unwrap_or_else(|| Publication {
+            via_root: connector.publication.via_partition_root,
+            ..Publication::default()
+        }))
+    }
+
+    /// The row filters for the rows of these tables, as SQL, by the OID of the sender. Printing a filter
+    /// waits for a lock on its table.
+    pub(crate) async fn row_filters(
+        &self,
+        publication: &Publication,
+        tables: &[Table],
+    ) -> Result<HashMap<u32, String>, Failure> {
+        let senders = (tables.iter()).flat_map(|table| table.published_as(publication.via_root));
+        let filtered = senders.filter(|sender| publication.has_row_filter(sender));
+        let oids: Vec<u32> = filtered.map(|sender| sender.oid).collect();
+        if oids.is_empty() {
+            return Ok(HashMap::new());
+        }
+        let sql = format!(
+            "SELECT json_build_array(prrelid::bigint, pg_get_expr(prqual, prrelid)) \
+             FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid \
+             WHERE pubname = {} AND prrelid = ANY ({})",
+            literal(&publication.name),
+            oid_array(oids)
+        );
+        let filters: Vec<(u32, Option<String>)> = self.json("read the row filters", &sql).await?;
+        let filters = filters.into_iter();
+        Ok(filters.filter_map(|(oid, sql)| Some((oid, sql?))).collect())
+    }
+}

@@ -1,0 +1,81 @@
+//! The model of the catalog against the server's own views.
+
+use super::connectors::connector;
+use super::server::Server;
+use crate::offset::OwnTables;
+
+const TABLES: &str = "CREATE SCHEMA s; CREATE TABLE plain (id int PRIMARY KEY, n int DEFAULT 1); \
+    CREATE TABLE child () INHERITS (plain); CREATE UNLOGGED TABLE s.unlogged (id int); \
+    CREATE TABLE outbox (id int PRIMARY KEY, aggregatetype text, aggregateid text, payload jsonb) \
+    PARTITION BY RANGE (id); \
+    CREATE TABLE s.middle PARTITION OF outbox FOR VALUES FROM (0) TO (9) PARTITION BY RANGE (id); \
+    CREATE TABLE low PARTITION OF s.middle DEFAULT; CREATE TABLE s.high PARTITION OF outbox DEFAULT; \
+    CREATE TABLE bare (id int) PARTITION BY RANGE (id); \
+    ALTER TABLE outbox ENABLE ROW LEVEL SECURITY; CREATE POLICY few ON outbox USING (id > 0)";
+
+#[tokio::test]
+async fn the_model_publishes_what_the_server_lists() {
+    let server = Server::start(&[]);
+    let sql = server.session().await;
+    sql.execute(TABLES).await.unwrap();
+    let mut contents = vec![
+        "ALL TABLES",
+        "TABLE plain, bare",
+        "TABLE ONLY plain, outbox, low",
+        "TABLE s.middle, s.high",
+    ];
+    if sql.version().await.unwrap() >= 150_000 {
+        contents.extend([
+            "TABLES IN SCHEMA s",
+            "TABLE outbox, TABLES IN SCHEMA s",
+            "TABLE ONLY plain (id) WHERE (id > 1), low (id, payload)",
+            "TABLE s.high WHERE (id > 1), TABLES IN SCHEMA s",
+        ]);
+    }
+    let oids: Vec<u32> = (sql.all_tables().await.unwrap().iter())
+        .map(|table| table.oid)
+        .collect();
+    let tables = sql.tables(&oids).await.unwrap();
+    for (content, via_root) in contents.iter().flat_map(|it| [(it, false), (it, true)]) {
+        let create = format!(
+            "DROP PUBLICATION IF EXISTS p; \
+             CREATE PUBLICATION p FOR {content} WITH (publish_via_partition_root = {via_root})"
+        );
+        sql.execute(&create).await.unwrap();
+        let view = "SELECT json_build_array(schemaname || '.' || tablename, to_jsonb(t) -> 'attnames', \
+                    to_jsonb(t) -> 'rowfilter') FROM pg_publication_tables t ORDER BY schemaname, tablename";
+        let listed: Vec<(String, Option<Vec<String>>, Option<String>)> =
+            sql.json("test", view).await.unwrap();
+        let publication = sql.publication("p").await.unwrap().unwrap();
+        let filters = sql.row_filters(&publication, &tables).await.unwrap();
+        let sent: Vec<_> = tables.iter().filter(|it| publication.sends(it)).collect();
+        assert_eq!(sent.len(), listed.len(), "{create}");
+        for (table, (label, columns, filter)) in sent.into_iter().zip(listed) {
+            assert_eq!(table.label(), label, "{create}");
+            assert_eq!(filters.get(&table.oid), filter.as_ref(), "{create}");
+            let names = publication.columns(table).into_iter();
+            let names: Vec<String> = names.map(|column| column.name.clone()).collect();
+            assert!(columns.is_none_or(|columns| columns == names), "{create}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn reading_the_catalog_does_not_wait_for_a_migration() {
+    let server = Server::start(&[]);
+    let (sql, migration) = (server.session().await, server.session().await);
+    sql.execute(TABLES).await.unwrap();
+    let setup = "CREATE PUBLICATION p FOR TABLE outbox, plain; SET lock_timeout = '1s'";
+    sql.execute(setup).await.unwrap();
+    let lock = "BEGIN; LOCK outbox, plain, bare";
+    migration.execute(lock).await.unwrap();
+
+    let connector = connector(server.database(), "public.outbox");
+    let coverage = sql.coverage(&connector).await.unwrap();
+    assert_eq!(coverage.problems(), [""; 0]);
+    let (inventory, _) = sql.inventory(&connector, &OwnTables::new()).await.unwrap();
+    assert_eq!(inventory.own.len(), 4);
+    assert_eq!(sql.late_tables(&connector).await.unwrap().len(), 3);
+    assert_eq!(sql.outbox_tables().await.unwrap().len(), 1);
+    sql.check_snapshot(&connector).await.unwrap();
+}
