@@ -16,6 +16,7 @@
 #       prometheus           Prometheus and promtool
 #       drivers              for Postgres, Kafka and Connect, in Python, Go, Node and Java
 #       collector            what the OpenTelemetry Collector receives spans with; needs Go
+#       watermill            an application with Watermill's outbox, relay and consumer; needs Go
 #       browser              Chromium with its WebDriver, and an accessibility checker
 #       image                buildah, and the packages that the container image's base consists of
 #       zig                  a C compiler for other machines and older C libraries, for `make release`
@@ -351,24 +352,33 @@ drivers_for_go() {
     go mod init drivers && go get "$@" && go build "${@%@*}"
 }
 
-collector() {
-    local folder=$cache/collector source=$here/collector.go
-    local modules=(
-        go.opentelemetry.io/collector/receiver/otlpreceiver@v0.166.0
-        go.opentelemetry.io/collector/component/componenttest@v0.166.0
-    )
-    have go || die "go not found; the tracing tests need it on PATH"
-    cmp -s "$source" "$folder/main.go" && [ "$(cat "$folder/complete" 2>/dev/null)" = "${modules[*]}" ] && return
-    say "Go: the OpenTelemetry Collector's receiver into $folder"
+# go_program NAME PACKAGE...: builds NAME.go of this directory.
+go_program() {
+    local name=$1 folder=$cache/$1 source=$here/$1.go
+    shift
+    have go || die "go not found; building $name needs it on PATH"
+    cmp -s "$source" "$folder/main.go" && [ "$(cat "$folder/complete" 2>/dev/null)" = "$*" ] && return
+    say "Go: $name into $folder"
     rm -rf "$folder"
     mkdir -p "$folder"
     cp "$source" "$folder/main.go"
-    if (cd "$folder" && go mod init collector && go get "${modules[@]}" &&
-        go build -ldflags '-s -w' -o collector .) >"$folder/log" 2>&1; then
-        echo "${modules[*]}" >"$folder/complete"
+    if (cd "$folder" && go mod init "$name" && go get "$@" &&
+        go build -ldflags '-s -w' -o "$name" .) >"$folder/log" 2>&1; then
+        echo "$*" >"$folder/complete"
     else
         die "go failed; see $folder/log"
     fi
+}
+
+collector() {
+    go_program collector go.opentelemetry.io/collector/receiver/otlpreceiver@v0.166.0 \
+        go.opentelemetry.io/collector/component/componenttest@v0.166.0
+}
+
+watermill() {
+    go_program watermill github.com/ThreeDotsLabs/watermill@v1.5.3 \
+        github.com/ThreeDotsLabs/watermill-sql/v4/pkg/sql@v4.1.2 \
+        github.com/ThreeDotsLabs/watermill-kafka/v3/pkg/kafka@v3.0.6
 }
 
 # See tests/image/stand-ins. What checks the compose file comes with it.
@@ -449,8 +459,8 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         old_debezium | aws | kubernetes | patroni | pg_upgrade) "$part" ;;
-        registry | semver) "$part" ;;
+        registry | semver | watermill) "$part" ;;
         [0-9]*) postgres "$part" ;;
-        *) die "unknown component $part; choose from debezium, old_debezium, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, prometheus, debian, drivers, collector, browser, image, helm, zig, semver, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from debezium, old_debezium, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
     esac
 done
