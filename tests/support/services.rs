@@ -39,6 +39,11 @@ pub(crate) fn collector() -> PathBuf {
     installed("collector").join("collector")
 }
 
+/// The application that uses Watermill.
+pub(crate) fn watermill() -> PathBuf {
+    installed("watermill").join("watermill")
+}
+
 /// The directory with the libraries of a language or tool.
 pub(crate) fn drivers(name: &str) -> PathBuf {
     installed(&format!("drivers/{name}"))

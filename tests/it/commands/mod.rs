@@ -3,3 +3,4 @@
 mod cli;
 pub(crate) mod init;
 mod init_polled;
+mod init_watermill;

@@ -1,0 +1,139 @@
+//! The cut-over from Watermill's relay and the rollback, as Watermill's consumer sees them.
+//!
+//! The application is `tests/services/watermill.go`.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use crate::commands::init::{PASSWORD, file, fresh, init, start, url};
+use crate::support::cleanup::{self, Service, Signal};
+use crate::support::command::run_with;
+use crate::support::plain::plain;
+use crate::support::{consumer, postgres as server, random, services, wait};
+
+/// The least number of messages in each phase.
+const PHASE: usize = 50;
+
+/// The application's writer, relay or consumer.
+struct Watermill {
+    service: Service,
+    output: PathBuf,
+}
+
+impl Watermill {
+    fn start(arguments: &[&str]) -> Self {
+        let output = cleanup::run_folder().join(random::name("watermill"));
+        let mut command = plain(services::watermill());
+        command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stdout(File::create(&output).unwrap());
+        let service = Service::start(&mut command, "KILL");
+        Self { service, output }
+    }
+
+    /// The messages that it has written or received.
+    fn messages(&self) -> Vec<Value> {
+        let output = fs::read(&self.output).unwrap();
+        let lines = output.split_inclusive(|byte| *byte == b'\n');
+        lines
+            .filter(|line| line.ends_with(b"\n"))
+            .map(|line| serde_json::from_slice(line).unwrap())
+            .collect()
+    }
+
+    fn wait_for(&mut self, count: usize) {
+        wait::until("Watermill prints messages", wait::SOON, || {
+            assert_eq!(self.service.ended(), None);
+            self.messages().len() >= count
+        });
+    }
+
+    fn wait_for_more(&mut self) {
+        self.wait_for(self.messages().len() + PHASE);
+    }
+
+    fn stop(&mut self) {
+        self.service.signal(Signal::TERM);
+        assert!(self.service.wait("Watermill", wait::SOON).success());
+    }
+}
+
+#[test]
+#[ignore = "extended: needs Watermill"]
+fn its_consumer_receives_each_message_once_across_a_cut_over_and_a_rollback() {
+    let mut scene = fresh();
+    let (topic, kafka) = (scene.name.clone(), scene.kafka.bootstrap());
+    let login = format!("{}:{}", server::USER, server::PASSWORD);
+    let database = url(&scene, &login) + "?sslmode=disable";
+    let table = format!("public.watermill_{topic}");
+    let (path, offsets) = (file(&scene), scene.offset_topic());
+    let run = |command: &[&str]| {
+        let variables = [PASSWORD, ("CONNECT_OFFSET_STORAGE_TOPIC", &offsets)];
+        run_with(&[command, &[path.to_str().unwrap()]].concat(), &variables).expect(0)
+    };
+    let mut client = scene.connect();
+    let mut wait_marked = |least: usize| {
+        let count = format!("select count(*) from {table} where acked");
+        wait::value("rows are marked", wait::SOON, || {
+            let marked: i64 = client.query_one(&count, &[]).unwrap().get(0);
+            usize::try_from(marked).ok().filter(|it| *it >= least)
+        })
+    };
+
+    scene.kafka.create_topic(&topic, 3, &[]);
+    let mut writer = Watermill::start(&["write", &topic, &database]);
+    writer.wait_for(1);
+    let mut relay = Watermill::start(&["relay", &topic, &database, &kafka]);
+    let mut receiver = Watermill::start(&["consume", &topic, &kafka]);
+    wait_marked(PHASE);
+
+    // Cut over. The snapshot and the stream both get rows.
+    let options = format!(
+        "--install --table {table} --topic {topic} --no-key --headers-column metadata \
+         --header uuid:_watermill_message_uuid"
+    );
+    init(&scene, &options.split(' ').collect::<Vec<_>>()).expect(0);
+    run(&["check"]);
+    relay.stop();
+    let cut_over = wait_marked(PHASE);
+    writer.wait_for_more();
+    let mut walpost = start(&scene);
+    wait_marked(writer.messages().len() + PHASE);
+    run(&["verify"]).says(&["missing        0"]);
+
+    // Roll back, with a backlog for the relay.
+    walpost.stop();
+    writer.wait_for_more();
+    run(&["recover", "--dry-run"]).says(&["published      0"]);
+    let rollback = wait_marked(cut_over + PHASE);
+    let mut relay = Watermill::start(&["relay", &topic, &database, &kafka]);
+    let drop_slot = "select pg_drop_replication_slot(slot_name) from pg_replication_slots";
+    scene.sql(drop_slot);
+    run(&["offsets", "reset"]).says(&["is now none"]);
+    writer.wait_for_more();
+    writer.stop();
+    let written = writer.messages();
+    wait_marked(written.len());
+    relay.stop();
+
+    // Every producer has exited, so no duplicate can follow.
+    assert_eq!(consumer::read(&kafka, &[&topic]).len(), written.len());
+    receiver.wait_for(written.len());
+    let mut expected = written;
+    // Exactly the rows that walpost marked have its `id` header, which Watermill presents as metadata.
+    for (offset, message) in (1_usize..).zip(&mut expected).take(rollback).skip(cut_over) {
+        message["metadata"]["id"] = offset.to_string().into();
+    }
+    let mut received = receiver.messages();
+    for messages in [&mut expected, &mut received] {
+        messages.sort_by_cached_key(|message| message["uuid"].to_string());
+    }
+    assert_eq!(received.len(), expected.len());
+    for (received, expected) in received.iter().zip(&expected) {
+        assert_eq!(received, expected);
+    }
+}
