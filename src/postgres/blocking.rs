@@ -1,6 +1,8 @@
-//! Warns when a long read blocks another session. The application's statements queue behind that
-//! session's lock request, and nothing in the application's log points to walpost.
+//! Notices when a long read blocks another session, and warns or ends the read. The application's
+//! statements queue behind that session's lock request, and nothing in its log points to walpost.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
@@ -10,72 +12,122 @@ use super::{Session, literal};
 use crate::config::Database;
 use crate::error::{Class, Failure};
 
-/// How often to look, and how long a request may wait without a warning.
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// Selects the pid that [`BlockingWatch::start`] needs.
-pub(crate) const BACKEND_PID: &str = "SELECT pg_backend_pid()";
+/// Selects the reader for [`BlockingWatch::start`]. The time guards against a reused pid.
+pub(crate) const BACKEND: &str = "SELECT pg_backend_pid() || ' ' || extract(epoch FROM now())";
 
 /// Dropping it ends the watch.
 pub(crate) struct BlockingWatch {
+    backend: String,
+    has_yielded: Arc<AtomicBool>,
     _task: AbortOnDropHandle<()>,
 }
 
+enum Reaction {
+    /// Logs each blocked session once per wait, through a session that a short read never opens.
+    Warn(Box<Database>),
+    /// Terminates the reader, through a session of the same role.
+    Yield(Session),
+}
+
 impl BlockingWatch {
-    /// Watches the backend `pid` through a session of its own, which a short read never opens.
-    pub(crate) fn start(database: &Database, pid: &str) -> Self {
-        let (database, pid) = (database.clone(), pid.to_owned());
+    /// Warns about the sessions that a [`BACKEND`] blocks.
+    pub(crate) fn start(database: &Database, backend: &str) -> Self {
+        Self::spawn(Reaction::Warn(Box::new(database.clone())), backend)
+    }
+
+    /// From now on, ends the reader's transaction instead of warning.
+    pub(crate) fn yield_through(&mut self, session: Session) {
+        *self = Self::spawn(Reaction::Yield(session), &self.backend);
+    }
+
+    /// The reader's failure, or its reason if the watch has caused it.
+    pub(crate) fn explain(&self, failure: Failure) -> Failure {
+        match self.has_yielded.load(Relaxed) {
+            true => Failure::retriable(
+                "stopped reading the outbox, because another session was waiting for a lock, for \
+                 example in a migration; try again afterwards",
+            ),
+            false => failure,
+        }
+    }
+
+    fn spawn(reaction: Reaction, backend: &str) -> Self {
+        let has_yielded = Arc::new(AtomicBool::new(false));
+        let (flag, reader) = (Arc::clone(&has_yielded), backend.to_owned());
         let task = async move {
             let mut reported = Vec::new();
-            loop {
-                tokio::time::sleep(INTERVAL).await;
-                let Err(failure) = watch(&database, &pid, &mut reported).await;
-                if failure.class() != Class::Retriable {
-                    warn!(error = %failure, "cannot tell whether walpost blocks other sessions");
+            while let Err(error) = reaction.watch(&reader, &mut reported, &flag).await {
+                if error.class() != Class::Retriable {
+                    warn!(%error, "cannot tell whether walpost blocks other sessions");
                     return;
                 }
-                debug!(error = %failure, "cannot look for blocked sessions");
+                debug!(%error, "cannot look for blocked sessions");
             }
         };
         Self {
+            backend: backend.to_owned(),
+            has_yielded,
             _task: AbortOnDropHandle::new(tokio::spawn(task.in_current_span())),
         }
     }
 }
 
-/// Logs each blocked session once per wait.
-async fn watch(
-    database: &Database,
-    pid: &str,
-    reported: &mut Vec<String>,
-) -> Result<std::convert::Infallible, Failure> {
-    // Unlike pg_stat_activity, pg_locks shows other roles' waits to every role. CREATE INDEX
-    // CONCURRENTLY waits for a transaction, so its table is the one that it has locked.
-    let sql = format!(
-        "WITH locks AS (SELECT * FROM pg_locks) SELECT w.pid, coalesce(w.relation, (\
-         SELECT min(relation) FROM locks WHERE pid = w.pid AND mode = 'ShareUpdateExclusiveLock'\
-         ))::regclass FROM locks w WHERE CASE WHEN waitstart < now() - interval '{} ms' \
-         THEN {}::int = ANY (pg_blocking_pids(w.pid)) END",
-        INTERVAL.as_millis(),
-        literal(pid)
-    );
-    let session = Session::connect(database, "lock monitor").await?;
-    loop {
-        let mut waiting = Vec::new();
-        for row in session.rows("look for blocked sessions", &sql).await? {
-            let (blocked, table) = (row.get(0).unwrap_or_default(), row.get(1));
-            if !reported.iter().any(|known| known == blocked) {
-                warn!(
-                    "a read by walpost (pid {pid}) blocks the session with pid {blocked}, which waits \
-                     for a lock{}; the application's statements may queue behind it. Run SELECT \
-                     pg_cancel_backend({blocked}) and repeat its statement after the read, or stop \
-                     walpost until that session has finished",
-                    table.map(|name| format!(" on {name}")).unwrap_or_default()
-                );
+impl Reaction {
+    /// Returns after it has yielded.
+    async fn watch(
+        &self,
+        backend: &str,
+        reported: &mut Vec<String>,
+        has_yielded: &AtomicBool,
+    ) -> Result<(), Failure> {
+        let (pid, alive_at) = backend.split_once(' ').unwrap_or_default();
+        // How often to look, and how long a request may wait, so that a short read can finish.
+        let interval = match self {
+            Self::Warn(_) => Duration::from_secs(1),
+            Self::Yield(_) => Duration::from_millis(250),
+        };
+        // Unlike pg_stat_activity, pg_locks shows other roles' waits to every role. CREATE INDEX
+        // CONCURRENTLY waits for a transaction, so its table is the one that it has locked.
+        let sql = format!(
+            "WITH locks AS (SELECT * FROM pg_locks) SELECT w.pid, coalesce(w.relation, (\
+             SELECT min(relation) FROM locks WHERE pid = w.pid AND mode = 'ShareUpdateExclusiveLock'\
+             ))::regclass FROM locks w WHERE CASE WHEN waitstart < now() - interval '{} ms' \
+             THEN {}::int = ANY (pg_blocking_pids(w.pid)) END",
+            interval.as_millis(),
+            literal(pid)
+        );
+        tokio::time::sleep(interval).await;
+        let session = match self {
+            Self::Warn(database) => &Session::connect(database, "lock monitor").await?,
+            Self::Yield(session) => session,
+        };
+        loop {
+            let mut waiting = Vec::new();
+            for row in session.rows("look for blocked sessions", &sql).await? {
+                if let Self::Yield(_) = self {
+                    has_yielded.store(true, Relaxed);
+                    let sql = format!(
+                        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+                         WHERE pid = {} AND extract(epoch FROM backend_start) <= {}",
+                        literal(pid),
+                        literal(alive_at)
+                    );
+                    return session.run("yield to a lock request", &sql).await;
+                }
+                let (blocked, table) = (row.get(0).unwrap_or_default(), row.get(1));
+                if !reported.iter().any(|known| known == blocked) {
+                    warn!(
+                        "a read by walpost (pid {pid}) blocks the session with pid {blocked}, which waits \
+                         for a lock{}; the application's statements may queue behind it. Run SELECT \
+                         pg_cancel_backend({blocked}) and repeat its statement after the read, or stop \
+                         walpost until that session has finished",
+                        table.map(|name| format!(" on {name}")).unwrap_or_default()
+                    );
+                }
+                waiting.push(blocked.to_owned());
             }
-            waiting.push(blocked.to_owned());
+            *reported = waiting;
+            tokio::time::sleep(interval).await;
         }
-        *reported = waiting;
-        tokio::time::sleep(INTERVAL).await;
     }
 }

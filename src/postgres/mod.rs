@@ -24,7 +24,7 @@ mod tls;
 mod transactional;
 mod watchdog;
 
-pub(crate) use blocking::{BACKEND_PID, BlockingWatch};
+pub(crate) use blocking::{BACKEND, BlockingWatch};
 pub(crate) use buffer::Frame;
 pub(crate) use connection::{Connection, Purpose, TextRow, unexpected_tag};
 pub(crate) use cursor::Cursor;

@@ -9,7 +9,7 @@ use super::row_security::policies_hide_nothing;
 use super::verdict::VersionedState;
 use crate::config::{Database, Parameter, Query, Statement};
 use crate::error::Failure;
-use crate::postgres::{BACKEND_PID, BlockingWatch, Prepared, Rows, Session};
+use crate::postgres::{BACKEND, BlockingWatch, Prepared, Rows, Session};
 
 /// Nothing is older.
 pub(super) const BEGINNING: &str = "-infinity";
@@ -103,7 +103,7 @@ impl ComparedDatabase {
     /// own, so that this one can be asked meanwhile.
     pub(super) async fn scan(&self, since: &str) -> Result<KeyScan, Failure> {
         let session = reading(&self.database, self.row_security, &self.formats).await?;
-        let pid = session.row("read the session's pid", BACKEND_PID).await?;
+        let pid = session.row("read the session's pid", BACKEND).await?;
         let sql = union(&self.queries, Some(self.order));
         let statement = UnionStatement::prepare(&session, &self.queries, &sql).await?;
         let mut scan = KeyScan {

@@ -9,7 +9,6 @@ mod holder;
 mod identity;
 mod late_tables;
 mod lock;
-mod lock_watch;
 mod outbox_rows;
 mod outboxes;
 mod ownership;

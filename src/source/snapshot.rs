@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::catalog::{Publication, Table, oid_array, with_descendants};
-use super::lock_watch::{BACKEND, LockWatch};
 use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
 use crate::config::{Database, SourceConnector};
@@ -19,7 +18,7 @@ use crate::lsn::ResumePoint;
 use crate::postgres::protocol::{parse_data_row, parse_row_description};
 use crate::postgres::row::{Span, Tuple};
 use crate::postgres::{
-    BACKEND_PID, BlockingWatch, Connection, Doing, Purpose, Session, TextRow, identifier,
+    BACKEND, BlockingWatch, Connection, Doing, Purpose, Session, TextRow, identifier,
     unexpected_tag,
 };
 
@@ -35,9 +34,8 @@ pub struct SnapshotReader {
     /// The OID of the table that was read last, until it has been checked for a rewrite.
     unchecked: Option<u32>,
     /// See [`SnapshotReader::yield_to_locks`].
-    lock_watch: Option<LockWatch>,
-    /// The transaction keeps its table locks until the reader is dropped.
-    _blocking_watch: BlockingWatch,
+    releases_locks: bool,
+    blocking_watch: BlockingWatch,
 }
 
 /// How far a snapshot has come.
@@ -116,9 +114,7 @@ impl SnapshotReader {
             "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY".to_owned(),
         ];
         let attempt = "begin the snapshot";
-        let pid = connection
-            .query(attempt, Doing::Anything, BACKEND_PID)
-            .await?;
+        let backend = connection.query(attempt, Doing::Anything, BACKEND).await?;
         for statement in begin {
             connection
                 .query(attempt, Doing::Anything, &statement)
@@ -137,26 +133,18 @@ impl SnapshotReader {
             spans: Vec::new(),
             progress: SnapshotProgress::default(),
             unchecked: None,
-            lock_watch: None,
-            _blocking_watch: BlockingWatch::start(db, first(&pid, 0).unwrap_or_default()),
+            releases_locks: false,
+            blocking_watch: BlockingWatch::start(db, first(&backend, 0).unwrap_or_default()),
         })
     }
 
     /// From now on, releases its table locks after each statement, and ends the transaction if another
     /// session waits for it nevertheless.
     pub(super) async fn yield_to_locks(&mut self, session: &Session) -> Result<(), Failure> {
-        let sql = format!("{BACKEND}; SAVEPOINT unlocked");
-        let rows = self.query("set a savepoint", &sql).await?;
-        let backend = first(&rows, 0).unwrap_or_default();
-        self.lock_watch = Some(LockWatch::start(session.clone(), backend));
+        self.query("set a savepoint", "SAVEPOINT unlocked").await?;
+        self.releases_locks = true;
+        self.blocking_watch.yield_through(session.clone());
         Ok(())
-    }
-
-    fn explain(&self, failure: Failure) -> Failure {
-        match &self.lock_watch {
-            Some(watch) => watch.explain(failure),
-            None => failure,
-        }
     }
 
     /// Sets the statements to read next, each with its table.
@@ -174,12 +162,12 @@ impl SnapshotReader {
         attempt: &str,
         sql: &str,
     ) -> Result<Vec<TextRow>, Failure> {
-        let sql = match self.lock_watch {
-            Some(_) => &format!("{sql}; ROLLBACK TO unlocked"),
-            None => sql,
+        let sql = match self.releases_locks {
+            true => &format!("{sql}; ROLLBACK TO unlocked"),
+            false => sql,
         };
         let rows = self.connection.query(attempt, Doing::Anything, sql).await;
-        rows.map_err(|failure| self.explain(failure))
+        rows.map_err(|failure| self.blocking_watch.explain(failure))
     }
 
     /// The row that [`SnapshotReader::step`] has just returned.
@@ -202,7 +190,7 @@ impl SnapshotReader {
             State::Between => Ok(()),
             State::Asked(_) | State::Reading(_) => self.connection.fill_response().await,
         };
-        filled.map_err(|failure| self.explain(failure))
+        filled.map_err(|failure| self.blocking_watch.explain(failure))
     }
 
     /// Asks for the next table unless a statement is running; `false` when all rows of all tables
@@ -229,7 +217,8 @@ impl SnapshotReader {
         self.unchecked = Some(table.oid);
         self.state = State::Asked(Box::new(table));
         let sent = self.connection.send_query(&sql).await;
-        sent.map(|()| true).map_err(|failure| self.explain(failure))
+        sent.map(|()| true)
+            .map_err(|failure| self.blocking_watch.explain(failure))
     }
 
     /// Fails if the table, a partition or a child has got a new file since the snapshot was taken. After
@@ -295,7 +284,9 @@ impl SnapshotReader {
                 b'T' => return self.describe(frame.body).map(Some),
                 b'E' => {
                     let error = self.connection.error(&frame)?;
-                    return Err(self.explain(error.into_failure(&self.attempt(), Doing::Anything)));
+                    return Err(self
+                        .blocking_watch
+                        .explain(error.into_failure(&self.attempt(), Doing::Anything)));
                 }
                 b'Z' => {
                     self.state = State::Between;
