@@ -101,7 +101,7 @@ pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<Partition
             }
             (commit, Some(row)) if !matches!(commit, Some(Commit::Legacy(..))) => {
                 let (checkpoint, _) =
-                    position::resume(row.as_ref(), &log, &InboxEvidence::default(), None);
+                    position::resume(row.as_ref(), &log, &InboxEvidence::default(), None, false);
                 Some(checkpoint.position.next)
             }
             (commit, _) => commit.as_ref().map(Commit::offset),

@@ -287,12 +287,14 @@ pub(super) enum Reason {
 }
 
 /// Decides where a partition resumes, from its database row, its state in Kafka, and the search for its
-/// last applied records if there was one. A resulting offset before `log.first` is a gap.
+/// last applied records if there was one. A resulting offset before `log.first` is a gap. `has_ids`: those
+/// records had ids.
 pub(super) fn resume(
     row: Option<&Checkpoint>,
     log: &PartitionLog,
     evidence: &InboxEvidence,
     finding: Option<Finding>,
+    has_ids: bool,
 ) -> (Checkpoint, Reason) {
     let is_current = |it: &&Checkpoint| it.position.topic_id.matches(log.topic_id);
     let committed = match &log.commit {
@@ -332,7 +334,8 @@ pub(super) fn resume(
                 .resume_offset(start.offset, log.first, evidence),
             Reason::Restored,
         ),
-        _ if is_replaced && log.has_foreign_progress() => (0, Reason::Ambiguous),
+        // The inbox skips duplicates by id, so then it does not matter who has committed the offset.
+        _ if is_replaced && log.has_foreign_progress() && !has_ids => (0, Reason::Ambiguous),
         (_, None, _) if recreated => (0, Reason::Recreated),
         (_, None, _) => (log.first, Reason::New),
     });
@@ -379,7 +382,7 @@ pub fn check_commit_metadata(metadata: &str) {
         end: 30,
         commit: Some(Commit::parse(20, metadata)),
     };
-    let (checkpoint, _) = resume(None, &log, &InboxEvidence::default(), None);
+    let (checkpoint, _) = resume(None, &log, &InboxEvidence::default(), None, false);
     assert!(checkpoint.position.next <= log.end);
     let again = Commit::parse(checkpoint.position.next, &checkpoint.to_metadata());
     assert_eq!(again, Commit::Checkpointed(checkpoint));
@@ -523,8 +526,19 @@ mod tests {
                 end: 30,
                 commit: commit.map(|(offset, metadata)| Commit::parse(offset, metadata)),
             };
-            let (checkpoint, reason) =
-                resume(Checkpoint::parse(row).as_ref(), &log, &evidence, finding);
+            let stored = Checkpoint::parse(row);
+            let decide = |has_ids| resume(stored.as_ref(), &log, &evidence, finding, has_ids);
+            let expected_with_ids = match expected {
+                (_, Ambiguous) if finding != Some(Finding::Ambiguous) => (0, Recreated),
+                same => same,
+            };
+            let (checkpoint, reason) = decide(true);
+            assert_eq!(
+                (checkpoint.position.next, reason),
+                expected_with_ids,
+                "{row:?} {commit:?}"
+            );
+            let (checkpoint, reason) = decide(false);
             assert_eq!(
                 (checkpoint.position.next, reason),
                 expected,

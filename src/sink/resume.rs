@@ -128,18 +128,9 @@ pub(super) async fn decide(
     for (topic_partition, log) in logs {
         let row = stored.get(topic_partition)?;
         let (finding, found) = findings.remove(topic_partition).unzip();
-        let (mut checkpoint, mut reason) = position::resume(row.as_ref(), log, &evidence, finding);
-        if reason == Reason::Ambiguous
-            && finding != Some(Finding::Ambiguous)
-            && stored.history(topic_partition).has_ids()
-        {
-            // The inbox skips duplicates by id, so it does not matter who has committed the offset.
-            let uncommitted = PartitionLog {
-                commit: None,
-                ..*log
-            };
-            (checkpoint, reason) = position::resume(row.as_ref(), &uncommitted, &evidence, finding);
-        }
+        let has_ids = stored.history(topic_partition).has_ids();
+        let (mut checkpoint, reason) =
+            position::resume(row.as_ref(), log, &evidence, finding, has_ids);
         if reason == Reason::New && resets_to(sink, "none") {
             return Err(Failure::config(format!(
                 "topic {:?}, partition {} has no stored offset, and auto.offset.reset=none; choose one \

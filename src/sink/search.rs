@@ -177,7 +177,7 @@ impl Search {
     /// Whether the inbox would recognize the records after a rewind. Within one topic, offsets serve
     /// as ids.
     fn has_ids(&self) -> bool {
-        self.is_same_topic() || self.history.records.iter().all(|record| record.has_id)
+        self.is_same_topic() || self.history.has_ids()
     }
 
     fn visit(
