@@ -33,14 +33,12 @@ pub(crate) enum Fallback {
     SharedLsn,
     #[error("the server cannot confirm that its remaining subtransactions were committed")]
     UnconfirmedSubtransaction,
-    #[error("the publication, an enum or the outbox's schema has changed since it began")]
+    #[error("it is possible that the publication or an outbox table has changed since it began")]
     CatalogChanged,
     #[error("its commit could not be checked, or is waiting for a synchronous standby")]
     UncheckedCommit,
     #[error("one of its tables has become an outbox table")]
     NewOutboxTable,
-    #[error("another transaction has changed the published columns or name of one of its tables")]
-    OutdatedRelation,
     #[error("the server failed to decode it")]
     ServerError,
     #[error("the server sent an unexpected message")]

@@ -308,9 +308,6 @@ impl Source {
     fn handle_relation(&mut self, relation: Relation) -> Result<Handled, Failure> {
         let ancestors = self.partitions.take(relation.oid);
         let name = format!("{}.{}", relation.schema, relation.table);
-        if let Some(buffer) = self.in_progress() {
-            buffer.relation_committed(&relation);
-        }
         // A replay begins with the tables whose rows were not buffered.
         let rows_were_discarded = self.replay.is_some() && !self.in_transaction();
         match self.relations.describe(relation, ancestors.as_deref()) {

@@ -239,7 +239,7 @@ fn buffer_relation(
         .then_some(true)
         .or_else(|| relations.may_be_ours(&relation, ancestors.as_deref()))
     {
-        Some(true) => buffer.add_outbox_table(relation, message)?,
+        Some(true) => buffer.add_outbox_table(relation.oid, message)?,
         Some(false) => buffer.add_other_table(relation.oid, message)?,
         None => {
             partitions.ask_without_locks(relation);

@@ -9,7 +9,6 @@ use std::ops::Range;
 use super::{CommitCheck, Fallback};
 use crate::record::FastMap;
 use crate::source::pgoutput::streamed::{StreamCommit, Streamed};
-use crate::source::row::Relation;
 
 /// The limit for all in-progress transactions together.
 pub(super) const MAX_BYTES: usize = 8 << 20;
@@ -31,8 +30,8 @@ pub(crate) struct InProgress {
 struct Transaction {
     /// Changes and Relation messages of outbox tables.
     messages: Messages,
-    /// The Relation messages among them, each with its index.
-    relations: Vec<(usize, Relation)>,
+    /// The index and table OID of each Relation message among them.
+    relations: Vec<(usize, u32)>,
     /// The index of the first message of each transaction id.
     first_message: FastMap<u32, usize>,
     /// The last Relation message of each other table. Their rows are only counted.
@@ -45,7 +44,7 @@ struct Transaction {
     discarded_message_lsn: Option<u64>,
     /// The LSN of its last buffered change.
     last_change_lsn: Option<u64>,
-    has_outdated_relation: bool,
+    has_rollback: bool,
 }
 
 /// Messages in the format of protocol version 1, in one allocation.
@@ -102,23 +101,23 @@ impl InProgress {
         let transaction = self.transactions.get(&self.block?)?;
         match transaction.other_tables.contains_key(&oid) {
             true => Some(false),
-            false => transaction.last_relation(oid).map(|_| true),
+            false => transaction.tables().any(|it| it == oid).then_some(true),
         }
     }
 
     /// Adds the Relation message of a table whose rows must be buffered.
     pub(crate) fn add_outbox_table(
         &mut self,
-        relation: Relation,
+        oid: u32,
         message: Streamed<'_>,
     ) -> Result<(), Fallback> {
-        if self.buffers_table(relation.oid) == Some(false) {
+        if self.buffers_table(oid) == Some(false) {
             return Err(Fallback::NewOutboxTable);
         }
         self.push(0, message)?;
         let transaction = self.current()?;
         let index = transaction.messages.entries.len() - 1;
-        transaction.relations.push((index, relation));
+        transaction.relations.push((index, oid));
         Ok(())
     }
 
@@ -170,15 +169,6 @@ impl InProgress {
         }
     }
 
-    /// Notes the description of a table by a committed transaction. The server will not send it
-    /// again, so the replay of a different, older one must not replace it.
-    pub(crate) fn relation_committed(&mut self, relation: &Relation) {
-        for transaction in self.transactions.values_mut() {
-            let buffered = transaction.last_relation(relation.oid);
-            transaction.has_outdated_relation |= buffered.is_some_and(|it| it != relation);
-        }
-    }
-
     /// Discards a transaction or subtransaction. The server also reports some that it never sent.
     pub(crate) fn abort(&mut self, xid: u32, subxid: u32) {
         let Some(mut transaction) = self.remove(xid) else {
@@ -197,17 +187,19 @@ impl InProgress {
         commit: StreamCommit,
     ) -> Result<(CommitCheck, Option<Replay>), Fallback> {
         let transaction = self.remove(commit.xid).ok_or(Fallback::UnexpectedMessage)?;
-        if transaction.has_outdated_relation {
-            return Err(Fallback::OutdatedRelation);
-        }
         let is_empty =
             transaction.messages.entries.is_empty() && transaction.other_tables.is_empty();
         let xids = transaction.first_message.keys().copied();
-        let tables: BTreeSet<u32> = transaction.relations.iter().map(|(_, it)| it.oid).collect();
+        let mut tables: BTreeSet<u32> = transaction.tables().collect();
+        if transaction.has_rollback {
+            // An outbox may have been described under an old name.
+            tables.extend(transaction.other_tables.keys());
+        }
         let check = CommitCheck {
             xid: commit.xid,
             subxids: xids.filter(|xid| *xid != commit.xid).collect(),
             tables: tables.into_iter().collect(),
+            has_rollback: transaction.has_rollback,
         };
         Ok((check, (!is_empty).then(|| transaction.into_replay(commit))))
     }
@@ -250,14 +242,14 @@ impl Transaction {
         OVERHEAD * (1 + entries.len()) + bytes.len() + self.other_tables_bytes
     }
 
-    fn last_relation(&self, oid: u32) -> Option<&Relation> {
-        let mut relations = self.relations.iter().map(|(_, relation)| relation);
-        relations.rfind(|relation| relation.oid == oid)
+    fn tables(&self) -> impl Iterator<Item = u32> {
+        self.relations.iter().map(|(_, oid)| *oid)
     }
 
     /// Everything from a subtransaction's first message to its abort lies within the savepoint that
     /// was rolled back. The server then describes each table again.
     fn roll_back(&mut self, subxid: u32) {
+        self.has_rollback = true;
         let Some(&first) = self.first_message.get(&subxid) else {
             return;
         };

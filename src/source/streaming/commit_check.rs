@@ -5,10 +5,10 @@
 //! has buffered rows. A logical message carries only the top-level transaction id, and can never be
 //! confirmed.
 //!
-//! A streamed transaction can be decoded without its own DDL, because transactions between its
-//! blocks refill the walsender's caches. Rows can then be missing or wrong, and the stream does not
-//! show it. Each commit, even an empty one, therefore waits until it is visible, and falls back if
-//! a relevant catalog row is as new as the transaction.
+//! A streamed transaction can be decoded with an old catalog. Transactions between its blocks refill
+//! the walsender's caches without its own DDL, and a block that ends at a rolled-back subtransaction
+//! loses the DDL of others. Rows are then missing or wrong, and the stream does not show it. Each
+//! commit, even an empty one, therefore waits until it is visible, and checks the catalog.
 
 use std::time::Duration;
 
@@ -17,8 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::Fallback;
 use crate::error::Failure;
 use crate::postgres::{Session, literal};
-use crate::source::SCHEMAS_SINCE;
-use crate::source::synchronous;
+use crate::source::{SCHEMAS_SINCE, StartOptions, synchronous};
 
 /// A commit is streamed before it is visible, for as long as it waits for a synchronous standby.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -30,8 +29,10 @@ pub(crate) struct CommitCheck {
     pub(super) xid: u32,
     /// The subtransactions that wrote its buffered messages.
     pub(super) subxids: Vec<u32>,
-    /// The OIDs of the tables whose rows are buffered.
+    /// The OIDs of the tables in its stream that may be outbox tables.
     pub(super) tables: Vec<u32>,
+    /// It has rolled back to a savepoint.
+    pub(super) has_rollback: bool,
 }
 
 impl CommitCheck {
@@ -39,14 +40,17 @@ impl CommitCheck {
     pub(super) async fn run(
         &self,
         session: &Session,
-        publication: &str,
+        options: &StartOptions,
         version: u32,
     ) -> Result<Option<Fallback>, Failure> {
         let sql = format!(
-            "SELECT pg_visible_in_snapshot({}, pg_current_snapshot()), {}, {}, {}",
+            "SELECT pg_visible_in_snapshot({}, pg_current_snapshot()), \
+             NOT EXISTS (SELECT FROM unnest({}::bigint[]) xid \
+               WHERE pg_xact_status({}) IS DISTINCT FROM 'committed'), ({}), {}",
             with_epoch(&self.xid.to_string()),
-            self.has_no_aborted_subtransaction(),
-            self.has_unchanged_catalog(publication, version),
+            array(&self.subxids),
+            with_epoch("xid"),
+            self.has_unchanged_catalog(options, version),
             synchronous::MATCHES
         );
         let deadline = Instant::now() + VISIBILITY_TIMEOUT;
@@ -65,48 +69,56 @@ impl CommitCheck {
         Ok(Some(Fallback::UncheckedCommit))
     }
 
-    /// The server can omit Stream Abort for a subtransaction that it streamed from a spill file.
-    fn has_no_aborted_subtransaction(&self) -> String {
-        format!(
-            "NOT EXISTS (SELECT FROM unnest({}::bigint[]) xid \
-             WHERE pg_xact_status({}) IS DISTINCT FROM 'committed')",
-            array(&self.subxids),
-            with_epoch("xid")
-        )
-    }
-
-    /// Between two blocks, other transactions fill the walsender's caches with a catalog that lacks
-    /// this transaction's own changes. That matters for DDL that does not block the outbox's writers:
-    /// of the publication, of an enum and of a schema.
+    /// Until this commit is confirmed, the slot's `catalog_xmin` precedes every transaction that
+    /// overlapped it. No row that describes an outbox, or anything that it depends on, may be newer.
     ///
-    /// Subtransactions that sent nothing are unknown, so every later transaction id is suspect. A
-    /// deleted member of the publication has no id, and shows as a table that is no longer published.
-    fn has_unchanged_catalog(&self, publication: &str, version: u32) -> String {
+    /// A deleted row has no id, and shows as a table that is missing or not published. A partition
+    /// that was attached and dropped leaves nothing at all. The query locks no table.
+    fn has_unchanged_catalog(&self, options: &StartOptions, version: u32) -> String {
         let schemas = match version / 10_000 >= SCHEMAS_SINCE {
             true => "SELECT xmin, pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid",
             false => "SELECT xmin, oid FROM pg_namespace WHERE false",
         };
+        let known = options.ownership.all();
         format!(
-            "(SELECT (WITH tables AS (SELECT unnest({tables}::oid[]) AS relid), \
-             schemas (writer, nspid) AS ({schemas}), \
-             members (writer, relid) AS (SELECT xmin, prrelid FROM pg_publication_rel WHERE prpubid = p.oid), \
-             writers (xid) AS (SELECT p.xmin UNION ALL SELECT writer FROM schemas \
-               UNION ALL SELECT writer FROM members \
-               UNION ALL SELECT xmin FROM pg_enum WHERE EXISTS (TABLE tables) \
-               UNION ALL SELECT n.xmin FROM tables JOIN pg_class c ON c.oid = relid \
-                 JOIN pg_namespace n ON n.oid = relnamespace) \
-             SELECT NOT EXISTS (SELECT FROM writers WHERE age(xid) BETWEEN 0 AND age('{xid}'::xid)) \
-             AND (p.puballtables OR NOT EXISTS (SELECT FROM tables t WHERE NOT EXISTS ( \
-               SELECT FROM pg_class c \
-               WHERE c.oid = ANY (t.relid || ARRAY(SELECT pg_partition_ancestors(t.relid)::oid)) \
-               AND (c.oid IN (SELECT relid FROM members) OR relnamespace IN (SELECT nspid FROM schemas)))))) \
-             FROM pg_publication p WHERE pubname = {publication})",
-            tables = array(&self.tables),
-            xid = self.xid,
-            publication = literal(publication)
+            "SELECT (WITH RECURSIVE tables (id) AS (SELECT unnest({tables}::oid[])), \
+             members (writer, id) AS ({schemas} \
+               UNION ALL SELECT xmin, prrelid FROM pg_publication_rel WHERE prpubid = p.oid), \
+             objects (id) AS (TABLE tables UNION SELECT id FROM members UNION SELECT unnest(ARRAY( \
+               SELECT refobjid FROM pg_depend \
+                 WHERE classid IN ('pg_class'::regclass, 'pg_type'::regclass) AND objid = id \
+               UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = id \
+               UNION ALL SELECT typrelid FROM pg_type WHERE oid = id)) FROM objects) \
+             SELECT NOT EXISTS (SELECT FROM (SELECT p.xmin UNION ALL SELECT writer FROM members {writers} \
+               ) writers (xid) WHERE age(xid) BETWEEN 0 AND age(catalog_xmin)) \
+             AND NOT EXISTS (SELECT FROM tables LEFT JOIN pg_class t ON t.oid = id WHERE t.oid IS NULL \
+               OR relkind = 'r' AND NOT puballtables AND NOT EXISTS (SELECT FROM pg_class c, members m \
+                 WHERE c.oid = ANY (t.oid || ARRAY(SELECT pg_partition_ancestors(t.oid)::oid)) \
+                 AND m.id IN (c.oid, c.relnamespace))) \
+             AND NOT ({has_rollback} AND 'p' IN (SELECT relkind FROM pg_class WHERE oid = ANY (ids))) \
+             FROM (SELECT ARRAY(TABLE objects)) o (ids)) \
+             FROM pg_publication p, pg_replication_slots \
+             WHERE pubname = {publication} AND slot_name = {slot} AND catalog_xmin IS NOT NULL",
+            tables = array(self.tables.iter().chain(known.keys())),
+            writers = (CATALOGS
+                .map(|rows| format!("UNION ALL SELECT xmin FROM {rows} = ANY (ids)")))
+            .join(" "),
+            has_rollback = self.has_rollback,
+            publication = literal(&options.publication),
+            slot = literal(&options.slot)
         )
     }
 }
+
+/// The rows that describe a table, type or schema.
+const CATALOGS: [&str; 6] = [
+    "pg_class WHERE oid",
+    "pg_attribute WHERE attrelid",
+    "pg_inherits WHERE inhrelid",
+    "pg_type WHERE oid",
+    "pg_enum WHERE enumtypid",
+    "pg_namespace WHERE oid",
+];
 
 /// The 64-bit transaction id that is nearest to the snapshot's xmax, in SQL.
 fn with_epoch(xid: &str) -> String {
@@ -116,7 +128,7 @@ fn with_epoch(xid: &str) -> String {
     )
 }
 
-fn array(numbers: &[u32]) -> String {
-    let numbers: Vec<String> = numbers.iter().map(u32::to_string).collect();
+fn array<'a>(numbers: impl IntoIterator<Item = &'a u32>) -> String {
+    let numbers: Vec<String> = numbers.into_iter().map(u32::to_string).collect();
     format!("'{{{}}}'", numbers.join(","))
 }

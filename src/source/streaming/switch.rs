@@ -158,8 +158,10 @@ impl ProtocolSwitch {
     /// The reason why a committed transaction must be read again, if there is one.
     pub(crate) async fn check_commit(&self, check: &CommitCheck) -> Option<Fallback> {
         let checking = async {
-            let (session, publication) = (self.session().await?, &self.options.publication);
-            check.run(&session, publication, self.server.version).await
+            let session = self.session().await?;
+            check
+                .run(&session, &self.options, self.server.version)
+                .await
         };
         checking.await.unwrap_or_else(|error| {
             debug!(%error, "cannot check a streamed commit");

@@ -1,9 +1,98 @@
-//! Streamed transactions whose own DDL does not block the outbox's other writers.
+//! Streamed transactions that overlap a change of the catalog, their own or another's.
 
-use super::{BULK, Streamed, assert_fallbacks, events};
+use super::{BULK, CHANGED, Streamed, assert_fallbacks, events, server};
 use crate::support::{Kafka, Postgres, Scene, wait};
 
-const CHANGED: &str = "has changed since it began";
+const SPARE_COLUMN: &str = "alter table outbox add spare jsonb";
+const SWAP: &str = "alter table outbox rename payload to swapped;
+    alter table outbox rename spare to payload; alter table outbox rename swapped to spare";
+
+const PARTITIONED: &str = "alter table outbox rename to late;
+    create table outbox (like late including defaults) partition by list (aggregatetype);
+    create table early partition of outbox for values in ('customer')";
+const ATTACH: &str = "alter table outbox attach partition late for values in ('order')";
+
+/// Runs `setup`, and starts and stops walpost, which creates the slot.
+fn stopped_after(setup: &str) -> Streamed {
+    let mut scene = Scene::on("streaming", server(), Kafka::shared());
+    scene.sql(setup);
+    let mut it = Streamed::on(scene, false).set("publish.via.partition.root", "true");
+    let mut walpost = it.spawn().allowing("");
+    walpost.wait_streaming();
+    it.catch_up();
+    walpost.stop();
+    it
+}
+
+/// Commits `ddl` while a streamed transaction is behind a savepoint. That one rolls back, and commits
+/// event 1; `undo` follows. The server decodes all this afterwards, and ends the block that has the
+/// new catalog at the rolled-back rows.
+fn assert_delivered_despite(mut it: Streamed, ddl: &str, undo: &str, ddl_is_older: bool) {
+    let (mut writer, mut migration) = (it.scene.connect(), it.scene.connect());
+    migration.batch_execute("begin").unwrap();
+    if ddl_is_older {
+        migration
+            .batch_execute("select pg_current_xact_id()")
+            .unwrap();
+    }
+    let begin = "begin; savepoint s; insert into other (note) values ('')";
+    writer.batch_execute(begin).unwrap();
+    migration.batch_execute(&format!("{ddl}; commit")).unwrap();
+    let rest = format!("{BULK} rollback to s; {} commit", events(1..=1));
+    writer.batch_execute(&rest).unwrap();
+    it.scene.sql(undo);
+
+    let mut walpost = it.spawn().allowing("");
+    walpost.wait_streaming();
+    it.assert_published([1]);
+    assert_fallbacks(&walpost, &[CHANGED]);
+    walpost.stop();
+}
+
+#[test]
+fn a_partition_that_another_transaction_attaches_loses_no_event() {
+    for ddl_is_older in [false, true] {
+        assert_delivered_despite(stopped_after(PARTITIONED), ATTACH, "", ddl_is_older);
+    }
+}
+
+#[test]
+fn columns_that_another_transaction_swaps_make_no_tombstone() {
+    for ddl_is_older in [false, true] {
+        assert_delivered_despite(stopped_after(SPARE_COLUMN), SWAP, "", ddl_is_older);
+    }
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_change_that_was_undone_again_loses_no_event() {
+    assert_delivered_despite(stopped_after(SPARE_COLUMN), SWAP, SWAP, true);
+    for undo in [
+        "alter table outbox detach partition late",
+        "drop table late",
+    ] {
+        assert_delivered_despite(stopped_after(PARTITIONED), ATTACH, undo, true);
+    }
+}
+
+#[test]
+fn ddl_on_other_tables_causes_no_fallback() {
+    let mut it = Streamed::new(false);
+    let mut walpost = it.start();
+    let mut client = it.begin(&format!(
+        "alter table other add flag bool; savepoint s; {BULK}"
+    ));
+    it.scene
+        .sql("create table unrelated (id serial); analyze outbox");
+    it.run(
+        &mut client,
+        &format!("rollback to s; {} commit", events(1..=1)),
+    );
+    it.assert_published([1]);
+    it.wait_statistic("stream_txns", 1);
+    assert_fallbacks(&walpost, &[]);
+    walpost.stop();
+}
 
 /// Runs `ddl` in a streamed transaction, commits event 1 between two of its blocks, and has event 2 in
 /// the next block. That is streamed before the commit, which would invalidate the walsender's caches.

@@ -1,6 +1,8 @@
 //! Transactions that must be read again with protocol version 1.
 
-use super::{BULK, FALLBACK, Streamed, assert_fallbacks, events, oversized, padded_events, server};
+use super::{
+    BULK, CHANGED, FALLBACK, Streamed, assert_fallbacks, events, oversized, padded_events, server,
+};
 use crate::support::cleanup::Signal;
 use crate::support::scene::{self, OUTBOX};
 use crate::support::{Kafka, Scene, wait};
@@ -133,7 +135,7 @@ fn a_partition_that_is_created_in_a_streamed_transaction_loses_no_row() {
     ));
     it.run(&mut client, "commit");
     it.assert_published(1..=50);
-    assert_fallbacks(&walpost, &["has become an outbox table"]);
+    assert_fallbacks(&walpost, &[CHANGED]);
     walpost.stop();
 }
 
@@ -158,7 +160,7 @@ fn an_older_relation_message_does_not_replace_a_newer_one() {
     it.run(&mut client, "commit");
     it.scene.sql(&events(3..=3));
     it.assert_published(1..=3);
-    assert_fallbacks(&walpost, &["another transaction has changed"]);
+    assert_fallbacks(&walpost, &[CHANGED]);
     walpost.allow("");
     walpost.stop();
 }

@@ -12,6 +12,7 @@ use postgres::Client;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, wait};
 
 const FALLBACK: &str = "reading a large transaction with protocol version 1";
+const CHANGED: &str = "has changed since it began";
 
 /// Several times `logical_decoding_work_mem`, in a table that is no outbox.
 const BULK: &str =

@@ -1,6 +1,6 @@
 //! Transactions that are buffered until their commit.
 
-use super::{BULK, Streamed, assert_fallbacks, events};
+use super::{BULK, CHANGED, Streamed, assert_fallbacks, events};
 use crate::support::consumer;
 
 #[test]
@@ -74,12 +74,13 @@ fn a_relation_message_applies_only_once_its_transaction_commits() {
     );
     it.run(
         &mut client,
-        &format!(
-            "rollback to s; {} {reorder} {} {BULK} commit",
-            events(5..=5),
-            events(6..=6)
-        ),
+        &format!("rollback to s; {} commit", events(5..=5)),
     );
+    it.wait_statistic("stream_txns", 3);
+    assert_fallbacks(&walpost, &[]);
+    // Committed DDL does cause a fallback.
+    it.scene
+        .sql(&format!("begin; {reorder} {} {BULK} commit", events(6..=6)));
     it.scene.sql(&events(7..=7));
     it.scene.sql("create type mood as enum ('calm')");
     it.scene.sql(&format!(
@@ -95,8 +96,7 @@ fn a_relation_message_applies_only_once_its_transaction_commits() {
             .iter()
             .all(|record| record.key_text() == "k")
     );
-    it.wait_statistic("stream_txns", 4);
-    assert_fallbacks(&walpost, &[]);
+    assert_fallbacks(&walpost, &[CHANGED]);
     walpost.stop();
 }
 
