@@ -5,7 +5,8 @@ use std::sync::Arc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{Instrument as _, Span};
 
-use crate::config::{SourceConnector, Worker};
+use crate::config::Worker;
+use crate::config::internal::SourceConnector;
 use crate::credentials::CredentialSource;
 use crate::error::Failure;
 use crate::offset::Ownership;
@@ -50,8 +51,10 @@ impl SessionFactory {
             database: self.credentials.database(&pinned.database),
             ..Arc::unwrap_or_clone(connector)
         };
-        let session = Session::connect(&connector.database, purpose).await?;
-        let (inventory, _) = session.inventory(&connector, &self.ownership.all()).await?;
+        let session = Session::open(&connector.database, purpose).await?;
+        let (inventory, _) = session
+            .read_inventory(&connector, &self.ownership.all())
+            .await?;
         Ok((session, connector.following(inventory.renamed)))
     }
 }

@@ -11,7 +11,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
 
-use crate::config::{Config, Connector, Definition, Worker};
+pub use crate::compat::types::Assignment;
+use crate::config::Worker;
+use crate::config::internal::{Config, Connector, Definition};
 use crate::control::{Control, SlotPermits};
 use crate::error::Failure;
 use crate::observability::{Observability, Role, Telemetry};
@@ -21,13 +23,13 @@ use crate::{publish, sink};
 
 /// What is to be run: a connector, what it was made of, and the worker that goes with it.
 #[derive(Debug, Clone)]
-pub struct Assignment {
+pub(crate) struct ConnectorAssignment {
     /// The worker's settings.
-    pub worker: Arc<Worker>,
+    pub(crate) worker: Arc<Worker>,
     /// The connector.
-    pub connector: Connector,
+    pub(crate) connector: Connector,
     /// What the operator wrote of it.
-    pub definition: Definition,
+    pub(crate) definition: Definition,
 }
 
 /// What can be asked of a connector.
@@ -37,7 +39,7 @@ enum Ask {
     Resume,
     Stop,
     Restart,
-    Replace(Box<Assignment>),
+    Replace(Box<ConnectorAssignment>),
     Remove,
 }
 
@@ -81,7 +83,11 @@ impl Fleet {
     ///
     /// # Errors
     /// There is one of this name.
-    pub fn add(&self, assignment: Assignment, paused: bool) -> Result<(), Failure> {
+    pub(crate) fn insert(
+        &self,
+        assignment: ConnectorAssignment,
+        paused: bool,
+    ) -> Result<(), Failure> {
         let name = assignment.connector.name().to_owned();
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         if members.iter().any(|member| member.name == name) {
@@ -146,7 +152,7 @@ impl Fleet {
     }
 
     /// Puts another connector of the same name in the place of this one, which is stopped first.
-    pub async fn replace(&self, assignment: Assignment) -> Result<(), Failure> {
+    pub(crate) async fn update(&self, assignment: ConnectorAssignment) -> Result<(), Failure> {
         let name = assignment.connector.name().to_owned();
         self.ask(&name, Ask::Replace(Box::new(assignment))).await
     }
@@ -221,7 +227,7 @@ impl RunState {
 
 /// Looks after one connector: does what is asked of it, one thing after the other, and sees it end.
 struct Runner {
-    assignment: Assignment,
+    assignment: ConnectorAssignment,
     members: Arc<Mutex<Vec<Member>>>,
     observability: Observability,
     telemetry: Telemetry,
@@ -241,7 +247,7 @@ struct Running {
 }
 
 impl Runner {
-    fn new(fleet: &Fleet, assignment: Assignment, paused: bool) -> Self {
+    fn new(fleet: &Fleet, assignment: ConnectorAssignment, paused: bool) -> Self {
         let mut runner = Self {
             telemetry: assignment.report_to(&fleet.observability),
             assignment,
@@ -392,9 +398,9 @@ async fn ended(thread: &mut Option<Running>) -> Result<(), Failure> {
     }
 }
 
-impl Assignment {
+impl ConnectorAssignment {
     /// The connectors of `config`, in their order.
-    pub fn all(config: Config) -> Vec<Self> {
+    pub(crate) fn all(config: Config) -> Vec<Self> {
         let worker = Arc::new(config.worker);
         let connectors = config.connectors.into_iter();
         connectors

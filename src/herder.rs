@@ -20,9 +20,10 @@ use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use crate::cluster::{self, Cluster};
-use crate::config::{Config, Definition, Endpoints, KafkaProperties, Properties};
+use crate::config::internal::{Config, Definition};
+use crate::config::{Endpoints, KafkaProperties, Properties};
 use crate::error::Failure;
-use crate::fleet::{Assignment, Fleet};
+use crate::fleet::{ConnectorAssignment, Fleet};
 use crate::kafka::Admin;
 use crate::observability::{Format, Observability, render};
 
@@ -66,7 +67,7 @@ pub struct Herder {
 #[derive(Clone)]
 enum Kept {
     /// In the operator's files, as they were at the start. Only the operator changes them.
-    Files(Arc<[Assignment]>),
+    Files(Arc<[ConnectorAssignment]>),
     /// In the topics of a Connect cluster.
     Topics(Arc<Topics>),
 }
@@ -85,17 +86,21 @@ impl Herder {
     ///
     /// # Errors
     /// Two have the same name.
-    pub fn of_files(fleet: Fleet, worker_id: &str, config: Config) -> Result<Self, Failure> {
-        let assignments = Assignment::all(config.clone());
+    pub(crate) fn for_files(
+        fleet: Fleet,
+        worker_id: &str,
+        config: Config,
+    ) -> Result<Self, Failure> {
+        let assignments = ConnectorAssignment::all(config.clone());
         for assignment in &assignments {
-            fleet.add(assignment.clone(), false)?;
+            fleet.insert(assignment.clone(), false)?;
         }
         let kept = Kept::Files(assignments.into());
         Ok(Self::new(fleet, worker_id, config, kept))
     }
 
     /// Speaks for the connectors of a Connect cluster, from [`Herder::take_over`] on.
-    pub fn of_cluster(fleet: Fleet, worker_id: &str, config: Config) -> Self {
+    pub(crate) fn for_cluster(fleet: Fleet, worker_id: &str, config: Config) -> Self {
         let kept = Kept::Topics(Arc::new(Topics::new(worker_id.into())));
         Self::new(fleet, worker_id, config, kept)
     }
@@ -386,7 +391,7 @@ impl Herder {
     }
 }
 
-fn find<'a>(files: &'a [Assignment], name: &str) -> Option<&'a Assignment> {
+fn find<'a>(files: &'a [ConnectorAssignment], name: &str) -> Option<&'a ConnectorAssignment> {
     files.iter().find(|one| one.connector.name() == name)
 }
 

@@ -13,6 +13,7 @@ mod check_result;
 mod cli;
 pub mod cluster;
 pub mod commands;
+mod compat;
 pub mod config;
 mod control;
 pub mod credentials;

@@ -3,7 +3,8 @@
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster;
-use crate::config::Config;
+pub use crate::compat::functions::run_worker as run;
+use crate::config::internal::Config;
 use crate::error::Failure;
 use crate::fleet::Fleet;
 use crate::herder::Herder;
@@ -18,21 +19,21 @@ use crate::systemd;
 ///
 /// # Errors
 /// The listeners cannot be opened, or what is to be run cannot be read.
-pub async fn run(config: Config, stop: CancellationToken) -> Result<u8, Failure> {
+pub(crate) async fn serve(config: Config, stop: CancellationToken) -> Result<u8, Failure> {
     let listeners = Listeners::open(&config.worker).await?;
     let worker_id = listeners.worker_id().to_owned();
     let fleet = Fleet::new(stop.clone());
     let serving = CancellationToken::new();
     let code = if config.connectors.is_empty() {
-        let herder = Herder::of_cluster(fleet.clone(), &worker_id, config.clone());
+        let herder = Herder::for_cluster(fleet.clone(), &worker_id, config.clone());
         listeners.serve(herder.clone(), serving.clone()).await?;
         // The cluster's topics may have to wait for Kafka, and that is no reason to start us anew.
         systemd::attend(fleet.observability().clone(), stop.clone());
         let opened = |cluster| herder.take_over(cluster);
-        cluster::run(config, fleet, worker_id, opened, stop).await?;
+        cluster::serve(config, fleet, worker_id, opened, stop).await?;
         0
     } else {
-        let herder = Herder::of_files(fleet.clone(), &worker_id, config)?;
+        let herder = Herder::for_files(fleet.clone(), &worker_id, config)?;
         listeners.serve(herder, serving.clone()).await?;
         systemd::attend(fleet.observability().clone(), stop);
         fleet.finished().await

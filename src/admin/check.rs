@@ -6,10 +6,8 @@ use super::check_broker::{check_transaction_timeout, topic_creation_warning};
 use super::check_topics::check_topics;
 use super::recover::{check_comparison, stored_late_tables};
 use crate::check_result::{Checks, Outcome, Subject};
-use crate::config::{
-    Config, Connector, DeadLetters, RecoveryOptions, SinkConnector, SnapshotMode, SourceConnector,
-    Worker,
-};
+use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
+use crate::config::{DeadLetters, SnapshotMode, Worker};
 use crate::deadletter::Log;
 use crate::error::Failure;
 use crate::kafka::ReadEnd;
@@ -32,27 +30,6 @@ pub struct Finding {
     pub outcome: Result<String, Failure>,
 }
 
-/// Looks at everything; each finding stands by itself.
-pub async fn check(config: &Config) -> Vec<Finding> {
-    findings(check_connectors(config).await)
-}
-
-/// Converts results to the released type, in which only the text marks a warning.
-pub(crate) fn findings(report: Vec<Checks>) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for Checks { connector, results } in report {
-        findings.extend(results.into_iter().map(|(subject, outcome)| Finding {
-            connector: connector.clone(),
-            subject: subject.label(),
-            outcome: match outcome {
-                Outcome::Failed(failure) => Err(failure),
-                other => Ok(other.to_string()),
-            },
-        }));
-    }
-    findings
-}
-
 pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {
     let (worker, mut report) = (&config.worker, Vec::new());
     for connector in &config.connectors {
@@ -65,8 +42,7 @@ pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {
         match connector {
             Connector::Source(source) => {
                 checks.add(Subject::Kafka, probe(worker, source).await);
-                let options = config.definition.recovery_options(source);
-                check_source(worker, source, &options, IdleSlot::Decode, &mut checks).await;
+                check_source(worker, source, IdleSlot::Decode, &mut checks).await;
                 if !checks.has_failed(Subject::Kafka) && !checks.has_failed(Subject::Postgres) {
                     check_topics(worker, source, &mut checks).await;
                 }
@@ -126,7 +102,6 @@ pub(crate) enum IdleSlot {
 pub(crate) async fn check_source(
     worker: &Worker,
     connector: &SourceConnector,
-    options: &RecoveryOptions,
     idle_slot: IdleSlot,
     checks: &mut Checks,
 ) {
@@ -137,7 +112,7 @@ pub(crate) async fn check_source(
         }
         check_transaction_timeout(connector, checks).await;
     }
-    let session = match Session::connect(&connector.database, "check").await {
+    let session = match Session::open(&connector.database, "check").await {
         Ok(session) => session,
         Err(failure) => return checks.add(Subject::Postgres, Outcome::Failed(failure)),
     };
@@ -156,7 +131,7 @@ pub(crate) async fn check_source(
     let server = session.identify_source(&connector.database).await;
     checks.add(Subject::Postgres, server.map(|it| describe(&session, &it)));
     let connector = &connector.at(session.host());
-    let replication = Replication::connect(&connector.database).await;
+    let replication = Replication::open(&connector.database).await;
     let opened = replication.map(|_| "opened a replication connection".to_owned());
     checks.add(Subject::Replication, opened);
     if let Ok(true) = session.would_be_synchronous_standby().await {
@@ -177,7 +152,7 @@ pub(crate) async fn check_source(
     if kafka_answers {
         checks.add(
             Subject::Offsets,
-            OffsetStore::survey(worker, connector).await,
+            OffsetStore::check_location(worker, connector).await,
         );
     }
     if kafka_answers && let Some(topics) = connector.errors.letters_in_use() {
@@ -185,16 +160,17 @@ pub(crate) async fn check_source(
         let outcome = dead_letters(&log, topics, topics.by_aggregate).await;
         checks.add(Subject::DeadLetters, outcome);
     }
-    if options.mark_statement.is_some() || options.unsent_condition.is_some() {
-        let outcome = crate::mark::check(&session, connector, options).await;
+    if connector.recovery.mark_statement.is_some() || connector.recovery.unsent_condition.is_some()
+    {
+        let outcome = crate::mark::check(&session, connector).await;
         checks.add(Subject::Marking, outcome);
     }
-    if kafka_answers && options.reads_topics() {
-        let outcome = check_comparison(&session, connector, options).await;
+    if kafka_answers && connector.recovery.reads_topics() {
+        let outcome = check_comparison(&session, connector).await;
         checks.add(Subject::Comparison, outcome);
     }
     if kafka_answers {
-        let outcome = decision(worker, connector, options, &session, idle_slot, checks).await;
+        let outcome = decision(worker, connector, &session, idle_slot, checks).await;
         checks.add(Subject::Startup, outcome);
     } else if connector.snapshot.mode != SnapshotMode::NoData
         && let Ok(None) = session.slot(&connector.slot.name).await
@@ -240,7 +216,6 @@ async fn dead_letters(log: &Log, topics: &DeadLetters, audited: bool) -> Result<
 async fn decision(
     worker: &Worker,
     connector: &SourceConnector,
-    options: &RecoveryOptions,
     session: &Session,
     idle_slot: IdleSlot,
     checks: &mut Checks,
@@ -251,9 +226,9 @@ async fn decision(
     if idle_slot == IdleSlot::Decode && !checks.has_failed(Subject::DatabaseObjects) {
         Box::pin(facts.probe_publication(connector, session)).await?;
     }
-    let policy = Policy::of(connector);
+    let policy = Policy::for_source(connector);
     let decision = facts.decide(&policy);
-    let late_tables = stored_late_tables(&Arc::new(connector.clone()), options.clone(), &facts);
+    let late_tables = stored_late_tables(&Arc::new(connector.clone()), &facts);
     let recovery = Recovery::plan(session, &facts, (&policy, &decision), &late_tables, None);
     if let Some(recovery) = recovery.await? {
         let reason = recovery.reason.clone();
@@ -283,30 +258,4 @@ async fn decision(
         }
         Decision::Done => "nothing left to do in snapshot.mode=initial_only".to_owned(),
     }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn findings_keep_their_released_text() {
-        let mut checks = Checks::new("shop");
-        checks.warn(Subject::DatabaseObjects, "no key");
-        checks.add(
-            Subject::Startup,
-            Outcome::WouldCreateSlot { snapshot: true },
-        );
-        checks.add(Subject::Kafka, Outcome::Failed(Failure::config("denied")));
-        let found = findings(vec![checks]);
-        assert!(found.iter().all(|finding| finding.connector == "shop"));
-        let found = (found.iter()).map(|it| (it.subject, it.outcome.as_deref().ok()));
-        let creates = "would create the slot, publish the existing rows, then stream";
-        let expected = [
-            ("database objects", Some("warning: no key")),
-            ("start-up", Some(creates)),
-            ("kafka", None),
-        ];
-        assert_eq!(Vec::from_iter(found), expected);
-    }
 }

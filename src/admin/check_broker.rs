@@ -6,7 +6,8 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::timeout;
 
 use crate::check_result::{Checks, Outcome, Subject};
-use crate::config::{SourceConnector, TopicCreation};
+use crate::config::TopicCreation;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::kafka::{Admin, Creation, TopicSpec};
 

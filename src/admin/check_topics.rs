@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::partitioner::{Evidence, KeySample, sample_keys};
 use crate::check_result::{Checks, Outcome, Subject};
-use crate::config::{
-    OffsetStorage, Place, RecoveryOptions, SourceConnector, TransformKind, Worker,
-};
+use crate::config::internal::{SourceConnector, TransformKind};
+use crate::config::{OffsetStorage, Place, Worker};
 use crate::error::Failure;
 use crate::kafka::{Admin, KeyPartitioner, Leaders};
 use crate::outbox::{routed_topic, router_of};
@@ -160,9 +159,9 @@ fn judge(sample: &KeySample, configured: KeyPartitioner) -> Option<(Fit, String)
 
 /// The topics of some rows of each outbox table.
 async fn topics_of_rows(connector: &SourceConnector) -> Result<BTreeSet<String>, Failure> {
-    let session = Session::connect(&connector.database, "check").await?;
+    let session = Session::open(&connector.database, "check").await?;
     let mut topics = BTreeSet::new();
-    for table in outbox_tables(&session, connector, &RecoveryOptions::default()).await? {
+    for table in outbox_tables(&session, connector).await? {
         let values = session.sample_routing_values(&table).await?;
         for (schema, name) in table.sent_names() {
             let routed = |value: &String| routed_topic(connector, schema, name, value);

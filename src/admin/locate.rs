@@ -2,7 +2,7 @@
 
 use super::recover::connect;
 use super::verify::await_snapshot;
-use crate::config::{Config, Connector, SinkConnector, SourceConnector};
+use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::error::Failure;
 use crate::recovery::{Comparison, LocateRequest, LocatedEvent, Target};
 use crate::sink::{self, SinkState};
@@ -16,9 +16,8 @@ pub(crate) struct Located {
 /// How far each event of `target` has got in the configuration's source and sinks.
 pub(crate) async fn locate(config: &Config, target: &Target) -> Result<Vec<Located>, Failure> {
     let (configured, sinks) = source_and_sinks(config)?;
-    let options = config.definition.recovery_options(configured);
     let (session, connector) = connect(config, configured, "locate").await?;
-    let mut comparison = Comparison::open(&session, &connector, &options, None).await?;
+    let mut comparison = Comparison::open(&session, &connector, None).await?;
     let (facts, pending_from, _) = await_snapshot(&config.worker, &connector, &session).await?;
     let request = LocateRequest {
         target,

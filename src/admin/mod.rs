@@ -16,10 +16,10 @@ mod skipped;
 mod validate;
 pub(crate) mod verify;
 
-pub use check::{Finding, check};
-pub use validate::validate;
+pub use check::Finding;
+pub(crate) use validate::validate;
 
-use crate::config::{Config, Connector, SourceConnector};
+use crate::config::internal::{Config, Connector, SourceConnector};
 use crate::error::Failure;
 
 /// The connector of a configuration that must contain exactly one.

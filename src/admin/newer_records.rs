@@ -13,7 +13,7 @@ use rdkafka::Message as _;
 use rdkafka::message::Headers as _;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::event_id::decode_event_id;
 use crate::kafka::{

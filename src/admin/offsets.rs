@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::skipped::SkipCheck;
-use crate::config::{Connector, SourceConnector, Worker};
+use crate::config::Worker;
+use crate::config::internal::{Connector, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{OffsetStore, Ownership, StoredOffset};
@@ -49,7 +50,7 @@ pub(crate) async fn list(
 ) -> Result<Vec<PartitionOffset>, Failure> {
     match connector {
         Connector::Source(source) => {
-            let Some(store) = OffsetStore::open_existing(worker, source).await? else {
+            let Some(store) = OffsetStore::open_if_exists(worker, source).await? else {
                 return Ok(Vec::new());
             };
             let offset = store.written().await?.map(|offset| PartitionOffset {
@@ -138,9 +139,9 @@ pub(crate) async fn source_progress(
     worker: &Worker,
     source: &SourceConnector,
 ) -> Result<SourceProgress, Failure> {
-    let mut store = OffsetStore::open(worker, source).await?;
+    let mut store = OffsetStore::open_or_create(worker, source).await?;
     let stored = store.load().await?;
-    let session = Session::connect(&source.database, "offsets").await?;
+    let session = Session::open(&source.database, "offsets").await?;
     Ok(SourceProgress {
         stored: StoredLsn::new(&store, stored),
         server: session.identify_source(&source.database).await?,
@@ -193,7 +194,7 @@ async fn free_store(
     connector: &SourceConnector,
     verb: &str,
 ) -> Result<(OffsetStore, SkipCheck), Failure> {
-    let session = Session::connect(&connector.database, "offsets").await?;
+    let session = Session::open(&connector.database, "offsets").await?;
     let server = session.identify_source(&connector.database).await?;
     let slot = session.slot(&connector.slot.name).await?;
     if let Some(pid) = slot.as_ref().and_then(|slot| slot.active_pid) {
@@ -203,7 +204,7 @@ async fn free_store(
             connector.name, connector.slot.name
         )));
     }
-    let mut store = OffsetStore::open(worker, connector).await?;
+    let mut store = OffsetStore::open_or_create(worker, connector).await?;
     store.identify(identity(connector, &server));
     if connector.delivery.exactly_once.is_some() {
         // A frozen process could otherwise commit an older offset afterwards.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::config::{SourceConnector, Worker};
+use crate::config::Worker;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::producer::{BatchSize, Producer};

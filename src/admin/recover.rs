@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::config::{Config, SourceConnector};
+use crate::config::internal::{Config, SourceConnector};
 use crate::error::Failure;
 use crate::kafka::ReadEnd;
 use crate::offset::{HorizonTracker, Policy};
@@ -30,12 +30,8 @@ pub(crate) async fn dry_run(
     let mut facts = Facts::read(&config.worker, &connector, &session).await?;
     facts.verify(&connector)?;
     facts.probe_publication(&connector, &session).await?;
-    let late_tables = stored_late_tables(
-        &connector,
-        config.definition.recovery_options(configured),
-        &facts,
-    );
-    let policy = Policy::of(&connector);
+    let late_tables = stored_late_tables(&connector, &facts);
+    let policy = Policy::for_source(&connector);
     let decision = (&policy, &facts.decide(&policy));
     let recovery = Recovery::plan(&session, &facts, decision, &late_tables, Some(options)).await?;
     let recovery = recovery.ok_or_else(|| Failure::internal("no recovery was planned"))?;
@@ -49,7 +45,7 @@ pub(super) async fn connect(
     purpose: &str,
 ) -> Result<(Session, Arc<SourceConnector>), Failure> {
     crate::recovery::id_header(connector)?;
-    let session = Session::connect(&connector.database, purpose).await?;
+    let session = Session::open(&connector.database, purpose).await?;
     let pinned = connector.at(session.host());
     let following =
         resolve_stored_renames(&session, &config.worker, &pinned, ReadEnd::LastStableOffset);
@@ -57,16 +53,11 @@ pub(super) async fn connect(
     Ok((session, Arc::new(following)))
 }
 
-pub(super) fn stored_late_tables(
-    connector: &Arc<SourceConnector>,
-    options: crate::config::RecoveryOptions,
-    facts: &Facts,
-) -> LateTables {
+pub(super) fn stored_late_tables(connector: &Arc<SourceConnector>, facts: &Facts) -> LateTables {
     let horizon = HorizonTracker::default();
     horizon.reset(facts.horizon.clone(), facts.offset());
     LateTables {
         connector: Arc::clone(connector),
-        options,
         horizon,
         version: facts.server.version,
     }
@@ -76,9 +67,8 @@ pub(super) fn stored_late_tables(
 pub(super) async fn check_comparison(
     session: &Session,
     connector: &SourceConnector,
-    options: &crate::config::RecoveryOptions,
 ) -> Result<String, Failure> {
-    let mut comparison = Comparison::open(session, connector, options, None).await?;
+    let mut comparison = Comparison::open(session, connector, None).await?;
     let topics = comparison.check_topics().await?;
     Ok(format!("rows can be compared with their {topics} topics"))
 }

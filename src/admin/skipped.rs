@@ -2,7 +2,8 @@
 
 use tracing::warn;
 
-use crate::config::{SnapshotMode, SourceConnector};
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{Decision, Gap, OffsetStore, Policy, SlotFate, SnapshotState};
@@ -58,7 +59,7 @@ impl SkipCheck {
         connector: &SourceConnector,
         store: &mut OffsetStore,
     ) -> Result<Option<String>, Failure> {
-        let (mut facts, policy) = (self.0?, Policy::of(connector));
+        let (mut facts, policy) = (self.0?, Policy::for_source(connector));
         let delivered = delivered(&facts, &policy)?;
         facts.stored = store.load().await?;
         Ok(match (delivered, next_start(&facts, &policy)) {

@@ -1,16 +1,15 @@
 //! `walpost validate`: everything that can be checked offline.
 
-use crate::config::{
-    self, Config, Connector, KafkaProperties, LoadRequest, Loaded, Notice, OffsetStorage, Problem,
-};
+use crate::config::internal::{Config, Connector, Loaded, load};
+use crate::config::{KafkaProperties, LoadRequest, Notice, OffsetStorage, Problem};
 use crate::kafka::{Role, Settings};
 
 /// Loads a configuration, and translates the settings of its Kafka clients without creating one.
 ///
 /// # Errors
 /// Every problem found, none of which shows a secret.
-pub fn validate(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
-    let loaded = config::load(request)?;
+pub(crate) fn validate(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
+    let loaded = load(request)?;
     let mut problems: Vec<Problem> = Vec::new();
     for (origin, properties, role) in clients(&loaded.config) {
         let mut deferred = loaded.notices.iter().filter_map(Notice::deferred_property);

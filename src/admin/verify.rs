@@ -9,7 +9,8 @@ use tracing::info;
 use super::newer_records::{Conflicts, NewerRecords};
 use super::produce::{self, flush, send};
 use super::recover::connect;
-use crate::config::{Config, SnapshotMode, SourceConnector, Worker};
+use crate::config::internal::{Config, SourceConnector};
+use crate::config::{SnapshotMode, Worker};
 use crate::error::{Class, Failure};
 use crate::lsn::Lsn;
 use crate::offset::{Gap, Policy, Scope, SlotFate, SnapshotState};
@@ -50,19 +51,18 @@ pub(crate) async fn verify(
     repairs: bool,
 ) -> Result<Verified, Failure> {
     let configured = super::single_source(config, "verify")?;
-    let options = config.definition.recovery_options(configured);
     let (session, connector) = connect(config, configured, "verify").await?;
     let newer = match repairs {
         true => Some(NewerRecords::watch(&connector).await?),
         false => None,
     };
-    let mut comparison = Comparison::open(&session, &connector, &options, None).await?;
+    let mut comparison = Comparison::open(&session, &connector, None).await?;
     let (facts, pending_from, slot) = await_snapshot(&config.worker, &connector, &session).await?;
     let request = VerifyRequest {
         since_ms,
         horizon: &facts.horizon,
         pending_from,
-        has_gap: facts.gap(&Policy::of(&connector))?.0.is_some(),
+        has_gap: facts.gap(&Policy::for_source(&connector))?.0.is_some(),
         repairs,
     };
     let progress = comparison.log_progress();
@@ -79,7 +79,7 @@ pub(crate) async fn verify(
         None => Default::default(),
     };
     if repaired > 0 {
-        crate::mark::mark_published(&connector, &options).await;
+        crate::mark::mark_published(&connector).await;
     }
     Ok(Verified {
         report,
@@ -108,7 +108,7 @@ pub(super) async fn await_snapshot(
     drop(progress);
     let mut facts = Facts::read(worker, connector, session).await?;
     facts.probe_publication(connector, session).await?;
-    let (gap, fate) = facts.gap(&Policy::of(connector))?;
+    let (gap, fate) = facts.gap(&Policy::for_source(connector))?;
     if matches!(gap, Some(Gap::Foreign { .. })) {
         facts.horizon.forget_transaction_ids();
     }
@@ -150,7 +150,7 @@ async fn repair(
     mut newer: NewerRecords,
 ) -> Result<(u64, Conflicts), Failure> {
     let mut producer = produce::open(worker, connector, "verify")?;
-    let mut outbox = Outbox::new(connector, &uuid::Uuid::new_v4().to_string());
+    let mut outbox = Outbox::for_run(connector, &uuid::Uuid::new_v4().to_string());
     let mut resolver = Resolver::new(&connector.routing.converters);
     let blocked = blocked_aggregates(connector).await?;
     let repaired = Arc::new(AtomicU64::new(0));

@@ -11,11 +11,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Cli, Command, Dlq, Offsets, ReferenceFormat, manual};
 use crate::commands;
-use crate::config::{self, Connector, LoadRequest, Loaded, Problem, properties};
+use crate::config::internal::{Config, Connector, Loaded};
+use crate::config::{LoadRequest, Problem, properties};
+use crate::credentials::providers;
 use crate::error::{Class, Failure};
 use crate::observability::{flush_log, init_logging, queue_logs, write_log};
 use crate::redact::redact;
-use crate::{cluster, credentials, dry_run, foreign, http, traces, worker};
+use crate::{admin, cluster, dry_run, foreign, http, traces, worker};
 
 /// How long a slow reader of the log may delay the exit: normally, and after a second signal.
 const LOG_FLUSH: Duration = Duration::from_secs(5);
@@ -47,7 +49,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             let relay = told.relay.clone();
             block_on(commands::init_with(&(*told).into(), &relay, answer))
         }
-        Command::Validate(files) => with(commands::validate(&files.request()), |loaded| {
+        Command::Validate(files) => with(admin::validate(&files.request()), |loaded| {
             let summaries: String = loaded.config.connectors.iter().map(summary).collect();
             answer(&redact(&summaries))
         }),
@@ -60,7 +62,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             let mut config = None;
             let request = files.request();
             let Some(loaded) = stop
-                .run_until_cancelled(credentials::load_when_available(&request))
+                .run_until_cancelled(providers::load_when_available(&request))
                 .await
             else {
                 return Ok(0);
@@ -73,34 +75,40 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 return Ok(read);
             };
             traces::start();
-            let ended = worker::run(config, stop).await;
+            let ended = worker::serve(config, stop).await;
             traces::finish();
             ended
         }),
         Command::Check(files) => with(load(&files.request())?, |loaded| {
             let (text, code) = crate::check_result::render(&block_on(async {
                 Ok(match loaded.config.connectors.is_empty() {
-                    true => cluster::check_cluster(&loaded.config).await,
-                    false => crate::admin::check::check_connectors(&loaded.config).await,
+                    true => cluster::survey::check_cluster(&loaded.config).await,
+                    false => admin::check::check_connectors(&loaded.config).await,
                 })
             })?);
             answer(&redact(&text)).map(|()| code)
         }),
         Command::Offsets { action } => match action {
             Offsets::Show(file) => with(load(&file.request())?, |loaded| {
-                answer(&block_on(commands::show_offset(&loaded.config))?)
+                answer(&block_on(commands::offsets::show_offset(&loaded.config))?)
             }),
             Offsets::Set { file, offsets } => with(load(&file.request())?, |loaded| {
-                answer(&block_on(commands::set_offsets(&loaded.config, offsets))?)
+                answer(&block_on(commands::offsets::set_offsets(
+                    &loaded.config,
+                    offsets,
+                ))?)
             }),
             Offsets::Reset { file, dry_run } => with(load(&file.request())?, |loaded| {
                 answer(&match dry_run {
-                    true => block_on(commands::preview_reset(&loaded.config))?,
-                    false => block_on(commands::reset_offset(&loaded.config))?,
+                    true => block_on(commands::offsets::preview_reset(&loaded.config))?,
+                    false => block_on(commands::offsets::reset_offset(&loaded.config))?,
                 })
             }),
             Offsets::Adopt { file, from } => with(load(&file.request())?, |loaded| {
-                answer(&block_on(commands::adopt_offsets(&loaded.config, &from))?)
+                answer(&block_on(commands::offsets::adopt_offsets(
+                    &loaded.config,
+                    &from,
+                ))?)
             }),
         },
         Command::Preview(options) => with(load(&options.file.request())?, |loaded| {
@@ -110,12 +118,12 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             block_on(async {
                 let stop = CancellationToken::new();
                 stop_on_signals(&stop)?;
-                dry_run::shadow(&loaded.config, &options.request(), &stop, answer).await
+                dry_run::shadow::shadow(&loaded.config, &options.request(), &stop, answer).await
             })
         }),
         Command::Recover(options) => with(load(&options.file.request())?, |loaded| {
             let (request, format) = (options.request(), options.format.into());
-            answer(&block_on(commands::recover(
+            answer(&block_on(commands::delivery::recover(
                 &loaded.config,
                 request,
                 format,
@@ -123,12 +131,13 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         }),
         Command::Verify(options) => with(load(&options.file.request())?, |loaded| {
             let (request, format) = (options.request(), options.format.into());
-            let (text, code) = block_on(commands::verify(&loaded.config, request, format))?;
+            let (text, code) =
+                block_on(commands::delivery::verify(&loaded.config, request, format))?;
             answer(&text).map(|()| code)
         }),
         Command::Locate(options) => with(load_processes(&options.request())?, |loaded| {
             let (target, format) = (options.target(), options.format.into());
-            answer(&block_on(commands::locate(
+            answer(&block_on(commands::locate::locate(
                 &loaded.config,
                 &target,
                 format,
@@ -143,7 +152,9 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         } => with(load(&super::request(worker, files))?, |loaded| {
             let (config, request) = (&loaded.config, which.into());
             let format = format.into();
-            block_on(commands::reconcile(config, &request, format, answer))
+            block_on(commands::reconcile::reconcile(
+                config, &request, format, answer,
+            ))
         }),
         Command::Completions { shell } => {
             answer(&manual::completions(shell))?;
@@ -167,14 +178,11 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
 }
 
 /// Runs until it is done, a signal arrives, or the reader of its output has gone (`| head`).
-async fn preview(
-    config: &config::Config,
-    request: &dry_run::PreviewRequest,
-) -> Result<(), Failure> {
+async fn preview(config: &Config, request: &dry_run::PreviewRequest) -> Result<(), Failure> {
     let stop = CancellationToken::new();
     stop_on_signals(&stop)?;
     let output = |text: &str| write_result(text, || stop.cancel());
-    let printed = stop.run_until_cancelled(dry_run::preview(config, request, output));
+    let printed = stop.run_until_cancelled(dry_run::preview::preview(config, request, output));
     printed.await.unwrap_or(Ok(()))
 }
 
@@ -187,7 +195,7 @@ fn dead_letters(action: Dlq) -> Result<u8, Failure> {
             format,
         } => with(load(&file.request())?, |loaded| {
             let (config, which) = (&loaded.config, which.into());
-            block_on(commands::list_letters(
+            block_on(commands::dlq::list_letters(
                 config,
                 &which,
                 all,
@@ -196,21 +204,21 @@ fn dead_letters(action: Dlq) -> Result<u8, Failure> {
             ))
         }),
         Dlq::Show { file, which } => with(load(&file.request())?, |loaded| {
-            block_on(commands::show_letters(
+            block_on(commands::dlq::show_letters(
                 &loaded.config,
                 &which.into(),
                 answer,
             ))
         }),
         Dlq::Replay { file, which, .. } => with(load(&file.request())?, |loaded| {
-            answer(&block_on(commands::replay_letters(
+            answer(&block_on(commands::dlq::replay_letters(
                 &loaded.config,
                 &which.into(),
                 &commands::user_of_shell(),
             ))?)
         }),
         Dlq::Discard { file, which, .. } => with(load(&file.request())?, |loaded| {
-            answer(&block_on(commands::discard_letters(
+            answer(&block_on(commands::dlq::discard_letters(
                 &loaded.config,
                 &which.into(),
                 &commands::user_of_shell(),
@@ -275,7 +283,7 @@ fn ignores_hangup() -> bool {
 /// Loads the configuration. What is no file may be the name of a connector in the worker's cluster.
 fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
     let worker = || {
-        block_on(credentials::load(&LoadRequest {
+        block_on(providers::load(&LoadRequest {
             connector_files: Vec::new(),
             ..request.clone()
         }))
@@ -285,11 +293,11 @@ fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> 
         && let Some(name) = connector.to_str()
         && let Ok(worker) = worker()?
     {
-        let definition = block_on(cluster::definition(&worker.config, name))?;
-        block_on(credentials::fetch(&definition))?;
+        let definition = block_on(cluster::survey::definition(&worker.config, name))?;
+        block_on(providers::fetch(&definition))?;
         return Ok(definition.resolve());
     }
-    block_on(credentials::load(request))
+    block_on(providers::load(request))
 }
 
 /// As [`load`], also for files of separate processes, whose worker properties may differ. The result
@@ -302,7 +310,7 @@ fn load_processes(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>,
     let mut each = Vec::new();
     for file in &request.connector_files {
         let connector_files = vec![file.clone()];
-        match block_on(credentials::load(&LoadRequest {
+        match block_on(providers::load(&LoadRequest {
             connector_files,
             ..request.clone()
         }))? {

@@ -11,10 +11,11 @@ use tokio::task::JoinSet;
 
 use super::configs::{Configs, Entry};
 use super::{Cluster, Target, Verdict, taken};
-use crate::config::{Definition, Problem};
+use crate::config::Problem;
+use crate::config::internal::Definition;
 use crate::credentials;
 use crate::error::Failure;
-use crate::fleet::{Assignment, Fleet, RunState};
+use crate::fleet::{ConnectorAssignment, Fleet, RunState};
 use crate::kafka::Materialized;
 use crate::observability::set_logger;
 
@@ -134,7 +135,7 @@ impl ConnectorController {
         let changed = before.is_none_or(|before| before.properties != now.properties);
         if changed || state.is_none() || is_restarted(before, now, state.as_ref()) {
             let definition = self.definition.with(name, &now.properties.0);
-            credentials::fetch(&definition).await?;
+            credentials::providers::fetch(&definition).await?;
             let assignment = match Self::assign(name, definition, changed) {
                 Ok(assignment) => assignment,
                 Err(problems) => {
@@ -153,7 +154,11 @@ impl ConnectorController {
     }
 
     /// What its configuration means now.
-    fn assign(name: &str, definition: Definition, tell: bool) -> Result<Assignment, String> {
+    fn assign(
+        name: &str,
+        definition: Definition,
+        tell: bool,
+    ) -> Result<ConnectorAssignment, String> {
         let loaded = definition.resolve().map_err(|problems| {
             let problems: Vec<_> = problems.iter().map(Problem::to_string).collect();
             let text = problems.join("; ");
@@ -165,17 +170,17 @@ impl ConnectorController {
         }
         let mut config = loaded.config;
         let connector = config.connectors.pop();
-        Ok(Assignment {
+        Ok(ConnectorAssignment {
             worker: Arc::new(config.worker),
             connector: connector.ok_or("the configuration defines no connector")?,
             definition: config.definition,
         })
     }
 
-    async fn start(&self, assignment: Assignment, is_there: bool, paused: bool) {
+    async fn start(&self, assignment: ConnectorAssignment, is_there: bool, paused: bool) {
         let done = match is_there {
-            true => self.fleet.replace(assignment).await,
-            false => self.fleet.add(assignment, paused),
+            true => self.fleet.update(assignment).await,
+            false => self.fleet.insert(assignment, paused),
         };
         if let Err(failure) = done {
             tracing::error!("{failure}");

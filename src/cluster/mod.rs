@@ -9,7 +9,7 @@ mod configs;
 mod controller;
 mod states;
 mod status_publisher;
-mod survey;
+pub(crate) mod survey;
 mod taken;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,13 +19,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+pub use crate::compat::functions::{check_cluster as check, definition, run_cluster as run};
 pub use crate::state::Target;
 pub use configs::{Configs, Entry, Restart, task};
 pub use states::{Known, States, StatusRecord, StatusRecord as Said};
-pub(crate) use survey::check_cluster;
-pub use survey::{check, definition};
 
-use crate::config::{Config, OffsetStorage, Properties};
+use crate::config::internal::Config;
+use crate::config::{OffsetStorage, Properties};
 use crate::credentials::{CredentialSource, Credentials};
 use crate::error::{Class, Failure};
 use crate::fleet::Fleet;
@@ -86,7 +86,7 @@ pub enum Verdict {
 ///
 /// # Errors
 /// The topics cannot be used and waiting does not help.
-pub async fn run(
+pub(crate) async fn serve(
     config: Config,
     fleet: Fleet,
     worker_id: String,

@@ -5,20 +5,17 @@ use std::time::Duration;
 
 use super::{CONFIGS, access, taken};
 use super::{Configs, Entry, Target};
-use crate::admin::check::{Finding, check_connectors, findings};
+use crate::admin::check::check_connectors;
 use crate::check_result::{Checks, Outcome, Subject};
-use crate::config::{Config, Definition, Problem, Worker};
+use crate::config::internal::{Config, Definition};
+use crate::config::{Problem, Worker};
 use crate::error::Failure;
 use crate::kafka::{Admin, CompactedTopic};
 
 /// In whose name the report speaks of what concerns all connectors.
 const ALL: &str = "cluster";
 
-/// What [`super::run`] would do with each connector of the cluster, and whether it could.
-pub async fn check(config: &Config) -> Vec<Finding> {
-    findings(check_cluster(config).await)
-}
-
+/// What [`super::serve`] would do with each connector of the cluster, and whether it could.
 pub(crate) async fn check_cluster(config: &Config) -> Vec<Checks> {
     let mut checks = Checks::new(ALL);
     let connectors = match read(config).await {
@@ -58,7 +55,7 @@ pub(crate) async fn check_cluster(config: &Config) -> Vec<Checks> {
 ///
 /// # Errors
 /// There is none of this name, or the topic cannot be read.
-pub async fn definition(config: &Config, name: &str) -> Result<Definition, Failure> {
+pub(crate) async fn definition(config: &Config, name: &str) -> Result<Definition, Failure> {
     let connectors = read(config).await?;
     let entry = connectors.and_then(|connectors| connectors.borrow().get(name).cloned());
     match entry {

@@ -7,7 +7,8 @@ use super::shell;
 use super::verdict::{Findings, Verdict};
 use crate::admin;
 use crate::admin::verify::Verified;
-use crate::config::{Config, printable};
+use crate::config::internal::Config;
+use crate::config::printable;
 use crate::error::{Class, Failure};
 use crate::offset::SlotFate;
 use crate::publish::RecoverOptions;
@@ -21,7 +22,7 @@ const SHOWN_UNKNOWN_IDS: usize = 3;
 /// The most ids in a list of a JSON result.
 const LISTED_IDS: usize = 1_000;
 
-/// The options of [`recover`].
+/// The options of `walpost recover`.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct RecoverRequest {
@@ -33,7 +34,7 @@ pub struct RecoverRequest {
     pub force: bool,
 }
 
-/// The options of [`verify`].
+/// The options of `walpost verify`.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct VerifyRequest {
@@ -47,7 +48,7 @@ pub struct VerifyRequest {
 ///
 /// # Errors
 /// `Gap` without evidence that this closes the gap; `Config` if the connector is running.
-pub async fn recover(
+pub(crate) async fn recover(
     config: &Config,
     request: RecoverRequest,
     format: ListFormat,
@@ -114,7 +115,7 @@ pub async fn recover(
 ///
 /// # Errors
 /// The comparison or the repair failed.
-pub async fn verify(
+pub(crate) async fn verify(
     config: &Config,
     request: VerifyRequest,
     format: ListFormat,

@@ -1,7 +1,7 @@
 //! `walpost dlq`: the output of list, show, replay and discard.
 
 use crate::admin::dlq::{Entry, LetterFilter, Queue, none};
-use crate::config::Config;
+use crate::config::internal::Config;
 use crate::error::Failure;
 
 /// How `dlq list` writes.
@@ -17,7 +17,7 @@ pub enum ListFormat {
 ///
 /// # Errors
 /// The topic is not configured or cannot be read, or `print` failed.
-pub async fn list_letters(
+pub(crate) async fn list_letters(
     config: &Config,
     filter: &LetterFilter,
     all: bool,
@@ -36,7 +36,7 @@ pub async fn list_letters(
 ///
 /// # Errors
 /// As [`list_letters`], and when no record matches.
-pub async fn show_letters(
+pub(crate) async fn show_letters(
     config: &Config,
     filter: &LetterFilter,
     mut print: impl FnMut(&str) -> Result<(), Failure>,
@@ -56,7 +56,7 @@ pub async fn show_letters(
 /// # Errors
 /// `Poison` when a record is rejected again. `Config` when none matches, an earlier record of the aggregate
 /// is pending or another replay is running. `Retriable` when the running connector does not respond.
-pub async fn replay_letters(
+pub(crate) async fn replay_letters(
     config: &Config,
     filter: &LetterFilter,
     by: &str,
@@ -70,7 +70,7 @@ pub async fn replay_letters(
 ///
 /// # Errors
 /// `Config` when none matches.
-pub async fn discard_letters(
+pub(crate) async fn discard_letters(
     config: &Config,
     filter: &LetterFilter,
     by: &str,

@@ -6,7 +6,8 @@ use serde_json::{Map, Value, json};
 
 use super::{ListFormat, shell};
 use crate::admin::locate::Located;
-use crate::config::{Config, Connector, printable};
+use crate::config::internal::{Config, Connector};
+use crate::config::printable;
 use crate::error::Failure;
 use crate::recovery::{LocatedEvent, State, Target};
 use crate::sink::SinkState;
@@ -15,7 +16,7 @@ use crate::sink::SinkState;
 ///
 /// # Errors
 /// The configuration does not have exactly one source, or a server cannot be read.
-pub async fn locate(
+pub(crate) async fn locate(
     config: &Config,
     target: &Target,
     format: ListFormat,

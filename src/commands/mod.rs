@@ -1,29 +1,31 @@
 //! What an operator runs once: the first file, checks, positions, dead letters, comparisons.
 
-mod delivery;
-mod dlq;
+pub(crate) mod delivery;
+pub(crate) mod dlq;
 mod init;
-mod locate;
-mod offsets;
-mod reconcile;
+pub(crate) mod locate;
+pub(crate) mod offsets;
+pub(crate) mod reconcile;
 mod shell;
 mod verdict;
 
-pub use crate::admin::dlq::{LetterFilter, waiting_letters};
-pub use crate::admin::{Finding, check, validate};
-#[doc(hidden)] // public for the binary
-pub use crate::recovery::Target;
-#[doc(hidden)] // public for the binary
-pub use delivery::{RecoverRequest, VerifyRequest, recover, verify};
-pub use dlq::{
-    ListFormat, discard_letters, list_letters, replay_letters, show_letters, user_of_shell,
+pub use crate::admin::Finding;
+pub use crate::admin::dlq::LetterFilter;
+pub use crate::compat::functions::{
+    check, discard_letters, list_letters, reconcile, replay_letters, reset_offset, set_offset,
+    show_letters, show_offset, validate, waiting_letters,
 };
+pub use dlq::{ListFormat, user_of_shell};
 pub use init::{InitRequest, init};
-#[doc(hidden)] // public for the binary
-pub use init::{RelayOptions, init_with};
-#[doc(hidden)] // public for the binary
-pub use locate::locate;
-#[doc(hidden)] // public for the binary
-pub use offsets::{OffsetArgument, adopt_offsets, preview_reset, set_offsets};
-pub use offsets::{reset_offset, set_offset, show_offset};
-pub use reconcile::reconcile;
+
+// Released as hidden items, when the binary needed them.
+#[doc(hidden)]
+pub use {
+    crate::compat::functions::{
+        adopt_offsets, locate, preview_reset, recover, set_offsets, verify,
+    },
+    crate::recovery::Target,
+    delivery::{RecoverRequest, VerifyRequest},
+    init::{RelayOptions, init_with},
+    offsets::OffsetArgument,
+};

@@ -7,7 +7,7 @@ use rdkafka::Offset;
 
 use crate::admin::offsets::{self, SourceProgress, no_offsets};
 use crate::admin::single;
-use crate::config::{Config, Connector, SinkConnector};
+use crate::config::internal::{Config, Connector, SinkConnector};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::postgres::ServerIdentity;
@@ -18,7 +18,7 @@ use crate::source::SlotState;
 ///
 /// # Errors
 /// Postgres or the offset store cannot be reached.
-pub async fn show_offset(config: &Config) -> Result<String, Failure> {
+pub(crate) async fn show_offset(config: &Config) -> Result<String, Failure> {
     let connector = match single(config)? {
         Connector::Source(source) => source,
         Connector::Sink(sink) => return sink::show_offsets(sink).await,
@@ -52,7 +52,7 @@ pub async fn show_offset(config: &Config) -> Result<String, Failure> {
 ///
 /// # Errors
 /// The slot is in use, or Postgres or the offset store cannot be reached.
-pub async fn set_offset(config: &Config, at: Lsn) -> Result<String, Failure> {
+pub(crate) async fn set_offset(config: &Config, at: Lsn) -> Result<String, Failure> {
     let previous = match single(config)? {
         Connector::Source(source) => offsets::set_lsn(&config.worker, source, at).await?,
         Connector::Sink(sink) => {
@@ -74,7 +74,7 @@ pub async fn set_offset(config: &Config, at: Lsn) -> Result<String, Failure> {
 ///
 /// # Errors
 /// The slot is in use, or Postgres or the offset store cannot be reached.
-pub async fn reset_offset(config: &Config) -> Result<String, Failure> {
+pub(crate) async fn reset_offset(config: &Config) -> Result<String, Failure> {
     let previous = match single(config)? {
         Connector::Source(source) => offsets::delete_lsn(&config.worker, source).await?,
         Connector::Sink(sink) => return sink::reset_offsets(sink, false).await,
@@ -135,7 +135,7 @@ impl FromStr for OffsetArgument {
 ///
 /// # Errors
 /// The arguments do not suit the connector, it is running, or a server cannot be reached.
-pub async fn set_offsets(
+pub(crate) async fn set_offsets(
     config: &Config,
     arguments: Vec<OffsetArgument>,
 ) -> Result<String, Failure> {
@@ -162,7 +162,7 @@ pub async fn set_offsets(
 ///
 /// # Errors
 /// The connector is not a sink, or a server cannot be reached.
-pub async fn preview_reset(config: &Config) -> Result<String, Failure> {
+pub(crate) async fn preview_reset(config: &Config) -> Result<String, Failure> {
     sink::reset_offsets(single_sink(config, "--dry-run")?, true).await
 }
 
@@ -170,7 +170,7 @@ pub async fn preview_reset(config: &Config) -> Result<String, Failure> {
 ///
 /// # Errors
 /// The connector is not a sink, one of the two is running, or a server cannot be reached.
-pub async fn adopt_offsets(config: &Config, from: &str) -> Result<String, Failure> {
+pub(crate) async fn adopt_offsets(config: &Config, from: &str) -> Result<String, Failure> {
     sink::adopt_offsets(single_sink(config, "offsets adopt")?, from).await
 }
 

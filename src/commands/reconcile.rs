@@ -5,9 +5,9 @@ use std::fmt::Display;
 use serde::Serialize;
 
 use super::ListFormat;
-use crate::config::{Config, Connector};
+use crate::config::internal::{Config, Connector};
 use crate::error::Failure;
-use crate::reconcile::{ReconcileRequest, json, run};
+use crate::reconcile::{ReconcileRequest, json, run_once};
 
 /// The exit code where differences are left.
 const DIFFERENT: u8 = 3;
@@ -17,7 +17,7 @@ const DIFFERENT: u8 = 3;
 ///
 /// # Errors
 /// The first failure of all.
-pub async fn reconcile(
+pub(crate) async fn reconcile(
     config: &Config,
     request: &ReconcileRequest,
     format: ListFormat,
@@ -36,7 +36,7 @@ pub async fn reconcile(
                 connector.origin()
             )));
         };
-        let done = run(reconciliation, request, |finding| {
+        let done = run_once(reconciliation, request, |finding| {
             tell(&line(format, finding))
         })
         .await;

@@ -1,6 +1,6 @@
 //! Commands that an operator can paste into a shell.
 
-use crate::config::{Config, Connector};
+use crate::config::internal::{Config, Connector};
 
 /// The command that applies `words` to a connector of `config`, with the files that it was loaded from.
 pub(super) fn command(config: &Config, connector: &Connector, words: &[&str]) -> String {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use super::connector::{is_debezium, is_reconciliation, is_sink};
 use super::environment::ENVIRONMENT;
 use super::problem::{Findings, Notice, Problem};
-use super::settings::Settings;
+use super::settings::{Setting, Settings};
 use super::unknown::Unknown;
-use super::validated::{Connector, Worker};
+use super::validated::{Connector, SourceConnector, Worker};
 use super::{
-    check, differences, overrides, pitfalls, precedence, reconcile, sink, source, unenforceable,
-    worker,
+    WorkerPairs, check, differences, legacy, overrides, pitfalls, precedence, reconcile, sink,
+    source, unenforceable, worker,
 };
 
 /// Who wrote which settings.
@@ -77,6 +77,48 @@ pub(super) fn assemble(
         return Err(findings.into_problems());
     }
     Ok((worker, connectors, findings.notices))
+}
+
+/// A source connector from its properties, without files, environment or placeholders; how to reach
+/// Postgres may be missing.
+///
+/// # Errors
+/// Every problem of the connector and of the worker's properties.
+pub(crate) fn source_from_pairs(
+    origin: &str,
+    pairs: Vec<(String, String)>,
+    worker: &WorkerPairs,
+) -> Result<SourceConnector, Vec<Problem>> {
+    let settings = |origin: &str, pairs: Vec<(String, String)>| {
+        let mut settings = Settings::new(origin);
+        for (name, value) in pairs {
+            settings.put(Setting::plain(origin, name, value));
+        }
+        settings
+    };
+    let worker = settings("worker", worker.0.clone());
+    let mut connector = settings(origin, pairs);
+    legacy::upgrade(
+        &mut connector,
+        std::slice::from_ref(&worker),
+        false,
+        &mut Findings::default(),
+    );
+    let (_, mut connectors, _) = assemble(
+        &[worker],
+        &[connector],
+        Trust::default(),
+        Findings::default(),
+    )?;
+    // One set of properties went in, so one connector comes out.
+    match connectors.remove(0) {
+        Connector::Source(source) => Ok(Arc::unwrap_or_clone(source)),
+        other => Err(vec![Problem {
+            origin: other.origin().to_owned(),
+            property: None,
+            text: "describes no source".to_owned(),
+        }]),
+    }
 }
 
 fn merge(layers: &[Settings]) -> Settings {

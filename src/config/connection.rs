@@ -86,7 +86,7 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Database {
     let seconds = |names: &[&str]| Some(Duration::from_secs(url.get(names)?.parse().ok()?));
     let connect_timeout = seconds(&["connect_timeout", "connectTimeout", "loginTimeout"]);
     let tls = tls(&url, view, findings);
-    let required = restrictions::read(&tls, &|name| url.get(&[name]).map(str::to_owned))
+    let requirements = restrictions::read(&tls, &|name| url.get(&[name]).map(str::to_owned))
         .unwrap_or_else(|(name, text)| {
             view.problem(URL, format!("is not valid: {name} {text}"), findings);
             Default::default()
@@ -108,8 +108,8 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Database {
         connect_timeout: connect_timeout
             .filter(|limit| !limit.is_zero())
             .unwrap_or(CONNECT),
+        requirements,
     }
-    .requiring(&required)
 }
 
 /// The statements that apply `options` and `currentSchema`.
@@ -171,7 +171,7 @@ fn options(text: &str) -> Option<Vec<(String, String)>> {
 ///
 /// # Errors
 /// What is wrong with the URL.
-pub fn database_at(url: &str, user: &str) -> Result<Database, String> {
+pub(crate) fn database_at(url: &str, user: &str) -> Result<Database, String> {
     let mut settings = Settings::new("");
     let mut put = |name: &str, value: &str| {
         settings.put(Setting::plain("", name.to_owned(), value.to_owned()));
@@ -183,7 +183,7 @@ pub fn database_at(url: &str, user: &str) -> Result<Database, String> {
     let mut findings = Findings::default();
     let database = read(&settings.view("", &SINK), &mut findings);
     match findings.problems.into_iter().next() {
-        None if database.requirements().tls_version.is_some() => {
+        None if database.requirements.tls_version.is_some() => {
             Err("restricts the TLS version, for which a source has no property".to_owned())
         }
         None => Ok(Database {

@@ -31,7 +31,7 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
         (None, Some(_)) => view.problem("database.sslkey", "requires database.sslcert", findings),
         _ => {}
     }
-    let required = restrictions::read(&tls, &get).unwrap_or_else(|(name, text)| {
+    let requirements = restrictions::read(&tls, &get).unwrap_or_else(|(name, text)| {
         let prefix = match settings.get(&format!("driver.{name}")) {
             Some(_) => "driver",
             None => "database",
@@ -65,8 +65,8 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Database {
             .find(|limit| !limit.is_zero())
             .unwrap_or(view.millis("connection.validation.timeout.ms")),
         by_url: false,
+        requirements,
     }
-    .requiring(&required)
 }
 
 fn server_type(word: &str) -> Option<SessionTarget> {

@@ -14,24 +14,22 @@ use super::environment::{self, ENVIRONMENT};
 use super::files::Pairs;
 use super::placeholder::{Placeholders, Resolved};
 use super::problem::{Findings, Notice, Problem};
-use super::properties::OWN;
-use super::recovery::RecoveryOptions;
 use super::remote::{Reference, RemoteValues};
 use super::secret::Secret;
 use super::settings::{Setting, Settings};
-use super::validated::{Connector, SourceConnector, Worker};
+use super::validated::{Connector, Worker};
 use super::written::{MASK, Properties, has_private_key, hides, is_secret};
 use super::{files, legacy, precedence};
 
 /// Everything one process runs: the worker's settings and one or more connectors.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub(crate) struct Config {
     /// Settings shared by all connectors of the process.
-    pub worker: Worker,
+    pub(crate) worker: Worker,
     /// The connectors, in the order of the command line.
-    pub connectors: Vec<Connector>,
+    pub(crate) connectors: Vec<Connector>,
     /// What it was made of.
-    pub definition: Definition,
+    pub(crate) definition: Definition,
 }
 
 /// What to load.
@@ -47,11 +45,11 @@ pub struct LoadRequest {
 
 /// A configuration and what there is to say about it.
 #[derive(Debug, Clone)]
-pub struct Loaded {
+pub(crate) struct Loaded {
     /// The configuration.
-    pub config: Config,
+    pub(crate) config: Config,
     /// Remarks for the operator.
-    pub notices: Vec<Notice>,
+    pub(crate) notices: Vec<Notice>,
 }
 
 /// Loads a configuration: connector file before worker file before environment. Stays offline:
@@ -59,7 +57,7 @@ pub struct Loaded {
 ///
 /// # Errors
 /// Every problem found, none of which shows a secret.
-pub fn load(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
+pub(crate) fn load(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
     let mut findings = Findings::default();
     Definition::read(request, &mut findings)?.resolve_with(findings)
 }
@@ -82,7 +80,7 @@ type Written = (String, Pairs);
 
 /// A worker and its connectors in the operator's words, placeholders included.
 #[derive(Clone)]
-pub struct Definition {
+pub(crate) struct Definition {
     /// For `${env:…}`.
     environment: Vec<(String, String)>,
     /// The worker's properties, the weakest first.
@@ -99,10 +97,6 @@ pub struct Definition {
     /// worker.
     clustered: bool,
     remote: RemoteValues,
-    /// By origin. Only the definition of a resolved [`Config`] has them.
-    recovery: BTreeMap<String, RecoveryOptions>,
-    /// Origins of the connectors with `slot.streaming=false`; likewise.
-    without_streaming: Vec<String>,
 }
 
 /// How to reach the database of a source.
@@ -157,8 +151,6 @@ impl Definition {
             unnamed,
             clustered,
             remote: RemoteValues::default(),
-            recovery: BTreeMap::new(),
-            without_streaming: Vec::new(),
         };
         match findings.problems.is_empty() {
             true => Ok(definition),
@@ -170,7 +162,7 @@ impl Definition {
     /// One of its connectors by itself. What the files of the others say of the worker holds for it
     /// too.
     #[must_use]
-    pub fn only(&self, connector: &Connector) -> Self {
+    pub(crate) fn only(&self, connector: &Connector) -> Self {
         let (own, others) = self
             .connectors
             .iter()
@@ -191,8 +183,6 @@ impl Definition {
             unnamed: self.unnamed.clone(),
             clustered: self.clustered,
             remote: self.remote.detached(),
-            recovery: self.recovery.clone(),
-            without_streaming: self.without_streaming.clone(),
         }
     }
 
@@ -207,21 +197,9 @@ impl Definition {
         (self.worker_file.as_ref().map(text), connector)
     }
 
-    pub(crate) fn recovery_options(&self, source: &SourceConnector) -> RecoveryOptions {
-        self.recovery
-            .get(&source.origin)
-            .cloned()
-            .unwrap_or_default()
-    }
-
-    /// `slot.streaming`.
-    pub(crate) fn streams_in_progress(&self, source: &SourceConnector) -> bool {
-        !self.without_streaming.contains(&source.origin)
-    }
-
     /// A connector of the Connect cluster whose worker this is, by its name and properties.
     #[must_use]
-    pub fn with(&self, name: &str, properties: &BTreeMap<String, String>) -> Self {
+    pub(crate) fn with(&self, name: &str, properties: &BTreeMap<String, String>) -> Self {
         let mut pairs: Pairs = properties.clone().into_iter().collect();
         pairs.retain(|(property, _)| property != "name");
         pairs.push(("name".to_owned(), name.to_owned()));
@@ -243,7 +221,7 @@ impl Definition {
 
     /// Its first connector as it is written.
     #[must_use]
-    pub fn connector(&self) -> Properties {
+    pub(crate) fn connector(&self) -> Properties {
         let pairs = self
             .connectors
             .first()
@@ -255,7 +233,7 @@ impl Definition {
     ///
     /// # Errors
     /// Every problem found, none of which shows a secret.
-    pub fn resolve(&self) -> Result<Loaded, Vec<Problem>> {
+    pub(crate) fn resolve(&self) -> Result<Loaded, Vec<Problem>> {
         self.resolve_with(Findings::default())
     }
 
@@ -362,18 +340,6 @@ impl Definition {
             return Err(findings.into_problems());
         }
         let secrets = Secrets::of(&worker, &connectors);
-        let recovery = (connectors.iter())
-            .map(|settings| {
-                (
-                    settings.origin().to_owned(),
-                    RecoveryOptions::read(settings),
-                )
-            })
-            .collect();
-        let without_streaming = (connectors.iter())
-            .filter(|settings| !settings.view("", &OWN).flag("slot.streaming"))
-            .map(|settings| settings.origin().to_owned())
-            .collect();
         let trust = Trust {
             borrowed_layers: self.borrowed_layers,
             clustered: self.clustered,
@@ -388,11 +354,7 @@ impl Definition {
             config: Config {
                 worker,
                 connectors,
-                definition: Self {
-                    recovery,
-                    without_streaming,
-                    ..self.clone()
-                },
+                definition: self.clone(),
             },
             notices,
         })
@@ -513,7 +475,8 @@ fn settings(
 mod tests {
     use std::fs;
 
-    use crate::config::{Connector, LoadRequest, load};
+    use crate::config::LoadRequest;
+    use crate::config::internal::{Connector, load};
 
     #[test]
     fn one_of_several_connectors_is_made_anew_of_what_its_files_hold_by_now() {

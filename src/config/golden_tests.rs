@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::internal::{SourceConnector, source_from_pairs};
 use super::*;
 
 #[derive(serde::Deserialize)]

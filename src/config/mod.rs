@@ -58,14 +58,27 @@ mod values;
 mod worker;
 mod written;
 
-use std::sync::Arc;
+/// What the crate itself works with. The public items of the same names are frozen copies in `compat`.
+pub(crate) mod internal {
+    pub(crate) use super::assemble::source_from_pairs;
+    pub(crate) use super::connection::database_at;
+    pub(crate) use super::definition::{Config, Definition, Loaded, load};
+    pub(crate) use super::validated::{
+        Connector, Database, ReadModel, Reconciliation, Router, Routing, SinkConnector,
+        SourceConnector, Transform, TransformKind,
+    };
+}
 
-pub use connection::database_at;
+pub use crate::compat::functions::{database_at, load, source_from_pairs};
+pub use crate::compat::types::{
+    Config, Connector, Database, Definition, Loaded, ReadModel, Reconciliation, Router, Routing,
+    SinkConnector, SourceConnector, Transform, TransformKind,
+};
 pub(crate) use connection::url_query;
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 pub use date_pattern::{DatePattern, DatePatternError};
+pub use definition::LoadRequest;
 pub(crate) use definition::load_with;
-pub use definition::{Config, Definition, LoadRequest, Loaded, load};
 pub use java::RegexError;
 pub use plugins::{Plugin, plugins};
 pub(crate) use problem::printable;
@@ -80,55 +93,9 @@ pub use validated::*;
 pub use validation::{Field, Validation};
 pub use written::Properties;
 
-use assemble::Trust;
-use problem::Findings;
-use settings::{Setting, Settings};
-
 /// Worker properties for [`source_from_pairs`].
 #[derive(Clone, Default)]
 pub struct WorkerPairs(pub Vec<(String, String)>);
-
-/// A source connector from its properties, without files, environment or placeholders; how to reach
-/// Postgres may be missing.
-///
-/// # Errors
-/// Every problem of the connector and of the worker's properties.
-pub fn source_from_pairs(
-    origin: &str,
-    pairs: Vec<(String, String)>,
-    worker: &WorkerPairs,
-) -> Result<SourceConnector, Vec<Problem>> {
-    let settings = |origin: &str, pairs: Vec<(String, String)>| {
-        let mut settings = Settings::new(origin);
-        for (name, value) in pairs {
-            settings.put(Setting::plain(origin, name, value));
-        }
-        settings
-    };
-    let worker = settings("worker", worker.0.clone());
-    let mut connector = settings(origin, pairs);
-    legacy::upgrade(
-        &mut connector,
-        std::slice::from_ref(&worker),
-        false,
-        &mut Findings::default(),
-    );
-    let (_, mut connectors, _) = assemble::assemble(
-        &[worker],
-        &[connector],
-        Trust::default(),
-        Findings::default(),
-    )?;
-    // One set of properties went in, so one connector comes out.
-    match connectors.remove(0) {
-        Connector::Source(source) => Ok(Arc::unwrap_or_clone(source)),
-        other => Err(vec![Problem {
-            origin: other.origin().to_owned(),
-            property: None,
-            text: "describes no source".to_owned(),
-        }]),
-    }
-}
 
 #[cfg(test)]
 mod golden_tests;

@@ -7,8 +7,7 @@ use super::properties::OWN;
 use super::settings::Settings;
 use super::statement::Statement;
 
-/// Kept in [`super::Definition`], because [`super::SourceConnector`] is a released type.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct RecoveryOptions {
     /// `offset.gap.strategy` is `recover`.
     pub(crate) recovers_gaps: bool,

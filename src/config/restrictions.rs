@@ -1,7 +1,4 @@
 //! Settings of pgjdbc and libpq that restrict a connection. Each is enforced or rejected, never ignored.
-//!
-//! The released type `Database` cannot gain a field, and carries these requirements as SQL comments
-//! among its initial statements.
 
 use super::driver::Lookup;
 use super::validated::{Requirements, SslMode, Tls, TlsVersion};

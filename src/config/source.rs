@@ -99,6 +99,8 @@ pub(super) fn read(
             producer,
         },
         errors: errors::read(settings, findings),
+        recovery: super::RecoveryOptions::read(settings),
+        streaming: own.flag("slot.streaming"),
         provenance: Provenance {
             default_value_converter: differences::is_unset(
                 "value.converter",

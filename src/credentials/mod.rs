@@ -6,13 +6,13 @@
 pub(crate) mod aws;
 mod cache;
 mod kubernetes;
-mod providers;
+pub(crate) mod providers;
 mod source;
 
+pub use crate::compat::functions::{fetch, load_when_available, load_with_providers as load};
 pub(crate) use aws::msk::{MskIam, Token};
 pub(crate) use aws::rds::with_iam_token;
 pub(crate) use aws::{AssumeRole, AwsIdentity, StaticKeys};
 pub(crate) use cache::spawn;
 pub(crate) use providers::resolve;
-pub use providers::{fetch, load, load_when_available};
 pub(crate) use source::{CredentialSource, Credentials, POLL_INTERVAL};

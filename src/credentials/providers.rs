@@ -9,8 +9,9 @@ use serde_json::Value;
 use super::aws::secrets;
 use super::cache::{Cache, Lease, RETRY_INTERVAL};
 use super::kubernetes;
+use crate::config::internal::{Definition, Loaded};
 use crate::config::remote::{Reference, Resource, Service};
-use crate::config::{self, Definition, LoadRequest, Loaded, Problem, Secret};
+use crate::config::{self, LoadRequest, Problem, Secret};
 use crate::error::{Class, Failure};
 
 /// How long a response is reused. Values are only requested when a connection is opened or fails.
@@ -23,7 +24,7 @@ static RESPONSES: Cache<Resource, Option<Arc<Value>>> = Cache::new();
 ///
 /// # Errors
 /// `Retriable`: a provider is unavailable.
-pub async fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
+pub(crate) async fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
     config::load_with(request, fetch).await
 }
 
@@ -31,7 +32,7 @@ pub async fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>,
 ///
 /// # Errors
 /// Every problem of the configuration.
-pub async fn load_when_available(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
+pub(crate) async fn load_when_available(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
     let Ok(loaded) = config::load_with(request, async |definition: &Definition| {
         let mut logged = String::new();
         while let Err(failure) = fetch(definition).await {
@@ -57,7 +58,7 @@ pub(crate) async fn resolve(definition: &Definition) -> Result<Loaded, Vec<Probl
 ///
 /// # Errors
 /// `Retriable`: a provider is unavailable, and there is no earlier value.
-pub async fn fetch(definition: &Definition) -> Result<(), Failure> {
+pub(crate) async fn fetch(definition: &Definition) -> Result<(), Failure> {
     let known = definition.remote_values();
     let (mut values, mut outage, mut kept) = (BTreeMap::new(), None, None);
     // One response for all keys of a resource, so that a user and its password change together.

@@ -9,7 +9,8 @@ use super::causes::Cause;
 use super::topics::Topics;
 use crate::admin::check::{IdleSlot, check_source, probe};
 use crate::check_result::{Checks, Outcome, Subject};
-use crate::config::{SnapshotMode, SourceConnector, TopicCreation, Worker};
+use crate::config::internal::SourceConnector;
+use crate::config::{SnapshotMode, TopicCreation, Worker};
 use crate::error::{Class, Failure};
 use crate::outbox::{Outbox, Poison};
 use crate::producer::{BatchSize, Producer};
@@ -30,13 +31,12 @@ pub(super) async fn startup(
         checks.add(Subject::SchemaRegistry, Outcome::Failed(failure));
     }
     if connector.heartbeat.interval.is_some()
-        && let Err(failure) = Outbox::new(connector, "").convert_heartbeat(wall_clock_ms())
+        && let Err(failure) = Outbox::for_run(connector, "").convert_heartbeat(wall_clock_ms())
     {
         checks.add(Subject::Heartbeat, Outcome::Failed(failure));
     }
     checks.add(Subject::Kafka, probe(worker, connector).await);
-    let options = crate::config::RecoveryOptions::default();
-    check_source(worker, connector, &options, IdleSlot::Leave, &mut checks).await;
+    check_source(worker, connector, IdleSlot::Leave, &mut checks).await;
     let (mut failures, mut unchecked) = (Vec::new(), Vec::new());
     for (subject, outcome) in checks.results {
         match outcome {

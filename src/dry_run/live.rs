@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use super::causes::Cause;
 use super::report::{Report, sample};
-use crate::config::{SourceConnector, TransformKind};
+use crate::config::internal::{SourceConnector, TransformKind};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::outbox::{message_topic, raw_topic};

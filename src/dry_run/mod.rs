@@ -10,17 +10,18 @@ mod fingerprint;
 mod live;
 mod omitted;
 mod pairing;
-mod preview;
+pub(crate) mod preview;
 mod report;
-mod shadow;
+pub(crate) mod shadow;
 mod topics;
 
-pub use preview::{PreviewRequest, preview};
-pub use shadow::{ShadowRequest, shadow};
+pub use crate::compat::functions::{preview, shadow};
+pub use preview::PreviewRequest;
+pub use shadow::ShadowRequest;
 
 use std::time::Duration;
 
-use crate::config::{Config, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::outbox::{Conversion, Dropped, Item, Outbox, Outcome, Poison};
 use crate::postgres::Session;
@@ -58,16 +59,13 @@ struct Router {
 impl Router {
     /// `patience`: how long the live connector may take to register a new Avro schema.
     async fn connect(
-        config: &Config,
         connector: &SourceConnector,
         purpose: &str,
         patience: Duration,
     ) -> Result<Self, Failure> {
-        let options = config.definition.recovery_options(connector);
         Ok(Self {
-            session: Session::connect(&connector.database, purpose).await?,
-            outbox: Outbox::new(connector, &uuid::Uuid::new_v4().to_string())
-                .with_marking(&options),
+            session: Session::open(&connector.database, purpose).await?,
+            outbox: Outbox::for_run(connector, &uuid::Uuid::new_v4().to_string()).with_marking(),
             resolver: Resolver::read_only(&connector.routing.converters, patience),
             wants_messages: connector.wants_messages(),
             omitted: OmittedTables::default(),

@@ -13,7 +13,8 @@ use super::causes::Cause;
 use super::display;
 use super::live::{may_be_outbox, router_columns};
 use super::report::sample;
-use crate::config::{Renamed, SourceConnector, Worker};
+use crate::config::internal::SourceConnector;
+use crate::config::{Renamed, Worker};
 use crate::error::Failure;
 use crate::offset::{OffsetStore, Own, OwnTables, is_complete};
 use crate::postgres::Session;
@@ -53,7 +54,7 @@ impl OmittedTables {
         connector: &SourceConnector,
     ) -> Result<(Self, Option<Cause>), Failure> {
         let stored = stored_tables(session, worker, connector).await?;
-        let (inventory, _) = session.inventory(connector, &stored).await?;
+        let (inventory, _) = session.read_inventory(connector, &stored).await?;
         let publication = session.publication_of(connector).await?;
         let mut omitted = Self {
             listed: inventory.own,
@@ -175,7 +176,7 @@ async fn stored_tables(
     connector: &SourceConnector,
 ) -> Result<OwnTables, Failure> {
     let server = session.identify_source(&connector.database).await?;
-    if let Ok(Some(mut store)) = OffsetStore::open_existing(worker, connector).await
+    if let Ok(Some(mut store)) = OffsetStore::open_if_exists(worker, connector).await
         && let Ok(Some(stored)) = store.load().await
         && let Some(writer) = &stored.identity
         && (&writer.system_id, &writer.database) == (&server.system_id, &server.database)

@@ -13,7 +13,7 @@ use super::omitted::OmittedRow;
 use super::report::{Report, sample};
 use super::topics::Topics;
 use super::{Verdict, poison_reason};
-use crate::config::{SourceConnector, TransformKind};
+use crate::config::internal::{SourceConnector, TransformKind};
 use crate::kafka::KeyPartitioner;
 use crate::lsn::Lsn;
 use crate::outbox::Poison;

@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use super::display::{self, line, text};
 use super::{Router, Verdict, poison_reason};
 use crate::admin::single_source;
-use crate::config::{Config, SourceConnector};
+use crate::config::internal::{Config, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::source::{SnapshotReader, TemporaryStream};
 
 const DEFAULT_ROWS: u64 = 10;
 
-/// The options of [`preview`].
+/// The options of `walpost preview`.
 #[derive(Debug, Clone, Default)]
 pub struct PreviewRequest {
     /// How many rows to print; by default 10, or no limit with `follow`.
@@ -29,14 +29,13 @@ pub struct PreviewRequest {
 ///
 /// # Errors
 /// Postgres is unreachable, or the outbox cannot be read.
-pub async fn preview(
+pub(crate) async fn preview(
     config: &Config,
     request: &PreviewRequest,
     output: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let connector = single_source(config, "preview")?;
-    let mut router =
-        Router::connect(config, connector, "preview", std::time::Duration::ZERO).await?;
+    let mut router = Router::connect(connector, "preview", std::time::Duration::ZERO).await?;
     let connector = connector.at(router.session.host());
     let default = if request.follow {
         u64::MAX
@@ -62,7 +61,7 @@ async fn read_tables(
     // No record shows its row's LSN, and asking for one needs logical replication on Aurora.
     let unused = Lsn::new(1).ok_or_else(|| Failure::internal("make an LSN"))?;
     let at = ResumePoint::slot_start(unused);
-    let mut reader = SnapshotReader::open(&connector.database, connector, None, at).await?;
+    let mut reader = SnapshotReader::start(&connector.database, connector, None, at).await?;
     if reader.progress().tables_total == 0 {
         return Err(Failure::config(format!(
             "no table of database {:?} matches table.include.list; for logical messages use --follow",

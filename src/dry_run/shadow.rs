@@ -15,7 +15,8 @@ use super::topics::Topics;
 use super::{Router, Verdict};
 use crate::admin::check_broker::topic_creation_warning;
 use crate::admin::single_source;
-use crate::config::{Config, SourceConnector, Worker};
+use crate::config::Worker;
+use crate::config::internal::{Config, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::source::TemporaryStream;
@@ -40,7 +41,7 @@ const INTERRUPTED_GRACE: Duration = Duration::from_secs(5);
 /// A topic that returns no record for this long cannot be read.
 const UNREADABLE: Duration = Duration::from_secs(10);
 
-/// The options of [`shadow`].
+/// The options of `walpost shadow`.
 #[derive(Debug, Clone)]
 pub struct ShadowRequest {
     /// End the window after this time.
@@ -60,14 +61,14 @@ pub struct ShadowRequest {
 ///
 /// # Errors
 /// `run` would not start, or Postgres or Kafka cannot be read. What was compared until then is still reported.
-pub async fn shadow(
+pub(crate) async fn shadow(
     config: &Config,
     request: &ShadowRequest,
     stop: &CancellationToken,
     output: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
     let connector = single_source(config, "shadow")?;
-    let router = Router::connect(config, connector, "shadow", Duration::from_secs(10)).await?;
+    let router = Router::connect(connector, "shadow", Duration::from_secs(10)).await?;
     let mut run = Run {
         // Before the slot exists, so that no record of the window precedes the start offsets.
         topics: Topics::open(connector)?,

@@ -16,7 +16,7 @@ use rdkafka::message::{BorrowedMessage, Headers};
 use rdkafka::metadata::Metadata;
 use rdkafka::{Message, Offset, Timestamp, TopicPartitionList};
 
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::foreign::with_utf8_header_names;
 use crate::kafka::{

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::offsets::apart_from;
 use super::{Herder, Kept, PATIENCE, Refusal, find};
 use crate::admin::dlq::{LetterFilter, Queue, waiting_letters};
-use crate::config::{Config, Definition};
+use crate::config::internal::{Config, Definition};
 use crate::error::Failure;
 
 /// More are only counted: nobody reads them one by one.
@@ -106,7 +106,7 @@ impl Herder {
 }
 
 async fn resolved(definition: &Definition) -> Result<Config, Failure> {
-    crate::credentials::fetch(definition).await?;
+    crate::credentials::providers::fetch(definition).await?;
     let resolved = definition.resolve().map_err(|problems| {
         let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
         Failure::config(problems.join("; "))

@@ -7,7 +7,8 @@ use tokio::sync::oneshot;
 
 use super::{Herder, Kept, Refusal, State, Target, find};
 use crate::admin::offsets::{self, PartitionOffset};
-use crate::config::{Connector, Worker};
+use crate::config::Worker;
+use crate::config::internal::Connector;
 use crate::error::Failure;
 
 impl Herder {

@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 
 use super::Herder;
-use crate::config::{Connector, Database, Host, Problem, Properties};
+use crate::config::internal::{Connector, Database};
+use crate::config::{Host, Problem, Properties};
 
 impl Herder {
     /// The problem with `config` if another connector, running or not, has its slot.

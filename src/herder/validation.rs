@@ -6,7 +6,8 @@ use tokio::time::timeout;
 
 use super::{Herder, Refusal, offsets::apart};
 use crate::cluster::Cluster;
-use crate::config::{Connector, Field, Plugin, Problem, Properties, Validation, Worker, plugins};
+use crate::config::internal::Connector;
+use crate::config::{Field, Plugin, Problem, Properties, Validation, Worker, plugins};
 use crate::error::Failure;
 use crate::postgres::Session;
 
@@ -88,7 +89,7 @@ impl Herder {
             Ok((_, Connector::Reconciliation(_))) => return Vec::new(),
         };
         let login = apart(async move {
-            let login = timeout(LOGIN, Session::connect(&database, "validation")).await;
+            let login = timeout(LOGIN, Session::open(&database, "validation")).await;
             login.unwrap_or_else(|_| {
                 Err(Failure::retriable(format!(
                     "connect to the database: timed out after {} s",

@@ -7,7 +7,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::listeners::{CONNECTION_TIMEOUT, CONNECTIONS_MAX, REQUEST_BYTES_MAX};
 use super::*;
-use crate::config::{Config, Listener, LoadRequest, load};
+use crate::config::internal::{Config, load};
+use crate::config::{Listener, LoadRequest};
 use crate::error::{Class, Failure};
 use crate::fleet::Fleet;
 use crate::observability::{About, Direction, State as Doing, Telemetry};
@@ -69,7 +70,7 @@ async fn serve(
     let listeners = Listeners::open(&config.worker).await?;
     let address = listeners.addresses()?[0];
     let fleet = Fleet::new(CancellationToken::new());
-    let herder = Herder::of_files(fleet, listeners.worker_id(), config)?;
+    let herder = Herder::for_files(fleet, listeners.worker_id(), config)?;
     listeners.serve(herder.clone(), shutdown.clone()).await?;
     Ok((address, herder))
 }

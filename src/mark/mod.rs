@@ -22,7 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::warn;
 
 use crate::background::{self, SessionFactory};
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::observability::Telemetry;
 use crate::offset::HorizonTracker;
@@ -35,7 +35,7 @@ pub(crate) use tables::{checked_tables, find_table_without_unique_ids};
 /// What the marking thread needs of its connector.
 pub(crate) struct MarkerOptions {
     pub(crate) sessions: SessionFactory,
-    pub(crate) options: RecoveryOptions,
+    pub(crate) has_unsent_condition: bool,
     pub(crate) horizon: HorizonTracker,
     pub(crate) telemetry: Telemetry,
 }

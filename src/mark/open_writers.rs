@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::tables::with_descendants;
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::postgres::Session;
 use crate::recovery::outbox_tables;
@@ -31,9 +31,8 @@ impl OpenWriters {
     pub(super) async fn find(
         session: &Session,
         connector: &SourceConnector,
-        options: &RecoveryOptions,
     ) -> Result<Option<Self>, Failure> {
-        let tables = with_descendants(&outbox_tables(session, connector, options).await?);
+        let tables = with_descendants(&outbox_tables(session, connector).await?);
         let mut writers = Self {
             session: session.clone(),
             query: format!(

@@ -9,7 +9,7 @@ use super::tables::{
     verify_distinct_ids, verify_locked_by_statement,
 };
 use crate::check_result::Outcome;
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::postgres::{Prepared, Session, WRITE, number};
 use crate::source::ComparedTable;
@@ -51,17 +51,20 @@ pub(super) struct MarkSession {
 pub(crate) async fn check(
     session: &Session,
     connector: &SourceConnector,
-    options: &RecoveryOptions,
 ) -> Result<Outcome, Failure> {
-    let Some(statement) = &options.mark_statement else {
-        checked_tables(session, connector, options).await?;
+    let Some(statement) = &connector.recovery.mark_statement else {
+        checked_tables(session, connector).await?;
         let text = "without mark.sent.statement, delivered rows stay unsent";
         return Ok(Outcome::Warning(text.to_owned()));
     };
-    let session = Session::connect(&connector.database, "check").await?;
-    let marking = MarkSession::open(session, connector, options).await?;
+    let session = Session::open(&connector.database, "check").await?;
+    let marking = MarkSession::open(session, connector).await?;
     let tables = &marking.tables;
-    let condition = options.unsent_condition.as_deref().unwrap_or_default();
+    let condition = connector
+        .recovery
+        .unsent_condition
+        .as_deref()
+        .unwrap_or_default();
     let properties = format!("{} {condition}", statement.sql);
     if let Some((table, column)) = find_partition_key_in(tables, &properties) {
         return Ok(Outcome::Warning(format!(
@@ -75,7 +78,7 @@ pub(crate) async fn check(
              share an id, and may be slow"
         )));
     }
-    Ok(match options.unsent_condition {
+    Ok(match connector.recovery.unsent_condition {
         Some(_) => Outcome::Passed("mark.sent.statement and mark.unsent.condition work".to_owned()),
         None => Outcome::Warning(
             "mark.sent.statement works, but without mark.unsent.condition a snapshot also publishes \
@@ -90,18 +93,17 @@ impl MarkSession {
     pub(super) async fn open(
         session: Session,
         connector: &SourceConnector,
-        options: &RecoveryOptions,
     ) -> Result<Self, Failure> {
-        let statement = options.mark_statement.as_ref();
+        let statement = connector.recovery.mark_statement.as_ref();
         let statement =
             statement.ok_or_else(|| Failure::internal("mark rows without a statement"))?;
         let settings = format!("{WRITE}; {SETTINGS}");
         session.run("configure the session", &settings).await?;
-        let tables = checked_tables(&session, connector, options).await?;
+        let tables = checked_tables(&session, connector).await?;
         verify_distinct_ids(&tables)?;
         let guard = InsertGuard::new(&session, &tables).await?;
         let may_share_ids = may_share_ids(&tables);
-        if options.unsent_condition.is_none() {
+        if connector.recovery.unsent_condition.is_none() {
             // Nothing else would show that a policy hides rows from the statement.
             (session.run("configure the session", "SET row_security = off")).await?;
         }

@@ -8,7 +8,7 @@ use tracing::warn;
 use super::queue::BATCH_ROWS;
 use super::session::{LEFT_UNSENT, MarkSession};
 use super::{Ids, MAX_BYTES};
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::offset::Horizon;
 use crate::postgres::Session;
@@ -33,18 +33,20 @@ pub(super) struct Swept {
 pub(super) async fn sweep(
     session: &Session,
     connector: &SourceConnector,
-    options: &RecoveryOptions,
     horizon: &Horizon,
     range: RowRange,
     progress: &Arc<AtomicU64>,
 ) -> Result<Swept, Failure> {
-    let mut comparison = Comparison::open(session, connector, options, None).await?;
+    let mut comparison = Comparison::open(session, connector, None).await?;
     comparison.count_progress_in(progress);
     // Read afterwards, so that it fails if the server has restarted since the session began.
     let server_start_ms = session.server_start_ms().await?;
     let below = range.below.unwrap_or(comparison.next_xid());
     let is_comparable = |from: &u64| below.checked_sub(*from).is_some_and(|age| age < 1 << 30);
-    let condition = match (&options.unsent_condition, range.from.filter(is_comparable)) {
+    let condition = match (
+        &connector.recovery.unsent_condition,
+        range.from.filter(is_comparable),
+    ) {
         (Some(_), _) => Condition::Unsent,
         (None, Some(from)) => Condition::XidRange(from, below),
         (None, None) => Condition::XidBelow(below),
@@ -64,14 +66,14 @@ pub(super) async fn sweep(
 
 /// Marks the rows that a command has published. A failure is only logged, because the command's
 /// events are delivered, and the connector's next start marks them.
-pub(crate) async fn mark_published(connector: &SourceConnector, options: &RecoveryOptions) {
-    if options.mark_statement.is_none() {
+pub(crate) async fn mark_published(connector: &SourceConnector) {
+    if connector.recovery.mark_statement.is_none() {
         return;
     }
-    if options.unsent_condition.is_none() {
+    if connector.recovery.unsent_condition.is_none() {
         return warn!("without mark.unsent.condition, the published rows are not marked as sent");
     }
-    if let Err(failure) = sweep_and_mark(connector, options).await {
+    if let Err(failure) = sweep_and_mark(connector).await {
         warn!(
             error = %failure,
             "cannot mark the published rows as sent; the connector marks them when it next starts"
@@ -79,15 +81,12 @@ pub(crate) async fn mark_published(connector: &SourceConnector, options: &Recove
     }
 }
 
-async fn sweep_and_mark(
-    connector: &SourceConnector,
-    options: &RecoveryOptions,
-) -> Result<(), Failure> {
+async fn sweep_and_mark(connector: &SourceConnector) -> Result<(), Failure> {
     let (horizon, range, progress) = (Horizon::default(), RowRange::default(), Arc::default());
     loop {
-        let session = Session::connect(&connector.database, "mark").await?;
-        let mut swept = sweep(&session, connector, options, &horizon, range, &progress).await?;
-        let mut session = MarkSession::open(session, connector, options).await?;
+        let session = Session::open(&connector.database, "mark").await?;
+        let mut swept = sweep(&session, connector, &horizon, range, &progress).await?;
+        let mut session = MarkSession::open(session, connector).await?;
         while !swept.ids.is_empty() {
             let batch = (swept.ids).split_off(swept.ids.len().saturating_sub(BATCH_ROWS));
             let changed = session.mark(&batch).await?;

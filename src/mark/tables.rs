@@ -1,6 +1,6 @@
 //! What marking requires of the outbox tables.
 
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::postgres::{Session, identifier};
 use crate::recovery::outbox_tables;
@@ -11,9 +11,8 @@ use crate::source::catalog::{self, oid_array};
 pub(crate) async fn checked_tables(
     session: &Session,
     connector: &SourceConnector,
-    options: &RecoveryOptions,
 ) -> Result<Vec<ComparedTable>, Failure> {
-    let tables = outbox_tables(session, connector, options).await?;
+    let tables = outbox_tables(session, connector).await?;
     for table in &tables {
         session.count_unsent(table, "{}").await?;
     }

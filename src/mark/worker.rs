@@ -145,7 +145,7 @@ impl StatementRunner<'_> {
             None => {
                 let sessions = &self.options.sessions;
                 let (session, connector) = sessions.connect(&target.connector, "mark").await?;
-                MarkSession::open(session, &connector, &self.options.options).await?
+                MarkSession::open(session, &connector).await?
             }
         };
         Ok(self.session.insert(session))
@@ -153,7 +153,7 @@ impl StatementRunner<'_> {
 
     /// Without an unsent condition, stores with the offset where the next sweep has to begin.
     fn store_progress(&self) {
-        if self.options.options.unsent_condition.is_none()
+        if !self.options.has_unsent_condition
             && let Some(lsn) = self.queue.marked_through()
         {
             self.options.horizon.update(|horizon| {
@@ -195,18 +195,10 @@ async fn run_sweeps(options: &MarkerOptions, queue: &MarkQueue) {
         let sweeping = async {
             let (session, connector) = options.sessions.connect(&target.connector, "mark").await?;
             if open_writers.is_none() {
-                open_writers = OpenWriters::find(&session, &connector, &options.options).await?;
+                open_writers = OpenWriters::find(&session, &connector).await?;
                 queue.set_awaits_commits(open_writers.is_some());
             }
-            sweep(
-                &session,
-                &connector,
-                &options.options,
-                &horizon,
-                range,
-                queue.progress(),
-            )
-            .await
+            sweep(&session, &connector, &horizon, range, queue.progress()).await
         };
         match sweeping.await {
             Ok(Swept {

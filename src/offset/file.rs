@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::value;
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 
 const FORMAT: &str = "walpost-offsets";

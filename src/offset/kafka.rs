@@ -8,7 +8,8 @@ use serde_json::{Map, Value};
 
 use super::value;
 use super::value::KeyMatch;
-use crate::config::{KafkaProperties, OffsetStorage, SourceConnector, StorageTopic, Worker};
+use crate::config::internal::SourceConnector;
+use crate::config::{KafkaProperties, OffsetStorage, StorageTopic, Worker};
 use crate::error::Failure;
 use crate::kafka::{
     Admin, ClientErrors, Creation, IfMissing, LoggingContext, PolledProducer, ReadEnd, Role,

@@ -30,7 +30,8 @@ pub(crate) use takeover::verify_takeover;
 use value::OffsetMetadata;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
 
-use crate::config::{OffsetStorage, SourceConnector, Worker};
+use crate::config::internal::SourceConnector;
+use crate::config::{OffsetStorage, Worker};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::producer::{Committed, Delivered, PositionRecord};
@@ -78,7 +79,10 @@ impl OffsetStore {
     /// # Errors
     /// `Config` if the store cannot be used as configured, `Gap` if the file is damaged,
     /// `Retriable` on a broker timeout.
-    pub async fn open(worker: &Worker, connector: &SourceConnector) -> Result<Self, Failure> {
+    pub(crate) async fn open_or_create(
+        worker: &Worker,
+        connector: &SourceConnector,
+    ) -> Result<Self, Failure> {
         let backend = match offset_file(worker, connector) {
             Some(path) => Backend::File(FileStore::open(path, connector).await?),
             None => Backend::Kafka(Box::new(KafkaStore::open(worker, connector).await?)),
@@ -89,13 +93,13 @@ impl OffsetStore {
     /// Opens the store without creating anything; `None` when there is none yet.
     ///
     /// # Errors
-    /// As [`OffsetStore::open`].
-    pub async fn open_existing(
+    /// As [`OffsetStore::open_or_create`].
+    pub(crate) async fn open_if_exists(
         worker: &Worker,
         connector: &SourceConnector,
     ) -> Result<Option<Self>, Failure> {
         match offset_file(worker, connector) {
-            Some(path) if path.exists() => Self::open(worker, connector).await.map(Some),
+            Some(path) if path.exists() => Self::open_or_create(worker, connector).await.map(Some),
             Some(_) => Ok(None),
             None => {
                 let store = KafkaStore::open_existing(worker, connector).await?;
@@ -117,8 +121,11 @@ impl OffsetStore {
     /// Checks and describes where offsets would be stored. Creates nothing.
     ///
     /// # Errors
-    /// As [`OffsetStore::open`].
-    pub async fn survey(worker: &Worker, connector: &SourceConnector) -> Result<String, Failure> {
+    /// As [`OffsetStore::open_or_create`].
+    pub(crate) async fn check_location(
+        worker: &Worker,
+        connector: &SourceConnector,
+    ) -> Result<String, Failure> {
         match offset_file(worker, connector) {
             Some(path) => file::check_location(path),
             None => KafkaStore::check_location(worker, connector).await,

@@ -5,7 +5,8 @@
 
 use super::gap::Gap;
 use super::{Partial, SnapshotState, StoredOffset};
-use crate::config::{OffsetMismatch, SnapshotMode, SourceConnector};
+use crate::config::internal::SourceConnector;
+use crate::config::{OffsetMismatch, SnapshotMode};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 
@@ -74,7 +75,7 @@ pub struct Policy {
 
 impl Policy {
     /// The policy of `connector`.
-    pub fn of(connector: &SourceConnector) -> Self {
+    pub(crate) fn for_source(connector: &SourceConnector) -> Self {
         Self {
             connector: connector.name.clone(),
             slot: connector.slot.name.clone(),

@@ -3,7 +3,7 @@
 use tracing::warn;
 
 use super::value::StoredOffset;
-use crate::config::{SourceConnector, Transform};
+use crate::config::internal::{SourceConnector, Transform};
 use crate::error::Failure;
 
 /// Checks that the connector's defaults keep the record format if Debezium wrote the stored offset.

@@ -11,7 +11,8 @@ use super::schema::{Field, Kind, Schema};
 use super::types::{Codec, Measure, Unconvertible, ValueSource};
 use super::value::{Struct, Value, fits};
 use super::{Replaced, defaults, java, names, types};
-use crate::config::{FailureMode, Pattern, SourceConnector, ValueOptions};
+use crate::config::internal::SourceConnector;
+use crate::config::{FailureMode, Pattern, ValueOptions};
 use crate::postgres::row::{Cell, Tuple};
 use crate::source::row::{ColumnFacts, PgTypeKind, Relation, TableFacts};
 

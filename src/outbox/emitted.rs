@@ -15,7 +15,8 @@ use serde_json::value::RawValue;
 use super::schema::{Field, Kind, Schema};
 use super::transform;
 use super::value::{Struct, Value};
-use crate::config::{Converter, SchemaSelection, SourceConnector, TransformKind};
+use crate::config::internal::{SourceConnector, TransformKind};
+use crate::config::{Converter, SchemaSelection};
 
 const PAYLOAD: &str = "payload";
 

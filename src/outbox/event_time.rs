@@ -6,7 +6,7 @@ use super::problem::RowProblem;
 use super::router::{Content, Roles, require};
 use super::schema::Kind;
 use super::value::Value;
-use crate::config;
+use crate::config::internal::Router;
 
 /// Milliseconds that a record can carry: from 1970 to the end of the year 9999, and the -1 that
 /// means none.
@@ -14,7 +14,7 @@ pub(super) const KAFKA_TIMES: RangeInclusive<i64> = -1..=253_402_300_799_999;
 
 /// The record's timestamp; `time_ms` when no column gives one.
 pub(super) fn of(
-    options: &config::Router,
+    options: &Router,
     roles: &Roles,
     content: Content<'_, '_>,
     time_ms: i64,

@@ -12,7 +12,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value as Json;
 
 use super::{Outbox, Outcome};
-use crate::config::{self, SourceConnector};
+use crate::config;
+use crate::config::internal::{SourceConnector, source_from_pairs};
 use crate::kafka::KeyPartitioner;
 use crate::lsn::{CommitInfo, Lsn};
 use crate::postgres::row::{Column, Span, Tuple};
@@ -177,12 +178,10 @@ fn connector(case: &Json, more: &str) -> Result<SourceConnector, String> {
                 .map(|(name, value)| (name.to_owned(), value.to_owned())),
         )
         .collect();
-    config::source_from_pairs("golden", pairs, &config::WorkerPairs::default()).map_err(
-        |problems| {
-            let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
-            problems.join("; ")
-        },
-    )
+    source_from_pairs("golden", pairs, &config::WorkerPairs::default()).map_err(|problems| {
+        let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        problems.join("; ")
+    })
 }
 
 /// Whether rows may take the short way of `plain`.
@@ -193,7 +192,7 @@ enum Way {
 }
 
 fn replay(connector: &SourceConnector, rows: &Json, partitions: u64, way: Way) -> Replay {
-    let mut outbox = Outbox::new(connector, "<run-id>");
+    let mut outbox = Outbox::for_run(connector, "<run-id>");
     let mut relations: HashMap<u64, Arc<Relation>> = HashMap::new();
     let mut commit = None;
     let mut replay = Replay {

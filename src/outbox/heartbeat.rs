@@ -7,7 +7,7 @@ use super::convert::avro::{AvroWriters, Pending};
 use super::draft::{Draft, Part};
 use super::schema::{Field, Kind, Schema};
 use super::value::{Struct, Value};
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::record::Record;
 

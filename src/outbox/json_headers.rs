@@ -1,7 +1,4 @@
 //! `table.field.event.headers`: one header for each member of a JSON object.
-//!
-//! The released type `Router` cannot gain a field, so this option is a placement with a reserved
-//! alias.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};

@@ -65,7 +65,8 @@ use transform::{Raw, RawContent, Routed};
 use value::Value;
 
 use crate::avro::Side;
-use crate::config::{InvalidOp, RecordTime, RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
+use crate::config::{InvalidOp, RecordTime};
 use crate::error::Failure;
 use crate::lsn::{CommitInfo, Lsn};
 use crate::record::{FastMap, Record};
@@ -230,7 +231,7 @@ impl Outbox {
     }
 
     /// For one run of `connector`; `run_id` is a value of the context headers.
-    pub fn new(connector: &SourceConnector, run_id: &str) -> Self {
+    pub(crate) fn for_run(connector: &SourceConnector, run_id: &str) -> Self {
         let routers = transform::routers(&connector.routing.transforms);
         let avro = AvroWriters::new(&connector.routing.converters);
         let routers = routers
@@ -257,9 +258,9 @@ impl Outbox {
 
     /// Adapts the router to `mark.sent.statement`, which may update a row's primary key. Publishing
     /// that update would mark the row again, without end.
-    pub(crate) fn with_marking(self, options: &RecoveryOptions) -> Self {
+    pub(crate) fn with_marking(self) -> Self {
         Self {
-            splits_key_updates: options.mark_statement.is_none(),
+            splits_key_updates: self.connector.recovery.mark_statement.is_none(),
             ..self
         }
     }

@@ -15,7 +15,8 @@ use super::schema::Kind;
 use super::types::Codec;
 use super::value::{Value, is_blank};
 use super::{draft, json_headers};
-use crate::config::{self, Converter, Place, SourceConnector};
+use crate::config::internal::{Router, SourceConnector};
+use crate::config::{self, Converter, Place};
 use crate::postgres::row::{Cell, Tuple};
 use crate::record::{Header, Record};
 
@@ -53,7 +54,7 @@ impl Plain {
     /// is more than a slice.
     pub(super) fn new(
         table: &Table,
-        options: &config::Router,
+        options: &Router,
         roles: &Roles,
         connector: &SourceConnector,
     ) -> Option<Self> {
@@ -72,7 +73,7 @@ impl Plain {
         let column = |at: Option<usize>| at.and_then(|at| table.columns.get(at));
         let mut headers = Vec::new();
         let mut partition = None;
-        for (placement, at) in options.additional_placements().zip(&roles.placements) {
+        for (placement, at) in options.placements.iter().zip(&roles.placements) {
             if at.is_none() && options.ignore_missing && placement.place != Place::Envelope {
                 continue;
             }
@@ -92,7 +93,7 @@ impl Plain {
             true => None,
             false => Some(text_column(roles.route_by)?.index),
         };
-        let json_headers = match options.headers_column() {
+        let json_headers = match options.headers_column.as_deref() {
             Some(_) => Some(text_column(roles.headers)?.index),
             None => None,
         };

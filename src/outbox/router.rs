@@ -19,7 +19,8 @@ use super::topic::TopicCache;
 use super::value::{Struct, Value};
 use super::{Replaced, document, event_time, exact, expand, trace};
 use crate::avro::Side;
-use crate::config::{self, Place};
+use crate::config::Place;
+use crate::config::internal::Router;
 
 /// What a router looks up: columns of a table or members of a decoded message.
 #[derive(Debug, Clone, Copy)]
@@ -156,10 +157,7 @@ pub(super) struct Roles {
 
 impl Roles {
     /// Looks every column up once.
-    pub(super) fn resolve(
-        options: &config::Router,
-        position: impl Fn(&str) -> Option<usize>,
-    ) -> Self {
+    pub(super) fn resolve(options: &Router, position: impl Fn(&str) -> Option<usize>) -> Self {
         let optional = |name: &Option<String>| name.as_deref().and_then(&position);
         Self {
             payload: position(&options.payload),
@@ -171,9 +169,10 @@ impl Roles {
             timestamp: optional(&options.timestamp),
             version: optional(&options.schema_version),
             tracing: optional(&options.tracing),
-            headers: options.headers_column().and_then(&position),
+            headers: options.headers_column.as_deref().and_then(&position),
             placements: options
-                .additional_placements()
+                .placements
+                .iter()
                 .map(|placement| position(&placement.column))
                 .collect(),
         }
@@ -195,7 +194,7 @@ pub(super) struct RouterState {
 
 impl RouterState {
     /// Nothing remembered yet.
-    pub(super) fn new(options: &config::Router, avro: &AvroWriters) -> Self {
+    pub(super) fn new(options: &Router, avro: &AvroWriters) -> Self {
         let registered = avro.has_registered_schema(Side::Value);
         Self {
             topics: TopicCache::new(options.topic.clone()),
@@ -219,7 +218,7 @@ pub(super) struct RouterInput<'r, 'a> {
 
 /// Routes one event.
 pub(super) fn route<'a>(
-    options: &'a config::Router,
+    options: &'a Router,
     roles: &Roles,
     state: &mut RouterState,
     event: RouterInput<'_, 'a>,
@@ -244,7 +243,7 @@ pub(super) fn route<'a>(
 
     let mut value = envelope(options, roles, state, content, payload)?;
     let partition = place(options, roles, content, &mut headers)?;
-    if let Some(column) = options.headers_column() {
+    if let Some(column) = options.headers_column.as_deref() {
         let object = match content {
             Content::Row(..) => {
                 let at = require(roles.headers, column, "headers column")?;
@@ -280,7 +279,7 @@ pub(super) fn route<'a>(
 }
 
 fn key<'a>(
-    options: &config::Router,
+    options: &Router,
     roles: &Roles,
     content: Content<'_, 'a>,
     registered: bool,
@@ -311,7 +310,7 @@ pub(super) fn require(at: Option<usize>, name: &str, what: &str) -> Result<usize
 }
 
 fn routing_value<'a>(
-    options: &config::Router,
+    options: &Router,
     roles: &Roles,
     content: Content<'_, 'a>,
 ) -> Result<Value<'a>, RowProblem> {
@@ -323,7 +322,7 @@ fn routing_value<'a>(
 }
 
 fn expanded<'a>(
-    options: &config::Router,
+    options: &Router,
     state: &mut RouterState,
     payload: Part<'a>,
     altered: &mut bool,
@@ -356,7 +355,7 @@ fn expanded<'a>(
 
 /// The payload itself or, with envelope placements, a struct that holds it.
 fn envelope<'a>(
-    options: &config::Router,
+    options: &Router,
     roles: &Roles,
     state: &mut RouterState,
     content: Content<'_, 'a>,
@@ -364,7 +363,8 @@ fn envelope<'a>(
 ) -> Result<Part<'a>, RowProblem> {
     let members = || {
         options
-            .additional_placements()
+            .placements
+            .iter()
             .zip(&roles.placements)
             .filter(|(placement, _)| placement.place == Place::Envelope)
     };
@@ -434,7 +434,7 @@ fn envelope<'a>(
 
 /// The schema version, where a column for it is configured.
 fn version(
-    options: &config::Router,
+    options: &Router,
     roles: &Roles,
     content: Content<'_, '_>,
 ) -> Result<Option<Option<i32>>, RowProblem> {
@@ -449,7 +449,7 @@ fn version(
 }
 
 /// The first event of its kind gives the envelope its schema, and this one is of another shape.
-fn does_not_fit(options: &config::Router, column: &str) -> RowProblem {
+fn does_not_fit(options: &Router, column: &str) -> RowProblem {
     let reason = match &options.schema_version {
         Some(version) => format!(
             "its type or fields differ from the first event with this schema version, which \
@@ -487,13 +487,13 @@ fn envelope_name(content: Content<'_, '_>, routing_value: &Value<'_>) -> String 
 
 /// Header and partition placements; the last partition wins, even when it is NULL.
 fn place<'a>(
-    options: &'a config::Router,
+    options: &'a Router,
     roles: &Roles,
     content: Content<'_, 'a>,
     headers: &mut Vec<DraftHeader<'a>>,
 ) -> Result<Option<i32>, RowProblem> {
     let mut partition = None;
-    for (placement, at) in options.additional_placements().zip(&roles.placements) {
+    for (placement, at) in options.placements.iter().zip(&roles.placements) {
         if at.is_none() && options.ignore_missing || placement.place == Place::Envelope {
             continue;
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::schema::{Kind, Schema};
 use super::{Dropped, context_header, context_headers, names, transform};
-use crate::config::{Router, SourceConnector};
+use crate::config::internal::{Router, SourceConnector};
 
 /// A router of the chain.
 #[derive(Debug, Clone, Copy)]

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::{Dropped, Item, Notices, Outbox, Outcome};
+use crate::config::internal::source_from_pairs;
 use crate::config::{self, InvalidOp};
 use crate::error::{Class, Failure};
 use crate::lsn::{CommitInfo, Lsn};
@@ -59,8 +60,8 @@ fn outbox(more: &[(&str, &str)]) -> Outbox {
         "bootstrap.servers".to_owned(),
         "localhost:9092".to_owned(),
     )]);
-    let connector = config::source_from_pairs("test", pairs, &worker).unwrap();
-    Outbox::new(&connector, "run")
+    let connector = source_from_pairs("test", pairs, &worker).unwrap();
+    Outbox::for_run(&connector, "run")
 }
 
 fn relation() -> Arc<Relation> {

@@ -114,8 +114,8 @@ pub(super) fn check(topic: &str) -> Result<(), RowProblem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config;
-    use crate::config::{TransformKind, WorkerPairs};
+    use crate::config::WorkerPairs;
+    use crate::config::internal::{TransformKind, source_from_pairs};
 
     /// With the defaults of the Event Router.
     fn topics() -> TopicCache {
@@ -125,7 +125,7 @@ mod tests {
             pair("table.include.list", "public.outbox"),
         ];
         let worker = WorkerPairs(vec![pair("bootstrap.servers", "localhost")]);
-        let connector = config::source_from_pairs("test", pairs, &worker).unwrap();
+        let connector = source_from_pairs("test", pairs, &worker).unwrap();
         match &connector.routing.transforms[..] {
             [transform] if let TransformKind::EventRouter(options) = &transform.kind => {
                 TopicCache::new(options.topic.clone())

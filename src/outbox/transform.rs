@@ -9,7 +9,8 @@ use super::problem::RowProblem;
 use super::router::{Content, Roles, RouterInput, RouterState};
 use super::value::{Struct, Value};
 use super::{Dropped, Subject, TableRouter, document, emitted, expand, router, topic};
-use crate::config::{self, Predicate, PredicateTest, Transform, TransformKind};
+use crate::config::internal::{Router, Transform, TransformKind};
+use crate::config::{Predicate, PredicateTest};
 
 /// A change that no router has turned into a record yet.
 #[derive(Debug)]
@@ -44,7 +45,7 @@ enum ChainRecord<'r, 'a> {
 }
 
 /// The routers of a chain, in its order.
-pub(super) fn routers(chain: &[Transform]) -> impl Iterator<Item = &config::Router> {
+pub(super) fn routers(chain: &[Transform]) -> impl Iterator<Item = &Router> {
     chain.iter().filter_map(|transform| match &transform.kind {
         TransformKind::EventRouter(options) => Some(&**options),
         _ => None,
@@ -52,7 +53,7 @@ pub(super) fn routers(chain: &[Transform]) -> impl Iterator<Item = &config::Rout
 }
 
 /// The only transform, when it is a router that takes every change of `topic`.
-pub(super) fn sole_router<'c>(chain: &'c [Transform], topic: &str) -> Option<&'c config::Router> {
+pub(super) fn sole_router<'c>(chain: &'c [Transform], topic: &str) -> Option<&'c Router> {
     match chain {
         [_] => first_router(chain, topic),
         _ => None,
@@ -60,7 +61,7 @@ pub(super) fn sole_router<'c>(chain: &'c [Transform], topic: &str) -> Option<&'c
 }
 
 /// The first router that takes every change of `topic`, unless a filter takes them before.
-pub(super) fn first_router<'c>(chain: &'c [Transform], topic: &str) -> Option<&'c config::Router> {
+pub(super) fn first_router<'c>(chain: &'c [Transform], topic: &str) -> Option<&'c Router> {
     chain
         .iter()
         .filter(|transform| takes_all(transform.predicate.as_ref(), topic))
@@ -380,7 +381,7 @@ pub(super) fn subject(chain: &[Transform], content: &[u8]) -> Subject {
 
 fn route<'r, 'a>(
     number: usize,
-    options: &'a config::Router,
+    options: &'a Router,
     record: ChainRecord<'r, 'a>,
     routers: &mut [RouterState],
 ) -> Result<ChainRecord<'r, 'a>, RowProblem> {

@@ -11,7 +11,8 @@ use std::task::{Context, Poll, ready};
 use postgres_protocol::authentication::sasl::SCRAM_SHA_256_PLUS;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::config::{Database, Requirements};
+use crate::config::Requirements;
+use crate::config::internal::Database;
 use crate::error::Failure;
 
 /// The server does not authenticate as the configuration requires.
@@ -46,7 +47,7 @@ pub(super) struct AuthCheck {
 impl AuthCheck {
     pub(super) fn new(db: &Database, can_bind: bool) -> Self {
         Self {
-            required: db.requirements(),
+            required: db.requirements.clone(),
             can_bind,
             stage: Stage::Start,
         }
@@ -180,7 +181,7 @@ mod tests {
 
     fn binding_required() -> Checked<()> {
         let url = "postgresql://db/l?channel_binding=require";
-        let db = crate::config::database_at(url, "u").unwrap();
+        let db = crate::config::internal::database_at(url, "u").unwrap();
         Checked::new((), AuthCheck::new(&db, true))
     }
 

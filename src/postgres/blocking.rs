@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, debug, warn};
 
 use super::{Session, literal};
-use crate::config::Database;
+use crate::config::internal::Database;
 use crate::error::{Class, Failure};
 
 /// Selects the reader for [`BlockingWatch::start`]. The time guards against a reused pid.
@@ -98,7 +98,7 @@ impl Reaction {
         );
         tokio::time::sleep(interval).await;
         let session = match self {
-            Self::Warn(database) => &Session::connect(database, "lock monitor").await?,
+            Self::Warn(database) => &Session::open(database, "lock monitor").await?,
             Self::Yield(session) => session,
         };
         loop {

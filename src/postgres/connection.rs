@@ -21,7 +21,7 @@ use super::row::{Cell, Tuple};
 use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
 use super::watchdog::Watchdog;
-use crate::config::Database;
+use crate::config::internal::Database;
 use crate::error::Failure;
 
 /// Writing blocks only when the server takes nothing any more; then it is gone.

@@ -17,7 +17,8 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 use super::auth::{AuthCheck, Checked, Violation};
 use super::socket::{Attempts, Opened, Role, Stream};
 use super::sqlstate::{Doing, ServerError};
-use crate::config::{Database, Host};
+use crate::config::Host;
+use crate::config::internal::Database;
 use crate::error::Failure;
 use crate::lsn::Lsn;
 
@@ -57,8 +58,8 @@ impl Session {
     ///
     /// # Errors
     /// The server cannot be reached (retriable) or refuses us (configuration, about access).
-    pub async fn connect(db: &Database, purpose: &str) -> Result<Session, Failure> {
-        let opened = Self::open(db, purpose, true).await;
+    pub(crate) async fn open(db: &Database, purpose: &str) -> Result<Session, Failure> {
+        let opened = Self::open_with(db, purpose, true).await;
         opened.map_err(|failure| failure.in_words(db.words()))
     }
 
@@ -67,11 +68,11 @@ impl Session {
         db: &Database,
         purpose: &str,
     ) -> Result<Session, Failure> {
-        let opened = Self::open(db, purpose, false).await;
+        let opened = Self::open_with(db, purpose, false).await;
         opened.map_err(|failure| failure.in_words(db.words()))
     }
 
-    async fn open(db: &Database, purpose: &str, configure: bool) -> Result<Session, Failure> {
+    async fn open_with(db: &Database, purpose: &str, configure: bool) -> Result<Session, Failure> {
         let mut attempts = Attempts::new(db);
         let session = loop {
             let opened = attempts.next().await?;

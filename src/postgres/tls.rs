@@ -11,7 +11,8 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 
-use crate::config::{Database, Secret, SslMode, Tls, TlsVersion};
+use crate::config::internal::Database;
+use crate::config::{Secret, SslMode, Tls, TlsVersion};
 use crate::error::Failure;
 use crate::keystore::{self, StoreError};
 use crate::tls::{self, setup};
@@ -32,7 +33,7 @@ impl Client {
     pub(super) fn new(db: &Database) -> Result<Self, Failure> {
         let tls = &db.tls;
         let mut builder = tls::context(ssl::SslMethod::tls_client())?;
-        match db.requirements().tls_version {
+        match db.requirements.tls_version {
             Some(TlsVersion::V1_2) => builder.set_max_proto_version(Some(SslVersion::TLS1_2)),
             Some(TlsVersion::V1_3) => builder.set_min_proto_version(Some(SslVersion::TLS1_3)),
             None => Ok(()),

@@ -15,7 +15,8 @@ use super::prepared::{Text, types};
 use super::session::{ReadyTls, within};
 use super::sqlstate::{Doing, sqlstate};
 use super::{Prepared, Session, number, session_settings};
-use crate::config::{Database, Parameter, SqlType, Statement};
+use crate::config::internal::Database;
+use crate::config::{Parameter, SqlType, Statement};
 use crate::error::Failure;
 
 /// See the module.

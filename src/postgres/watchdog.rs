@@ -10,7 +10,8 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Session;
-use crate::config::{Database, Host};
+use crate::config::Host;
+use crate::config::internal::Database;
 use crate::error::Failure;
 
 #[derive(Debug)]
@@ -73,7 +74,7 @@ async fn watch(database: Arc<Database>, pid: i32) -> Failure {
 }
 
 async fn is_working(database: &Database, pid: i32) -> Result<bool, Failure> {
-    let session = Session::connect(database, "watchdog").await?;
+    let session = Session::open(database, "watchdog").await?;
     let sql = format!(
         "SELECT FROM pg_stat_activity WHERE pid = {pid} \
          AND coalesce(wait_event, '') NOT IN ('ClientRead', 'ClientWrite')"

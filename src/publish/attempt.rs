@@ -15,7 +15,8 @@ use super::slot_reader::SlotReader;
 use super::startup::{Prepared, Start, prepare};
 use super::stream::RunningStream;
 use super::{Recovered, publication, slot_creation, snapshot};
-use crate::config::{Slot, SnapshotMode, SourceConnector, Worker};
+use crate::config::internal::SourceConnector;
+use crate::config::{Slot, SnapshotMode, Worker};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{Decision, Horizon, Partial, Scope, SlotFate, Stored};
@@ -227,7 +228,7 @@ impl<'c> Attempt<'c> {
         publication::prepare(self.context, &ready.session).await?;
         let is_complete = with_snapshot
             && connector.snapshot.select_overrides.is_empty()
-            && self.context.options.unsent_condition.is_none();
+            && self.context.connector.recovery.unsent_condition.is_none();
         let horizon = Horizon {
             scope: if is_complete {
                 Scope::All

@@ -10,7 +10,8 @@ use super::publication::TableLog;
 use super::retry::RetryPlan;
 use super::slot_monitor::{MonitorHandle, SlotMonitor};
 use crate::background::SessionFactory;
-use crate::config::{Definition, RecoveryOptions, SourceConnector, Worker};
+use crate::config::Worker;
+use crate::config::internal::{Definition, SourceConnector};
 use crate::control::Control;
 use crate::credentials::{CredentialSource, Credentials};
 use crate::lsn::Lsn;
@@ -26,7 +27,6 @@ pub(crate) struct Context {
     pub(super) configured: Arc<SourceConnector>,
     /// The connector, pinned to the server that this attempt has connected to.
     pub(crate) connector: Arc<SourceConnector>,
-    pub(crate) options: RecoveryOptions,
     pub(crate) credential_source: Arc<CredentialSource>,
     /// The credentials that this attempt uses.
     pub(super) credentials_in_use: Credentials,
@@ -69,14 +69,13 @@ impl Context {
         telemetry: Telemetry,
         control: Control,
     ) -> (Self, Learned, SlotMonitor) {
-        let options = definition.recovery_options(&connector);
         let learned = Learned {
             has_streamed: false,
             kafka_authenticated: false,
             lacked_publication: false,
             stored: None,
             batch_size: BatchSize::default(),
-            streaming: Streaming::new(definition.streams_in_progress(&connector)),
+            streaming: Streaming::new(connector.streaming),
             plan: RetryPlan::default(),
         };
         let credentials_in_use = Credentials::of_source(&worker, &connector);
@@ -92,6 +91,7 @@ impl Context {
             credentials_in_use,
             credential_source,
             configured: Arc::clone(&connector),
+            table_log: TableLog::new(&connector.recovery),
             connector,
             telemetry,
             monitor: handle,
@@ -99,8 +99,6 @@ impl Context {
             shutdown_deadline: OnceLock::new(),
             run_id: uuid::Uuid::new_v4().to_string(),
             ownership: Ownership::default(),
-            table_log: TableLog::new(&options),
-            options,
             observers: Observers::default(),
             recover_once: None,
         };

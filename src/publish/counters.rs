@@ -8,7 +8,8 @@ use tracing::{error, warn};
 
 use super::context::Context;
 use super::publication::TableLog;
-use crate::config::{InvalidOp, SourceConnector};
+use crate::config::InvalidOp;
+use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, TopicCounter};
 use crate::outbox::{Dropped, Item, Outbox, Replaced, unrouted_warning};
 use crate::record::{FastMap, Record};

@@ -1,6 +1,7 @@
 //! What a startup decision is based on. `run`, `check`, `recover` and `verify` gather it here.
 
-use crate::config::{SourceConnector, Worker};
+use crate::config::Worker;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{
@@ -33,7 +34,7 @@ impl Facts {
         let before = stored.as_ref().and_then(|stored| stored.identity.as_ref());
         let mut past_timelines = Vec::new();
         if before.is_some_and(|before| before.timeline < server.timeline) {
-            let mut replication = Replication::connect(&connector.database).await?;
+            let mut replication = Replication::open(&connector.database).await?;
             past_timelines = replication.timeline_history(server.timeline).await?;
             replication.close().await;
         }
@@ -53,7 +54,7 @@ impl Facts {
         connector: &SourceConnector,
         session: &Session,
     ) -> Result<Self, Failure> {
-        let offset = match OffsetStore::open_existing(worker, connector).await? {
+        let offset = match OffsetStore::open_if_exists(worker, connector).await? {
             Some(mut store) => (store.load().await?, store.loaded_horizon()),
             None => (None, Horizon::default()),
         };
@@ -77,7 +78,7 @@ impl Facts {
         session: &Session,
     ) -> Result<(), Failure> {
         if let (Some(at), false) = (self.offset(), self.is_slot_active())
-            && self.gap(&Policy::of(connector))?.0.is_none()
+            && self.gap(&Policy::for_source(connector))?.0.is_none()
         {
             let range = at..self.server.wal_position;
             self.lacks_publication = session.slot_lacks_publication(connector, range).await?;

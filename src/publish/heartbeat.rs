@@ -11,7 +11,7 @@ use tracing::{Instrument, warn};
 
 use super::context::Context;
 use super::publication::PublicationCheck;
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::credentials::CredentialSource;
 use crate::error::Failure;
 use crate::postgres::Session;
@@ -75,7 +75,7 @@ async fn run_heartbeats(
                 Some(open) => open,
                 None => {
                     let database = credentials.database(&connector.database);
-                    Session::connect(&database, "heartbeat").await?
+                    Session::open(&database, "heartbeat").await?
                 }
             };
             open.execute(query).await?;

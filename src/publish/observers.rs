@@ -32,10 +32,10 @@ pub(crate) struct Observers {
 impl Observers {
     /// Starts the marking thread, if `mark.sent.statement` is set.
     pub(super) fn start(context: &mut Context) -> Result<(), Failure> {
-        if context.options.mark_statement.is_some() {
+        if context.connector.recovery.mark_statement.is_some() {
             context.observers.marker = Some(Marker::start(MarkerOptions {
+                has_unsent_condition: context.connector.recovery.unsent_condition.is_some(),
                 sessions: context.session_factory(),
-                options: context.options.clone(),
                 horizon: context.observers.horizon.clone(),
                 telemetry: context.telemetry.clone(),
             })?);

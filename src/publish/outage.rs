@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backoff::jittered;
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::error::Class;
 use crate::postgres::Session;
 
@@ -19,7 +19,7 @@ const BROKER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Resolves when Postgres or Kafka was unavailable and is reachable again; never if both were
 /// available.
 pub(super) async fn wait_for_recovery(connector: &SourceConnector) {
-    let postgres = async || match Session::connect(&connector.database, "outage").await {
+    let postgres = async || match Session::open(&connector.database, "outage").await {
         Ok(_) => true,
         Err(failure) => failure.class() != Class::Retriable,
     };

@@ -3,7 +3,8 @@
 use tracing::{info, warn};
 
 use super::startup::identity;
-use crate::config::{SourceConnector, Worker};
+use crate::config::Worker;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::kafka::ReadEnd;
 use crate::observability::Telemetry;
@@ -53,7 +54,7 @@ pub(crate) async fn resolve_stored_renames(
     connector: &SourceConnector,
     end: ReadEnd,
 ) -> Result<SourceConnector, Failure> {
-    let Some(mut store) = OffsetStore::open_existing(worker, connector).await? else {
+    let Some(mut store) = OffsetStore::open_if_exists(worker, connector).await? else {
         return Ok(connector.clone());
     };
     store.read_to(end);
@@ -64,7 +65,7 @@ pub(crate) async fn resolve_stored_renames(
         &session.identify_source(&connector.database).await?,
     ));
     store.recall(ownership.clone(), stored.as_ref());
-    let (found, _) = session.inventory(connector, &ownership.all()).await?;
+    let (found, _) = session.read_inventory(connector, &ownership.all()).await?;
     Ok(connector.following(found.renamed))
 }
 

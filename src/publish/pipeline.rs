@@ -130,7 +130,7 @@ impl Pipeline {
             producer.be_wary();
         }
         Self {
-            outbox: Outbox::new(&context.connector, &context.run_id).with_marking(&context.options),
+            outbox: Outbox::for_run(&context.connector, &context.run_id).with_marking(),
             resolver: Resolver::new(&context.connector.routing.converters),
             tables: TableNames::default(),
             drop_reporter: DropReporter::new(context),

@@ -11,7 +11,8 @@ use tracing::warn;
 use super::context::Context;
 use super::heartbeat::LastWarning;
 use super::ownership::track_renames;
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::RecoveryOptions;
+use crate::config::internal::SourceConnector;
 use crate::credentials::CredentialSource;
 use crate::error::Failure;
 use crate::observability::{Telemetry, Trouble};
@@ -207,6 +208,6 @@ impl PublicationCheck {
 
     async fn connect(&self) -> Result<Session, Failure> {
         let database = self.credentials.database(&self.connector.database);
-        Session::connect(&database, "publication").await
+        Session::open(&database, "publication").await
     }
 }

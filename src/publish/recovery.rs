@@ -47,13 +47,7 @@ impl<'c> Attempt<'c> {
         let consistent_point = created.consistent_point;
         let comparing = async {
             let exported = Some((created.snapshot_name.as_str(), consistent_point));
-            let comparison = Comparison::open(
-                &ready.session,
-                &context.connector,
-                &context.options,
-                exported,
-            )
-            .await;
+            let comparison = Comparison::open(&ready.session, &context.connector, exported).await;
             // This also drops a temporary slot, which would retain WAL.
             exporter.close().await;
             let mut comparison = comparison?;
@@ -167,8 +161,8 @@ impl Recovery {
         late_tables.find(session).await?;
         self.add_late_tables(&late_tables.horizon);
         let comparing = async {
-            let (connector, options) = (&late_tables.connector, &late_tables.options);
-            let mut comparison = Comparison::open(session, connector, options, None).await?;
+            let connector = &late_tables.connector;
+            let mut comparison = Comparison::open(session, connector, None).await?;
             let _progress = comparison.log_progress();
             let (report, _) = comparison.find_gap(&self.request).await?;
             Ok(self.result(report, comparison.summary()))

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::credentials::CredentialSource;
 use crate::error::{Class, Failure};
 use crate::observability::{SAMPLE_INTERVAL, ServerHealth, Telemetry, Trouble};
@@ -249,7 +249,7 @@ impl SlotMonitor {
             Some(session) => session,
             None => {
                 let database = self.credential_source.database(&connector.database);
-                Session::connect(&database, "slot monitor").await?
+                Session::open(&database, "slot monitor").await?
             }
         };
         Ok(self.session.insert(session))

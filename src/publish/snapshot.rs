@@ -9,7 +9,7 @@ use tracing::info;
 use super::context::{Context, Learned};
 use super::pipeline::{EventSource, OffsetProgress};
 use super::startup::Prepared;
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::ResumePoint;
 use crate::mark::checked_tables;
@@ -37,7 +37,7 @@ pub(super) async fn take(
 ) -> Result<Option<Stored>, Failure> {
     let connector = &limited_to_unsent_rows(context, &ready.session).await?;
     report_state(context);
-    let mut rows = SnapshotReader::open(&connector.database, connector, snapshot_name, at).await?;
+    let mut rows = SnapshotReader::start(&connector.database, connector, snapshot_name, at).await?;
     let taken = publish(context, learned, ready, &mut rows, (at, None)).await;
     if let Ok(Some(_)) = &taken {
         context.telemetry.snapshot_completed();
@@ -52,8 +52,8 @@ pub(super) async fn limited_to_unsent_rows(
     session: &Session,
 ) -> Result<SourceConnector, Failure> {
     let mut connector = SourceConnector::clone(&context.connector);
-    if context.options.unsent_condition.is_some() {
-        for table in checked_tables(session, &connector, &context.options).await? {
+    if context.connector.recovery.unsent_condition.is_some() {
+        for table in checked_tables(session, &connector).await? {
             let overrides = &mut connector.snapshot.select_overrides;
             let statement = table.select_unsent();
             overrides.entry(table.label).or_insert(statement);

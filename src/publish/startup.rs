@@ -12,7 +12,8 @@ use super::heartbeat::HeartbeatTask;
 use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
-use crate::config::{OffsetStorage, SourceConnector};
+use crate::config::OffsetStorage;
+use crate::config::internal::SourceConnector;
 use crate::control::SlotPermit;
 use crate::error::{Class, Failure};
 use crate::lsn::{Lsn, ResumePoint};
@@ -73,13 +74,13 @@ pub(super) async fn prepare(
     learned: &mut Learned,
 ) -> Result<Option<(Prepared, Start)>, Failure> {
     context.refresh_credentials();
-    if context.options.reads_topics() || context.recover_once.is_some() {
+    if context.connector.recovery.reads_topics() || context.recover_once.is_some() {
         crate::recovery::id_header(&context.configured)?;
     }
     if !learned.has_streamed {
         crate::registry::verify_access(&context.configured.routing.converters).await?;
     }
-    let session = Session::connect(&context.configured.database, "setup").await?;
+    let session = Session::open(&context.configured.database, "setup").await?;
     // Pin all further connections of the attempt to this server.
     context.connector = Arc::new(context.configured.at(session.host()));
     let context = &*context;
@@ -207,14 +208,14 @@ async fn preflight_and_open_store(
         context.telemetry.awaits(Awaited::Offsets);
         preflight.map_err(combine_failures)
     };
-    let opening = OffsetStore::open(&context.worker, connector);
+    let opening = OffsetStore::open_or_create(&context.worker, connector);
     let (preflight, opened) = if learned.has_streamed {
         tokio::try_join!(checking, async { Ok(opening.await) })?
     } else {
         // An invalid configuration must not create anything, not even the offsets topic.
         (checking.await?, opening.await)
     };
-    let recovers = context.options.recovers_gaps || context.recover_once.is_some();
+    let recovers = context.connector.recovery.recovers_gaps || context.recover_once.is_some();
     let store = opened.map_err(|failure| {
         // A recovery can replace an invalidated slot once Kafka is back.
         let slot = preflight.slot.clone().filter(|_| !recovers);
@@ -237,7 +238,7 @@ async fn preflight_and_open_store(
 fn policy(context: &Context, learned: &Learned) -> Policy {
     Policy {
         starting: !learned.has_streamed,
-        ..Policy::of(&context.connector)
+        ..Policy::for_source(&context.connector)
     }
 }
 
@@ -346,7 +347,7 @@ async fn needs_publication_probe(
     }
     let name = &context.connector.publication.name;
     let members = session.publication_checksum(name, facts.server.version);
-    Ok(context.options.recovers_gaps && members.await? != horizon.members)
+    Ok(context.connector.recovery.recovers_gaps && members.await? != horizon.members)
 }
 
 /// Replaces an offset store `failure` with a gap error if the slot is invalidated. Kafka may be

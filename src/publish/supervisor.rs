@@ -17,7 +17,8 @@ use super::retry::{Next, Reason, Remedy, Situation, decide};
 use super::slot_monitor::{DropOutcome, SlotMonitor};
 use super::{RecoverOptions, Recovered};
 use crate::backoff::Backoff;
-use crate::config::{Definition, OffsetStorage, SourceConnector, Worker};
+use crate::config::internal::{Definition, SourceConnector};
+use crate::config::{OffsetStorage, Worker};
 use crate::control::{Control, SlotPermits};
 use crate::error::{Failure, Restart};
 use crate::observability::{About, Direction, Observability, State, Telemetry};
@@ -158,7 +159,7 @@ async fn run_attempts(
         let situation = Situation {
             tolerates: errors.tolerate,
             dead_letter_topic: errors.letters_in_use().map(|letters| &*letters.topic),
-            recovers_gaps: context.options.recovers_gaps,
+            recovers_gaps: context.connector.recovery.recovers_gaps,
             is_stopping: context.control.stop.is_cancelled(),
             aborted,
             stored: learned.stored,

@@ -7,7 +7,7 @@ use super::repair::Repairs;
 use super::row_security::with_remedy;
 use super::{ReconcileRequest, databases, pooler_rejected, report};
 use crate::check_result::{Checks, Outcome, Subject};
-use crate::config::{ReadModel, Reconciliation};
+use crate::config::internal::{ReadModel, Reconciliation};
 use crate::error::Failure;
 use crate::postgres::transaction_pooler;
 

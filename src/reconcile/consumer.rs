@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use crate::config::ReadModel;
+use crate::config::internal::ReadModel;
 use crate::error::{Class, Failure};
 use crate::kafka::{Admin, CommittedOffset, ConsumerGroup, PartitionRange, TopicPartition};
 use crate::postgres::Transactional;

@@ -7,7 +7,8 @@ use std::time::Duration;
 use super::database::ComparedDatabase;
 use super::row_security::policies_hide_nothing;
 use super::verdict::KeySides;
-use crate::config::{Query, Reconciliation, Statement};
+use crate::config::internal::Reconciliation;
+use crate::config::{Query, Statement};
 use crate::error::Failure;
 
 /// For each outbox that the open transaction reads, also through views: the table in which `sql/cleanup.sql`

@@ -7,7 +7,8 @@ use tokio_postgres::{Row, SimpleQueryRow};
 use super::key_type::KeyType;
 use super::row_security::policies_hide_nothing;
 use super::verdict::VersionedState;
-use crate::config::{Database, Parameter, Query, Statement};
+use crate::config::internal::Database;
+use crate::config::{Parameter, Query, Statement};
 use crate::error::Failure;
 use crate::postgres::{BACKEND, BlockingWatch, Prepared, Rows, Session};
 
@@ -161,7 +162,7 @@ async fn reading(
     row_security: bool,
     formats: &str,
 ) -> Result<Session, Failure> {
-    let session = Session::connect(database, "reconcile").await?;
+    let session = Session::open(database, "reconcile").await?;
     session
         .run(
             "make the session read-only",

@@ -25,6 +25,7 @@ pub(crate) mod schedule;
 
 mod verdict;
 
+pub use crate::compat::functions::run_reconciliation as run;
 pub(crate) use check::check;
 pub(crate) use finding::json;
 pub use finding::{KeyFinding, RunTotals};
@@ -42,7 +43,8 @@ use report::RunReport;
 use row_security::with_remedy;
 use verdict::ComparedSides;
 
-use crate::config::{Database, Host, Reconciliation};
+use crate::config::Host;
+use crate::config::internal::{Database, Reconciliation};
 use crate::error::Failure;
 use crate::postgres::transaction_pooler;
 
@@ -81,7 +83,7 @@ pub struct ReconcileRequest {
 /// # Errors
 /// `Config` when a statement does not fit its database or another run of this name is under way,
 /// `Retriable` when a side cannot be reached; what `tell` answers.
-pub async fn run(
+pub(crate) async fn run_once(
     reconciliation: &Reconciliation,
     request: &ReconcileRequest,
     tell: impl FnMut(&KeyFinding) -> Result<(), Failure>,

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::consumer::Consumer;
 use super::verdict::Arrival;
-use crate::config::{Database, ReadModel};
+use crate::config::internal::{Database, ReadModel};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::postgres::{Session, number};
@@ -63,7 +63,7 @@ impl Pipeline {
         wait: Duration,
         repairs: bool,
     ) -> Result<Self, Failure> {
-        let session = Session::connect(source, "reconcile").await?;
+        let session = Session::open(source, "reconcile").await?;
         let attempt = "query the backend PID";
         let row = session.row(attempt, ABOUT).await?;
         Ok(Self {

@@ -10,7 +10,8 @@ use super::ReconcileRequest;
 use super::finding::KeyFinding;
 use super::pipeline::mark;
 use super::verdict::{FindingClass, VersionedState};
-use crate::config::{Database, Parameter, Reconciliation, Statement};
+use crate::config::internal::{Database, Reconciliation};
+use crate::config::{Parameter, Statement};
 use crate::error::Failure;
 use crate::postgres::{Prepared, Session, WRITE};
 
@@ -109,7 +110,7 @@ impl RepairStatement {
                 "repair differences: {property} is not set"
             )));
         };
-        let session = Session::connect(database, "reconcile").await?;
+        let session = Session::open(database, "reconcile").await?;
         session.run("prepare repairs", AT_ONCE).await?;
         session.run("enable writes", WRITE).await?;
         let attempt = format!("run {property}");

@@ -8,7 +8,8 @@ use super::Since;
 use super::database::BEGINNING;
 use super::finding::{KeyFinding, RunTotals, json};
 use super::verdict::FindingClass;
-use crate::config::{Parameter, Reconciliation, SqlType, Statement};
+use crate::config::internal::Reconciliation;
+use crate::config::{Parameter, SqlType, Statement};
 use crate::error::Failure;
 use crate::postgres::{Session, WRITE, literal};
 
@@ -58,7 +59,7 @@ impl RunReport {
         patient: bool,
     ) -> Result<Self, Failure> {
         let name = &reconciliation.name;
-        let session = Session::connect(&reconciliation.database, "reconcile").await?;
+        let session = Session::open(&reconciliation.database, "reconcile").await?;
         // A report need not wait for a standby that is away.
         let local = format!("SET synchronous_commit = local; {WRITE}");
         session.run("configure the report session", &local).await?;

@@ -8,7 +8,7 @@ use tracing::{debug, info, warn};
 
 use super::consumer::UnknownGroup;
 use super::{FindingClass, ReconcileRequest, Run, Since, with_remedy};
-use crate::config::{Connector, Definition, Reconciliation};
+use crate::config::internal::{Connector, Definition, Reconciliation};
 use crate::control::Control;
 use crate::credentials::{self, CredentialSource, Credentials};
 use crate::error::{Class, Failure};
@@ -55,7 +55,7 @@ pub(crate) async fn run(
             continue;
         }
         // Runs can be hours apart. If a provider is unavailable, its last values are used.
-        stop.run_until_cancelled(credentials::fetch(&definition))
+        stop.run_until_cancelled(credentials::providers::fetch(&definition))
             .await;
         let reconciliation = current(&source).unwrap_or_else(|| Arc::clone(&reconciliation));
         telemetry.assigned();

@@ -10,7 +10,7 @@ use super::decision::TableRules;
 use super::fingerprints::is_uuid;
 use super::rows::Row;
 use super::topics::explain_missing_acl;
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::deadletter::{Action, Body, Letter, Log};
 use crate::error::Failure;
 use crate::outbox::timestamp_micros;

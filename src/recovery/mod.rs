@@ -25,7 +25,7 @@ mod verify;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::outbox::router_of;
@@ -70,11 +70,10 @@ pub(crate) struct Comparison {
 pub(crate) async fn outbox_tables(
     session: &Session,
     connector: &SourceConnector,
-    options: &RecoveryOptions,
 ) -> Result<Vec<ComparedTable>, Failure> {
     let router =
         |schema: &str, table: &str| Some(router_of(connector, schema, table).ok()?.options);
-    session.compared_tables(connector, options, router).await
+    session.compared_tables(connector, router).await
 }
 
 impl Comparison {
@@ -82,14 +81,13 @@ impl Comparison {
     pub(crate) async fn open(
         session: &Session,
         connector: &SourceConnector,
-        options: &RecoveryOptions,
         exported: Option<(&str, ResumePoint)>,
     ) -> Result<Self, Failure> {
         let connector = Arc::new(connector.at(session.host()));
         let header = id_header(&connector)?;
-        let tables = outbox_tables(session, &connector, options).await?;
+        let tables = outbox_tables(session, &connector).await?;
         for table in &tables {
-            table.check(&connector.database.user, options)?;
+            table.check(&connector.database.user, &connector.recovery)?;
         }
         let at = exported.map_or(ResumePoint::slot_start(Lsn::MIN), |(_, at)| at);
         let reader = OutboxReader::open(&connector.database, exported.map(|(name, _)| name), at);

@@ -1,6 +1,7 @@
 //! Decides whether a start begins with a recovery, and of which kind.
 
-use crate::config::{SnapshotMode, SourceConnector};
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
 use crate::error::{Class, Failure};
 use crate::lsn::ResumePoint;
 use crate::offset::{
@@ -43,14 +44,15 @@ impl Recovery {
         let connector = &late_tables.connector;
         // The unsent rows are all that a snapshot would publish, so the command can complete one.
         let completes_snapshot =
-            command.is_some() && late_tables.options.unsent_condition.is_some();
+            command.is_some() && late_tables.connector.recovery.unsent_condition.is_some();
         let verify = || verify_recoverable(connector, facts, completes_snapshot);
         if command.is_some() {
             verify()?;
         }
         let snapshots_anyway = policy.snapshot == SnapshotMode::Always && policy.starting;
-        let is_automatic =
-            late_tables.options.recovers_gaps && !snapshots_anyway && facts.offset().is_some();
+        let is_automatic = late_tables.connector.recovery.recovers_gaps
+            && !snapshots_anyway
+            && facts.offset().is_some();
         if command.is_none() && !(is_automatic && verify().is_ok()) {
             return Ok(None);
         }
@@ -204,7 +206,7 @@ async fn was_restored(
     if started_ms <= sample.time_ms {
         return Ok(false);
     }
-    match Comparison::open(session, &late_tables.connector, &late_tables.options, None).await {
+    match Comparison::open(session, &late_tables.connector, None).await {
         Ok(mut comparison) => {
             comparison
                 .was_restored(&facts.horizon, started_ms, has_slot)

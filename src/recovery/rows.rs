@@ -10,7 +10,8 @@ use foldhash::quality::FixedState;
 
 use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use super::letters::letter_key;
-use crate::config::{Place, Router, SourceConnector, TransformKind};
+use crate::config::Place;
+use crate::config::internal::{Router, SourceConnector, TransformKind};
 use crate::error::Failure;
 use crate::event_id::decode_event_id;
 use crate::kafka::KeyPartitioner;
@@ -175,7 +176,7 @@ impl RowRouter {
         id_header: String,
         reader: OutboxReader,
     ) -> Self {
-        let mut outbox = Outbox::new(connector, "");
+        let mut outbox = Outbox::for_run(connector, "");
         outbox.avro().defer_rejections();
         Self {
             reader,

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::fingerprints::Fingerprint;
 use crate::avro::Side;
-use crate::config::{SourceConnector, TransformKind};
+use crate::config::internal::{SourceConnector, TransformKind};
 use crate::error::Failure;
 use crate::event_id::decode_event_id;
 use crate::registry::Reader;

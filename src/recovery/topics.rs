@@ -15,7 +15,8 @@ use super::decision::{LastRecord, Partition, Topic};
 use super::fingerprints::{Fingerprint, Fingerprints};
 use super::horizon::Checkpoint;
 use super::rows::topic_and_key;
-use crate::config::{KafkaProperties, SourceConnector, TransformKind};
+use crate::config::KafkaProperties;
+use crate::config::internal::{SourceConnector, TransformKind};
 use crate::error::Failure;
 use crate::event_id::decode_event_id;
 use crate::kafka::{

@@ -21,7 +21,7 @@ use super::history::{Fingerprint, History};
 use super::position::{Checkpoint, Position, TopicId, TopicPartition};
 use super::progress::PartitionReport;
 use super::resume::{Resumption, Resumptions};
-use crate::config::SinkConnector;
+use crate::config::internal::SinkConnector;
 use crate::error::Failure;
 
 /// Decoded bytes at which a batch is full.

@@ -5,7 +5,8 @@ use super::offset_client::OffsetClient;
 use super::rename::reject_if_renamed;
 use super::store::StoredOffsets;
 use crate::check_result::{Checks, Outcome, Subject};
-use crate::config::{SinkConnector, Statement, Versions};
+use crate::config::internal::SinkConnector;
+use crate::config::{Statement, Versions};
 use crate::error::Failure;
 use crate::postgres::Transactional;
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::config::{Definition, SinkConnector};
+use crate::config::internal::{Definition, SinkConnector};
 use crate::credentials::{CredentialSource, Credentials};
 use crate::error::Failure;
 

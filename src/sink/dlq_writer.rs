@@ -4,7 +4,8 @@ use rdkafka::message::{BorrowedHeaders, BorrowedMessage, Header, Message as _, O
 use rdkafka::producer::BaseRecord;
 
 use super::event::Event;
-use crate::config::{DeadLetters, SinkConnector};
+use crate::config::DeadLetters;
+use crate::config::internal::SinkConnector;
 use crate::deadletter::{Audit, Log};
 use crate::error::Failure;
 use crate::kafka::{LoggingContext, PolledProducer, RECORD_BYTES, Role, Settings, failed_with};

@@ -13,7 +13,8 @@ use sha2::{Digest as _, Sha256};
 use super::history::IdSuffix;
 use super::resent::AvroValue;
 use crate::avro::Side;
-use crate::config::{Converter, Converters, JsonConverter, SinkConnector, Versions};
+use crate::config::internal::SinkConnector;
+use crate::config::{Converter, Converters, JsonConverter, Versions};
 use crate::error::Failure;
 use crate::event_id::{
     EventId, InvalidJson, Wrapping, parse_json_string, strip_envelope, unwrap_scalar,

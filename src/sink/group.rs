@@ -18,7 +18,7 @@ use super::membership::{ConsumerState, Membership, commit, offsets_of};
 use super::offset_client::check_partition_errors;
 use super::position::{Checkpoint, TopicPartition};
 use super::topics;
-use crate::config::SinkConnector;
+use crate::config::internal::SinkConnector;
 use crate::error::{Class, Failure};
 use crate::foreign::with_utf8_header_names;
 use crate::kafka::{

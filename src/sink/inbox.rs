@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::event::Event;
-use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
+use crate::config::internal::SinkConnector;
+use crate::config::{Parameter, SqlType, Statement, Versions};
 use crate::error::Failure;
 use crate::postgres::{Transactional, literal};
 

@@ -11,7 +11,7 @@ use super::history::IdSuffix;
 use super::inbox::{self, ATTEMPT};
 use super::offsets::{PartitionLag, partition_lags};
 use super::resent;
-use crate::config::SinkConnector;
+use crate::config::internal::SinkConnector;
 use crate::deadletter::{Action, FoundLetter, Log};
 use crate::error::{Class, Failure};
 use crate::event_id::decode_event_id;

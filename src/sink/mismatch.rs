@@ -13,7 +13,8 @@ use super::event::{Decoder, Event};
 use super::group::settings;
 use super::history::IdSuffix;
 use super::offset_client::OffsetClient;
-use crate::config::{Converter, SinkConnector};
+use crate::config::Converter;
+use crate::config::internal::SinkConnector;
 use crate::error::Failure;
 use crate::kafka::{Offsets, scan_ranges, spawn_detached};
 

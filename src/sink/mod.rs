@@ -48,7 +48,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tracing::{Span, info};
 
-use crate::config::{Definition, SinkConnector, Worker};
+use crate::config::Worker;
+use crate::config::internal::{Definition, SinkConnector};
 use crate::control::Control;
 use crate::error::Failure;
 use crate::observability::{About, Direction, State, Telemetry};

@@ -20,7 +20,8 @@ use super::event::Event;
 use super::inbox::{self, ATTEMPT};
 use super::resent;
 use super::store::{self, OffsetChanges, OffsetWriter};
-use crate::config::{SinkConnector, Versions};
+use crate::config::Versions;
+use crate::config::internal::SinkConnector;
 use crate::error::{Class, Failure};
 use crate::postgres::{Query, Transactional, is_refusal, sqlstate};
 

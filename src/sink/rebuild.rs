@@ -13,7 +13,8 @@ use super::offset_client::OffsetClient;
 use super::position::{PartitionLog, TopicPartition};
 use super::resume::resets_to;
 use super::store::StoredOffsets;
-use crate::config::{SinkConnector, Versions};
+use crate::config::Versions;
+use crate::config::internal::SinkConnector;
 use crate::error::Failure;
 use crate::kafka::{Admin, Offsets, scan_ranges};
 

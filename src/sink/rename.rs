@@ -10,7 +10,7 @@ use super::dlq::letters;
 use super::offsets::{inbox_tables, require_empty_group};
 use super::position::{PartitionLog, TopicPartition};
 use super::store::{self, StoredOffsets};
-use crate::config::SinkConnector;
+use crate::config::internal::SinkConnector;
 use crate::deadletter::Log;
 use crate::error::Failure;
 use crate::postgres::{Transactional, literal};

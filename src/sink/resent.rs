@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::event::Event;
 use super::inbox::{self, ATTEMPT};
 use crate::avro::Schema;
-use crate::config::SinkConnector;
+use crate::config::internal::SinkConnector;
 use crate::error::Failure;
 use crate::postgres::Transactional;
 

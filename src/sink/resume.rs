@@ -14,7 +14,7 @@ use super::rename::{reject_if_renamed, shell_word};
 use super::retention::compacted_topics;
 use super::search::{self, Finding, Search, Searches};
 use super::store::{self, OffsetChanges, StoredOffsets};
-use crate::config::SinkConnector;
+use crate::config::internal::SinkConnector;
 use crate::error::Failure;
 
 /// Gaps that one error message lists.

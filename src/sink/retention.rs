@@ -12,7 +12,7 @@ use super::Context;
 use super::offset_client::{OffsetClient, blocking};
 use super::position::TopicPartition;
 use crate::check_result::Outcome;
-use crate::config::SinkConnector;
+use crate::config::internal::SinkConnector;
 use crate::error::{Class, Failure};
 use crate::kafka::{Admin, classify, failed_with};
 use crate::postgres::{Transactional, literal};

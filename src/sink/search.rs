@@ -24,7 +24,7 @@ use super::offset_client::OffsetClient;
 pub(super) use super::position::Finding;
 use super::position::{Checkpoint, PartitionLog, Position, TopicPartition};
 use super::store;
-use crate::config::SinkConnector;
+use crate::config::internal::SinkConnector;
 use crate::error::Failure;
 use crate::foreign::leader_epoch;
 use crate::kafka::{Offsets, scan_ranges};

@@ -17,7 +17,8 @@ use super::history::History;
 use super::legacy_metadata::InboxEvidence;
 use super::position::{Checkpoint, PartitionLog, Position, TopicPartition};
 use super::retention::RETENTION_MARGIN;
-use crate::config::{Parameter, SinkConnector, SqlType, Statement, Versions};
+use crate::config::internal::SinkConnector;
+use crate::config::{Parameter, SqlType, Statement, Versions};
 use crate::error::Failure;
 use crate::postgres::{Query, Transactional, literal, number};
 

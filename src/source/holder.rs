@@ -5,7 +5,7 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::postgres::{Session, literal};
 

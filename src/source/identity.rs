@@ -2,7 +2,7 @@
 //! the SQL functions that return the same.
 
 use super::replication::{Replication, first};
-use crate::config::Database;
+use crate::config::internal::Database;
 use crate::error::Failure;
 use crate::postgres::{Doing, ServerIdentity, Session, number};
 
@@ -50,7 +50,7 @@ impl Session {
     pub(crate) async fn identify_source(&self, db: &Database) -> Result<ServerIdentity, Failure> {
         let mut db = db.clone();
         db.hosts = vec![self.host().clone()];
-        match Replication::connect(&db).await {
+        match Replication::open(&db).await {
             Ok(mut replication) => {
                 let identity = replication.identify(self).await;
                 replication.close().await;

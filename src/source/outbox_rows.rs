@@ -16,7 +16,7 @@ use tracing::warn;
 use super::SnapshotProgress;
 use super::row::{Change, Event, Operation, Relation, TableFacts};
 use super::snapshot::{SnapshotReader, Step};
-use crate::config::Database;
+use crate::config::internal::Database;
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::postgres::row::{Cell, Tuple};

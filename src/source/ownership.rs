@@ -4,7 +4,8 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::catalog::{Publication, Table};
-use crate::config::{Renamed, SourceConnector, TableFilter};
+use crate::config::internal::SourceConnector;
+use crate::config::{Renamed, TableFilter};
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{Own, OwnTables};
@@ -29,7 +30,7 @@ impl Session {
     ///
     /// # Errors
     /// A query fails.
-    pub async fn inventory(
+    pub(crate) async fn read_inventory(
         &self,
         connector: &SourceConnector,
         known: &OwnTables,

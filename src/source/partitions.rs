@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use super::catalog::Table;
 use super::row::Relation;
-use crate::config::Database;
+use crate::config::internal::Database;
 use crate::error::Failure;
 use crate::postgres::Session;
 
@@ -57,7 +57,7 @@ impl Partitions {
         let lookup = Box::pin(async move {
             let session = match session {
                 Some(session) => session,
-                None => Session::connect(&database, "partitions").await?,
+                None => Session::open(&database, "partitions").await?,
             };
             let ancestors = match publication {
                 Some(publication) => ancestors(&session, &relation, &publication).await?,

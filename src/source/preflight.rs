@@ -15,7 +15,8 @@ use super::service::UNMANAGED;
 use super::slot::SlotState;
 use super::snapshot::is_read_with_parent;
 use crate::check_result::Outcome;
-use crate::config::{Autocreate, SnapshotMode, SourceConnector};
+use crate::config::internal::SourceConnector;
+use crate::config::{Autocreate, SnapshotMode};
 use crate::error::Failure;
 use crate::postgres::{ServerIdentity, Session, identifier, number, qualified};
 
@@ -40,13 +41,16 @@ impl Session {
     ///
     /// # Errors
     /// All problems found.
-    pub async fn preflight(&self, connector: &SourceConnector) -> Result<Preflight, Vec<Failure>> {
+    pub(crate) async fn run_preflight(
+        &self,
+        connector: &SourceConnector,
+    ) -> Result<Preflight, Vec<Failure>> {
         let mut check = Check::new(self, connector);
         let found = check.run_strictly().await;
         check.finish(found)
     }
 
-    /// [`Session::preflight`] as check results: a summary and the warnings, or else the failures.
+    /// [`Session::run_preflight`] as check results: a summary and the warnings, or else the failures.
     pub(crate) async fn preflight_outcomes(&self, connector: &SourceConnector) -> Vec<Outcome> {
         let mut check = Check::new(self, connector);
         let found = check.run_strictly().await;
@@ -63,7 +67,7 @@ impl Session {
         }
     }
 
-    /// [`Session::preflight`] without the problems of individual tables, which must not stop the
+    /// [`Session::run_preflight`] without the problems of individual tables, which must not stop the
     /// others. `run` reports those from its [`Coverage`].
     pub(crate) async fn preflight_for_run(
         &self,
@@ -79,7 +83,7 @@ impl Session {
     ///
     /// # Errors
     /// The catalog cannot be read.
-    pub async fn publication_trouble(
+    pub(crate) async fn publication_problems(
         &self,
         connector: &SourceConnector,
     ) -> Result<Option<String>, Failure> {
@@ -368,7 +372,7 @@ impl<'a> Check<'a> {
     /// and a pooler in between shows here.
     async fn replication(&mut self) -> Result<ServerIdentity, Failure> {
         let database = &self.connector.database;
-        match Replication::connect(database).await {
+        match Replication::open(database).await {
             Ok(mut replication) => {
                 let identity = replication.identify(self.session).await;
                 replication.close().await;

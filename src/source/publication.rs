@@ -2,7 +2,8 @@
 
 use super::catalog::{Publication, Table, TableName};
 use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
-use crate::config::{Autocreate, InvalidOp, SourceConnector, TransformKind};
+use crate::config::internal::{SourceConnector, TransformKind};
+use crate::config::{Autocreate, InvalidOp};
 use crate::error::Failure;
 use crate::postgres::{Session, identifier, literal, qualified};
 
@@ -19,19 +20,11 @@ impl Session {
     /// Creates the publication if the connector's mode says so, for the outbox tables only. Adds
     /// tables that it lacks where mode and role allow; in mode `filtered`, also removes others. Call
     /// it before the slot is created: a slot cannot decode rows older than its publication.
+    /// Also returns what is still wrong with individual tables.
     ///
     /// # Errors
     /// It is missing and may not be created, no table matches, or a right is missing; the text
     /// holds the statement to run.
-    pub async fn ensure_publication(
-        &self,
-        connector: &SourceConnector,
-    ) -> Result<PublicationReport, Failure> {
-        let (report, _) = self.prepare_publication(connector).await?;
-        Ok(report)
-    }
-
-    /// [`Session::ensure_publication`], and what is still wrong with individual tables.
     pub(crate) async fn prepare_publication(
         &self,
         connector: &SourceConnector,

@@ -6,7 +6,7 @@ use std::ops::Range;
 use tokio::time::sleep_until;
 
 use super::{Foreign, Replication, Source, StartOptions};
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::error::{Class, Failure};
 use crate::lsn::Lsn;
 use crate::offset::Ownership;

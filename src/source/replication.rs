@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::stream::Source;
 use super::streaming::{Protocol, ProtocolSwitch};
-use crate::config::{Database, Slot, SourceConnector, TableFilter};
+use crate::config::internal::{Database, SourceConnector};
+use crate::config::{Slot, TableFilter};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{Ownership, Partial};
@@ -94,7 +95,7 @@ impl Replication {
     ///
     /// # Errors
     /// The server cannot be reached (retriable) or refuses us (configuration, about access).
-    pub async fn connect(db: &Database) -> Result<Replication, Failure> {
+    pub(crate) async fn open(db: &Database) -> Result<Replication, Failure> {
         Ok(Self {
             connection: Connection::open(db, Purpose::Replication).await?,
             database: db.clone(),
@@ -104,7 +105,7 @@ impl Replication {
 
     /// Connects on behalf of a connector, which its standbys can then recognise as the slot's holder.
     pub(crate) async fn connect_for(connector: &SourceConnector) -> Result<Replication, Failure> {
-        let mut replication = Self::connect(&connector.database).await?;
+        let mut replication = Self::open(&connector.database).await?;
         replication.sender_timeout = connector.wal_sender_timeout;
         let (attempt, sql) = (
             "take the connector's advisory lock",

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::catalog::{Publication, Table, oid_array, with_descendants};
 use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
-use crate::config::{Database, SourceConnector};
+use crate::config::internal::{Database, SourceConnector};
 use crate::error::Failure;
 use crate::lsn::ResumePoint;
 use crate::postgres::protocol::{parse_data_row, parse_row_description};
@@ -74,14 +74,14 @@ impl SnapshotReader {
     /// # Errors
     /// The server cannot be reached or refuses; the snapshot is gone because the connection that
     /// exported it is (both as their SQLSTATE says).
-    pub async fn open(
+    pub(crate) async fn start(
         db: &Database,
         connector: &SourceConnector,
         snapshot_name: Option<&str>,
         at: ResumePoint,
     ) -> Result<SnapshotReader, Failure> {
         let mut reader = Self::begin(db, snapshot_name, at).await?;
-        let session = Session::connect(db, "snapshot catalog").await?;
+        let session = Session::open(db, "snapshot catalog").await?;
         let tables = tables_to_read(&session, connector).await?;
         let estimated_rows = estimate(&tables);
         reader.queue(tables);

@@ -23,7 +23,7 @@ use super::replication::{Foreign, StartOptions, Walsender};
 use super::row::Event;
 use super::streaming::{ProtocolSwitch, Replay};
 use super::transaction::{TransactionState, Unfinished};
-use crate::config::Database;
+use crate::config::internal::Database;
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::Stored;

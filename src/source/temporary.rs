@@ -8,7 +8,8 @@ use tokio::time::{Instant, timeout};
 
 use super::row::Event;
 use super::{Foreign, Replication, SYNCHRONOUS_STANDBY, Source, StartOptions};
-use crate::config::{Slot, SourceConnector};
+use crate::config::Slot;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{OwnTables, Ownership};
@@ -38,7 +39,7 @@ impl TemporaryStream {
             name: format!("walpost_{purpose}_{}", uuid::Uuid::new_v4().simple()),
             ..connector.slot.clone()
         };
-        let mut replication = Replication::connect(&connector.at(session.host()).database).await?;
+        let mut replication = Replication::open(&connector.at(session.host()).database).await?;
         replication.sender_timeout = Some(SENDER_TIMEOUT);
         let read = create(session, &mut replication, &slot).await?;
         let messages = connector.wants_messages() || also.is_some();
@@ -100,7 +101,7 @@ async fn require_stream(session: &Session, connector: &SourceConnector) -> Resul
              publication.name, or create it for the outbox table (sql/publication.sql)"
         )));
     }
-    if let Some(problem) = session.publication_trouble(connector).await? {
+    if let Some(problem) = session.publication_problems(connector).await? {
         return Err(Failure::config(problem));
     }
     // Our confirmations would release commits that no replica has.

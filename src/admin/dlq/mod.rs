@@ -12,7 +12,8 @@ use std::fmt;
 pub(crate) use entry::Entry;
 pub use filter::LetterFilter;
 
-use crate::config::{Config, Connector, DeadLetters, Definition, SinkConnector};
+use crate::config::DeadLetters;
+use crate::config::internal::{Config, Connector, SinkConnector};
 use crate::deadletter::Log;
 use crate::error::Failure;
 use crate::mark::mark_published;
@@ -24,7 +25,6 @@ use source::Source;
 pub(crate) struct Queue<'c> {
     owner: Owner<'c>,
     log: Log,
-    definition: &'c Definition,
 }
 
 enum Owner<'c> {
@@ -51,12 +51,10 @@ impl<'c> Queue<'c> {
         let queue = match connector {
             Connector::Source(source) => source.errors.dead_letters.as_ref().map(|topics| Self {
                 log: Log::new(name, topics, &source.delivery.producer),
-                definition: &config.definition,
                 owner: Owner::Source((&config.worker, source, topics)),
             }),
             Connector::Sink(sink) => sink.errors.dead_letters.as_ref().map(|topics| Self {
                 log: Log::new(name, topics, &sink.producer),
-                definition: &config.definition,
                 owner: Owner::Sink(sink, topics),
             }),
             Connector::Reconciliation(_) => None,
@@ -97,11 +95,10 @@ impl<'c> Queue<'c> {
             Owner::Source(source) => {
                 self.log.create(true).await?;
                 let (_, connector, _) = source;
-                let options = self.definition.recovery_options(connector);
-                let replay = Replay::start(source, &options, self.log, by).await?;
+                let replay = Replay::start(source, self.log, by).await?;
                 let settled = replay.run(filter).await;
                 // A failed replay may have published some records.
-                mark_published(connector, &options).await;
+                mark_published(connector).await;
                 settled
             }
             Owner::Sink(sink, topics) => {
@@ -133,7 +130,7 @@ impl<'c> Queue<'c> {
 ///
 /// # Errors
 /// The dead-letter topic is not configured or cannot be read.
-pub async fn waiting_letters(
+pub(crate) async fn waiting_letters(
     config: &Config,
     mut take: impl FnMut(serde_json::Value),
 ) -> Result<(), Failure> {

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::deadletter::{Body, Letter, LetterId, RowOperation};
 use crate::error::Failure;
 use crate::mark::find_table_without_unique_ids;
@@ -29,10 +29,9 @@ impl Repeats {
     pub(super) async fn new(
         session: &Session,
         connector: &SourceConnector,
-        options: &RecoveryOptions,
     ) -> Result<Self, Failure> {
-        let marked_tables = match options.unsent_condition {
-            Some(_) => outbox_tables(session, connector, options).await?,
+        let marked_tables = match connector.recovery.unsent_condition {
+            Some(_) => outbox_tables(session, connector).await?,
             None => Vec::new(),
         };
         let ambiguous = find_table_without_unique_ids(&marked_tables);

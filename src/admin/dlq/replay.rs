@@ -16,7 +16,7 @@ use super::repeats::Repeats;
 use super::source::{Auditor, Source, each};
 use super::{LetterFilter, Settled, letters, none};
 use crate::admin::produce::{flush, send};
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
 use crate::error::Failure;
 use crate::outbox::{Item, Outbox, Outcome};
@@ -75,20 +75,15 @@ pub(super) struct Replay<'c> {
 }
 
 impl<'c> Replay<'c> {
-    pub(super) async fn start(
-        source: Source<'c>,
-        options: &RecoveryOptions,
-        log: Log,
-        by: &str,
-    ) -> Result<Self, Failure> {
+    pub(super) async fn start(source: Source<'c>, log: Log, by: &str) -> Result<Self, Failure> {
         let (_, connector, topics) = source;
-        let session = Session::connect(&connector.database, "dlq").await?;
+        let session = Session::open(&connector.database, "dlq").await?;
         alone(&session, connector).await?;
         Ok(Self {
             log,
-            repeats: Repeats::new(&session, connector, options).await?,
+            repeats: Repeats::new(&session, connector).await?,
             session,
-            outbox: Outbox::new(connector, &uuid::Uuid::new_v4().to_string()),
+            outbox: Outbox::for_run(connector, &uuid::Uuid::new_v4().to_string()),
             resolver: Resolver::new(&connector.routing.converters),
             bound: HashMap::new(),
             audits: Auditor::open(source, by).await?,

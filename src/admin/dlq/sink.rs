@@ -1,7 +1,7 @@
 //! The dead-letter queue of a sink.
 
 use super::{LetterFilter, none};
-use crate::config::SinkConnector;
+use crate::config::internal::SinkConnector;
 use crate::deadletter::{FoundLetter, Log};
 use crate::error::Failure;
 use crate::sink::{self, SinkLetter};

@@ -4,7 +4,8 @@ use tokio::sync::mpsc;
 
 use super::LetterFilter;
 use crate::admin::produce;
-use crate::config::{DeadLetters, SourceConnector, Worker};
+use crate::config::internal::SourceConnector;
+use crate::config::{DeadLetters, Worker};
 use crate::deadletter::{Action, Audit, FoundLetter, Letter, Log, News};
 use crate::error::Failure;
 use crate::producer::Producer;

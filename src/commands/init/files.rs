@@ -173,7 +173,7 @@ pub(super) fn source(
     let (tls, columns) = (&database.tls, &table.columns);
     let mode = Some(tls.mode).filter(|mode| *mode != SslMode::Prefer);
     let unless = |value: &str, usual: &str| Some(value.to_owned()).filter(|value| value != usual);
-    let required = database.requirements().settings();
+    let required = database.requirements.settings();
     let required = |name: &str| Some(required.iter().find(|(it, _)| *it == name)?.1.clone());
     let mut pairs = vec![
         ("database.hostname", Some(hostname)),

@@ -29,7 +29,8 @@ use super::shell::{program, quoted};
 use crate::admin::check::{IdleSlot, check_source, probe};
 use crate::admin::partitioner::{Samples, sample_keys};
 use crate::check_result::{Checks, Outcome, Subject};
-use crate::config::{Connector, LoadRequest, Secret, load};
+use crate::config::internal::{Connector, load};
+use crate::config::{LoadRequest, Secret};
 use crate::error::{Class, Failure};
 use crate::postgres::Session;
 use crate::source::OutboxTable;
@@ -349,15 +350,7 @@ async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 
         }
         let mut checks = Checks::new(&source.name);
         checks.add(Subject::Kafka, kafka);
-        let options = config.definition.recovery_options(source);
-        check_source(
-            &config.worker,
-            source,
-            &options,
-            IdleSlot::Leave,
-            &mut checks,
-        )
-        .await;
+        check_source(&config.worker, source, IdleSlot::Leave, &mut checks).await;
         for (subject, outcome) in checks.results {
             match outcome {
                 Outcome::Warning(_) => dialogue.tell(outcome.to_string()),

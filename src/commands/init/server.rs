@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use super::InitRequest;
 use super::dialogue::Dialogue;
-use crate::config::{Database, Host, Secret, SslMode, database_at, url_query};
+use crate::config::internal::{Database, database_at};
+use crate::config::{Host, Secret, SslMode, url_query};
 use crate::error::Failure;
 use crate::http_client::encode_component;
 use crate::postgres::Session;
@@ -137,7 +138,7 @@ impl InitRequest {
 
     async fn try_to_connect(&self, dialogue: &mut Dialogue) -> Result<(Session, Login), Failure> {
         let login = self.login(dialogue)?;
-        let session = Session::connect(&login.database, "init").await;
+        let session = Session::open(&login.database, "init").await;
         Ok((session.map_err(|failure| failure.in_words(&WORDS))?, login))
     }
 
@@ -190,7 +191,7 @@ pub(super) fn address(database: &Database, user: Option<&str>) -> String {
     let given = parameters
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name}={}", value?)));
-    let required = database.requirements().settings().into_iter();
+    let required = database.requirements.settings().into_iter();
     let required = required.map(|(name, value)| format!("{name}={}", encode_component(&value)));
     let given: Vec<String> = given.chain(required).collect();
     if !given.is_empty() {

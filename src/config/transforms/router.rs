@@ -10,7 +10,7 @@ use crate::config::{java, value};
 /// What the options mean.
 pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
     let ignore_missing = view.choice("table.field.additional.missing") == "ignore";
-    let mut placements = match view.configured("table.fields.additional.placement") {
+    let placements = match view.configured("table.fields.additional.placement") {
         Some(text) => value::placements(text).unwrap_or_default(),
         None => Vec::new(),
     };
@@ -21,8 +21,6 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
         );
         view.problem("table.fields.additional.placement", text, findings);
     }
-    let headers = view.optional("table.field.event.headers");
-    placements.extend(headers.map(Placement::of_members));
     let own = view.beside(&OWN);
     Some(Router {
         id: view.text("table.field.event.id"),
@@ -40,6 +38,7 @@ pub(super) fn read(view: &View<'_>, findings: &mut Findings) -> Option<Router> {
             findings,
         )?,
         placements,
+        headers_column: view.optional("table.field.event.headers"),
         ignore_missing,
         tombstone_on_empty: view.flag("route.tombstone.on.empty.payload"),
         invalid_op: match view.choice("table.op.invalid.behavior") {

@@ -3,36 +3,38 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{Host, SessionTarget};
+use super::{Host, Requirements, SessionTarget};
 use crate::config::secret::Secret;
 
 /// How to reach Postgres.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Database {
+pub(crate) struct Database {
     /// `database.hostname` and `database.port`, in the order in which they are tried.
-    pub hosts: Vec<Host>,
+    pub(crate) hosts: Vec<Host>,
     /// `database.target.session.attrs`.
-    pub target: SessionTarget,
+    pub(crate) target: SessionTarget,
     /// `database.user`.
-    pub user: String,
+    pub(crate) user: String,
     /// `database.password`.
-    pub password: Option<Secret>,
+    pub(crate) password: Option<Secret>,
     /// IAM authentication, which replaces the password.
-    pub iam: Option<RdsIam>,
+    pub(crate) iam: Option<RdsIam>,
     /// `database.dbname`.
-    pub dbname: String,
+    pub(crate) dbname: String,
     /// TLS.
-    pub tls: Tls,
+    pub(crate) tls: Tls,
     /// `database.tcpKeepAlive`.
-    pub tcp_keepalive: bool,
+    pub(crate) tcp_keepalive: bool,
     /// `database.initial.statements`, split.
-    pub initial_statements: Vec<String>,
+    pub(crate) initial_statements: Vec<String>,
     /// `database.query.timeout.ms`, or `socketTimeout` in `connection.url`; zero means none.
-    pub query_timeout: Duration,
+    pub(crate) query_timeout: Duration,
     /// `connection.validation.timeout.ms`: bound on one attempt to connect.
-    pub connect_timeout: Duration,
+    pub(crate) connect_timeout: Duration,
     /// Said by `connection.url` and what stands beside it, not by `database.*`.
-    pub by_url: bool,
+    pub(crate) by_url: bool,
+    /// `require_auth`, channel binding and the TLS version.
+    pub(crate) requirements: Requirements,
 }
 
 impl Database {
@@ -53,7 +55,7 @@ impl Database {
     }
 
     /// What the properties that messages name are called here, where they are not `database.*`.
-    pub fn words(&self) -> &'static [(&'static str, &'static str)] {
+    pub(crate) fn words(&self) -> &'static [(&'static str, &'static str)] {
         match self.by_url {
             true => &[
                 ("database.user", "connection.username"),

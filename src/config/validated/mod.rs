@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 /// What one file describes.
 #[derive(Debug, Clone)]
-pub enum Connector {
+pub(crate) enum Connector {
     /// From a slot to Kafka.
     Source(Arc<SourceConnector>),
     /// From Kafka to a read model.
@@ -44,7 +44,7 @@ pub enum Connector {
 
 impl Connector {
     /// `name`.
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         match self {
             Connector::Source(source) => &source.name,
             Connector::Sink(sink) => &sink.name,
@@ -61,7 +61,7 @@ impl Connector {
     }
 
     /// The file it came from, for messages.
-    pub fn origin(&self) -> &str {
+    pub(crate) fn origin(&self) -> &str {
         match self {
             Connector::Source(source) => &source.origin,
             Connector::Sink(sink) => &sink.origin,

@@ -7,59 +7,59 @@ use crate::config::{Parameter, SqlType, Statement};
 
 /// What `walpost reconcile` compares, and how.
 #[derive(Debug, Clone)]
-pub struct Reconciliation {
+pub(crate) struct Reconciliation {
     /// `name`.
-    pub name: String,
+    pub(crate) name: String,
     /// The file it came from, for messages.
-    pub origin: String,
+    pub(crate) origin: String,
     /// `database.*`: where the business rows and the outbox are.
-    pub database: Database,
+    pub(crate) database: Database,
     /// `reconcile.business`.
-    pub business: Query,
+    pub(crate) business: Query,
     /// `reconcile.log`.
-    pub log: Option<Query>,
+    pub(crate) log: Option<Query>,
     /// `reconcile.log.retention.ms`.
-    pub log_retention: Option<Duration>,
+    pub(crate) log_retention: Option<Duration>,
     /// `reconcile.row.security`.
-    pub row_security: bool,
+    pub(crate) row_security: bool,
     /// `reconcile.repair.log`.
-    pub repair_log: Option<Statement>,
+    pub(crate) repair_log: Option<Statement>,
     /// `reconcile.read` and all that only it needs.
-    pub read: Option<ReadModel>,
+    pub(crate) read: Option<ReadModel>,
     /// `reconcile.window.ms`.
-    pub window: Duration,
+    pub(crate) window: Duration,
     /// `reconcile.wait.ms`.
-    pub wait: Duration,
+    pub(crate) wait: Duration,
     /// `reconcile.interval.ms`.
-    pub interval: Duration,
+    pub(crate) interval: Duration,
     /// `reconcile.all.interval.ms`.
-    pub all_interval: Option<Duration>,
+    pub(crate) all_interval: Option<Duration>,
     /// `reconcile.keep.ms`.
-    pub keep: Duration,
+    pub(crate) keep: Duration,
 }
 
 impl Reconciliation {
     /// The queries that the source answers.
-    pub fn at_source(&self) -> Vec<&Query> {
+    pub(crate) fn at_source(&self) -> Vec<&Query> {
         std::iter::once(&self.business).chain(&self.log).collect()
     }
 }
 
 /// The read side, and the way to it.
 #[derive(Debug, Clone)]
-pub struct ReadModel {
+pub(crate) struct ReadModel {
     /// `reconcile.read`.
-    pub query: Query,
+    pub(crate) query: Query,
     /// `reconcile.repair.read`.
-    pub repair: Option<Statement>,
+    pub(crate) repair: Option<Statement>,
     /// `connection.*`.
-    pub database: Database,
+    pub(crate) database: Database,
     /// `slot.name`: the slot that events are published from.
-    pub slot: String,
+    pub(crate) slot: String,
     /// `topics` or `topics.regex`: where they are published to.
-    pub topics: Topics,
+    pub(crate) topics: Topics,
     /// Properties of the consumer that applies them, `group.id` included.
-    pub consumer: KafkaProperties,
+    pub(crate) consumer: KafkaProperties,
 }
 
 /// A query of the operator's for keys, versions and states.

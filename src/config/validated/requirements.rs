@@ -1,11 +1,5 @@
 //! What a Postgres server must satisfy besides `sslmode`.
 
-use super::Database;
-
-/// [`Database`] is a released type and cannot gain a field, so it carries its requirements among its
-/// initial statements, as SQL comments with this prefix.
-const PREFIX: &str = "-- walpost requires ";
-
 /// The values of libpq's `require_auth`.
 const METHODS: [&str; 7] = [
     "password",
@@ -36,6 +30,10 @@ pub(crate) enum TlsVersion {
 impl Requirements {
     pub(crate) fn allows(&self, method: &str) -> bool {
         !self.forbidden.contains(&method)
+    }
+
+    pub(crate) fn forbid_all(&mut self) {
+        self.forbidden = METHODS.to_vec();
     }
 
     /// Adds a value of `require_auth`: the allowed methods, or the forbidden ones, each after `!`.
@@ -73,32 +71,5 @@ impl Requirements {
             TlsVersion::V1_3 => ("ssl_min_protocol_version", "TLSv1.3".to_owned()),
         }));
         settings
-    }
-}
-
-impl Database {
-    pub(in crate::config) fn requiring(mut self, requirements: &Requirements) -> Self {
-        let settings = requirements.settings().into_iter();
-        self.initial_statements
-            .extend(settings.map(|(name, value)| format!("{PREFIX}{name}={value}")));
-        self
-    }
-
-    pub(crate) fn requirements(&self) -> Requirements {
-        let mut required = Requirements::default();
-        let statements = self.initial_statements.iter();
-        for setting in statements.filter_map(|it| it.strip_prefix(PREFIX)?.split_once('=')) {
-            match setting {
-                ("channel_binding", _) => required.channel_binding = true,
-                ("ssl_max_protocol_version", _) => required.tls_version = Some(TlsVersion::V1_2),
-                ("ssl_min_protocol_version", _) => required.tls_version = Some(TlsVersion::V1_3),
-                (_, methods) => {
-                    if required.require_auth(methods).is_err() {
-                        required.forbidden = METHODS.to_vec();
-                    }
-                }
-            }
-        }
-        required
     }
 }

@@ -7,38 +7,38 @@ use crate::config::Statement;
 
 /// From topics to one database.
 #[derive(Debug, Clone)]
-pub struct SinkConnector {
+pub(crate) struct SinkConnector {
     /// Connector name: the inbox's consumer.
-    pub name: String,
+    pub(crate) name: String,
     /// The file it came from, for messages.
-    pub origin: String,
+    pub(crate) origin: String,
     /// Which topics.
-    pub topics: Topics,
+    pub(crate) topics: Topics,
     /// `connection.*`: how to reach the read model.
-    pub database: Database,
+    pub(crate) database: Database,
     /// `apply.statement`.
-    pub statement: Statement,
+    pub(crate) statement: Statement,
     /// `apply.versions`.
-    pub versions: Versions,
+    pub(crate) versions: Versions,
     /// `apply.inbox.keep.ms`; `None` follows the topics.
-    pub inbox_keep: Option<Duration>,
+    pub(crate) inbox_keep: Option<Duration>,
     /// `apply.foreign.key.timeout.ms`.
-    pub foreign_key_timeout: Duration,
+    pub(crate) foreign_key_timeout: Duration,
     /// `offset.gap.strategy` is `skip`.
-    pub skip_gaps: bool,
+    pub(crate) skip_gaps: bool,
     /// `batch.size`.
-    pub batch_size: usize,
+    pub(crate) batch_size: usize,
     /// `tasks.max`.
-    pub tasks: usize,
+    pub(crate) tasks: usize,
     /// Converters that wrote the records, worker defaults applied.
-    pub converters: Converters,
+    pub(crate) converters: Converters,
     /// Consumer properties: worker `consumer.*` overlaid with `consumer.override.*`, Java names, with
     /// `group.id`, `bootstrap.servers` and (as a fallback) the worker's security settings.
-    pub consumer: KafkaProperties,
+    pub(crate) consumer: KafkaProperties,
     /// Producer properties, for dead letters.
-    pub producer: KafkaProperties,
+    pub(crate) producer: KafkaProperties,
     /// `errors.*`.
-    pub errors: ErrorPolicy,
+    pub(crate) errors: ErrorPolicy,
 }
 
 /// Which topics a sink reads.
@@ -83,7 +83,7 @@ impl SinkConnector {
     }
 
     /// The consumer group.
-    pub fn group(&self) -> &str {
+    pub(crate) fn group(&self) -> &str {
         self.consumer.get("group.id").unwrap_or_default()
     }
 }

@@ -7,46 +7,51 @@ use super::{
     ColumnRules, Converters, Database, Delivery, ErrorPolicy, Host, NameFilter, RecordTime,
     Renamed, TableFilter, Transform, TransformKind, ValueOptions,
 };
+use crate::config::RecoveryOptions;
 
 /// From one slot of one database to Kafka.
 #[derive(Debug, Clone)]
-pub struct SourceConnector {
+pub(crate) struct SourceConnector {
     /// Connector name: first element of the offset key.
-    pub name: String,
+    pub(crate) name: String,
     /// The file it came from, for messages.
-    pub origin: String,
+    pub(crate) origin: String,
     /// `topic.prefix`: second element of the offset key, part of schema names.
-    pub topic_prefix: String,
+    pub(crate) topic_prefix: String,
     /// How to reach Postgres.
-    pub database: Database,
+    pub(crate) database: Database,
     /// The replication slot.
-    pub slot: Slot,
+    pub(crate) slot: Slot,
     /// The publication.
-    pub publication: Publication,
+    pub(crate) publication: Publication,
     /// Which tables are outbox tables.
-    pub tables: TableFilter,
+    pub(crate) tables: TableFilter,
     /// Rows that existed before the slot.
-    pub snapshot: Snapshot,
+    pub(crate) snapshot: Snapshot,
     /// Heartbeats.
-    pub heartbeat: Heartbeat,
+    pub(crate) heartbeat: Heartbeat,
     /// `status.update.interval.ms`.
-    pub status_interval: Duration,
+    pub(crate) status_interval: Duration,
     /// `slot.wal.sender.timeout.ms`; zero disables the timeout.
-    pub wal_sender_timeout: Option<Duration>,
+    pub(crate) wal_sender_timeout: Option<Duration>,
     /// `lsn.flush.mode` is not `manual`: tell the slot what was stored.
-    pub confirm_to_slot: bool,
+    pub(crate) confirm_to_slot: bool,
     /// `offset.mismatch.strategy`.
-    pub offset_mismatch: OffsetMismatch,
+    pub(crate) offset_mismatch: OffsetMismatch,
     /// `offsets.storage.topic`: the connector's own offsets topic.
-    pub own_offset_topic: Option<String>,
+    pub(crate) own_offset_topic: Option<String>,
     /// What becomes a record, and what that looks like.
-    pub routing: Routing,
+    pub(crate) routing: Routing,
     /// How records get to Kafka.
-    pub delivery: Delivery,
+    pub(crate) delivery: Delivery,
     /// `errors.*`.
-    pub errors: ErrorPolicy,
+    pub(crate) errors: ErrorPolicy,
     /// What to verify against the stored offset at startup.
-    pub provenance: Provenance,
+    pub(crate) provenance: Provenance,
+    /// Recovery, verification and marking.
+    pub(crate) recovery: RecoveryOptions,
+    /// `slot.streaming`.
+    pub(crate) streaming: bool,
 }
 
 /// Where settings came from that matter when walpost takes over from Debezium.
@@ -63,7 +68,7 @@ pub struct Provenance {
 impl SourceConnector {
     /// The same connector with only this server to go to.
     #[must_use]
-    pub fn at(&self, host: &Host) -> Self {
+    pub(crate) fn at(&self, host: &Host) -> Self {
         let mut pinned = self.clone();
         pinned.database.hosts = vec![host.clone()];
         pinned
@@ -71,14 +76,14 @@ impl SourceConnector {
 
     /// The same connector, with tables that were renamed since the file was written.
     #[must_use]
-    pub fn following(&self, renamed: Vec<Renamed>) -> Self {
+    pub(crate) fn following(&self, renamed: Vec<Renamed>) -> Self {
         let mut following = self.clone();
         following.tables.renamed = renamed;
         following
     }
 
     /// Whether logical messages are routed: some transform turns them into events.
-    pub fn wants_messages(&self) -> bool {
+    pub(crate) fn wants_messages(&self) -> bool {
         self.routing
             .transforms
             .iter()
@@ -88,34 +93,34 @@ impl SourceConnector {
 
 /// What becomes a record, and what that looks like.
 #[derive(Debug, Clone)]
-pub struct Routing {
+pub(crate) struct Routing {
     /// `skipped.operations` does not name `c`: inserted rows are events (snapshot rows always are).
-    pub insert_events: bool,
+    pub(crate) insert_events: bool,
     /// `skipped.operations` does not name `u`: updated rows reach the router.
-    pub update_events: bool,
+    pub(crate) update_events: bool,
     /// `skipped.operations` does not name `t`.
-    pub truncate_events: bool,
+    pub(crate) truncate_events: bool,
     /// `skipped.operations` does not name `d`: transaction metadata counts deleted rows.
-    pub delete_events: bool,
+    pub(crate) delete_events: bool,
     /// Topic of BEGIN and END records, with `provide.transaction.metadata`.
-    pub transaction_topic: Option<String>,
+    pub(crate) transaction_topic: Option<String>,
     /// `message.prefix.include.list` and `.exclude.list`.
-    pub message_prefixes: NameFilter,
+    pub(crate) message_prefixes: NameFilter,
     /// Which columns exist for the router.
-    pub columns: ColumnRules,
+    pub(crate) columns: ColumnRules,
     /// How column values become Connect values.
-    pub values: ValueOptions,
+    pub(crate) values: ValueOptions,
     /// `transforms`, in order.
-    pub transforms: Vec<Transform>,
+    pub(crate) transforms: Vec<Transform>,
     /// Converters for key, value and headers, worker defaults applied.
-    pub converters: Converters,
+    pub(crate) converters: Converters,
     /// `topic.delimiter`: between prefix, schema and table in schema names, and in the heartbeat
     /// topic.
-    pub topic_delimiter: String,
+    pub(crate) topic_delimiter: String,
     /// `extended.headers.enabled`: Debezium's context headers.
-    pub context_headers: bool,
+    pub(crate) context_headers: bool,
     /// Source of the record timestamp when no column is configured.
-    pub record_time: RecordTime,
+    pub(crate) record_time: RecordTime,
 }
 
 /// The replication slot.

@@ -6,13 +6,13 @@ use crate::config::rewriter::TopicRewriter;
 
 /// One entry of `transforms`.
 #[derive(Debug, Clone)]
-pub struct Transform {
+pub(crate) struct Transform {
     /// Its alias; empty for the default router of a file that names Debezium's class.
-    pub alias: String,
+    pub(crate) alias: String,
     /// `transforms.<alias>.predicate`, resolved.
-    pub predicate: Option<Predicate>,
+    pub(crate) predicate: Option<Predicate>,
     /// What it does.
-    pub kind: TransformKind,
+    pub(crate) kind: TransformKind,
 }
 
 impl Transform {
@@ -59,7 +59,7 @@ pub enum PredicateTest {
 
 /// What a transform does.
 #[derive(Debug, Clone)]
-pub enum TransformKind {
+pub(crate) enum TransformKind {
     /// `io.debezium.transforms.outbox.EventRouter`.
     EventRouter(Box<Router>),
     /// `DecodeLogicalDecodingMessageContent`.
@@ -145,54 +145,45 @@ pub enum FieldAction {
 
 /// Options of the Event Router (`transforms.<alias>.*`).
 #[derive(Debug, Clone)]
-pub struct Router {
+pub(crate) struct Router {
     /// `table.field.event.id`.
-    pub id: String,
+    pub(crate) id: String,
     /// `table.field.event.key`.
-    pub key: String,
+    pub(crate) key: String,
     /// `table.field.event.payload.id`: the key where the key column is NULL.
-    pub key_fallback: Option<String>,
+    pub(crate) key_fallback: Option<String>,
     /// `table.field.event.payload`.
-    pub payload: String,
+    pub(crate) payload: String,
     /// `table.field.event.timestamp`.
-    pub timestamp: Option<String>,
+    pub(crate) timestamp: Option<String>,
     /// `event.timestamp.strict`: only Debezium's type for that column, and no stand-in.
-    pub timestamp_strict: bool,
+    pub(crate) timestamp_strict: bool,
     /// `table.field.event.schema.version`.
-    pub schema_version: Option<String>,
+    pub(crate) schema_version: Option<String>,
     /// `route.by.field`.
-    pub route_by: String,
+    pub(crate) route_by: String,
     /// `route.topic.regex`, case-sensitive, and `route.topic.replacement`.
-    pub topic: TopicRewriter,
-    /// `table.fields.additional.placement`, then an entry for `table.field.event.headers`.
-    pub placements: Vec<Placement>,
+    pub(crate) topic: TopicRewriter,
+    /// `table.fields.additional.placement`.
+    pub(crate) placements: Vec<Placement>,
+    /// `table.field.event.headers`.
+    pub(crate) headers_column: Option<String>,
     /// `table.field.additional.missing` is `ignore`.
-    pub ignore_missing: bool,
+    pub(crate) ignore_missing: bool,
     /// `route.tombstone.on.empty.payload`.
-    pub tombstone_on_empty: bool,
+    pub(crate) tombstone_on_empty: bool,
     /// `table.op.invalid.behavior`.
-    pub invalid_op: InvalidOp,
+    pub(crate) invalid_op: InvalidOp,
     /// `table.expand.json.payload` and its options.
-    pub expand: Option<Expand>,
+    pub(crate) expand: Option<Expand>,
     /// `tracing.span.context.field`, with `tracing.propagate`.
-    pub tracing: Option<String>,
+    pub(crate) tracing: Option<String>,
 }
 
 impl Router {
     /// `None` if `table.field.event.key` is empty, which gives records a null key.
     pub(crate) fn key_column(&self) -> Option<&str> {
         Some(self.key.as_str()).filter(|key| !key.trim().is_empty())
-    }
-
-    /// `table.field.event.headers`.
-    pub(crate) fn headers_column(&self) -> Option<&str> {
-        let placement = self.placements.iter().find(|one| one.is_of_members())?;
-        Some(&placement.column)
-    }
-
-    /// The entries of `table.fields.additional.placement`.
-    pub(crate) fn additional_placements(&self) -> impl Iterator<Item = &Placement> {
-        self.placements.iter().filter(|one| !one.is_of_members())
     }
 }
 
@@ -205,25 +196,6 @@ pub struct Placement {
     pub place: Place,
     /// Name there; the column's name unless given.
     pub alias: String,
-}
-
-impl Placement {
-    /// Marks `table.field.event.headers`, because the released [`Router`] cannot gain a field. No
-    /// configured alias contains a colon.
-    const MEMBERS_ALIAS: &str = ":members";
-
-    /// The placement of a JSON column whose members each become a header.
-    pub(crate) fn of_members(column: String) -> Self {
-        Self {
-            column,
-            place: Place::Header,
-            alias: Self::MEMBERS_ALIAS.to_owned(),
-        }
-    }
-
-    pub(crate) fn is_of_members(&self) -> bool {
-        self.alias == Self::MEMBERS_ALIAS
-    }
 }
 
 /// Where an additional column goes.

@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 
 use super::{AwsIdentity, region_of};
-use crate::config::{Database, Host, Secret};
+use crate::config::internal::Database;
+use crate::config::{Host, Secret};
 use crate::error::Failure;
 use crate::http_client::encode_component;
 

@@ -9,7 +9,7 @@ use tokio_util::sync::DropGuard;
 use tracing::{debug, error, warn};
 
 use crate::background::{self, SessionFactory};
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::observability::Telemetry;
 use crate::offset::HorizonTracker;
@@ -35,7 +35,6 @@ pub(super) struct VerifierState {
 struct Verifier {
     connector: Arc<SourceConnector>,
     sessions: SessionFactory,
-    options: RecoveryOptions,
     interval: Duration,
     horizon: HorizonTracker,
     telemetry: Telemetry,
@@ -44,13 +43,12 @@ struct Verifier {
 
 /// Starts verifying, if that is configured, until the result is dropped.
 pub(super) fn start(context: &Context) -> Result<Option<DropGuard>, Failure> {
-    let Some(interval) = context.options.verify_interval else {
+    let Some(interval) = context.connector.recovery.verify_interval else {
         return Ok(None);
     };
     let verifier = Verifier {
         connector: Arc::clone(&context.connector),
         sessions: context.session_factory(),
-        options: context.options.clone(),
         interval,
         horizon: context.observers.horizon.clone(),
         telemetry: context.telemetry.clone(),
@@ -74,7 +72,7 @@ impl Verifier {
 
     async fn verify(&self, missing: &mut KnownMissing) -> Result<Report, Failure> {
         let (session, connector) = self.sessions.connect(&self.connector, "verify").await?;
-        let mut comparison = Comparison::open(&session, &connector, &self.options, None).await?;
+        let mut comparison = Comparison::open(&session, &connector, None).await?;
         let end = session.read_horizon(&connector.publication.name, session.version().await?);
         let end = end.await?.lsn;
         wait_for_connector(end, async || Ok(self.horizon.current().0)).await?;

@@ -9,7 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, debug, warn};
 
 use super::reading::{OpenTransactions, Reading};
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::credentials::CredentialSource;
 use crate::error::{Class, Failure};
 use crate::kafka::WrittenEnds;
@@ -27,7 +27,6 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct LateTables {
     pub(crate) connector: Arc<SourceConnector>,
-    pub(crate) options: RecoveryOptions,
     pub(crate) horizon: HorizonTracker,
     /// `server_version_num`.
     pub(crate) version: u32,
@@ -37,7 +36,6 @@ impl LateTables {
     pub(crate) fn new(context: &Context, connector: &Arc<SourceConnector>, version: u32) -> Self {
         Self {
             connector: Arc::clone(connector),
-            options: context.options.clone(),
             horizon: context.observers.horizon.clone(),
             version,
         }
@@ -75,7 +73,7 @@ impl LateTables {
 
     /// Ends the attempt if the next one has tables to recover.
     pub(crate) fn restart_if_found(&self) -> Result<(), Failure> {
-        if self.options.recovers_gaps && self.horizon.has_late_tables() {
+        if self.connector.recovery.recovers_gaps && self.horizon.has_late_tables() {
             let cause = "its earlier rows are recovered first";
             return Err(Failure::reread(
                 "a table entered the publication late",
@@ -103,7 +101,7 @@ impl LateTables {
                 added.push(table);
             }
         }
-        let tables = outbox_tables(session, &self.connector, &self.options).await?;
+        let tables = outbox_tables(session, &self.connector).await?;
         self.horizon.update(|horizon| {
             for table in tables {
                 note_membership(horizon, table, &added);
@@ -199,7 +197,7 @@ impl Sampler {
             return Ok(shared.clone());
         };
         let database = credentials.database(&self.late_tables.connector.database);
-        Session::connect(&database, "horizon").await
+        Session::open(&database, "horizon").await
     }
 
     /// Samples about every second while WAL advances.

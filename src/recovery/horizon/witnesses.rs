@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::config::{RecoveryOptions, SourceConnector};
+use crate::config::internal::SourceConnector;
 use crate::lsn::ResumePoint;
 use crate::offset::{HorizonTracker, Ownership, Witness};
 use crate::outbox::{router_of, timestamp_micros};
@@ -17,7 +17,6 @@ const ID_BYTES_MAX: usize = 128;
 
 pub(crate) struct Witnesses {
     connector: Arc<SourceConnector>,
-    options: RecoveryOptions,
     ownership: Ownership,
     horizon: HorizonTracker,
     /// By OID. Partitions share their table.
@@ -54,7 +53,6 @@ impl Witnesses {
     pub(crate) fn new(context: &Context) -> Self {
         Self {
             connector: Arc::clone(&context.connector),
-            options: context.options.clone(),
             ownership: context.ownership.clone(),
             horizon: context.observers.horizon.clone(),
             columns: FastMap::default(),
@@ -77,7 +75,7 @@ impl Witnesses {
         let typed: Vec<_> = (relation.columns.iter())
             .map(|column| (column.name.as_str(), column.type_oid))
             .collect();
-        let found = RowColumns::find(&typed, router.options, &self.options);
+        let found = RowColumns::find(&typed, router.options, &self.connector.recovery);
         let position = |name: Option<String>| {
             typed
                 .iter()

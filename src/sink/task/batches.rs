@@ -8,7 +8,8 @@ use rdkafka::message::Message as _;
 use tracing::{error, warn};
 
 use super::Task;
-use crate::config::{SinkConnector, Versions};
+use crate::config::Versions;
+use crate::config::internal::SinkConnector;
 use crate::error::{Class, Failure};
 use crate::sink::assignment::{Assignment, PartitionBatch, Record};
 use crate::sink::bisector::BatchBisector;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde::Deserialize;
 
 use super::{Column, Table, TableName, oid_array};
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::postgres::{Session, literal};
 

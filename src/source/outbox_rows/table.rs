@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use super::OutboxReader;
 use super::columns::RowColumns;
 use super::query::{Condition, EXTRA_COLUMNS, column_or_null, in_tables, insert_order};
-use crate::config::{RecoveryOptions, Router, SourceConnector};
+use crate::config::RecoveryOptions;
+use crate::config::internal::{Router, SourceConnector};
 use crate::error::Failure;
 use crate::postgres::{Session, identifier, literal, number, qualified};
 use crate::source::catalog::{Publication, Table, TableName};
@@ -61,7 +62,6 @@ impl Session {
     pub(crate) async fn compared_tables<'c>(
         &self,
         connector: &SourceConnector,
-        options: &RecoveryOptions,
         router_of: impl Fn(&str, &str) -> Option<&'c Router>,
     ) -> Result<Vec<ComparedTable>, Failure> {
         let publication = self.publication_of(connector).await?;
@@ -81,7 +81,7 @@ impl Session {
             let typed: Vec<_> = (state.columns.iter())
                 .map(|column| (column.name.as_str(), column.type_oid))
                 .collect();
-            let columns = RowColumns::find(&typed, router, options);
+            let columns = RowColumns::find(&typed, router, &connector.recovery);
             let time = columns.time.as_ref().and_then(|name| state.column(name));
             let published = publication.columns(&state).into_iter();
             compared.push(ComparedTable {
@@ -91,7 +91,7 @@ impl Session {
                     .filter(|_| columns.has_uuid_ids()),
                 columns,
                 published: published.map(|column| column.name.clone()).collect(),
-                unsent_condition: options.unsent_condition.clone(),
+                unsent_condition: connector.recovery.unsent_condition.clone(),
                 members,
                 state,
             });
@@ -179,7 +179,7 @@ fn identifying_columns(connector: &SourceConnector, router: &Router) -> Option<V
     let columns = [router.id.as_str(), &router.route_by]
         .into_iter()
         .chain(router.timestamp.as_deref())
-        .chain(router.headers_column())
+        .chain(router.headers_column.as_deref())
         .chain(other_ids.map(|placement| placement.column.as_str()));
     Some(columns.map(str::to_owned).collect())
 }

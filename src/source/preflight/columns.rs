@@ -3,7 +3,8 @@
 use tokio_postgres::types::Type;
 
 use super::{Check, Severity};
-use crate::config::{NameAdjustment, Place, Router};
+use crate::config::internal::Router;
+use crate::config::{NameAdjustment, Place};
 use crate::outbox::{self, Dropped, TableRouter};
 use crate::postgres::identifier;
 use crate::source::catalog::{Column, Table, TableName};
@@ -135,7 +136,12 @@ fn router_columns(router: &Router) -> Vec<(&'static str, &str)> {
     if !router.route_by.is_empty() {
         wanted.push(("route.by.field", &router.route_by));
     }
-    wanted.extend(router.headers_column().map(|column| (HEADERS, column)));
+    wanted.extend(
+        router
+            .headers_column
+            .as_deref()
+            .map(|column| (HEADERS, column)),
+    );
     let has_envelope = router
         .placements
         .iter()
@@ -158,7 +164,7 @@ fn router_columns(router: &Router) -> Vec<(&'static str, &str)> {
             .filter_map(|(name, column)| Some((name, column.as_deref()?))),
     );
     if !router.ignore_missing {
-        wanted.extend(router.additional_placements().map(|placement| {
+        wanted.extend(router.placements.iter().map(|placement| {
             (
                 "table.fields.additional.placement",
                 placement.column.as_str(),

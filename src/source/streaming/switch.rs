@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 use super::{CommitCheck, Fallback};
-use crate::config::SourceConnector;
+use crate::config::internal::SourceConnector;
 use crate::credentials::CredentialSource;
 use crate::error::Failure;
 use crate::lsn::Lsn;
@@ -181,7 +181,7 @@ impl ProtocolSwitch {
             ..SourceConnector::clone(&self.connector)
         };
         // The lock has its own session, which releases it if this future is dropped.
-        let session = Session::connect(&connector.database, "protocol switch").await?;
+        let session = Session::open(&connector.database, "protocol switch").await?;
         let lock = self.lock_out_standbys(&session).await?;
         old.terminate().await;
         self.wait_for_slot_release(&session, old_pid).await?;
@@ -231,7 +231,7 @@ impl ProtocolSwitch {
         let mut session = self.session.lock().await;
         if session.is_closed() {
             let database = self.credentials.database(&self.connector.database);
-            *session = Session::connect(&database, "protocol switch").await?;
+            *session = Session::open(&database, "protocol switch").await?;
         }
         Ok(session.clone())
     }

@@ -2,14 +2,15 @@
 
 use super::server::Server;
 use super::support::tls::Authority;
-use crate::config::{Database, Host, SessionTarget, SslMode};
+use crate::config::internal::Database;
+use crate::config::{Host, SessionTarget, SslMode};
 use crate::error::{Class, Failure};
 use crate::postgres::Session;
 use crate::source::Replication;
 
 async fn both(database: &Database) -> Result<Session, Failure> {
-    let session = Session::connect(database, "test").await?;
-    Replication::connect(database).await?.close().await;
+    let session = Session::open(database, "test").await?;
+    Replication::open(database).await?.close().await;
     Ok(session)
 }
 
@@ -39,7 +40,7 @@ async fn channel_binding_follows_the_digest_of_the_certificate() {
         server.host_based_access("hostssl all,replication all all scram-sha-256\n");
         let port = server.port;
         let url = format!("postgresql://cdc:secret@localhost:{port}?channel_binding=require");
-        let mut database = crate::config::database_at(&url, "").unwrap();
+        let mut database = crate::config::internal::database_at(&url, "").unwrap();
         database.dbname = server.database().dbname;
         database.tls.root_cert = Some(authority.certificate());
         for mode in [SslMode::Require, SslMode::VerifyCa, SslMode::VerifyFull] {

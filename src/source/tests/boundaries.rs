@@ -56,7 +56,7 @@ async fn a_start_at_any_of_two_hundred_commit_ends_skips_nothing() {
     }
     source.stop().await.unwrap();
     for (n, end) in ends.iter().take(200).enumerate() {
-        let replication = Replication::connect(&server.database()).await.unwrap();
+        let replication = Replication::open(&server.database()).await.unwrap();
         let mut source = replication
             .start(options("public.outbox", *end))
             .await

@@ -73,7 +73,10 @@ async fn reading_the_catalog_does_not_wait_for_a_migration() {
     let connector = connector(server.database(), "public.outbox");
     let coverage = sql.coverage(&connector).await.unwrap();
     assert_eq!(coverage.problems(), [""; 0]);
-    let (inventory, _) = sql.inventory(&connector, &OwnTables::new()).await.unwrap();
+    let (inventory, _) = sql
+        .read_inventory(&connector, &OwnTables::new())
+        .await
+        .unwrap();
     assert_eq!(inventory.own.len(), 4);
     assert_eq!(sql.late_tables(&connector).await.unwrap().len(), 3);
     assert_eq!(sql.outbox_tables().await.unwrap().len(), 1);

@@ -1,6 +1,7 @@
 //! A connector with defaults.
 
-use crate::config::{Database, SourceConnector, WorkerPairs, source_from_pairs};
+use crate::config::WorkerPairs;
+use crate::config::internal::{Database, SourceConnector, source_from_pairs};
 
 pub(super) fn connector(database: Database, include: &str) -> SourceConnector {
     let pair = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());

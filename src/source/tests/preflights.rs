@@ -3,7 +3,8 @@
 use super::connectors::connector;
 use super::server::Server;
 use super::support::postgres::PASSWORD;
-use crate::config::{Autocreate, Secret, SourceConnector};
+use crate::config::internal::SourceConnector;
+use crate::config::{Autocreate, Secret};
 use crate::postgres::Session;
 
 const OUTBOX: &str = "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype text, \
@@ -11,7 +12,7 @@ const OUTBOX: &str = "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype te
 
 /// All problems as one text; panics when there are none.
 async fn problems(session: &Session, connector: &SourceConnector) -> String {
-    let problems = session.preflight(connector).await.unwrap_err();
+    let problems = session.run_preflight(connector).await.unwrap_err();
     let texts: Vec<String> = problems.iter().map(ToString::to_string).collect();
     texts.join("\n")
 }
@@ -22,18 +23,18 @@ async fn a_fit_server_passes_and_stays_as_it_is() {
     let sql = server.session().await;
     sql.execute(OUTBOX).await.unwrap();
     let connector = connector(server.database(), "public.outbox");
-    let found = sql.preflight(&connector).await.unwrap();
+    let found = sql.run_preflight(&connector).await.unwrap();
     assert_eq!(found.tables, ["public.outbox"]);
     assert!(found.slot.is_none());
     let notes = found.notes.join("\n");
     let create = "will run: CREATE PUBLICATION \"p\" FOR TABLE \"public\".\"outbox\"";
     assert!(notes.contains(create), "{notes}");
-    let again = sql.preflight(&connector).await.unwrap();
+    let again = sql.run_preflight(&connector).await.unwrap();
     assert_eq!(again.notes, found.notes);
 
-    let report = sql.ensure_publication(&connector).await.unwrap();
+    let (report, _) = sql.prepare_publication(&connector).await.unwrap();
     assert!(report.created);
-    let report = sql.ensure_publication(&connector).await.unwrap();
+    let (report, _) = sql.prepare_publication(&connector).await.unwrap();
     assert!(!report.created && report.statements.is_empty());
 }
 
@@ -77,10 +78,15 @@ async fn a_publication_that_delivers_nothing_is_only_noted_where_that_is_wanted(
     ] {
         sql.execute("DROP PUBLICATION IF EXISTS p").await.unwrap();
         sql.execute(publication).await.unwrap();
-        let notes = sql.preflight(&connector).await.unwrap().notes.join("\n");
+        let notes = sql
+            .run_preflight(&connector)
+            .await
+            .unwrap()
+            .notes
+            .join("\n");
         assert!(notes.contains("run: ALTER PUBLICATION"), "{notes}");
     }
-    assert_eq!(sql.publication_trouble(&connector).await.unwrap(), None);
+    assert_eq!(sql.publication_problems(&connector).await.unwrap(), None);
 }
 
 #[tokio::test]
@@ -96,7 +102,7 @@ async fn a_partitioned_outbox_without_a_partition_is_published_as_its_root_is() 
     for publication in ["TABLE outbox", "ALL TABLES", "TABLES IN SCHEMA public"] {
         let sql_of = format!("DROP PUBLICATION p; CREATE PUBLICATION p FOR {publication}");
         sql.execute(&sql_of).await.unwrap();
-        let found = sql.preflight(&connector).await;
+        let found = sql.run_preflight(&connector).await;
         assert!(found.is_ok(), "{publication}: {found:?}");
     }
 }
@@ -111,8 +117,8 @@ async fn filtered_mode_keeps_the_tables_in_step() {
         .unwrap();
     let mut connector = connector(server.database(), "public.outbox");
     connector.publication.autocreate = Autocreate::Filtered;
-    sql.preflight(&connector).await.unwrap();
-    let report = sql.ensure_publication(&connector).await.unwrap();
+    sql.run_preflight(&connector).await.unwrap();
+    let (report, _) = sql.prepare_publication(&connector).await.unwrap();
     assert_eq!(
         report.statements,
         [
@@ -136,7 +142,7 @@ async fn a_publication_that_cannot_be_kept_in_step_is_a_finding() {
     .unwrap();
     let mut database = server.database();
     "cdc".clone_into(&mut database.user);
-    let limited = Session::connect(&database, "test").await.unwrap();
+    let limited = Session::open(&database, "test").await.unwrap();
     let mut connector = connector(database, "public.outbox");
     connector.publication.autocreate = Autocreate::Filtered;
     let text = problems(&limited, &connector).await;
@@ -159,14 +165,14 @@ async fn what_a_start_would_mend_is_trouble_while_streaming() {
     let mut connector = connector(server.database(), "public.outbox");
     for mode in [Autocreate::Filtered, Autocreate::AllTables] {
         connector.publication.autocreate = mode;
-        sql.ensure_publication(&connector).await.unwrap();
-        assert_eq!(sql.publication_trouble(&connector).await.unwrap(), None);
+        sql.prepare_publication(&connector).await.unwrap();
+        assert_eq!(sql.publication_problems(&connector).await.unwrap(), None);
         sql.execute("DROP TABLE outbox").await.unwrap();
         sql.execute(OUTBOX).await.unwrap();
-        let trouble = sql.publication_trouble(&connector).await.unwrap().unwrap();
+        let trouble = sql.publication_problems(&connector).await.unwrap().unwrap();
         assert!(trouble.contains("ADD TABLE"), "{mode:?}: {trouble}");
         sql.execute("DROP PUBLICATION p").await.unwrap();
-        let trouble = sql.publication_trouble(&connector).await.unwrap().unwrap();
+        let trouble = sql.publication_problems(&connector).await.unwrap().unwrap();
         assert!(
             trouble.contains("CREATE PUBLICATION"),
             "{mode:?}: {trouble}"
@@ -242,7 +248,7 @@ async fn an_unlogged_outbox_is_called_that() {
     assert!(!text.contains("look like"), "{text}");
     sql.execute(remedy).await.unwrap();
     let connector = connector(server.database(), "public.outbox");
-    sql.preflight(&connector).await.unwrap();
+    sql.run_preflight(&connector).await.unwrap();
 }
 
 #[tokio::test]
@@ -258,7 +264,7 @@ async fn all_problems_of_a_bare_server_are_told_at_once() {
     .unwrap();
     let mut database = server.database();
     "cdc".clone_into(&mut database.user);
-    let limited = Session::connect(&database, "test").await.unwrap();
+    let limited = Session::open(&database, "test").await.unwrap();
     let mut connector = connector(database, "app.outbox");
     let text = problems(&limited, &connector).await;
     for part in [
@@ -291,16 +297,16 @@ async fn a_refused_login_is_about_access_and_hides_the_password() {
     database.password = Some(Secret::new(password));
     let mut wrong = database.clone();
     wrong.password = Some(Secret::new("wrong-secret"));
-    let wrong = Session::connect(&wrong, "test").await.err().unwrap();
+    let wrong = Session::open(&wrong, "test").await.err().unwrap();
     assert_eq!(wrong.class(), crate::error::Class::Config);
     assert!(!wrong.to_string().contains("wrong-secret"), "{wrong}");
     assert_eq!(wrong.once_worked().class(), crate::error::Class::Retriable);
-    Session::connect(&database, "test").await.unwrap();
+    Session::open(&database, "test").await.unwrap();
     "old".clone_into(&mut database.user);
     database.password = Some(Secret::new("old"));
-    Session::connect(&database, "test").await.unwrap();
+    Session::open(&database, "test").await.unwrap();
     database.password = None;
-    let missing = Session::connect(&database, "test").await.err().unwrap();
+    let missing = Session::open(&database, "test").await.err().unwrap();
     assert!(
         missing.to_string().contains("database.password"),
         "{missing}"

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::support::postgres::{PASSWORD, Postgres, Shutdown, USER};
 use super::support::tls::{Authority, Identity};
+use crate::config::internal::Database;
 use crate::config::{
-    Database, Host, NameFilter, Pattern, Secret, SessionTarget, Slot, SslMode, TableFilter, Tls,
+    Host, NameFilter, Pattern, Secret, SessionTarget, Slot, SslMode, TableFilter, Tls,
 };
 use crate::lsn::Lsn;
 use crate::postgres::Session;
@@ -69,16 +70,17 @@ impl Server {
             query_timeout: Duration::from_secs(20),
             connect_timeout: Duration::from_secs(20),
             by_url: false,
+            requirements: crate::config::Requirements::default(),
         }
     }
 
     pub(super) async fn session(&self) -> Session {
-        Session::connect(&self.database(), "test").await.unwrap()
+        Session::open(&self.database(), "test").await.unwrap()
     }
 
     /// Creates the slot `s` and streams the tables that match `include` from it.
     pub(super) async fn stream(&self, include: &str) -> Source {
-        let mut replication = Replication::connect(&self.database()).await.unwrap();
+        let mut replication = Replication::open(&self.database()).await.unwrap();
         let created = replication.create_slot(&slot("s")).await.unwrap();
         let at = created.consistent_point.lsn();
         replication.start(options(include, at)).await.unwrap()

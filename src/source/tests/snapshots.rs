@@ -50,13 +50,13 @@ async fn rows_before_the_slot_are_read_once_and_later_ones_streamed() {
     )
     .await
     .unwrap();
-    let mut replication = Replication::connect(&server.database()).await.unwrap();
+    let mut replication = Replication::open(&server.database()).await.unwrap();
     let created = replication.create_slot(&slot("s")).await.unwrap();
     sql.execute("INSERT INTO outbox VALUES (3, 's', 'later')")
         .await
         .unwrap();
     let connector = connector(server.database(), "public.outbox");
-    let mut snapshot = SnapshotReader::open(
+    let mut snapshot = SnapshotReader::start(
         &server.database(),
         &connector,
         Some(&created.snapshot_name),
@@ -107,12 +107,12 @@ async fn partitions_and_overrides_decide_what_is_read() {
     )
     .await
     .unwrap();
-    let mut replication = Replication::connect(&server.database()).await.unwrap();
+    let mut replication = Replication::open(&server.database()).await.unwrap();
     let created = replication.create_slot(&slot("s")).await.unwrap();
     let mut connector = connector(server.database(), "public.outbox");
-    let open = async |connector: &crate::config::SourceConnector| {
+    let open = async |connector: &crate::config::internal::SourceConnector| {
         let (name, at) = (&created.snapshot_name, created.consistent_point);
-        let mut snapshot = SnapshotReader::open(&connector.database, connector, Some(name), at)
+        let mut snapshot = SnapshotReader::start(&connector.database, connector, Some(name), at)
             .await
             .unwrap();
         read(&mut snapshot).await

@@ -191,7 +191,7 @@ async fn only_a_confirmed_position_is_skipped_after_a_restart() {
     assert_eq!(state.plugin.as_deref(), Some("pgoutput"));
     assert!(state.retained_bytes.is_some() && state.wal_status.is_some());
 
-    let replication = Replication::connect(&server.database()).await.unwrap();
+    let replication = Replication::open(&server.database()).await.unwrap();
     let start = options("public.outbox", first.lsn());
     let mut source = replication.start(start).await.unwrap();
     let (all, _) = read(&mut source, 1).await;
@@ -234,7 +234,7 @@ async fn a_position_that_debezium_left_inside_a_transaction_repeats_nothing_befo
         lsn,
         events: Some(1),
     });
-    let replication = Replication::connect(&server.database()).await.unwrap();
+    let replication = Replication::open(&server.database()).await.unwrap();
     let mut source = replication.start(start).await.unwrap();
     let (all, _) = read(&mut source, 2).await;
     assert_eq!(
@@ -378,7 +378,7 @@ async fn a_slot_in_use_is_retriable_and_says_by_whom() {
     sql.execute(OUTBOX).await.unwrap();
     let source = server.stream("public.outbox").await;
     let pid = sql.slot("s").await.unwrap().unwrap().active_pid.unwrap();
-    let second = Replication::connect(&server.database()).await.unwrap();
+    let second = Replication::open(&server.database()).await.unwrap();
     let refused = second
         .start(options("public.outbox", source.received()))
         .await
@@ -436,7 +436,7 @@ async fn a_snapshot_exported_with_the_slot_meets_the_stream_without_gap() {
     let server = Server::start(&[]);
     let sql = server.session().await;
     sql.execute(OUTBOX).await.unwrap();
-    let mut replication = Replication::connect(&server.database()).await.unwrap();
+    let mut replication = Replication::open(&server.database()).await.unwrap();
     let created = replication.create_slot(&slot("s")).await.unwrap();
     assert!(!created.snapshot_name.is_empty());
     let identity = sql.identify().await.unwrap();
@@ -459,7 +459,7 @@ async fn a_server_that_stops_answering_is_noticed() {
     sql.execute("ALTER ROLE postgres SET wal_sender_timeout = '3s'")
         .await
         .unwrap();
-    let mut replication = Replication::connect(&server.database()).await.unwrap();
+    let mut replication = Replication::open(&server.database()).await.unwrap();
     let created = replication.create_slot(&slot("s")).await.unwrap();
     let mut start = options("public.outbox", created.consistent_point.lsn());
     start.status_interval = Duration::from_millis(200);

@@ -7,6 +7,22 @@ use crate::support::kafka::Options;
 use crate::support::{Kafka, Postgres, Scene};
 
 #[test]
+fn the_checks_of_marking_and_verification_apply() {
+    let scene = Scene::new("shadow");
+    let file = (scene.connector())
+        .set("mark.unsent.condition", "sent_at IS NULL")
+        .set("verify.interval.ms", "60000")
+        .set("outbox.time.column", "created_at");
+    run_files(&["shadow", "--for", "1s"], &scene.worker(), &[&file])
+        .expect(2)
+        .says(&[
+            "would not start",
+            "evaluate mark.unsent.condition",
+            "outbox.time.column: table",
+        ]);
+}
+
+#[test]
 #[ignore = "extended"]
 fn what_the_broker_would_reject_is_found_without_creating_a_topic() {
     let scene = Scene::new("shadow");

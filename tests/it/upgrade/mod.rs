@@ -4,6 +4,7 @@
 mod fixtures;
 mod scenario;
 mod settings;
+mod signatures;
 mod stored;
 mod surface;
 mod version;

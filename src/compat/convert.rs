@@ -1,0 +1,257 @@
+//! Between the released types and the private ones, without loss.
+//!
+//! A program may load a value and pass it back, so a newer field travels inside the released type: a
+//! database's requirements as SQL comments, a router's headers column as a placement, and a source's
+//! options in the [`Definition`].
+
+use std::sync::Arc;
+
+use super::types::{
+    Assignment, Config, Connector, Database, Definition, Loaded, ReadModel, Reconciliation, Router,
+    Routing, SinkConnector, SourceConnector, Transform, TransformKind,
+};
+use crate::config::{Place, Placement, RecoveryOptions, Requirements, TlsVersion, internal};
+use crate::fleet::ConnectorAssignment;
+
+/// From a released type to its private counterpart, or back.
+pub(super) trait Convert {
+    type Other;
+
+    fn convert(self) -> Self::Other;
+}
+
+/// One direction for each `From => To, |value| expression`; `where` names a type parameter.
+macro_rules! convert {
+    ($($from:ty => $to:ty $(where $item:ident)?, |$it:pat_param| $body:expr;)*) => {$(
+        impl$(<$item: Convert + Clone>)? Convert for $from {
+            type Other = $to;
+
+            fn convert(self) -> $to {
+                let $it = self;
+                $body
+            }
+        }
+    )*};
+}
+
+/// Both directions for a struct. After the fields that are moved come those that are converted, and
+/// the newer ones, each with a function that takes it from the released value and one that puts it
+/// there. A private field that is not listed does not compile.
+macro_rules! convert_struct {
+    ($name:ident: $($same:ident),* $(; converted: $($nested:ident),*)?
+        $(; newer: $($newer:ident($take:expr, $put:expr)),*)?) => {
+        impl Convert for $name {
+            type Other = internal::$name;
+
+            #[allow(unused_mut, reason = "only newer fields need it")]
+            fn convert(mut self) -> internal::$name {
+                internal::$name {
+                    $($($newer: $take(&mut self),)*)?
+                    $($($nested: self.$nested.convert(),)*)?
+                    $($same: self.$same),*
+                }
+            }
+        }
+
+        impl Convert for internal::$name {
+            type Other = $name;
+
+            #[allow(unused_mut, clippy::let_and_return, reason = "only newer fields need them")]
+            fn convert(self) -> $name {
+                let Self { $($($newer,)*)? $($($nested,)*)? $($same),* } = self;
+                let mut released = $name { $($($nested: $nested.convert(),)*)? $($same),* };
+                $($($put(&mut released, $newer);)*)?
+                released
+            }
+        }
+    };
+}
+
+/// Both directions for an enum. After the variants that are converted come those that are moved.
+macro_rules! convert_enum {
+    ($name:ident: $($variants:tt)*) => {
+        convert_enum! { $name => internal::$name, $($variants)* }
+        convert_enum! { internal::$name => $name, $($variants)* }
+    };
+    ($from:ty => $to:ty, $($nested:ident),* $(; same: $($same:ident $fields:tt),*)?) => {
+        convert! { $from => $to, |it| {
+            type To = $to;
+            match it {
+                $(Self::$nested(inner) => To::$nested(inner.convert()),)*
+                $($(Self::$same $fields => To::$same $fields,)*)?
+            }
+        }; }
+    };
+}
+
+convert! {
+    &T => T::Other where T, |it| T::clone(it).convert();
+    Arc<T> => Arc<T::Other> where T, |it| Arc::new(Arc::unwrap_or_clone(it).convert());
+    Box<T> => Box<T::Other> where T, |it| Box::new((*it).convert());
+    Option<T> => Option<T::Other> where T, |it| it.map(T::convert);
+    Vec<T> => Vec<T::Other> where T, |it| it.into_iter().map(T::convert).collect();
+
+    Definition => internal::Definition, |it| it.written;
+    internal::Definition => Definition, |it| Definition::carrying(it, &[]);
+    Config => internal::Config, |it| internal::Config {
+        connectors: it.connectors.into_iter().map(|one| it.definition.restore(one)).collect(),
+        worker: it.worker,
+        definition: it.definition.written,
+    };
+    internal::Config => Config, |internal::Config { worker, connectors, definition }| Config {
+        definition: Definition::carrying(definition, &connectors),
+        connectors: connectors.convert(),
+        worker,
+    };
+    Assignment => ConnectorAssignment, |it| ConnectorAssignment {
+        connector: it.definition.restore(it.connector),
+        worker: it.worker,
+        definition: it.definition.written,
+    };
+    ConnectorAssignment => Assignment, |ConnectorAssignment { worker, connector, definition }| Assignment {
+        definition: Definition::carrying(definition, std::slice::from_ref(&connector)),
+        connector: connector.convert(),
+        worker,
+    };
+}
+
+convert_struct! { Loaded: notices; converted: config }
+convert_enum! { Connector: Source, Sink, Reconciliation }
+convert_struct! { Database:
+    hosts, target, user, password, iam, dbname, tls, tcp_keepalive, initial_statements,
+    query_timeout, connect_timeout, by_url;
+    newer: requirements(take_requirements, put_requirements)
+}
+convert_struct! { SourceConnector:
+    name, origin, topic_prefix, slot, publication, tables, snapshot, heartbeat, status_interval,
+    wal_sender_timeout, confirm_to_slot, offset_mismatch, own_offset_topic, delivery, errors,
+    provenance;
+    converted: database, routing;
+    newer: recovery(no_recovery, in_definition), streaming(default_streaming, in_definition)
+}
+convert_struct! { Routing:
+    insert_events, update_events, truncate_events, delete_events, transaction_topic,
+    message_prefixes, columns, values, converters, topic_delimiter, context_headers, record_time;
+    converted: transforms
+}
+convert_struct! { Transform: alias, predicate; converted: kind }
+convert_enum! { TransformKind: EventRouter;
+    same: DecodeMessage { include_nulls, binary }, RegexRouter(rewriter), InsertHeader { name, value },
+    DropHeaders(names), Filter {}, Fields(transform), TimestampRouter { topic_format, timestamp_format },
+    ExtractNewRecordState { drop_tombstones, operation_headers }
+}
+convert_struct! { Router:
+    id, key, key_fallback, payload, timestamp, timestamp_strict, schema_version, route_by, topic,
+    placements, ignore_missing, tombstone_on_empty, invalid_op, expand, tracing;
+    newer: headers_column(take_headers_column, put_headers_column)
+}
+convert_struct! { SinkConnector:
+    name, origin, topics, statement, versions, inbox_keep, foreign_key_timeout, skip_gaps,
+    batch_size, tasks, converters, consumer, producer, errors;
+    converted: database
+}
+convert_struct! { Reconciliation:
+    name, origin, business, log, log_retention, row_security, repair_log, window, wait, interval,
+    all_interval, keep;
+    converted: database, read
+}
+convert_struct! { ReadModel: query, repair, slot, topics, consumer; converted: database }
+
+/// Starts an initial statement that holds a requirement.
+const REQUIRES: &str = "-- walpost requires ";
+
+fn put_requirements(database: &mut Database, requirements: Requirements) {
+    let settings = requirements.settings().into_iter();
+    let comments = settings.map(|(name, value)| format!("{REQUIRES}{name}={value}"));
+    database.initial_statements.extend(comments);
+}
+
+fn take_requirements(database: &mut Database) -> Requirements {
+    let mut required = Requirements::default();
+    database.initial_statements.retain(|statement| {
+        let setting = statement.strip_prefix(REQUIRES);
+        match setting.and_then(|it| it.split_once('=')) {
+            None => return true,
+            Some(("channel_binding", _)) => required.channel_binding = true,
+            Some(("ssl_max_protocol_version", _)) => required.tls_version = Some(TlsVersion::V1_2),
+            Some(("ssl_min_protocol_version", _)) => required.tls_version = Some(TlsVersion::V1_3),
+            Some((_, methods)) => {
+                if required.require_auth(methods).is_err() {
+                    required.forbid_all();
+                }
+            }
+        }
+        false
+    });
+    required
+}
+
+/// The alias of the placement that holds `table.field.event.headers`. No configured alias has a colon.
+const MEMBERS: &str = ":members";
+
+fn put_headers_column(router: &mut Router, column: Option<String>) {
+    router.placements.extend(column.map(|column| Placement {
+        column,
+        place: Place::Header,
+        alias: MEMBERS.to_owned(),
+    }));
+}
+
+fn take_headers_column(router: &mut Router) -> Option<String> {
+    let members = router.placements.extract_if(.., |one| one.alias == MEMBERS);
+    members.last().map(|placement| placement.column)
+}
+
+/// The newer fields of a source. A released source without its definition has their defaults.
+#[derive(Clone)]
+pub(super) struct SourceOptions {
+    recovery: RecoveryOptions,
+    streaming: bool,
+}
+
+fn in_definition<T>(_: &mut SourceConnector, _: T) {}
+
+fn default_streaming(_: &mut SourceConnector) -> bool {
+    true
+}
+
+fn no_recovery(_: &mut SourceConnector) -> RecoveryOptions {
+    RecoveryOptions {
+        recovers_gaps: false,
+        verify_interval: None,
+        version_column: None,
+        sequence_column: None,
+        time_column: None,
+        mark_statement: None,
+        unsent_condition: None,
+    }
+}
+
+impl Definition {
+    fn carrying(written: internal::Definition, connectors: &[internal::Connector]) -> Self {
+        let sources = connectors.iter().filter_map(|connector| {
+            let internal::Connector::Source(source) = connector else {
+                return None;
+            };
+            let options = SourceOptions {
+                recovery: source.recovery.clone(),
+                streaming: source.streaming,
+            };
+            Some((source.origin.clone(), options))
+        });
+        let sources = sources.collect();
+        Self { written, sources }
+    }
+
+    /// Converts `connector`, with the options that this definition carries for it.
+    fn restore(&self, connector: Connector) -> internal::Connector {
+        let mut connector = connector.convert();
+        if let internal::Connector::Source(source) = &mut connector
+            && let Some(options) = self.sources.get(&source.origin).cloned()
+        {
+            let source = Arc::make_mut(source);
+            (source.recovery, source.streaming) = (options.recovery, options.streaming);
+        }
+        connector
+    }
+}

@@ -1,0 +1,237 @@
+//! The released methods that belong to, take or return one of the [types](super::types).
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::convert::Convert;
+use super::types::{
+    Assignment, Config, Connector, Database, Definition, Loaded, Reconciliation, SinkConnector,
+    SourceConnector,
+};
+use crate::config::{Host, Problem, Properties, Query, Renamed, Worker};
+use crate::error::Failure;
+use crate::fleet::{ConnectorAssignment, Fleet};
+use crate::herder::Herder;
+use crate::lsn::{Lsn, ResumePoint};
+use crate::offset::{OffsetStore, OwnTables, Policy};
+use crate::outbox::Outbox;
+use crate::postgres::Session;
+use crate::source::{Inventory, Preflight, PublicationReport, Replication, SnapshotReader};
+
+impl Definition {
+    /// One of its connectors, with the worker properties in the files of the others.
+    #[must_use]
+    pub fn only(&self, connector: &Connector) -> Self {
+        Self {
+            written: self.written.only(&connector.convert()),
+            sources: self.sources.clone(),
+        }
+    }
+
+    /// A connector of this worker's Connect cluster, by its name and properties.
+    #[must_use]
+    pub fn with(&self, name: &str, properties: &BTreeMap<String, String>) -> Self {
+        Self {
+            written: self.written.with(name, properties),
+            sources: self.sources.clone(),
+        }
+    }
+
+    /// Its first connector as it is written.
+    #[must_use]
+    pub fn connector(&self) -> Properties {
+        self.written.connector()
+    }
+
+    /// The configuration with the current values of its placeholders, or all its problems.
+    pub fn resolve(&self) -> Result<Loaded, Vec<Problem>> {
+        self.written.resolve().map(Convert::convert)
+    }
+}
+
+impl fmt::Debug for Definition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.written.fmt(f)
+    }
+}
+
+impl Connector {
+    /// `name`.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Source(source) => &source.name,
+            Self::Sink(sink) => &sink.name,
+            Self::Reconciliation(reconciliation) => &reconciliation.name,
+        }
+    }
+
+    /// The file it came from, for messages.
+    pub fn origin(&self) -> &str {
+        match self {
+            Self::Source(source) => &source.origin,
+            Self::Sink(sink) => &sink.origin,
+            Self::Reconciliation(reconciliation) => &reconciliation.origin,
+        }
+    }
+}
+
+impl Database {
+    /// The names that replace `database.*` in messages.
+    pub fn words(&self) -> &'static [(&'static str, &'static str)] {
+        self.convert().words()
+    }
+}
+
+impl SourceConnector {
+    /// The same connector, restricted to one server.
+    #[must_use]
+    pub fn at(&self, host: &Host) -> Self {
+        self.convert().at(host).convert()
+    }
+
+    /// The same connector, with tables that were renamed since the file was written.
+    #[must_use]
+    pub fn following(&self, renamed: Vec<Renamed>) -> Self {
+        self.convert().following(renamed).convert()
+    }
+
+    /// Whether a transform turns logical messages into events.
+    pub fn wants_messages(&self) -> bool {
+        self.convert().wants_messages()
+    }
+}
+
+impl SinkConnector {
+    /// The consumer group.
+    pub fn group(&self) -> &str {
+        self.consumer.get("group.id").unwrap_or_default()
+    }
+}
+
+impl Reconciliation {
+    /// The queries that the source answers.
+    pub fn at_source(&self) -> Vec<&Query> {
+        std::iter::once(&self.business).chain(&self.log).collect()
+    }
+}
+
+impl Assignment {
+    /// The connectors of `config`, in their order.
+    pub fn all(config: Config) -> Vec<Self> {
+        ConnectorAssignment::all(config.convert()).convert()
+    }
+}
+
+impl Fleet {
+    /// Starts one more connector. Fails if its name is in use.
+    pub fn add(&self, assignment: Assignment, paused: bool) -> Result<(), Failure> {
+        self.insert(assignment.convert(), paused)
+    }
+
+    /// Stops the connector of the same name, and puts this one in its place.
+    pub async fn replace(&self, assignment: Assignment) -> Result<(), Failure> {
+        self.update(assignment.convert()).await
+    }
+}
+
+impl Herder {
+    /// Starts the connectors of the operator's files. Fails if two have the same name.
+    pub fn of_files(fleet: Fleet, worker_id: &str, config: Config) -> Result<Self, Failure> {
+        Self::for_files(fleet, worker_id, config.convert())
+    }
+
+    /// Manages the connectors of a Connect cluster, from [`Herder::take_over`] on.
+    pub fn of_cluster(fleet: Fleet, worker_id: &str, config: Config) -> Self {
+        Self::for_cluster(fleet, worker_id, config.convert())
+    }
+}
+
+impl Session {
+    /// Connects as `walpost <purpose>`, and runs `database.initial.statements`.
+    pub async fn connect(db: &Database, purpose: &str) -> Result<Session, Failure> {
+        Self::open(&db.convert(), purpose).await
+    }
+
+    /// The connector's tables, given those that are `known`, and the LSN up to which that holds.
+    pub async fn inventory(
+        &self,
+        connector: &SourceConnector,
+        known: &OwnTables,
+    ) -> Result<(Inventory, Lsn), Failure> {
+        self.read_inventory(&connector.convert(), known).await
+    }
+
+    /// Checks the server against the connector's needs and changes nothing.
+    pub async fn preflight(&self, connector: &SourceConnector) -> Result<Preflight, Vec<Failure>> {
+        self.run_preflight(&connector.convert()).await
+    }
+
+    /// What keeps the publication from delivering the rows of the outbox tables, if anything.
+    pub async fn publication_trouble(
+        &self,
+        connector: &SourceConnector,
+    ) -> Result<Option<String>, Failure> {
+        self.publication_problems(&connector.convert()).await
+    }
+
+    /// Creates or alters the publication as the connector allows. Call it before creating the slot.
+    pub async fn ensure_publication(
+        &self,
+        connector: &SourceConnector,
+    ) -> Result<PublicationReport, Failure> {
+        Ok(self.prepare_publication(&connector.convert()).await?.0)
+    }
+}
+
+impl Replication {
+    /// Connects with `replication=database`.
+    pub async fn connect(db: &Database) -> Result<Replication, Failure> {
+        Self::open(&db.convert()).await
+    }
+}
+
+impl SnapshotReader {
+    /// Opens a transaction under the exported snapshot and decides what to read.
+    pub async fn open(
+        db: &Database,
+        connector: &SourceConnector,
+        snapshot_name: Option<&str>,
+        at: ResumePoint,
+    ) -> Result<SnapshotReader, Failure> {
+        Self::start(&db.convert(), &connector.convert(), snapshot_name, at).await
+    }
+}
+
+impl Outbox {
+    /// For one run of `connector`; `run_id` is a value of the context headers.
+    pub fn new(connector: &SourceConnector, run_id: &str) -> Self {
+        Self::for_run(&connector.convert(), run_id)
+    }
+}
+
+impl OffsetStore {
+    /// Opens the configured store, and creates the offsets topic if it is missing.
+    pub async fn open(worker: &Worker, connector: &SourceConnector) -> Result<Self, Failure> {
+        Self::open_or_create(worker, &connector.convert()).await
+    }
+
+    /// Opens the store without creating anything; `None` when there is none yet.
+    pub async fn open_existing(
+        worker: &Worker,
+        connector: &SourceConnector,
+    ) -> Result<Option<Self>, Failure> {
+        Self::open_if_exists(worker, &connector.convert()).await
+    }
+
+    /// Checks and describes where offsets would be stored. Creates nothing.
+    pub async fn survey(worker: &Worker, connector: &SourceConnector) -> Result<String, Failure> {
+        Self::check_location(worker, &connector.convert()).await
+    }
+}
+
+impl Policy {
+    /// The policy of `connector`.
+    pub fn of(connector: &SourceConnector) -> Self {
+        Self::for_source(&connector.convert())
+    }
+}
