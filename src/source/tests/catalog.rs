@@ -42,8 +42,10 @@ async fn the_model_publishes_what_the_server_lists() {
              CREATE PUBLICATION p FOR {content} WITH (publish_via_partition_root = {via_root})"
         );
         sql.execute(&create).await.unwrap();
+        // Postgres 14 lists a partition twice if its root is published too.
         let view = "SELECT json_build_array(schemaname || '.' || tablename, to_jsonb(t) -> 'attnames', \
-                    to_jsonb(t) -> 'rowfilter') FROM pg_publication_tables t ORDER BY schemaname, tablename";
+                    to_jsonb(t) -> 'rowfilter') FROM (SELECT DISTINCT * FROM pg_publication_tables) t \
+                    ORDER BY schemaname, tablename";
         let listed: Vec<(String, Option<Vec<String>>, Option<String>)> =
             sql.json("test", view).await.unwrap();
         let publication = sql.publication("p").await.unwrap().unwrap();
