@@ -78,6 +78,7 @@ impl Comparison {
             );
         }
         let (mut tables, mut witnesses, mut from_ms) = (Vec::new(), BTreeMap::new(), i64::MAX);
+        let mut unless_published = Vec::new();
         for table in self.tables.clone() {
             let (conditions, mut rules) = self.select_gap(&table, request).await?;
             let has_gap = !has_slot || rules.gap.is_late;
@@ -85,11 +86,11 @@ impl Comparison {
                 && needs_evidence
                 && let Some(reason) = self.find_deletes(&table, &rules, request).await?
             {
-                let label = &table.label;
-                refuse_unless_forced(
-                    request,
-                    &format!("table {label} may lack rows of the gap: {reason}"),
-                )?;
+                let reason = format!("table {} may lack rows of the gap: {reason}", table.label);
+                match rules.gap.has_horizon || has_slot {
+                    true => refuse_unless_forced(request, &reason)?,
+                    false => unless_published.push((tables.len(), reason)),
+                }
             }
             if let Some((witness, row)) = rules.gap.witness.clone().zip(rules.gap.row) {
                 let xid = row.xid as u32;
@@ -118,6 +119,12 @@ impl Comparison {
             ..Rules::default()
         };
         let mut report = self.run(tables, &rules).await?;
+        // Without a horizon, any published row serves as the witness.
+        for (index, reason) in unless_published {
+            if report.tables_with_published.get(index) != Some(&true) {
+                refuse_unless_forced(request, &reason)?;
+            }
+        }
         if !report.needing_force.is_empty() {
             let doubts = report.needing_force.iter().map(|(reason, (rows, id))| {
                 format!(

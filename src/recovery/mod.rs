@@ -153,10 +153,12 @@ impl Comparison {
         if rows.unrouted == 0 && absent.is_empty() {
             report.add_count(State::Published, rows.total - rows.dropped);
             report.add_count(State::Dropped, rows.dropped);
+            report.tables_with_published = rows.tables_with_records;
             return Ok(report);
         }
         let edited = self.find_edited(&absent, &table_rules, rules).await?;
         let evidence = self.gather_evidence(&absent, &table_rules, rules).await?;
+        report.tables_with_published = evidence.published.iter().map(Option::is_some).collect();
         let (mut to_publish, mut key_tables) = (HashSet::new(), HashMap::new());
         self.for_each_row(|row, id| {
             let verdict = match row.is_published(&absent) {
@@ -209,6 +211,8 @@ impl Comparison {
                     Routed::Poison => counts.unrouted += 1,
                     Routed::Record(record) => {
                         expected.add(record.fingerprint);
+                        counts.tables_with_records.resize(table_rules.len(), false);
+                        counts.tables_with_records[row.table] = true;
                         from_ms = from_ms.min(table_rules[row.table].earliest_record_ms(row));
                     }
                 }
@@ -288,4 +292,6 @@ struct RowCounts {
     dropped: u64,
     /// Poison rows, which have no topic.
     unrouted: u64,
+    /// By selection.
+    tables_with_records: Vec<bool>,
 }

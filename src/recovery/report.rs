@@ -28,6 +28,8 @@ pub(crate) struct Report {
     pub(crate) unknown: BTreeMap<Reason, UnknownRows>,
     /// Unknown rows that stop a recovery: their number, and the id of one.
     pub(super) needing_force: BTreeMap<Reason, (u64, String)>,
+    /// By selection.
+    pub(super) tables_with_published: Vec<bool>,
     pub(super) missing: HashSet<Fingerprint>,
     /// The lowest transaction id and time column among the missing rows.
     pub(super) oldest_missing: Option<(u64, Option<i64>)>,

@@ -90,11 +90,9 @@ impl TableRules {
     /// `cutoff_us` is what the cleanup has recorded.
     pub(crate) fn find_deletes(&self, cutoff_us: Option<i64>) -> Option<String> {
         let gap = &self.gap;
-        // Without a horizon, nothing but the offset and the operator limits the gap.
-        let by_offset = gap.offset_time_ms.max(gap.since_ms).unwrap_or(0);
         let gap_ms = (gap.sample.map(|sample| sample.began_ms))
             .or(gap.witness.as_ref().map(|witness| witness.commit_ms))
-            .or((!gap.has_horizon).then_some(by_offset));
+            .or((!gap.has_horizon).then(|| gap.offset_time_ms.unwrap_or(0)));
         let cutoff = cutoff_us.map(|us| us.div_euclid(1_000)).zip(gap_ms);
         if let Some((cutoff_ms, gap_ms)) = cutoff.filter(|(cutoff, gap)| cutoff > gap) {
             return Some(format!(

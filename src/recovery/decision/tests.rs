@@ -399,20 +399,13 @@ fn deletes_need_a_witness_or_a_cutoff_before_the_gap() {
 }
 
 #[test]
-fn without_a_horizon_a_cutoff_must_precede_the_offset_or_the_chosen_period() {
-    for (offset_time_ms, since_ms, stops) in [
-        (None, None, true),
-        (Some(1_999), None, true),
-        (Some(2_000), None, false),
-        (Some(2_000), Some(1_000), false),
-        (None, Some(1_999), true),
-        (None, Some(2_000), false),
-    ] {
+fn without_a_horizon_a_cutoff_must_precede_the_offset() {
+    for (offset_time_ms, is_doubtful) in [(None, true), (Some(1_999), true), (Some(2_000), false)] {
         let mut table = TableRules::default();
-        (table.gap.offset_time_ms, table.gap.since_ms) = (offset_time_ms, since_ms);
+        table.gap.offset_time_ms = offset_time_ms;
         table.activity.has_deletes = true;
         assert_eq!(table.find_deletes(None), None);
         let reason = table.find_deletes(Some(2_000_000));
-        assert_eq!(reason.is_some(), stops, "{offset_time_ms:?} {since_ms:?}");
+        assert_eq!(reason.is_some(), is_doubtful, "{offset_time_ms:?}");
     }
 }
