@@ -42,7 +42,7 @@ pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {
         match connector {
             Connector::Source(source) => {
                 checks.add(Subject::Kafka, probe(worker, source).await);
-                check_source(worker, source, IdleSlot::Decode, &mut checks).await;
+                check_source(worker, source, &mut checks).await;
                 if !checks.has_failed(Subject::Kafka) && !checks.has_failed(Subject::Postgres) {
                     check_topics(worker, source, &mut checks).await;
                 }
@@ -90,19 +90,10 @@ async fn check_sink(sink: &SinkConnector, checks: &mut Checks) {
     sink::check(&db, sink, checks).await;
 }
 
-/// Whether a check may occupy an idle slot, to find changes that Postgres cannot decode.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum IdleSlot {
-    Decode,
-    /// The slot may belong to a live connector that is about to reconnect.
-    Leave,
-}
-
 /// Checks all that a source needs. `checks` already has the result of [`probe`].
 pub(crate) async fn check_source(
     worker: &Worker,
     connector: &SourceConnector,
-    idle_slot: IdleSlot,
     checks: &mut Checks,
 ) {
     let kafka_answers = !checks.has_failed(Subject::Kafka);
@@ -170,7 +161,7 @@ pub(crate) async fn check_source(
         checks.add(Subject::Comparison, outcome);
     }
     if kafka_answers {
-        let outcome = decision(worker, connector, &session, idle_slot, checks).await;
+        let outcome = decision(worker, connector, &session, checks).await;
         checks.add(Subject::Startup, outcome);
     } else if connector.snapshot.mode != SnapshotMode::NoData
         && let Ok(None) = session.slot(&connector.slot.name).await
@@ -217,15 +208,10 @@ async fn decision(
     worker: &Worker,
     connector: &SourceConnector,
     session: &Session,
-    idle_slot: IdleSlot,
     checks: &mut Checks,
 ) -> Result<Outcome, Failure> {
-    let mut facts = Facts::read(worker, connector, session).await?;
+    let facts = Facts::read(worker, connector, session).await?;
     facts.verify(connector)?;
-    // With a misspelled publication.name, decoding would show a gap where there is none.
-    if idle_slot == IdleSlot::Decode && !checks.has_failed(Subject::DatabaseObjects) {
-        Box::pin(facts.probe_publication(connector, session)).await?;
-    }
     let policy = Policy::for_source(connector);
     let decision = facts.decide(&policy);
     let late_tables = stored_late_tables(&Arc::new(connector.clone()), &facts);

@@ -7,7 +7,7 @@ use tracing::warn;
 
 use super::causes::Cause;
 use super::topics::Topics;
-use crate::admin::check::{IdleSlot, check_source, probe};
+use crate::admin::check::{check_source, probe};
 use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, TopicCreation, Worker};
@@ -36,7 +36,7 @@ pub(super) async fn startup(
         checks.add(Subject::Heartbeat, Outcome::Failed(failure));
     }
     checks.add(Subject::Kafka, probe(worker, connector).await);
-    check_source(worker, connector, IdleSlot::Leave, &mut checks).await;
+    check_source(worker, connector, &mut checks).await;
     let (mut failures, mut unchecked) = (Vec::new(), Vec::new());
     for (subject, outcome) in checks.results {
         match outcome {

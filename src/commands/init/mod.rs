@@ -26,7 +26,7 @@ pub use self::polled::RelayOptions;
 use self::server::Login;
 use self::survey::Stream;
 use super::shell::{program, quoted};
-use crate::admin::check::{IdleSlot, check_source, probe};
+use crate::admin::check::{check_source, probe};
 use crate::admin::partitioner::{Samples, sample_keys};
 use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::internal::{Connector, load};
@@ -350,7 +350,7 @@ async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 
         }
         let mut checks = Checks::new(&source.name);
         checks.add(Subject::Kafka, kafka);
-        check_source(&config.worker, source, IdleSlot::Leave, &mut checks).await;
+        check_source(&config.worker, source, &mut checks).await;
         for (subject, outcome) in checks.results {
             match outcome {
                 Outcome::Warning(_) => dialogue.tell(outcome.to_string()),

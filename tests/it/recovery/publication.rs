@@ -51,17 +51,6 @@ fn one_recovery_passes_a_recreated_publication() {
 }
 
 #[test]
-fn check_reports_the_gap_of_a_recreated_publication() {
-    let mut outbox = published(Postgres::shared(), "table outbox", "stop");
-    outbox.run(&["check"]).expect(0).says(&["would resume"]);
-    recreate_publication(&mut outbox, "table outbox");
-    outbox.run(&["check"]).expect(3).says(&[GAP]);
-    let outbox = outbox.set("offset.gap.strategy", "recover");
-    let said = [GAP, "would recover 3 rows"];
-    outbox.run(&["check"]).expect(0).says(&said);
-}
-
-#[test]
 fn the_stream_stops_at_a_dropped_publication_with_advice_that_works() {
     for postgres in servers() {
         let mut outbox = published(postgres, "table outbox", "stop");
