@@ -51,6 +51,30 @@ fn kafka_may_stop_freeze_and_be_killed() {
     scene.wait_confirmed(position);
 }
 
+/// While a lookup waited for a broker that refused connections, librdkafka reconnected in a busy loop.
+#[test]
+#[ignore = "extended"]
+fn an_event_that_waits_for_a_stopped_broker_costs_little_cpu_time() {
+    const WINDOW: Duration = Duration::from_secs(8);
+    let kafka = Kafka::start(&Options::default());
+    let mut scene = Scene::on("refused", Postgres::shared(), kafka);
+    let mut walpost = scene.start().allowing("");
+    scene.event("k", 1);
+    let position = scene.position();
+    scene.wait_confirmed(position);
+    scene.kafka.kill_node(0);
+    walpost.wait_log("brokers are down");
+    // The topic's metadata is stale by now, so the event waits for a lookup.
+    std::thread::sleep(Duration::from_secs(1));
+    let before = walpost.cpu_time();
+    scene.event("k", 2);
+    std::thread::sleep(WINDOW);
+    let used = walpost.cpu_time() - before;
+    assert!(used <= WINDOW / 20, "{used:?} in {WINDOW:?}");
+    scene.kafka.start_node(0);
+    scene.tail("order").at_least(2);
+}
+
 /// A broker that the controller does not admit answers, and names no broker at all. The Kafka client
 /// library believes it, forgets every address that it has, and falls silent.
 #[test]
