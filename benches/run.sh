@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 export WALPOST_CACHE=${WALPOST_CACHE:-${XDG_CACHE_HOME:-~/.cache}/walpost}
 cargo=${CARGO:-cargo}
 
-parts=(registry)
+parts=(registry valgrind)
 [ "${BENCH_DEBEZIUM:-0}" = 0 ] || parts+=(debezium)
 [[ ${BENCH_PARTS:-} != *shadow* ]] || parts+=(debezium)
 tests/services/install.sh "${parts[@]}"

@@ -277,7 +277,17 @@ impl Stage {
         self.start(self.files_for(workload, slot, prefix, setup), setup)
     }
 
-    pub(crate) fn start(&self, (worker, connector): (Worker, Connector), setup: Setup) -> Walpost {
+    pub(crate) fn start(&self, files: (Worker, Connector), setup: Setup) -> Walpost {
+        self.start_under(&[], files, setup)
+    }
+
+    /// Starts walpost through `tool`, a program and its arguments.
+    pub(crate) fn start_under(
+        &self,
+        tool: &[&str],
+        (worker, connector): (Worker, Connector),
+        setup: Setup,
+    ) -> Walpost {
         let worker = match setup.delivery {
             Delivery::AtLeastOnce => worker,
             Delivery::ExactlyOnce => worker.set("exactly.once.source.support", "enabled"),
@@ -289,8 +299,11 @@ impl Stage {
                 connector.set(name, value)
             });
         let baseline = self.baseline.clone().filter(|_| setup.baseline);
-        let mut command = plain(baseline.unwrap_or_else(command::binary));
+        let binary = baseline.unwrap_or_else(command::binary);
+        let mut words = tool.iter().map(PathBuf::from).chain([binary]);
+        let mut command = plain(words.next().unwrap());
         command
+            .args(words)
             .args(["run", "--log-format", "json"])
             .args(write_files(&worker, &[&connector]));
         Walpost::watch(command)

@@ -21,6 +21,7 @@ mod bulk;
 mod ceiling;
 mod cluster;
 mod contender;
+mod counts;
 mod fleet;
 mod guards;
 mod latency;
@@ -54,11 +55,14 @@ fn main() {
         return support::cleanup::finish();
     }
     let stage = backlog::Stage::open(&options);
-    if !options.only(&["recovery"]) && !cluster::has_own_brokers(&options) {
+    if !options.only(&["recovery", "counts"]) && !cluster::has_own_brokers(&options) {
         bare::warm_up(&stage, options.warm_up);
     }
     if options.part("throughput") {
         throughput::plain(&stage, &options);
+    }
+    if options.part("counts") {
+        counts::measure(&stage, &options);
     }
     if options.part("formats") {
         throughput::formats(&stage, &options);

@@ -6,6 +6,7 @@ use std::time::Duration;
 /// What can be measured.
 const PARTS: &[&str] = &[
     "throughput",
+    "counts",
     "formats",
     "avro",
     "latency",
@@ -51,7 +52,7 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn from_environment() -> Self {
         let parts = text("BENCH_PARTS")
-            .unwrap_or_else(|| "throughput,formats,avro,latency,cluster,marking".to_owned());
+            .unwrap_or_else(|| "throughput,counts,formats,avro,latency,cluster,marking".to_owned());
         let parts: Vec<String> = parts
             .split(',')
             .map(|part| part.trim().to_owned())

@@ -139,6 +139,21 @@ pub(crate) fn table(results: &Results, debezium: Option<Run>) {
     }
 }
 
+/// The median ratios of this build's runs to the baseline's.
+pub(crate) fn against_baseline(pairs: &[(Run, Run)]) {
+    let ratio = |figure: fn(&Run) -> f64| {
+        let ratios = pairs
+            .iter()
+            .map(|(ours, theirs)| figure(ours) / figure(theirs));
+        median(ratios.collect())
+    };
+    println!(
+        "against the baseline: {:.2} of its events/s, {:.2} of its CPU time",
+        ratio(|run| run.rate),
+        ratio(|run| run.cpu_per_million)
+    );
+}
+
 fn contender(name: &str, run: &Run, ratio: f64) {
     println!(
         "{name:<26} {:>9} {ratio:>9.2} {:>9} {:>10.2} {:>10.2} {:>6.1} MB {:>6.2} s",

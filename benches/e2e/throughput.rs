@@ -1,6 +1,6 @@
 //! A backlog, read by everybody in turn.
 
-use crate::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Stage};
+use crate::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
 use crate::ceiling::{self, Gear, Pass, Stream};
 use crate::contender::{self, Run};
 use crate::options::Options;
@@ -44,17 +44,24 @@ fn compare(
         if partitions == 1 { "" } else { "s" }
     ));
     // The discarding readers confirm nothing and share a slot.
-    let slots = 2 + 2 * options.rounds;
+    let slots = 2 + 3 * options.rounds;
     let backlog = Backlog::write(stage, workload, rows, per_transaction, partitions, slots);
-    let mut results = Results::default();
+    let (mut results, mut pairs) = (Results::default(), Vec::new());
     for round in 0..options.rounds {
         let plain = discard(&backlog, Gear::Plain);
         let batched = discard(&backlog, Gear::Batched);
-        let run = |slot: usize, delivery| {
-            contender::walpost(&backlog, backlog.slot(2 + 2 * round + slot), delivery)
+        let run = |slot: usize, setup: Setup| {
+            contender::walpost(&backlog, backlog.slot(2 + 3 * round + slot), setup)
         };
-        let at_least = run(0, Delivery::AtLeastOnce);
-        let exactly = run(1, Delivery::ExactlyOnce);
+        let at_least = run(0, Setup::default());
+        if options.baseline.is_some() {
+            let baseline = Setup {
+                baseline: true,
+                ..Setup::default()
+            };
+            pairs.push((at_least, run(2, baseline)));
+        }
+        let exactly = run(1, Delivery::ExactlyOnce.into());
         results.add(plain, batched, at_least, exactly);
         report::round(round + 1, plain, batched, at_least, exactly);
     }
@@ -62,6 +69,9 @@ fn compare(
         .debezium
         .then(|| contender::debezium(&backlog, backlog.slot(1)));
     report::table(&results, debezium);
+    if !pairs.is_empty() {
+        report::against_baseline(&pairs);
+    }
 }
 
 pub(crate) fn discard(backlog: &Backlog<'_>, gear: Gear) -> Pass {

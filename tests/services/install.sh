@@ -12,6 +12,7 @@
 #       patroni              Patroni, and etcd from conda-forge; needs micromamba
 #       pg_upgrade           Postgres 17 with pg_upgrade from conda-forge; needs micromamba
 #       faketime             a wall clock that jumps
+#       valgrind             counts the instructions of a benchmark
 #       debian               a Debian that boots beside this one, to install packages in
 #       prometheus           Prometheus and promtool
 #       drivers              for Postgres, Kafka and Connect, in Python, Go, Node and Java
@@ -260,6 +261,10 @@ pg_upgrade() {
     echo "$version" >"$folder/complete"
 }
 
+valgrind() {
+    type -P valgrind >/dev/null || apt_install valgrind
+}
+
 faketime() {
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || apt_install libfaketime
 }
@@ -457,10 +462,10 @@ packages
 kafka
 for part in "$@"; do
     case $part in
-        debezium | pgbouncer | faketime | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
+        debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         old_debezium | aws | kubernetes | patroni | pg_upgrade) "$part" ;;
         registry | semver | watermill) "$part" ;;
         [0-9]*) postgres "$part" ;;
-        *) die "unknown component $part; choose from debezium, old_debezium, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from debezium, old_debezium, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
     esac
 done
