@@ -1,6 +1,6 @@
 //! Calls into C that their crates offer no safe form of: all the `unsafe` code of walpost.
 
-mod create_topic;
+mod admin;
 mod headers;
 mod leader_epoch;
 mod partial_chains;
@@ -24,7 +24,9 @@ use rdkafka::bindings::{
 use rdkafka::client::Client;
 use rdkafka::types::RDKafkaRespErr;
 
-pub(crate) use create_topic::{NewTopic, create_topic};
+pub(crate) use admin::{
+    ConfigEntries, NewTopic, Resource, create_topic, delete_group, describe_configs,
+};
 pub(crate) use headers::with_utf8_header_names;
 pub(crate) use leader_epoch::leader_epoch;
 pub(crate) use partial_chains::allow_partial_chains;

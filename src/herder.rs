@@ -24,7 +24,7 @@ use crate::config::internal::{Config, Definition};
 use crate::config::{Endpoints, KafkaProperties, Properties};
 use crate::error::Failure;
 use crate::fleet::{ConnectorAssignment, Fleet};
-use crate::kafka::Admin;
+use crate::kafka::Inspector;
 use crate::observability::{Format, Observability, render};
 
 pub use crate::admin::offsets::PartitionOffset;
@@ -153,7 +153,7 @@ impl Herder {
         let ask = || {
             let client = Arc::clone(&self.client);
             apart(async move {
-                let admin = Admin::start(&client, "walpost-rest")?;
+                let admin = Inspector::open(&client)?;
                 let id = admin.cluster_id(CLUSTER_PATIENCE);
                 id.ok_or_else(|| Failure::retriable("fetch the cluster id: timed out"))
             })

@@ -9,21 +9,17 @@ use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::TopicCreation;
 use crate::config::internal::SourceConnector;
 use crate::error::Failure;
-use crate::kafka::{Admin, Creation, TopicSpec};
+use crate::kafka::{BrokerSettings, Creation, Inspector, TopicSpec};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stands in for the names of outbox topics, which come from rows. It is never created.
 const SAMPLE_TOPIC: &str = "walpost-validate-only";
 
-/// The values of these broker settings. Brokers need not reveal them.
-async fn settings<const N: usize>(
-    connector: &SourceConnector,
-    names: [&str; N],
-) -> Option<[Option<String>; N]> {
-    let admin = Admin::start(&connector.delivery.producer, "walpost-check").ok()?;
-    let settings = timeout(TIMEOUT, admin.broker_settings()).await.ok()?.ok()?;
-    Some(names.map(|name| settings.get(name)?.value.clone()))
+/// Brokers need not reveal their settings.
+async fn settings(connector: &SourceConnector) -> Option<BrokerSettings> {
+    let admin = Inspector::open(&connector.delivery.producer).ok()?;
+    timeout(TIMEOUT, admin.broker_settings()).await.ok()?.ok()
 }
 
 /// A warning if a missing topic would not be created.
@@ -32,8 +28,7 @@ pub(crate) async fn topic_creation_warning(connector: &SourceConnector) -> Optio
         let rejection = timeout(TIMEOUT, rejected_group(connector, creation)).await;
         return Some(rejection.ok()??.to_string());
     }
-    let [enabled] = settings(connector, ["auto.create.topics.enable"]).await?;
-    (enabled? == "false").then(|| {
+    (!settings(connector).await?.auto_create_topics?).then(|| {
         "the broker has auto.create.topics.enable=false, so a missing topic blocks delivery; \
          create the topics, or set topic.creation.default.partitions and \
          topic.creation.default.replication.factor"
@@ -43,7 +38,7 @@ pub(crate) async fn topic_creation_warning(connector: &SourceConnector) -> Optio
 
 /// The first group whose settings the broker rejects. An ACL for the sample's name proves nothing.
 async fn rejected_group(connector: &SourceConnector, creation: &TopicCreation) -> Option<Failure> {
-    let admin = Admin::start(&connector.delivery.producer, "walpost-check").ok()?;
+    let admin = Inspector::open(&connector.delivery.producer).ok()?;
     for group in &creation.groups {
         let plan = TopicSpec {
             topic: SAMPLE_TOPIC,
@@ -71,9 +66,8 @@ pub(super) async fn check_transaction_timeout(connector: &SourceConnector, check
     };
     let ours = exactly_once.timeout.as_millis();
     let millis = |text: &String| text.parse::<u128>().ok();
-    let names = ["transaction.max.timeout.ms", "log.retention.ms"];
-    let [maximum, retention] = settings(connector, names).await.unwrap_or_default();
-    match maximum.as_ref().and_then(millis) {
+    let broker = settings(connector).await.unwrap_or_default();
+    match broker.transaction_max_timeout_ms {
         Some(maximum) if ours > maximum => {
             let failure = Failure::config(format!(
                 "the transaction timeout of {ours} ms is above the broker's \
@@ -92,7 +86,10 @@ pub(super) async fn check_transaction_timeout(connector: &SourceConnector, check
         .flat_map(|creation| &creation.groups)
         .filter_map(|group| group.settings.get("retention.ms"));
     // An event may already be half as old as the retention when it is sent.
-    if let Some(shortest) = of_groups.chain(&retention).filter_map(millis).min()
+    if let Some(shortest) = of_groups
+        .filter_map(millis)
+        .chain(broker.log_retention_ms)
+        .min()
         && shortest < 2 * ours
     {
         let text = format!(

@@ -7,7 +7,7 @@ use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{OffsetStorage, Place, Worker};
 use crate::error::Failure;
-use crate::kafka::{Admin, KeyPartitioner, Leaders};
+use crate::kafka::{Inspector, KeyPartitioner, Leaders};
 use crate::outbox::{routed_topic, router_of};
 use crate::postgres::Session;
 use crate::recovery::{may_publish_to, outbox_tables};
@@ -55,7 +55,7 @@ struct Topics {
 
 impl Topics {
     async fn find(worker: &Worker, connector: &SourceConnector) -> Result<Self, Failure> {
-        let admin = Admin::start(&connector.delivery.producer, "walpost-check")?;
+        let admin = Inspector::open(&connector.delivery.producer)?;
         let mut leaders = admin.topics().await?;
         // Streaming does not need the SELECT privilege.
         let named = topics_of_rows(connector).await.unwrap_or_default();

@@ -16,9 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::event_id::decode_event_id;
-use crate::kafka::{
-    Admin, Offsets, ScanStart, TopicReader, config_text, failed_with, spawn_detached,
-};
+use crate::kafka::{Offsets, ScanStart, TopicReader, spawn_detached};
 use crate::record::Record;
 use crate::recovery::{id_header, may_publish_to};
 
@@ -36,7 +34,6 @@ pub(crate) struct Conflicts {
 
 pub(super) struct NewerRecords {
     reader: Arc<TopicReader>,
-    admin: Admin,
     id_header: String,
     /// Where the next read begins.
     ends: Offsets,
@@ -49,13 +46,20 @@ impl NewerRecords {
     /// Notes the ends of the connector's topics.
     pub(super) async fn watch(connector: &Arc<SourceConnector>) -> Result<Self, Failure> {
         let client_id = format!("walpost-verify-{}", connector.name);
-        let reader = Arc::new(TopicReader::open(&connector.delivery.producer, &client_id)?);
-        let (lister, source) = (Arc::clone(&reader), Arc::clone(connector));
-        let ends = blocking(move || lister.end_offsets(|topic| may_publish_to(&source, topic)));
+        // A repair writes, so its requests keep their own name in the broker's logs.
+        let mut java = connector.delivery.producer.clone();
+        java.0
+            .entry("client.id".to_owned())
+            .or_insert(client_id.clone());
+        let reader = Arc::new(TopicReader::open(&java, &client_id)?);
+        let (inspector, source) = (reader.inspector.clone(), Arc::clone(connector));
+        let ends = blocking(move || {
+            let ends = inspector.end_offsets(|topic, _| may_publish_to(&source, topic));
+            ends.map_err(|error| error.read_failure("list the topics' end offsets"))
+        });
         Ok(Self {
             ends: ends.await?,
             reader,
-            admin: Admin::start(&connector.delivery.producer, &client_id)?,
             id_header: id_header(connector)?,
             read_at: HashMap::new(),
             keys: Keys::default(),
@@ -68,11 +72,10 @@ impl NewerRecords {
         if let Some(read_at) = self.read_at.get(topic) {
             return Ok(read_at.is_some_and(|at| at.elapsed() > READ_AGAIN_AFTER));
         }
-        let configs = self.admin.settings_of_topics(&[topic.to_owned()]).await;
-        let configs = configs.map_err(|code| failed_with("describe the event topics", code))?;
-        let policy = (configs.first()).and_then(|config| config_text(config, "cleanup.policy"));
+        let settings = self.reader.inspector.topic_settings(topic).await;
+        let settings = settings.map_err(|error| error.failure("describe the event topics"))?;
         self.read_at.insert(topic.to_owned(), None);
-        Ok(policy.is_none_or(|policy| policy.contains("compact")))
+        Ok(settings.is_compacted() != Some(false))
     }
 
     /// Reads a topic up to its end.

@@ -29,7 +29,7 @@ use crate::config::{OffsetStorage, Properties};
 use crate::credentials::{CredentialSource, Credentials};
 use crate::error::{Class, Failure};
 use crate::fleet::Fleet;
-use crate::kafka::{Admin, CompactedTopic, Record, SharedCredentials, StorageKind};
+use crate::kafka::{CompactedTopic, Inspector, Record, SharedCredentials, StorageKind};
 use controller::ConnectorController;
 use states::{say, say_topic};
 use status_publisher::StatusPublisher;
@@ -65,7 +65,7 @@ pub struct Shared {
     configs: CompactedTopic<Configs>,
     states: CompactedTopic<States>,
     verdicts: Mutex<BTreeMap<String, Verdict>>,
-    admin: Admin,
+    admin: Inspector,
     /// `group.id`.
     group: String,
 }
@@ -144,7 +144,7 @@ impl Cluster {
         let worker = &config.worker;
         let topics = worker.cluster.as_ref();
         let topics = topics.ok_or_else(|| Failure::internal("no cluster is configured"))?;
-        let admin = Admin::start(&worker.client, "walpost-cluster")?;
+        let admin = Inspector::open(&worker.client)?;
         CONFIGS.ensure(&admin, &topics.configs).await?;
         let partitions = admin
             .partition_count(&topics.configs.name, Duration::ZERO)

@@ -10,7 +10,7 @@ use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::internal::{Config, Definition};
 use crate::config::{Problem, Worker};
 use crate::error::Failure;
-use crate::kafka::{Admin, CompactedTopic};
+use crate::kafka::{CompactedTopic, Inspector};
 
 /// In whose name the report speaks of what concerns all connectors.
 const ALL: &str = "cluster";
@@ -72,7 +72,7 @@ async fn read(config: &Config) -> Result<Option<CompactedTopic<Configs>>, Failur
     let topics = worker.cluster.as_ref();
     let topics = topics.ok_or_else(|| Failure::internal("no cluster is configured"))?;
     let topic = &topics.configs.name;
-    let admin = Admin::start(&worker.client, "walpost-cluster")?;
+    let admin = Inspector::open(&worker.client)?;
     if admin
         .partition_count(topic, Duration::ZERO)
         .await?
@@ -88,7 +88,7 @@ async fn read(config: &Config) -> Result<Option<CompactedTopic<Configs>>, Failur
 
 /// Whether Java's workers are still there.
 async fn workers(worker: &Worker) -> Result<String, Failure> {
-    let admin = Admin::start(&worker.client, "walpost-cluster")?;
+    let admin = Inspector::open(&worker.client)?;
     let (group, workers) = (
         &worker.group_id,
         admin.group_members(&worker.group_id, "connect").await?,

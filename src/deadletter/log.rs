@@ -14,7 +14,7 @@ use super::letter::{Letter, LetterId};
 use crate::config::{DeadLetters, KafkaProperties};
 use crate::error::Failure;
 use crate::kafka::{
-    Admin, CreateTopicError, Creation, EndOffsets, Follower, IfMissing, Role, Settings, Tailer,
+    Creation, EndOffsets, Follower, IfMissing, Inspector, RequestError, Role, Settings, Tailer,
     TopicSpec, describe, read_topic,
 };
 
@@ -98,7 +98,7 @@ impl Log {
     }
 
     async fn ensure_both(&self, audited: bool, creation: Creation) -> Result<(), Failure> {
-        let admin = Admin::start(&self.properties, &self.client_id())?;
+        let admin = Inspector::open(&self.properties)?;
         let room = BTreeMap::from([("max.message.bytes", MAX_MESSAGE_BYTES)]);
         self.ensure(&admin, LETTERS, &self.topics.topic, room, creation)
             .await?;
@@ -120,7 +120,7 @@ impl Log {
     /// # Errors
     /// As [`Log::create`].
     pub async fn exists(&self) -> Result<bool, Failure> {
-        let admin = Admin::start(&self.properties, &self.client_id())?;
+        let admin = Inspector::open(&self.properties)?;
         let found = admin
             .partition_count(&self.topics.topic, Duration::ZERO)
             .await?;
@@ -133,7 +133,7 @@ impl Log {
 
     async fn ensure(
         &self,
-        admin: &Admin,
+        admin: &Inspector,
         what: &str,
         topic: &str,
         settings: BTreeMap<&str, &str>,
@@ -167,7 +167,7 @@ impl Log {
             plan.replication_factor = -1;
             created = admin.create(&plan, creation).await;
         }
-        created.map_err(|error| error.mark(creation, not_created(what, &plan, &error)))?;
+        created.map_err(|error| creation.mark(&error, not_created(what, &plan, &error)))?;
         if creation == Creation::ValidateOnly {
             return Ok(());
         }
@@ -181,21 +181,17 @@ impl Log {
     }
 
     /// A compacted topic would keep only the last letter of each aggregate.
-    async fn check(&self, admin: &Admin, what: &str, topic: &str) -> Result<(), Failure> {
-        match admin.setting(topic, "cleanup.policy").await {
-            Ok(Some(policy)) if policy.contains("compact") => {
-                return Err(Failure::config(format!(
-                    "{what} {topic:?} has cleanup.policy={policy}, so that all but the newest \
-                     record of an aggregate would be deleted; set cleanup.policy=delete on it"
-                )));
-            }
-            Ok(_) => {}
-            // Only a look; the right is needed for nothing else.
-            Err(code) => tracing::debug!(topic, "describe the {what}: {}", describe(code)),
+    async fn check(&self, admin: &Inspector, what: &str, topic: &str) -> Result<(), Failure> {
+        // Nothing else needs the settings, so they may stay unknown.
+        let settings = admin.topic_settings(topic).await.unwrap_or_default();
+        if let Some(policy) = settings.cleanup_policy.filter(|policy| policy.compacts) {
+            return Err(Failure::config(format!(
+                "{what} {topic:?} has cleanup.policy={policy}, so that all but the newest \
+                 record of an aggregate would be deleted; set cleanup.policy=delete on it"
+            )));
         }
         if self.topics.by_aggregate
-            && let Ok(Some(retention)) = admin.setting(topic, "retention.ms").await
-            && retention != "-1"
+            && let Some(retention @ 0..) = settings.retention_ms
         {
             tracing::info!(
                 topic,
@@ -234,9 +230,7 @@ impl Log {
         take: impl FnMut(FoundLetter<L>) + Send + 'static,
     ) -> Result<News, Failure> {
         let log = self.clone();
-        let settings = || Settings::translate(&self.properties, Role::Consumer, &self.client_id());
-        let (audits, letters) = (settings()?, settings()?);
-        tokio::task::spawn_blocking(move || log.read_both((audits, letters), decode, take))
+        tokio::task::spawn_blocking(move || log.read_both(decode, take))
             .await
             .map_err(|error| {
                 Failure::internal(format!("read {LETTERS} {:?}", self.topics.topic))
@@ -248,14 +242,13 @@ impl Log {
     /// follower.
     fn read_both<L>(
         &self,
-        (audits, letters): (Settings, Settings),
         decode: impl Fn(&BorrowedMessage<'_>) -> Result<(LetterId, L), Unlike>,
         mut take: impl FnMut(FoundLetter<L>),
     ) -> Result<News, Failure> {
         let mut settled: HashMap<LetterId, Vec<Action>> = HashMap::new();
         let topic = self.topics.audit_topic();
         let audited = read_topic(
-            audits,
+            &self.properties,
             GROUP,
             (AUDIT, &topic),
             IfMissing::Empty,
@@ -274,7 +267,7 @@ impl Log {
         };
         let topic = &self.topics.topic;
         read_topic(
-            letters,
+            &self.properties,
             GROUP,
             (LETTERS, topic),
             IfMissing::Empty,
@@ -302,12 +295,11 @@ impl Log {
 
     /// The audit records with this action.
     pub(crate) async fn audits(&self, action: Action) -> Result<Vec<Audit>, Failure> {
-        let settings = Settings::translate(&self.properties, Role::Consumer, &self.client_id())?;
         let (log, topic) = (self.clone(), self.topics.audit_topic());
         let reading = tokio::task::spawn_blocking(move || {
             let mut audits = Vec::new();
             read_topic(
-                settings,
+                &log.properties,
                 GROUP,
                 (AUDIT, &topic),
                 IfMissing::Empty,
@@ -390,7 +382,7 @@ impl Tail {
     }
 }
 
-fn not_created(what: &str, plan: &TopicSpec<'_>, error: &CreateTopicError) -> Failure {
+fn not_created(what: &str, plan: &TopicSpec<'_>, error: &RequestError) -> Failure {
     let code = error.code;
     let attempt = format!("create {what} {:?}", plan.topic);
     match code {

@@ -13,21 +13,21 @@ use std::time::{Duration, Instant};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{BorrowedMessage, Headers};
-use rdkafka::metadata::Metadata;
 use rdkafka::{Message, Offset, Timestamp, TopicPartitionList};
 
 use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::foreign::with_utf8_header_names;
 use crate::kafka::{
-    Consumer, LookupClient, Offsets, Role, Settings, code_of, failed, failed_with,
-    fetch_topic_state, ignore_if_retried, rebootstrap_if_lost, retry_on_stale_metadata,
+    Consumer, Inspector, Offsets, Role, Settings, code_of, failed, ignore_if_retried,
+    rebootstrap_if_lost,
 };
 use crate::record::{Header, Record};
 
 const ATTEMPT: &str = "read the live connector's topics";
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const SEARCH_AFTER: Duration = Duration::from_secs(2);
 
 /// Maximum age of metadata: normally, and while a topic or partition is being looked for.
@@ -56,6 +56,7 @@ struct Reader {
 
 pub(super) struct Topics {
     settings: Settings,
+    inspector: Inspector,
     main: Reader,
     search: Option<Reader>,
     /// The search covers the whole window.
@@ -111,12 +112,11 @@ impl Reader {
 impl Topics {
     /// Connects as the connector's producer would, and notes where all topics end. Blocks.
     pub(super) fn open(connector: &SourceConnector) -> Result<Self, Failure> {
-        let settings = Settings::translate(
-            &connector.delivery.producer,
-            Role::Consumer,
-            "walpost-shadow",
-        )?;
+        let java = &connector.delivery.producer;
+        let settings = Settings::translate(java, Role::Consumer, "walpost-shadow")?;
+        let inspector = Inspector::open_with(java, &[("isolation.level", "read_committed")])?;
         let mut topics = Self {
+            inspector: inspector.within(CONNECT_TIMEOUT),
             main: Reader::new(&settings)?,
             settings,
             search: None,
@@ -132,79 +132,51 @@ impl Topics {
                 .as_ref()
                 .map(|letters| letters.topic.clone()),
         };
-        let began = Instant::now();
-        let lookup = topics.lookup_client()?;
-        topics.starts = loop {
-            let code = match topics.end_offsets(&lookup) {
-                Ok(offsets) => break offsets,
-                Err(code) => code,
-            };
-            // Polling delivers the reason, such as failed authentication.
-            let consumer = &topics.main.consumer;
-            while let Some(Err(reason)) = consumer.poll(Duration::from_millis(20)) {
-                ignore_if_retried(consumer.context(), "connect to Kafka", &reason)?;
-            }
-            if began.elapsed() > CONNECT_TIMEOUT {
-                let aside = consumer.context().errors().message_suffix();
-                return Err(failed_with(&format!("connect to Kafka{aside}"), code));
-            }
-        };
+        topics.starts = topics.end_offsets("connect to Kafka")?;
         Ok(topics)
-    }
-
-    /// A client for [`Topics::end_offsets`], which is needed only when the window opens and closes.
-    fn lookup_client(&self) -> Result<LookupClient, Failure> {
-        LookupClient::new(&self.settings.for_reader([]))
     }
 
     /// Updates the partition counts, and the main consumer's own metadata.
     fn refresh(&mut self) -> Result<(), KafkaError> {
         let metadata = self.main.consumer.fetch_metadata(None, TIMEOUT);
         self.refreshed = Instant::now();
-        self.count_partitions(&metadata?);
+        for topic in metadata?.topics() {
+            if let Ok(count @ 1..) = i32::try_from(topic.partitions().len()) {
+                let counts = self.counts.entry(topic.name().to_owned());
+                counts.or_default().insert(count);
+            }
+        }
         Ok(())
     }
 
-    /// Updates the partition counts; returns the partitions that have a leader.
-    fn count_partitions(&mut self, metadata: &Metadata) -> BTreeSet<(String, i32)> {
-        let mut online = BTreeSet::new();
-        for topic in metadata.topics() {
-            let partitions = topic.partitions();
-            if let Ok(count @ 1..) = i32::try_from(partitions.len()) {
-                self.counts
-                    .entry(topic.name().to_owned())
-                    .or_default()
-                    .insert(count);
+    /// Another application's topic may be moved or deleted meanwhile. Blocks.
+    fn end_offsets(&mut self, attempt: &str) -> Result<Offsets, Failure> {
+        let includes = |topic: &str, is_online| {
+            self.is_wanted(topic) || (is_online && !topic.starts_with("__"))
+        };
+        let ends = self.inspector.end_offsets(includes);
+        let ends = ends.map_err(|error| error.failure(attempt))?;
+        // A consumer that cannot connect would make every event look missing.
+        let began = Instant::now();
+        while let Err(error) = self.refresh() {
+            if began.elapsed() > CONNECT_TIMEOUT {
+                return Err(failed(attempt, &error));
             }
-            let led = partitions
-                .iter()
-                .filter(|partition| partition.leader() >= 0);
-            online.extend(led.map(|partition| (topic.name().to_owned(), partition.id())));
+            std::thread::sleep(RETRY_INTERVAL);
         }
-        online
-    }
-
-    /// Retries while any topic of the cluster is being created, moved or deleted. Blocks.
-    fn end_offsets(&mut self, lookup: &LookupClient) -> Result<Offsets, Code> {
-        let mut known: Option<Vec<_>> = None;
-        retry_on_stale_metadata(CONNECT_TIMEOUT, || {
-            self.refresh().map_err(|error| code_of(&error))?;
-            lookup.serve_events(Duration::ZERO);
-            let metadata = lookup.client().fetch_metadata(None, TIMEOUT);
-            let online = self.count_partitions(&metadata.map_err(|error| code_of(&error))?);
-            // Newer partitions are left out, so that a stream of new topics cannot fail every attempt.
-            let partitions = known.get_or_insert_with(|| online.iter().cloned().collect());
-            partitions.retain(|one| {
-                self.is_wanted(&one.0) || (online.contains(one) && !one.0.starts_with("__"))
-            });
-            lookup.list_offsets(&*partitions, Offset::End, TIMEOUT)
-        })
+        // The consumer's broker may not know a new topic yet.
+        for (topic, partition) in ends.keys().rev() {
+            let counts = self.counts.entry(topic.clone()).or_default();
+            if counts.last() <= Some(partition) {
+                counts.insert(partition + 1);
+            }
+        }
+        Ok(ends)
     }
 
     /// From now on, only what is in Kafka already is returned. Fails if Kafka is unreachable.
     pub(super) fn close_window(&mut self) -> Result<(), Failure> {
-        let ends = self.end_offsets(&self.lookup_client()?);
-        self.ends = Some(ends.map_err(|code| failed_with(ATTEMPT, code))?);
+        self.ends = Some(self.end_offsets(ATTEMPT)?);
         self.maintain()?;
         // Metadata omits a topic that we may not describe, and its events would count as missing.
         for topic in self
@@ -212,13 +184,19 @@ impl Topics {
             .keys()
             .filter(|topic| !self.counts.contains_key(*topic))
         {
-            if let Err(Code::TopicAuthorizationFailed) =
-                fetch_topic_state(self.main.consumer.client(), topic)
-            {
+            if self.lookup_error(topic) == Some(Code::TopicAuthorizationFailed) {
                 return Err(self.unauthorized());
             }
         }
         Ok(())
+    }
+
+    fn lookup_error(&self, topic: &str) -> Option<Code> {
+        let found = self
+            .inspector
+            .within(Duration::ZERO)
+            .partitions(topic, Duration::ZERO);
+        found.err().map(|error| error.code)
     }
 
     fn unauthorized(&self) -> Failure {
@@ -263,8 +241,7 @@ impl Topics {
 
     /// Whether `topic` has received records during the closed window; `None` without an ACL for it.
     pub(super) fn was_written(&self, topic: &str) -> Option<bool> {
-        let is_visible =
-            self.exists(topic) || fetch_topic_state(self.main.consumer.client(), topic).is_ok();
+        let is_visible = self.exists(topic) || self.lookup_error(topic).is_none();
         is_visible.then(|| self.written().any(|((name, _), _)| name == topic))
     }
 

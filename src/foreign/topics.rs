@@ -8,6 +8,8 @@ use rdkafka::bindings as rd;
 use rdkafka::client::Client;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::admin::request;
+
 /// A topic's metadata.
 pub(crate) struct TopicDescription {
     pub(crate) name: String,
@@ -65,53 +67,32 @@ fn describe<'t, C: ClientContext>(
         .collect::<Result<_, _>>()
         .map_err(|_| Code::InvalidTopic)?;
     let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
-    let timeout = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-    // SAFETY: the client lives as long as its borrow. The request copies the names and holds its own
-    // reference to the queue. The result is copied out before its event is destroyed, and every object is
-    // destroyed once.
+    // SAFETY: see `request`. librdkafka copies the names. The event is the result of DescribeTopics.
     unsafe {
-        let queue = rd::rd_kafka_queue_new(client.native_ptr());
-        let topics =
-            rd::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
-        let options = rd::rd_kafka_AdminOptions_new(
-            client.native_ptr(),
-            rd::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY,
-        );
-        rd::rd_kafka_AdminOptions_set_request_timeout(options, timeout, std::ptr::null_mut(), 0);
-        if let Some(broker) = broker {
-            rd::rd_kafka_AdminOptions_set_broker(options, broker, std::ptr::null_mut(), 0);
-        }
-        if with_acls {
-            // Options for any operation accept every setting, so there is no error to free.
-            rd::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
-        }
-        rd::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
-        rd::rd_kafka_AdminOptions_destroy(options);
-        rd::rd_kafka_TopicCollection_destroy(topics);
-        // The request's own timeout comes first, as an event.
-        let event = rd::rd_kafka_queue_poll(queue, timeout.saturating_add(1000));
-        rd::rd_kafka_queue_destroy(queue);
-        if event.is_null() {
-            return Err(Code::OperationTimedOut);
-        }
-        let result = rd::rd_kafka_event_DescribeTopics_result(event);
-        let described = match Code::from(rd::rd_kafka_event_error(event)) {
-            Code::NoError if result.is_null() => Err(Code::Fail),
-            Code::NoError => {
-                let mut count = 0;
-                let topics = rd::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
-                // An omitted topic leaves a null entry, or none if it is among the last.
-                let describe = |index| {
-                    let topic = (index < count).then(|| *topics.add(index));
-                    let topic = topic.filter(|topic| !topic.is_null());
-                    Ok(copy(topic.ok_or(Code::LeaderNotAvailable)?))
-                };
-                (0..names.len()).map(describe).collect()
+        let send = |options, queue| {
+            let topics =
+                rd::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
+            if let Some(broker) = broker {
+                rd::rd_kafka_AdminOptions_set_broker(options, broker, std::ptr::null_mut(), 0);
             }
-            code => Err(code),
+            if with_acls {
+                // The options accept every setting, so there is no error to free.
+                rd::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
+            }
+            rd::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
+            rd::rd_kafka_TopicCollection_destroy(topics);
         };
-        rd::rd_kafka_event_destroy(event);
-        described
+        request(client, timeout, send, |event| {
+            let (result, mut count) = (rd::rd_kafka_event_DescribeTopics_result(event), 0);
+            let topics = rd::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
+            // An omitted topic leaves a null entry, or none if it is among the last.
+            let describe = |index| {
+                let topic = (index < count).then(|| *topics.add(index));
+                let topic = topic.filter(|topic| !topic.is_null());
+                Ok(copy(topic.ok_or(Code::LeaderNotAvailable)?))
+            };
+            (0..names.len()).map(describe).collect()
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::Herder;
-use crate::kafka::Admin;
+use crate::kafka::Inspector;
 
 /// An answer takes milliseconds. Whoever looks does not wait for longer.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(super) struct Brokers(Arc<Mutex<Looking>>);
 
 #[derive(Default)]
 struct Looking {
-    admin: Option<Arc<Admin>>,
+    admin: Option<Inspector>,
     last: Option<Instant>,
     away: Option<Away>,
 }
@@ -39,9 +39,7 @@ struct Looking {
 impl Herder {
     /// Asks the brokers in the worker's `bootstrap.servers`; `None` when one answers.
     pub async fn kafka_away(&self) -> Option<Away> {
-        let admin = self
-            .brokers
-            .admin(|| Admin::start(&self.client, "walpost-page").ok())?;
+        let admin = self.brokers.admin(|| Inspector::open(&self.client).ok())?;
         let brokers = self.brokers.clone();
         let asked = tokio::spawn(async move {
             if let Ok(answer) = spawn_blocking(move || admin.check_reachable()).await {
@@ -71,11 +69,11 @@ impl Brokers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn admin(&self, start: impl FnOnce() -> Option<Admin>) -> Option<Arc<Admin>> {
+    fn admin(&self, start: impl FnOnce() -> Option<Inspector>) -> Option<Inspector> {
         let mut looking = self.looking();
         looking.last = Some(Instant::now());
         if looking.admin.is_none() {
-            looking.admin = start().map(Arc::new);
+            looking.admin = start();
         }
         looking.admin.clone()
     }
@@ -92,9 +90,7 @@ impl Brokers {
         sleep(IDLE).await;
         let mut looking = self.looking();
         if looking.last.is_some_and(|last| last.elapsed() >= IDLE) {
-            let admin = std::mem::take(&mut *looking).admin;
-            // Its end may take a moment.
-            spawn_blocking(move || drop(admin));
+            *looking = Looking::default();
         }
     }
 }

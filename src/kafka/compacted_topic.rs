@@ -96,11 +96,11 @@ impl<C: TopicContent> CompactedTopic<C> {
     ) -> Result<Self, Failure> {
         let credentials = credential_source.now();
         let writer = Writer::new(topic, credentials.clone())?;
-        let (reader, name) = (consumer_settings(&credentials, topic)?, topic.to_owned());
+        let (java, name) = (credentials.client.clone(), topic.to_owned());
         let reading = tokio::task::spawn_blocking(move || {
             let mut state = Materialized::default();
             let label_and_topic = (what, name.as_str());
-            state.next = read_topic(reader, GROUP, label_and_topic, IfMissing::Fail, |record| {
+            state.next = read_topic(&java, GROUP, label_and_topic, IfMissing::Fail, |record| {
                 state.apply(record)
             })?;
             Ok::<_, Failure>(state)
@@ -207,10 +207,6 @@ fn client_id(topic: &str) -> String {
     format!("walpost-{topic}")
 }
 
-fn consumer_settings(credentials: &Credentials, topic: &str) -> Result<Settings, Failure> {
-    Settings::translate(&credentials.client, Role::Consumer, &client_id(topic))
-}
-
 impl<C: TopicContent> Materialized<C> {
     fn apply(&mut self, record: &BorrowedMessage<'_>) {
         let key = record.key().and_then(|key| std::str::from_utf8(key).ok());
@@ -225,7 +221,11 @@ impl<C: TopicContent> Materialized<C> {
 impl<C: TopicContent> StateUpdater<C> {
     /// Creates a consumer that starts after the records already applied.
     fn tailer(&self) -> Result<Tailer, Failure> {
-        let settings = consumer_settings(&self.credentials, &self.topic)?;
+        let settings = Settings::translate(
+            &self.credentials.client,
+            Role::Consumer,
+            &client_id(&self.topic),
+        )?;
         let label_and_topic = (self.what, self.topic.as_str());
         Tailer::new(&settings, GROUP, label_and_topic, &self.state.borrow().next)
     }

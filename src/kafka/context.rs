@@ -116,12 +116,6 @@ impl ClientErrors {
             .map_or(String::new(), |text| format!(" ({text})"))
     }
 
-    /// Whether the newest error is a throttle. A consumer's poll returns only the misleading code.
-    pub(crate) fn is_throttled(&self) -> bool {
-        self.current()
-            .is_some_and(|(text, _)| text.contains(THROTTLED))
-    }
-
     /// The latest error, if it is a configuration error that retrying cannot fix.
     pub(crate) fn config_error(&self) -> Option<(RDKafkaErrorCode, String)> {
         self.lock()
@@ -137,6 +131,8 @@ impl ClientErrors {
 pub(crate) struct LoggingContext {
     errors: Arc<ClientErrors>,
     rebootstrap: Rebootstrap,
+    /// The latest error event was a refused connection.
+    was_refused: AtomicBool,
 }
 
 impl LoggingContext {
@@ -144,7 +140,19 @@ impl LoggingContext {
     pub(crate) fn with_errors(errors: &Arc<ClientErrors>) -> Self {
         Self {
             errors: Arc::clone(errors),
-            rebootstrap: Rebootstrap::default(),
+            ..Self::default()
+        }
+    }
+
+    /// The code of an error that a consumer's poll has just returned. That error has no text, and so
+    /// does not tell a refused connection from wrong credentials.
+    pub(crate) fn polled_code(&self, error: &KafkaError) -> RDKafkaErrorCode {
+        use RDKafkaErrorCode::{Authentication, BrokerTransportFailure, SSL};
+        match code_of(error) {
+            Authentication | SSL if self.was_refused.load(Ordering::Relaxed) => {
+                BrokerTransportFailure
+            }
+            code => code,
         }
     }
 
@@ -162,6 +170,8 @@ impl ClientContext for LoggingContext {
 
     fn error(&self, error: KafkaError, reason: &str) {
         self.rebootstrap.on_error(code_of(&error));
+        self.was_refused
+            .store(is_refusal(reason), Ordering::Relaxed);
         record_client_error(&self.errors, &error, reason);
     }
 }
@@ -210,8 +220,20 @@ pub(crate) fn delivery_outcome<'r, 'a>(
 /// it.
 const NO_TOKEN: &str = "Failed to acquire SASL OAUTHBEARER token";
 
-/// MSK reports its connection rate limit as an authentication failure with this text.
-pub(crate) const THROTTLED: &str = "Too many connects";
+/// Whether an error's text shows a connection that ended before the broker judged the credentials.
+/// librdkafka reports these with the codes of wrong credentials or certificates, and reconnects.
+pub(crate) fn is_refusal(reason: &str) -> bool {
+    const REFUSALS: [&str; 5] = [
+        // MSK's limit on new connections.
+        "Too many connects",
+        // No response to SaslHandshake. A broker that rejects the mechanism does respond.
+        "handshake failed: Local: Broker transport failure",
+        "handshake failed: Local: Timed out",
+        "SSL handshake failed: SSL transport error",
+        "Disconnected",
+    ];
+    !reason.starts_with(NO_TOKEN) && REFUSALS.iter().any(|text| reason.contains(text))
+}
 
 /// Stores an error from a client's error callback in `errors`. Ignores group coordinator errors,
 /// and omits a token endpoint's response.
@@ -236,8 +258,8 @@ pub(crate) fn record_client_error(errors: &ClientErrors, error: &KafkaError, rea
         }
         return;
     }
-    match reason.contains(THROTTLED) {
-        true => errors.record(RDKafkaErrorCode::ThrottlingQuotaExceeded, reason),
+    match is_refusal(reason) {
+        true => errors.record(RDKafkaErrorCode::BrokerTransportFailure, reason),
         false => errors.record(code_of(error), reason),
     }
 }
@@ -270,21 +292,50 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_throttle_is_retriable() {
-        let errors = ClientErrors::default();
-        let error = KafkaError::Global(RDKafkaErrorCode::Authentication);
-        record_client_error(
-            &errors,
-            &error,
-            "SASL authentication error: [1]: Too many connects",
-        );
-        assert!(errors.current().is_some() && errors.config_error().is_none());
-        record_client_error(
-            &errors,
-            &error,
-            "SASL authentication error: [1]: Access denied",
-        );
-        assert!(errors.config_error().is_some());
+    fn only_a_broker_s_verdict_is_a_configuration_error() {
+        use RDKafkaErrorCode::{Authentication, SSL};
+        let handshake = |cause| {
+            format!(
+                "SASL PLAIN mechanism handshake failed: {cause}: broker's supported mechanisms: (n/a)"
+            )
+        };
+        let exchange = |cause| format!("SASL authentication error: [1]: {cause}");
+        let tls = |cause| format!("SSL handshake failed: {cause}");
+        for (code, reason, is_final) in [
+            (Authentication, exchange("Too many connects"), false),
+            (Authentication, exchange("Access denied"), true),
+            (
+                Authentication,
+                handshake("Local: Broker transport failure"),
+                false,
+            ),
+            (Authentication, handshake("Local: Timed out"), false),
+            (
+                Authentication,
+                handshake("Broker: Unsupported SASL mechanism"),
+                true,
+            ),
+            (
+                Authentication,
+                "Disconnected: hung up from peer in state AUTH_LEGACY".to_owned(),
+                false,
+            ),
+            (SSL, tls("SSL transport error: Broken pipe"), false),
+            (SSL, tls("certificate verify failed"), true),
+        ] {
+            for connection in ["b1:9092/1", "GroupCoordinator: b1:9092"] {
+                let context = LoggingContext::default();
+                context.error(KafkaError::Global(code), &format!("{connection}: {reason}"));
+                let polled = context.polled_code(&KafkaError::MessageConsumption(code));
+                assert_eq!(classify(polled).0 == Class::Config, is_final, "{reason}");
+                let is_stored = context.errors().config_error().is_some();
+                assert_eq!(
+                    is_stored,
+                    is_final && connection.starts_with('b'),
+                    "{reason}"
+                );
+            }
+        }
     }
 
     #[test]

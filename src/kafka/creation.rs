@@ -5,7 +5,7 @@ use std::ffi::{CString, NulError};
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::{describe, failed_with};
+use super::{RequestError, describe, failed_with};
 use crate::error::Failure;
 use crate::foreign::NewTopic;
 
@@ -27,27 +27,12 @@ pub(crate) enum Creation {
     ValidateOnly,
 }
 
-/// The error of a CreateTopics request.
-#[derive(Debug)]
-pub(crate) struct CreateTopicError {
-    pub(crate) code: Code,
-    /// The broker's message, if it sent one. Only this names a policy or a quota.
-    pub(super) message: String,
-}
-
-impl From<Code> for CreateTopicError {
-    fn from(code: Code) -> Self {
-        let message = String::new();
-        Self { code, message }
-    }
-}
-
-impl CreateTopicError {
+impl Creation {
     /// Marks a validation that lacks an ACL, since `shadow` may have other credentials than `run`.
-    pub(crate) fn mark(&self, creation: Creation, failure: Failure) -> Failure {
-        match (creation, self.code) {
+    pub(crate) fn mark(self, error: &RequestError, failure: Failure) -> Failure {
+        match (self, error.code) {
             (
-                Creation::ValidateOnly,
+                Self::ValidateOnly,
                 Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed,
             ) => failure.about_rights(),
             _ => failure,
@@ -71,11 +56,8 @@ impl TopicSpec<'_> {
 
     /// Converts a CreateTopics error into a failure with its remedy. `prefix` is the common prefix
     /// of the properties that configure this topic.
-    pub(crate) fn failure(&self, attempt: &str, prefix: &str, error: &CreateTopicError) -> Failure {
-        let attempt = match error.message.as_str() {
-            "" => attempt.to_owned(),
-            message => format!("{attempt} (the broker reports {message:?})"),
-        };
+    pub(crate) fn failure(&self, attempt: &str, prefix: &str, error: &RequestError) -> Failure {
+        let attempt = format!("{attempt}{}", error.detail);
         let text = format!("{attempt}: {}", describe(error.code));
         let (partitions, replicas) = (self.partitions, self.replication_factor);
         let remedy = format!(

@@ -4,7 +4,6 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use rdkafka::ClientContext;
-use rdkafka::admin::AdminClient;
 use rdkafka::client::Client;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
@@ -30,7 +29,30 @@ pub(super) struct ClientCredentials {
     pub(super) iam: Option<MskIam>,
 }
 
+/// Everything from which a client is created. It changes when credentials are rotated.
+#[derive(PartialEq)]
+pub(super) struct Identity {
+    /// librdkafka's properties, each with the content of the file that it names.
+    properties: Vec<(String, String, Option<Vec<u8>>)>,
+    iam: Option<MskIam>,
+}
+
 impl ClientCredentials {
+    pub(super) fn identity(&self, config: &ClientConfig) -> Result<Identity, Failure> {
+        let config = self.with_stores(config)?;
+        // The map's own values would not do, because it masks secrets.
+        let properties = config.config_map().into_keys().map(|name| {
+            let value = config.get(name).unwrap_or_default();
+            let is_path = name.ends_with(".location") || name.ends_with(".file");
+            let content = is_path.then(|| std::fs::read(value).ok()).flatten();
+            (name.to_owned(), value.to_owned(), content)
+        });
+        Ok(Identity {
+            properties: properties.collect(),
+            iam: self.iam.clone(),
+        })
+    }
+
     /// `config` with the current content of the stores. Decrypted keys stay in memory.
     pub(super) fn with_stores(&self, config: &ClientConfig) -> Result<ClientConfig, Failure> {
         foreign::allow_partial_chains()?;
@@ -62,7 +84,7 @@ impl ClientCredentials {
     }
 
     /// Supplies `client` with tokens for as long as it exists; it connects once it has the first.
-    /// rdkafka's own callback would not do: it runs only during a poll, and never for an admin client.
+    /// rdkafka's own callback would not do: it runs only during a poll.
     pub(super) fn supply_tokens<T: KafkaClient>(&self, client: &Arc<T>) -> Result<(), Failure> {
         if let Some(iam) = &self.iam {
             credentials::spawn(renew_tokens(iam.clone(), Arc::downgrade(client)))?;
@@ -111,7 +133,7 @@ fn set_token_or_failure<C: ClientContext>(
     foreign::set_token_failure(client, &error);
 }
 
-/// A producer, consumer or admin client.
+/// A producer or a consumer.
 pub(crate) trait KafkaClient: Send + Sync + 'static {
     fn native(&self) -> &Client<impl ClientContext>;
 }
@@ -125,11 +147,5 @@ impl<C: ProducerContext + 'static> KafkaClient for BaseProducer<C> {
 impl<C: ConsumerContext + 'static> KafkaClient for BaseConsumer<C> {
     fn native(&self) -> &Client<impl ClientContext> {
         self.client()
-    }
-}
-
-impl<C: ClientContext + 'static> KafkaClient for AdminClient<C> {
-    fn native(&self) -> &Client<impl ClientContext> {
-        self.inner()
     }
 }

@@ -8,17 +8,14 @@ use std::time::{Duration, Instant};
 use rdkafka::Message;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::KafkaError;
-use rdkafka::metadata::Metadata;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
-use super::consumer::{READ_UNCOMMITTED, REQUEST_TIMEOUT};
 use super::{
-    CommittedOffset, Consumer, LookupClient, Role, Settings, TopicPartition, failed, failed_with,
-    ignore_if_retried, rebootstrap_if_lost,
+    CommittedOffset, Consumer, Inspector, RequestError, Role, Settings, TopicPartition, failed,
+    ignore_if_retried, partitions_of, rebootstrap_if_lost,
 };
 use crate::config::{KafkaProperties, Topics};
 use crate::error::Failure;
-use crate::foreign::describe_topics;
 
 /// Minimum time to poll for unread records, even if the deadline is sooner.
 const MIN_POLL_TIME: Duration = Duration::from_secs(1);
@@ -31,8 +28,7 @@ pub(crate) struct ConsumerGroup {
     topics: Topics,
     /// A consumer with the group's isolation level.
     reader: Arc<Consumer>,
-    /// It is `read_uncommitted`, so that end offsets include open transactions.
-    lookup: LookupClient,
+    inspector: Inspector,
     /// Per partition, the offset of a record that the group had not consumed when it was fetched.
     /// Until the group passes it, no further fetch is needed.
     known_unread: Mutex<BTreeMap<TopicPartition, i64>>,
@@ -59,44 +55,28 @@ impl ConsumerGroup {
         // The first record of a partition tells enough.
         let reader = settings
             .create_reader([("isolation.level", isolation), ("queued.min.messages", "1")])?;
+        let group = java.get("group.id").unwrap_or_default().trim();
         Ok(Self {
-            attempt: format!(
-                "follow consumer group {:?}",
-                java.get("group.id").unwrap_or_default()
-            ),
+            attempt: format!("follow consumer group {group:?}"),
             topics: topics.clone(),
             reader,
-            lookup: LookupClient::new(&settings.for_reader([READ_UNCOMMITTED]))?,
+            inspector: Inspector::open_with(java, &[("group.id", group)])?,
             known_unread: Mutex::default(),
         })
     }
 
     /// The partitions of the topics as they are now. Blocks.
     pub(crate) fn partitions(&self) -> Result<BTreeMap<TopicPartition, PartitionRange>, Failure> {
-        let failed = |code| failed_with(&self.attempt, code);
+        let failed = |error: RequestError| error.failure(&self.attempt);
         let partitions = self.fetch_partitions()?;
-        let list = |at| {
-            self.lookup
-                .list_offsets(&partitions, at, REQUEST_TIMEOUT)
-                .map_err(failed)
-        };
+        let list = |at| self.inspector.list_offsets(&partitions, at).map_err(failed);
         let (starts, ends) = (list(Offset::Beginning)?, list(Offset::End)?);
-        let names: BTreeSet<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
-        let mut ids = BTreeMap::new();
-        if !names.is_empty() {
-            let topics = describe_topics(
-                self.lookup.client(),
-                names.into_iter(),
-                None,
-                REQUEST_TIMEOUT,
-            );
-            ids.extend(
-                topics
-                    .map_err(failed)?
-                    .into_iter()
-                    .map(|topic| (topic.name, topic.id)),
-            );
-        }
+        let names = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
+        let topics = self
+            .inspector
+            .describe_topics(&names, false)
+            .map_err(failed)?;
+        let ids = BTreeMap::from_iter(topics.into_iter().map(|topic| (topic.name, topic.id)));
         let range = |(partition, end): (TopicPartition, i64)| {
             let (topic_id, first) = (
                 ids.get(&partition.0).copied().unwrap_or(0),
@@ -119,10 +99,8 @@ impl ConsumerGroup {
         &self,
         partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, CommittedOffset>, Failure> {
-        rebootstrap_if_lost(self.lookup.client());
-        self.lookup
-            .committed_offsets(partitions, REQUEST_TIMEOUT)
-            .map_err(|code| failed_with(&self.attempt, code))
+        let commits = self.inspector.committed_offsets(partitions);
+        commits.map_err(|error| error.failure(&self.attempt))
     }
 
     /// Whether the `unread` ranges hold no record for the group. They need not be empty for that,
@@ -136,36 +114,24 @@ impl ConsumerGroup {
     }
 
     fn fetch_partitions(&self) -> Result<Vec<TopicPartition>, Failure> {
-        rebootstrap_if_lost(self.lookup.client());
-        let all = |topic: Option<&str>| {
-            let metadata = self.lookup.client().fetch_metadata(topic, REQUEST_TIMEOUT);
-            metadata.map_err(|error| failed(&self.attempt, &error))
+        let names = match &self.topics {
+            Topics::Named(names) => &names[..],
+            Topics::Matching(_) => &[],
         };
-        let mut partitions_found = Vec::new();
-        match &self.topics {
-            Topics::Named(names) => {
-                // The client can ask for one topic or for all.
-                let only = names.first().filter(|_| names.len() == 1);
-                let metadata = all(only.map(String::as_str))?;
-                for name in names {
-                    let before = partitions_found.len();
-                    add_partitions(&mut partitions_found, &metadata, &|found| found == name);
-                    if partitions_found.len() == before {
-                        // The topic may be created with its first event.
-                        return Err(Failure::retriable(format!(
-                            "{}: topic {name:?} does not exist; check topics",
-                            self.attempt
-                        )));
-                    }
-                }
-            }
-            Topics::Matching(expression) => {
-                add_partitions(&mut partitions_found, &all(None)?, &|found| {
-                    expression.is_match(found).unwrap_or(false)
-                });
-            }
+        // The client can ask for one topic or for all.
+        let only = names.first().filter(|_| names.len() == 1);
+        let metadata = self.inspector.metadata(only.map(String::as_str));
+        let metadata = metadata.map_err(|error| error.failure(&self.attempt))?;
+        let found = partitions_of(&metadata, |topic, _| self.topics.includes(topic));
+        let is_missing = |name: &&String| !found.iter().any(|(topic, _)| topic == *name);
+        match names.iter().find(is_missing) {
+            // The topic may be created with its first event.
+            Some(name) => Err(Failure::retriable(format!(
+                "{}: topic {name:?} does not exist; check topics",
+                self.attempt
+            ))),
+            None => Ok(found),
         }
-        Ok(partitions_found)
     }
 
     /// Whether the group has yet to consume a record that an earlier check fetched.
@@ -252,21 +218,5 @@ impl ConsumerGroup {
             }
         }
         Ok(true)
-    }
-}
-
-/// Adds the partitions of the topics whose names `matches` accepts.
-fn add_partitions(
-    partitions_found: &mut Vec<TopicPartition>,
-    metadata: &Metadata,
-    matches: &dyn Fn(&str) -> bool,
-) {
-    for topic in metadata
-        .topics()
-        .iter()
-        .filter(|topic| matches(topic.name()))
-    {
-        let partitions = topic.partitions().iter();
-        partitions_found.extend(partitions.map(|found| (topic.name().to_owned(), found.id())));
     }
 }

@@ -4,7 +4,6 @@
 //! forwards librdkafka's logs and errors. Defaults for the event producer belong in
 //! [`crate::producer`]. No message may contain a secret.
 
-mod cluster;
 mod compacted_topic;
 mod consumer;
 mod context;
@@ -12,6 +11,7 @@ mod creation;
 mod credentials;
 mod errors;
 mod group;
+mod inspect;
 mod oauth;
 mod partitioner;
 mod polled;
@@ -26,30 +26,30 @@ use std::sync::Arc;
 use rdkafka::config::{ClientConfig, FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::error::KafkaError;
 
-use cluster::ANY_TOPIC;
-pub(crate) use cluster::{
-    Admin, Leaders, config_number, config_text, fetch_topic_state, find_topic, leaders_of,
-    list_topics, ping, spawn_detached, wait_for_broker,
-};
 pub(crate) use compacted_topic::{
     CompactedTopic, Materialized, Record, SharedCredentials, TopicContent,
 };
 pub(crate) use consumer::{
-    CommittedOffset, Consumer, EndOffsets, Follower, IfMissing, LookupClient, Offsets, ReadEnd,
-    Tailer, TopicPartition, ignore_if_retried, partition_list, read_topic, read_topic_to,
-    retry_on_stale_metadata,
+    Consumer, EndOffsets, Follower, IfMissing, ReadEnd, ScanStart, ScannedPartition, Tailer,
+    TopicReader, ignore_if_retried, read_topic, read_topic_to, scan_ranges,
 };
-pub(crate) use consumer::{ScanStart, ScannedPartition, TopicReader, scan_ranges};
+use consumer::{READ_UNCOMMITTED, read_failure};
 pub(crate) use context::{
-    ClientErrors, LoggingContext, THROTTLED, delivery_outcome, log, record_client_error,
+    ClientErrors, LoggingContext, delivery_outcome, is_refusal, log, record_client_error,
 };
-pub(crate) use creation::{CreateTopicError, Creation, TopicSpec};
+pub(crate) use creation::{Creation, TopicSpec};
 use credentials::{ClientCredentials, KafkaClient};
 pub(crate) use errors::{
     UNCONFIRMED, classify, code_of, describe, failed, failed_with, failure_for_code,
     mark_missing_acl, offset_write_failure,
 };
 pub(crate) use group::{ConsumerGroup, PartitionRange};
+use inspect::ANY_TOPIC;
+pub(crate) use inspect::{
+    BrokerSettings, CommittedOffset, Inspector, Leaders, Offsets, RequestError, TopicPartition,
+    TopicSettings, find_topic, leaders_of, list_topics, partition_list, partitions_of, ping,
+    spawn_detached, wait_for_broker,
+};
 pub(crate) use partitioner::{KeyPartitioner, murmur2};
 use polled::Acknowledged;
 pub(crate) use polled::PolledProducer;
@@ -68,7 +68,7 @@ use crate::error::Failure;
 pub(crate) enum Role {
     /// Produces events.
     Producer,
-    /// Creates and describes topics.
+    /// Asks Kafka, or writes storage topics.
     Admin,
     /// Reads topics.
     Consumer,

@@ -7,8 +7,8 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::errors::GRANT_WRITE;
 use super::{
-    Admin, ClientErrors, CreateTopicError, Creation, LoggingContext, PolledProducer, Role,
-    Settings, TopicSpec, describe, failed_with,
+    ClientErrors, Creation, Inspector, LoggingContext, PolledProducer, RequestError, Role,
+    Settings, TopicSpec, describe,
 };
 use crate::config::{KafkaProperties, StorageTopic};
 use crate::error::Failure;
@@ -28,7 +28,7 @@ pub(crate) struct StorageKind {
 
 impl StorageKind {
     /// Whether the topic exists. A principal that may not describe it lacks all its ACLs.
-    pub(crate) async fn exists(admin: &Admin, topic: &str) -> Result<bool, Failure> {
+    pub(crate) async fn exists(admin: &Inspector, topic: &str) -> Result<bool, Failure> {
         const GRANT: &str = "grant the client's principal READ, WRITE and DESCRIBE on the topic, and \
                              CREATE if it does not exist";
         match admin.partition_count(topic, Duration::ZERO).await {
@@ -38,7 +38,11 @@ impl StorageKind {
     }
 
     /// Creates the topic as compacted if it is missing; otherwise checks its cleanup policy.
-    pub(crate) async fn ensure(&self, admin: &Admin, plan: &StorageTopic) -> Result<(), Failure> {
+    pub(crate) async fn ensure(
+        &self,
+        admin: &Inspector,
+        plan: &StorageTopic,
+    ) -> Result<(), Failure> {
         let (what, topic) = (self.what, &plan.name);
         if Self::exists(admin, topic).await? {
             return self.check_compacted(admin, topic).await;
@@ -56,7 +60,7 @@ impl StorageKind {
     /// Sends the CreateTopics request.
     pub(crate) async fn create(
         &self,
-        admin: &Admin,
+        admin: &Inspector,
         plan: &StorageTopic,
         creation: Creation,
     ) -> Result<(), Failure> {
@@ -69,46 +73,40 @@ impl StorageKind {
             settings: &settings,
         };
         let created = admin.create(&plan, creation).await;
-        created.map_err(|error| error.mark(creation, self.creation_failure(&plan, &error)))
+        created.map_err(|error| creation.mark(&error, self.creation_failure(&plan, &error)))
     }
 
-    /// Fails unless the topic has `cleanup.policy=compact`. Only warns if an ACL is missing or the
-    /// broker does not support DescribeConfigs.
-    pub(crate) async fn check_compacted(&self, admin: &Admin, topic: &str) -> Result<(), Failure> {
+    /// Fails unless the topic has `cleanup.policy=compact`. An unknown policy is only logged.
+    pub(crate) async fn check_compacted(
+        &self,
+        admin: &Inspector,
+        topic: &str,
+    ) -> Result<(), Failure> {
         let Self {
             what,
             content,
             stem,
         } = self;
-        match admin.setting(topic, "cleanup.policy").await {
-            Ok(Some(policy)) if policy != "compact" => Err(Failure::config(format!(
+        let settings = admin.topic_settings(topic).await;
+        let settings =
+            settings.map_err(|error| error.failure(&format!("describe {what} {topic:?}")))?;
+        match settings.cleanup_policy {
+            Some(policy) if policy.deletes || !policy.compacts => Err(Failure::config(format!(
                 "{what} {topic:?} has cleanup.policy={policy}, so that {content} could be deleted; \
                  set cleanup.policy=compact on it, or choose another {stem}.storage.topic"
             ))),
-            Ok(_) => Ok(()),
-            Err(code @ (Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed)) => {
-                tracing::warn!(
+            Some(_) => Ok(()),
+            None => {
+                tracing::info!(
                     topic,
-                    "cannot check that the {what} has cleanup.policy=compact: {}; grant \
-                     DESCRIBE_CONFIGS on it",
-                    describe(code)
+                    "cannot check that the {what} has cleanup.policy=compact; grant DESCRIBE_CONFIGS on it"
                 );
                 Ok(())
             }
-            // Some Kafka-compatible services do not implement DescribeConfigs.
-            Err(Code::UnsupportedFeature | Code::UnsupportedVersion | Code::InvalidRequest) => {
-                tracing::warn!(
-                    topic,
-                    "cannot check that the {what} has cleanup.policy=compact: the broker does not \
-                     support DescribeConfigs"
-                );
-                Ok(())
-            }
-            Err(code) => Err(failed_with(&format!("describe {what} {topic:?}"), code)),
         }
     }
 
-    fn creation_failure(&self, plan: &TopicSpec<'_>, error: &CreateTopicError) -> Failure {
+    fn creation_failure(&self, plan: &TopicSpec<'_>, error: &RequestError) -> Failure {
         let (stem, code) = (self.stem, error.code);
         let attempt = format!("create {} {:?}", self.what, plan.topic);
         match code {

@@ -206,7 +206,7 @@ fn sasl_in_each_of_its_shapes() {
 
 #[test]
 fn every_mechanism_and_codec_is_in_the_build() {
-    use rdkafka::admin::AdminClient;
+    use rdkafka::producer::BaseProducer;
     for (mechanism, module) in [
         ("PLAIN", "PlainLoginModule"),
         ("SCRAM-SHA-256", "ScramLoginModule"),
@@ -218,7 +218,7 @@ fn every_mechanism_and_codec_is_in_the_build() {
             ("sasl.mechanism", mechanism),
             ("sasl.jaas.config", &jaas),
         ]);
-        let made: Result<Arc<AdminClient<LoggingContext>>, _> =
+        let made: Result<Arc<BaseProducer<LoggingContext>>, _> =
             settings.create(LoggingContext::default());
         assert!(made.is_ok(), "{mechanism}");
     }
@@ -231,12 +231,12 @@ fn every_mechanism_and_codec_is_in_the_build() {
         ),
         ("sasl.jaas.config", "X required clientId=c clientSecret=s;"),
     ]);
-    let made: Result<Arc<AdminClient<LoggingContext>>, _> =
+    let made: Result<Arc<BaseProducer<LoggingContext>>, _> =
         settings.create(LoggingContext::default());
     assert!(made.is_ok(), "OAUTHBEARER");
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let settings = translated(&[("compression.type", codec)]);
-        let made: Result<Arc<AdminClient<LoggingContext>>, _> =
+        let made: Result<Arc<BaseProducer<LoggingContext>>, _> =
             settings.create(LoggingContext::default());
         assert!(made.is_ok(), "{codec}");
     }
@@ -244,9 +244,9 @@ fn every_mechanism_and_codec_is_in_the_build() {
 
 #[test]
 fn a_value_that_the_client_refuses_is_named_by_its_java_name_only() {
-    use rdkafka::admin::AdminClient;
+    use rdkafka::producer::BaseProducer;
     let settings = translated(&[("max.request.size", "5000"), ("linger.ms", "s3cret")]);
-    let made: Result<Arc<AdminClient<LoggingContext>>, _> =
+    let made: Result<Arc<BaseProducer<LoggingContext>>, _> =
         settings.create(LoggingContext::default());
     let text = made.err().map(|failure| failure.to_string()).unwrap();
     assert!(

@@ -1,7 +1,7 @@
 //! Stores offsets in a compacted topic in Connect's format, which Connect workers may share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rdkafka::Message as _;
 use serde_json::{Map, Value};
@@ -12,8 +12,8 @@ use crate::config::internal::SourceConnector;
 use crate::config::{KafkaProperties, OffsetStorage, StorageTopic, Worker};
 use crate::error::Failure;
 use crate::kafka::{
-    Admin, ClientErrors, Creation, IfMissing, LoggingContext, PolledProducer, ReadEnd, Role,
-    Settings, StorageKind, offset_write_failure, read_topic_to, storage_producer,
+    ClientErrors, Creation, IfMissing, Inspector, LoggingContext, PolledProducer, ReadEnd,
+    StorageKind, offset_write_failure, read_topic_to, storage_producer,
 };
 use crate::lsn::ResumePoint;
 use crate::producer::PositionRecord;
@@ -41,7 +41,8 @@ pub(super) struct KafkaStore {
     /// offset.
     fallback: Option<TopicLocation>,
     pub(super) read_end: ReadEnd,
-    producer: PolledProducer<LoggingContext>,
+    /// Most commands only read, and need no connection for it.
+    producer: OnceLock<PolledProducer<LoggingContext>>,
     trouble: Arc<ClientErrors>,
 }
 
@@ -52,9 +53,12 @@ impl KafkaStore {
         connector: &SourceConnector,
     ) -> Result<Self, Failure> {
         let (primary, plan, fallback) = topic_locations(worker, connector)?;
-        let admin = Admin::start(&primary.properties, &client_id(&connector.name))?;
+        let admin = Inspector::open(&primary.properties)?;
         OFFSETS_TOPIC.ensure(&admin, &plan).await?;
-        Self::connect(primary, fallback, &connector.name, &connector.topic_prefix)
+        let store = Self::new(primary, fallback, &connector.name, &connector.topic_prefix);
+        // Connects now, so that the first write does not wait.
+        store.producer()?;
+        Ok(store)
     }
 
     /// Opens the store without creating a topic; `None` if neither the primary nor the fallback
@@ -65,10 +69,10 @@ impl KafkaStore {
     ) -> Result<Option<Self>, Failure> {
         let (primary, _, fallback) = topic_locations(worker, connector)?;
         for (index, location) in std::iter::once(&primary).chain(&fallback).enumerate() {
-            let admin = Admin::start(&location.properties, &client_id(&connector.name))?;
+            let admin = Inspector::open(&location.properties)?;
             if StorageKind::exists(&admin, &location.topic).await? {
                 let (name, prefix) = (&connector.name, &connector.topic_prefix);
-                let mut store = Self::connect(primary, fallback, name, prefix)?;
+                let mut store = Self::new(primary, fallback, name, prefix);
                 store.primary_is_missing = index > 0;
                 return Ok(Some(store));
             }
@@ -83,10 +87,7 @@ impl KafkaStore {
         connector: &SourceConnector,
     ) -> Result<String, Failure> {
         let (primary, plan, _) = topic_locations(worker, connector)?;
-        let (topic, admin) = (
-            &primary.topic,
-            Admin::start(&primary.properties, &client_id(&connector.name))?,
-        );
+        let (topic, admin) = (&primary.topic, Inspector::open(&primary.properties)?);
         if !StorageKind::exists(&admin, topic).await? {
             OFFSETS_TOPIC
                 .create(&admin, &plan, Creation::ValidateOnly)
@@ -97,24 +98,31 @@ impl KafkaStore {
         Ok(format!("topic {topic:?} exists"))
     }
 
-    fn connect(
+    fn new(
         primary: TopicLocation,
         fallback: Option<TopicLocation>,
         connector: &str,
         topic_prefix: &str,
-    ) -> Result<Self, Failure> {
-        let trouble = Arc::default();
-        Ok(Self {
+    ) -> Self {
+        Self {
             connector: connector.to_owned(),
             topic_prefix: topic_prefix.to_owned(),
             key: value::key(connector, topic_prefix),
-            producer: storage_producer(&primary.properties, &client_id(connector), &trouble)?,
-            trouble,
+            producer: OnceLock::new(),
+            trouble: Arc::default(),
             primary,
             primary_is_missing: false,
             read_end: ReadEnd::HighWatermark,
             fallback,
-        })
+        }
+    }
+
+    fn producer(&self) -> Result<&PolledProducer<LoggingContext>, Failure> {
+        if let Some(producer) = self.producer.get() {
+            return Ok(producer);
+        }
+        let created = storage_producer(&self.primary.properties, &self.client_id(), &self.trouble)?;
+        Ok(self.producer.get_or_init(|| created))
     }
 
     pub(super) fn describe(&self) -> String {
@@ -130,7 +138,7 @@ impl KafkaStore {
         let Some(fallback) = &self.fallback else {
             return Ok(None);
         };
-        let admin = Admin::start(&fallback.properties, &self.client_id())?;
+        let admin = Inspector::open(&fallback.properties)?;
         match StorageKind::exists(&admin, &fallback.topic).await? {
             true => self.read_from(fallback).await,
             false => Ok(None),
@@ -138,7 +146,7 @@ impl KafkaStore {
     }
 
     fn client_id(&self) -> String {
-        client_id(&self.connector)
+        format!("walpost-offsets-{}", self.connector)
     }
 
     /// Reads the connector's newest offset from one topic.
@@ -163,12 +171,11 @@ impl KafkaStore {
         if self.primary_is_missing && std::ptr::eq(location, &self.primary) {
             return Ok(ConnectorEntries::default());
         }
-        let settings =
-            Settings::translate(&location.properties, Role::Consumer, &self.client_id())?;
+        let java = location.properties.clone();
         let (topic, end) = (location.topic.clone(), self.read_end);
         let (connector, prefix) = (self.connector.clone(), self.topic_prefix.clone());
         let read = tokio::task::spawn_blocking(move || {
-            scan_topic(end, settings, &topic, &connector, &prefix)
+            scan_topic(end, &java, &topic, &connector, &prefix)
         });
         read.await.map_err(|error| {
             Failure::internal(format!("read offsets topic {:?}", location.topic)).caused_by(error)
@@ -179,7 +186,7 @@ impl KafkaStore {
     /// future was dropped is still ordered before every later write.
     pub(super) async fn write(&self, members: Option<Map<String, Value>>) -> Result<(), Failure> {
         let (topic, value) = (&self.primary.topic, members.map(to_bytes));
-        let sent = self.producer.produce(topic, &self.key, value.as_deref());
+        let sent = self.producer()?.produce(topic, &self.key, value.as_deref());
         if let Err(code) = sent.await {
             let aside = self.trouble.message_suffix();
             let attempt = format!("store the offset in topic {topic:?}{aside}");
@@ -208,7 +215,7 @@ impl KafkaStore {
     /// other values of `topic.prefix`.
     pub(super) async fn delete(&self, all_prefixes: bool) -> Result<(), Failure> {
         if let Some(fallback) = &self.fallback {
-            let admin = Admin::start(&fallback.properties, &self.client_id())?;
+            let admin = Inspector::open(&fallback.properties)?;
             if StorageKind::exists(&admin, &fallback.topic).await? {
                 self.delete_from(fallback, all_prefixes).await?;
             }
@@ -260,7 +267,7 @@ struct ConnectorEntries {
 /// Reads an offsets topic up to `end` and collects the connector's entries. Blocks.
 fn scan_topic(
     end: ReadEnd,
-    settings: Settings,
+    java: &KafkaProperties,
     topic: &str,
     connector: &str,
     prefix: &str,
@@ -269,7 +276,7 @@ fn scan_topic(
     let label = ("offsets topic", topic);
     read_topic_to(
         end,
-        settings,
+        java,
         "walpost-offsets",
         label,
         IfMissing::Fail,
@@ -292,10 +299,6 @@ fn scan_topic(
         },
     )?;
     Ok(found)
-}
-
-fn client_id(connector: &str) -> String {
-    format!("walpost-offsets-{connector}")
 }
 
 /// Returns the connector's primary offsets topic, the settings to create it with, and the fallback

@@ -41,7 +41,7 @@ fn members(lsn: u64) -> Map<String, Value> {
 #[tokio::test]
 async fn the_newest_value_of_the_connectors_own_key_is_read() {
     let mock = mock(&["offsets"]);
-    let open = |name: &str| KafkaStore::connect(place(&mock, "offsets"), None, name, "p").unwrap();
+    let open = |name: &str| KafkaStore::new(place(&mock, "offsets"), None, name, "p");
     let (ours, other) = (open("ours"), open("other"));
     assert_eq!(ours.read().await.unwrap(), None);
     for lsn in 1..=5 {
@@ -58,9 +58,9 @@ async fn the_newest_value_of_the_connectors_own_key_is_read() {
 #[tokio::test]
 async fn positions_of_former_prefixes_can_be_forgotten_too() {
     let mock = mock(&["offsets"]);
-    let open = |name, prefix| KafkaStore::connect(place(&mock, "offsets"), None, name, prefix);
-    let (former, now) = (open("ours", "a").unwrap(), open("ours", "b").unwrap());
-    let other = open("other", "a").unwrap();
+    let open = |name, prefix| KafkaStore::new(place(&mock, "offsets"), None, name, prefix);
+    let (former, now) = (open("ours", "a"), open("ours", "b"));
+    let other = open("other", "a");
     for store in [&former, &now, &other] {
         store.write(Some(members(1))).await.unwrap();
     }
@@ -85,7 +85,7 @@ async fn what_is_not_connects_is_skipped() {
             .unwrap();
     }
     producer.flush(Duration::from_secs(10)).unwrap();
-    let store = KafkaStore::connect(place(&mock, "offsets"), None, "c", "p").unwrap();
+    let store = KafkaStore::new(place(&mock, "offsets"), None, "c", "p");
     assert_eq!(store.read().await.unwrap(), None);
     store.write(Some(members(7))).await.unwrap();
     assert_eq!(store.read().await.unwrap(), Some(members(7)));
@@ -94,10 +94,10 @@ async fn what_is_not_connects_is_skipped() {
 #[tokio::test]
 async fn the_own_topic_comes_before_the_workers() {
     let mock = mock(&["own", "global"]);
-    let global = KafkaStore::connect(place(&mock, "global"), None, "c", "p").unwrap();
+    let global = KafkaStore::new(place(&mock, "global"), None, "c", "p");
     global.write(Some(members(1))).await.unwrap();
     let fallback = Some(place(&mock, "global"));
-    let own = KafkaStore::connect(place(&mock, "own"), fallback, "c", "p").unwrap();
+    let own = KafkaStore::new(place(&mock, "own"), fallback, "c", "p");
     assert_eq!(own.read().await.unwrap(), Some(members(1)));
     own.write(Some(members(2))).await.unwrap();
     assert_eq!(own.read().await.unwrap(), Some(members(2)));
@@ -118,7 +118,7 @@ async fn a_value_that_is_no_object_is_a_gap() {
         .send(BaseRecord::to("offsets").key(&key).payload("[1]"))
         .unwrap();
     producer.flush(Duration::from_secs(10)).unwrap();
-    let store = KafkaStore::connect(place(&mock, "offsets"), None, "c", "p").unwrap();
+    let store = KafkaStore::new(place(&mock, "offsets"), None, "c", "p");
     let failure = store.read().await.unwrap_err();
     assert_eq!(failure.class(), Class::Gap);
     assert!(failure.to_string().contains("offsets"), "{failure}");

@@ -38,7 +38,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::producer::Producer as _;
 use tokio::time::Instant;
 
 pub use ack::InFlight;
@@ -152,7 +151,6 @@ impl Producer {
         let topics = Topics::new(
             options.delivery.topic_creation.clone(),
             options.admin.clone(),
-            options.client_id.clone(),
             Rules::new(&settings),
         );
         let max_clients = options.delivery.producer.get("pool.max.clients");
@@ -413,7 +411,7 @@ impl Producer {
     /// `Config` for rejected credentials or certificates, `Retriable` if no broker responds.
     pub async fn probe(&self) -> Result<(), Failure> {
         let client = self.client.client().clone();
-        kafka::wait_for_broker(self.client.errors(), move || kafka::ping(client.client())).await
+        kafka::wait_for_broker(client, self.client.errors()).await
     }
 }
 

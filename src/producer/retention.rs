@@ -8,15 +8,11 @@
 //! acknowledgement end the attempt instead, and are sent again, within a window like that of a
 //! transaction.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rdkafka::admin::ConfigResource;
 use tokio::task::JoinHandle;
 
-use super::rules::uses_record_timestamps;
-use crate::kafka::Admin;
-use crate::kafka::{config_number, config_text};
+use crate::kafka::{Inspector, TopicSettings};
 use crate::record::{FastMap, Record, wall_clock_ms};
 
 /// A record of up to this age is never late, so the normal case needs no lookup.
@@ -63,7 +59,7 @@ impl Retention {
         &mut self,
         topic: &'t str,
         others: impl Iterator<Item = &'t str>,
-        admin: Arc<Admin>,
+        admin: Inspector,
     ) {
         self.finish_lookup().await;
         if self.is_cached(topic) {
@@ -109,7 +105,7 @@ impl Retention {
     }
 }
 
-async fn read_limits(topics: Vec<String>, admin: Arc<Admin>) -> Vec<(String, Limit)> {
+async fn read_limits(topics: Vec<String>, admin: Inspector) -> Vec<(String, Limit)> {
     let response = tokio::time::timeout(TIMEOUT, admin.settings_of_topics(&topics)).await;
     let mut configs = response.ok().and_then(Result::ok).into_iter().flatten();
     let with_limit = |topic| (topic, configs.next().as_ref().and_then(limit_ms));
@@ -122,17 +118,13 @@ fn age_ms(record: &Record<'_>) -> i64 {
 }
 
 /// Half of the record age that a topic allows; `None` if the broker withheld the configuration.
-fn limit_ms(config: &ConfigResource) -> Limit {
-    let retention: i64 = config_number(config, "retention.ms")?;
-    let deletes =
-        config_text(config, "cleanup.policy").is_none_or(|policy| policy.contains("delete"));
+fn limit_ms(settings: &TopicSettings) -> Limit {
     let limits = [
-        Some(retention).filter(|ms| deletes && *ms >= 0),
-        config_number(config, "message.timestamp.before.max.ms"),
-        // Its name before Kafka 3.6.
-        config_number(config, "message.timestamp.difference.max.ms"),
+        Some(settings.expiry_ms()?).filter(|ms| *ms < i64::MAX),
+        settings.timestamp_before_max_ms,
+        settings.timestamp_difference_max_ms,
     ];
     let limit = limits.into_iter().flatten().min();
-    let limit = limit.filter(|_| uses_record_timestamps(config));
+    let limit = limit.filter(|_| !settings.has_log_append_time);
     Some(limit.map_or(i64::MAX, |ms| ms / 2))
 }

@@ -10,13 +10,8 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use rdkafka::admin::ConfigResource;
-use rdkafka::error::RDKafkaErrorCode as Code;
-
 use super::topics::Freshness;
-use crate::kafka::{
-    Admin, BATCH_BYTES, REQUEST_OVERHEAD, Settings, config_number, config_text, describe,
-};
+use crate::kafka::{BATCH_BYTES, Inspector, REQUEST_OVERHEAD, Settings, TopicSettings};
 use crate::record::{Record, wall_clock_ms};
 
 /// The minimum overhead of a batch with one record.
@@ -73,7 +68,11 @@ impl Rules {
 
     /// Looks up the limits of the record's topic and, if needed, of the brokers. Returns the
     /// largest batch that the topic accepts.
-    pub(super) async fn look_up(&mut self, record: &Record<'_>, admin: &Admin) -> Option<usize> {
+    pub(super) async fn look_up(
+        &mut self,
+        record: &Record<'_>,
+        admin: &Inspector,
+    ) -> Option<usize> {
         let (topic, began) = (record.topic.as_ref(), Instant::now());
         let of_cluster = async {
             match self.request_bytes {
@@ -82,15 +81,19 @@ impl Rules {
                 {
                     known
                 }
-                _ => config_or_log(admin.broker_settings().await, "the cluster")
-                    .and_then(|config| config_number(&config, "socket.request.max.bytes")),
+                _ => admin.broker_settings().await.ok()?.socket_request_max_bytes,
             }
         };
         // Concurrently, so that unresponsive brokers cost one timeout.
         let (bytes, config) = tokio::join!(of_cluster, admin.topic_settings(topic));
         self.request_bytes = Some(bytes);
-        let rules = config_or_log(config, topic)
-            .map_or_else(TopicRules::default, |config| TopicRules::read(&config));
+        let rules = TopicRules::of(&config.unwrap_or_default());
+        if rules.batch_bytes.is_none() {
+            tracing::info!(
+                of = topic,
+                "cannot read the record limits; grant DESCRIBE_CONFIGS, or each rejected record costs a retry"
+            );
+        }
         self.topics.insert(topic.to_owned(), (rules, began));
         rules.batch_bytes
     }
@@ -117,17 +120,14 @@ impl Rules {
 }
 
 impl TopicRules {
-    fn read(settings: &ConfigResource) -> Self {
-        let created = uses_record_timestamps(settings);
-        let bound = |name: &str| config_number::<i64>(settings, name).filter(|_| created);
-        let batch = config_number::<usize>(settings, "max.message.bytes");
-        let segment = config_number::<usize>(settings, "segment.bytes");
+    fn of(settings: &TopicSettings) -> Self {
+        let bound = |ms: Option<i64>| ms.filter(|_| !settings.has_log_append_time);
+        let sizes = [settings.max_message_bytes, settings.segment_bytes];
         Self {
-            batch_bytes: batch.into_iter().chain(segment).min(),
-            requires_key: config_text(settings, "cleanup.policy")
-                .is_some_and(|policy| policy.contains("compact")),
-            behind_ms: bound("message.timestamp.before.max.ms"),
-            ahead_ms: bound("message.timestamp.after.max.ms"),
+            batch_bytes: sizes.into_iter().flatten().min(),
+            requires_key: settings.is_compacted() == Some(true),
+            behind_ms: bound(settings.timestamp_before_max_ms),
+            ahead_ms: bound(settings.timestamp_after_max_ms),
         }
     }
 
@@ -155,26 +155,6 @@ impl TopicRules {
                 .to_owned()
         })
     }
-}
-
-/// Whether the topic keeps the records' timestamps instead of using `LogAppendTime`.
-pub(super) fn uses_record_timestamps(settings: &ConfigResource) -> bool {
-    config_text(settings, "message.timestamp.type") != Some("LogAppendTime")
-}
-
-/// Returns the configuration, or logs why it cannot be read. That only delays the detection of a
-/// rejected record.
-fn config_or_log(response: Result<ConfigResource, Code>, of: &str) -> Option<ConfigResource> {
-    response
-        .inspect_err(|code| {
-            tracing::info!(
-                of,
-                "cannot read the record limits: {}; grant \
-                 DESCRIBE_CONFIGS, or each rejected record costs a retry",
-                describe(*code)
-            );
-        })
-        .ok()
 }
 
 #[cfg(test)]

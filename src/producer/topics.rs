@@ -11,10 +11,10 @@ use super::client::Client;
 use super::retention::Retention;
 use super::rules::Rules;
 use crate::config::{KafkaProperties, TopicCreation, TopicGroup};
-use crate::error::{Class, Failure};
+use crate::error::Failure;
 use crate::kafka::{
-    Admin, CreateTopicError, Creation, Leaders, TopicSpec, classify, describe, failed_with,
-    fetch_topic_state, find_topic, list_topics, spawn_detached,
+    Creation, Inspector, Leaders, RequestError, TopicSpec, describe, failed_with, find_topic,
+    list_topics, spawn_detached,
 };
 use crate::record::Record;
 
@@ -54,9 +54,8 @@ pub(super) struct Topics {
     listing: Option<(Leaders, Instant)>,
     creation: Option<TopicCreation>,
     admin_properties: KafkaProperties,
-    client_id: String,
     /// The admin client, with the time of its last use.
-    admin: Option<(Arc<Admin>, Instant)>,
+    admin: Option<(Inspector, Instant)>,
     freshness: Freshness,
     pub(super) rules: Rules,
     pub(super) retention: Retention,
@@ -66,7 +65,6 @@ impl Topics {
     pub(super) fn new(
         creation: Option<TopicCreation>,
         admin_properties: KafkaProperties,
-        client_id: String,
         rules: Rules,
     ) -> Self {
         Self {
@@ -75,7 +73,6 @@ impl Topics {
             listing: None,
             creation,
             admin_properties,
-            client_id,
             admin: None,
             freshness: Freshness(Instant::now()),
             rules,
@@ -165,7 +162,8 @@ impl Topics {
             Some(_) => Duration::ZERO,
             None => CREATION_TIMEOUT,
         };
-        let found = match Self::find_topic(topic, producer, timeout).await? {
+        let find = |timeout| find_topic(producer.client(), producer.errors(), topic, timeout);
+        let found = match find(timeout).await? {
             Some(leaders) => leaders,
             None => {
                 let Some(group) = self.creation_group(topic)? else {
@@ -175,28 +173,12 @@ impl Topics {
                     ));
                 };
                 self.create(topic, &group).await?;
-                Self::find_topic(topic, producer, CREATION_TIMEOUT)
-                    .await?
-                    .ok_or_else(|| {
-                        Failure::retriable(format!(
-                            "create topic {topic:?}: it has not appeared yet"
-                        ))
-                    })?
+                find(CREATION_TIMEOUT).await?.ok_or_else(|| {
+                    Failure::retriable(format!("create topic {topic:?}: it has not appeared yet"))
+                })?
             }
         };
         Ok(found)
-    }
-
-    /// Looks up a topic's partition leaders; `None` if the topic is still missing after `timeout`.
-    async fn find_topic(
-        topic: &str,
-        producer: &Client,
-        timeout: Duration,
-    ) -> Result<Option<Vec<i32>>, Failure> {
-        let client = Arc::clone(producer.client());
-        let name = topic.to_owned();
-        let fetch_state = move || fetch_topic_state(client.client(), &name);
-        find_topic(topic, producer.errors(), timeout, fetch_state).await
     }
 
     /// The first `topic.creation` group that matches the topic.
@@ -254,12 +236,12 @@ impl Topics {
     }
 
     /// Returns the admin client, and starts one if there is none.
-    fn admin(&mut self) -> Result<Arc<Admin>, Failure> {
+    fn admin(&mut self) -> Result<Inspector, Failure> {
         let admin = match self.admin.take() {
             Some((admin, _)) => admin,
-            None => Arc::new(Admin::start(&self.admin_properties, &self.client_id)?),
+            None => Inspector::open(&self.admin_properties)?,
         };
-        self.admin = Some((Arc::clone(&admin), Instant::now()));
+        self.admin = Some((admin.clone(), Instant::now()));
         Ok(admin)
     }
 
@@ -276,18 +258,13 @@ impl Topics {
                 tracing::info!(topic, group = group.name, "created the topic");
                 Ok(())
             }
-            Err(error) => Err(creation_failure(&plan, group, &error, &admin)),
+            Err(error) => Err(creation_failure(&plan, group, &error)),
         }
     }
 }
 
 /// Classifies a failed topic creation and adds a remedy.
-fn creation_failure(
-    plan: &TopicSpec<'_>,
-    group: &TopicGroup,
-    error: &CreateTopicError,
-    admin: &Admin,
-) -> Failure {
+fn creation_failure(plan: &TopicSpec<'_>, group: &TopicGroup, error: &RequestError) -> Failure {
     let code = error.code;
     let by = format!("topic.creation.{}", group.name);
     let attempt = format!("create topic {:?} by {by}", plan.topic);
@@ -302,11 +279,6 @@ fn creation_failure(
         }
         // The name comes from the event.
         Code::InvalidTopic => Failure::poison(plan.failure(&attempt, &by, error).to_string()),
-        _ => match (admin.errors().config_error(), classify(code).0) {
-            (Some((cause, text)), Class::Retriable) => {
-                failed_with(&format!("{attempt}: connect to Kafka: {text}"), cause)
-            }
-            _ => plan.failure(&attempt, &by, error),
-        },
+        _ => plan.failure(&attempt, &by, error),
     }
 }

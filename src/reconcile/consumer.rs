@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::config::internal::ReadModel;
 use crate::error::{Class, Failure};
-use crate::kafka::{Admin, CommittedOffset, ConsumerGroup, PartitionRange, TopicPartition};
+use crate::kafka::{CommittedOffset, ConsumerGroup, Inspector, PartitionRange, TopicPartition};
 use crate::postgres::Transactional;
 use crate::sink::{AppliedOffsets, is_sink_commit};
 
@@ -100,7 +100,7 @@ impl Consumer {
     }
 
     async fn has_members(&self) -> Result<bool, Failure> {
-        let admin = Admin::start(&self.read.consumer, "walpost-reconcile")?;
+        let admin = Inspector::open(&self.read.consumer)?;
         Ok(!admin
             .group_members(self.group_id(), "consumer")
             .await?

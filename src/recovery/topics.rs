@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use rdkafka::Message as _;
-use rdkafka::admin::ConfigResource;
 use rdkafka::message::{BorrowedMessage, Headers as _};
 use tokio_util::sync::CancellationToken;
 
@@ -15,13 +14,11 @@ use super::decision::{LastRecord, Partition, Topic};
 use super::fingerprints::{Fingerprint, Fingerprints};
 use super::horizon::Checkpoint;
 use super::rows::topic_and_key;
-use crate::config::KafkaProperties;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::error::Failure;
 use crate::event_id::decode_event_id;
 use crate::kafka::{
-    Admin, ScanStart, ScannedPartition, TopicReader, config_number, config_text, failed_with,
-    short_topic_id, spawn_detached,
+    ScanStart, ScannedPartition, TopicReader, TopicSettings, short_topic_id, spawn_detached,
 };
 use crate::record::wall_clock_ms;
 
@@ -37,8 +34,6 @@ const DELETE_RETENTION_MS: i64 = 86_400_000;
 
 pub(super) struct Topics {
     reader: Arc<TopicReader>,
-    properties: KafkaProperties,
-    client_id: String,
     id_header: String,
     /// A column sets the records' timestamps, so they say nothing about when a record was written.
     has_column_timestamps: bool,
@@ -70,13 +65,10 @@ impl Topics {
         id_header: String,
         server_time_ms: i64,
     ) -> Result<Self, Failure> {
-        let properties = connector.delivery.producer.clone();
         let client_id = format!("walpost-compare-{}", connector.name);
         let sets_timestamps = |kind: &TransformKind| matches!(kind, TransformKind::EventRouter(router) if router.timestamp.is_some());
         Ok(Self {
-            reader: Arc::new(TopicReader::open(&properties, &client_id)?),
-            properties,
-            client_id,
+            reader: Arc::new(TopicReader::open(&connector.delivery.producer, &client_id)?),
             id_header,
             has_column_timestamps: (connector.routing.transforms.iter())
                 .any(|transform| sets_timestamps(&transform.kind)),
@@ -293,15 +285,11 @@ impl Topics {
     ) -> Result<Vec<Topic>, Failure> {
         let mut existing: Vec<String> = self.scanned.iter().map(|one| one.topic.clone()).collect();
         existing.dedup();
-        let mut states: HashMap<String, Topic> = HashMap::new();
-        if !existing.is_empty() {
-            let admin = Admin::start(&self.properties, &self.client_id)?;
-            let configs = admin.settings_of_topics(&existing).await;
-            let configs = configs.map_err(|code| failed_with("describe the event topics", code))?;
-            let configured =
-                |(name, config): (&String, _)| (name.clone(), self.configured(name, config));
-            states.extend(existing.iter().zip(&configs).map(configured));
-        }
+        let configs = self.reader.inspector.settings_of_topics(&existing).await;
+        let configs = configs.map_err(|error| error.failure("describe the event topics"))?;
+        let configured =
+            |(name, config): (&String, _)| (name.clone(), self.configured(name, config));
+        let mut states: HashMap<_, _> = existing.iter().zip(&configs).map(configured).collect();
         // A log that starts at 0 needs no timestamps, if its retention is known.
         let truncated = self.scanned.iter().filter(|one| {
             one.log_start > 0
@@ -348,26 +336,21 @@ impl Topics {
         Ok(topics.iter().map(state).collect())
     }
 
-    fn configured(&self, name: &str, config: &ConfigResource) -> Topic {
-        let number = |name| config_number::<i64>(config, name);
+    fn configured(&self, name: &str, config: &TopicSettings) -> Topic {
         let ago = |ms: i64| self.server_time_ms.saturating_sub(ms);
-        let policy = config_text(config, "cleanup.policy");
-        if policy.is_none() {
+        if config.cleanup_policy.is_none() {
             tracing::warn!(
                 topic = name,
                 "cannot tell whether the topic is compacted; grant DescribeConfigs on it"
             );
         }
-        let deletes = policy.is_none_or(|policy| policy.contains("delete"));
-        let retention_ms = number("retention.ms");
-        let is_appended = config_text(config, "message.timestamp.type") == Some("LogAppendTime");
         Topic {
-            is_unreadable: policy.is_none() || retention_ms.is_none(),
-            expired_ms: retention_ms.filter(|ms| *ms >= 0 && deletes).map(ago),
-            tombstones_expired_ms: ago(number("delete.retention.ms").unwrap_or(DELETE_RETENTION_MS)),
-            may_be_compacted: policy.is_none_or(|policy| policy.contains("compact")),
-            max_record_bytes: config_number(config, "max.message.bytes"),
-            has_column_timestamps: self.has_column_timestamps && !is_appended,
+            is_unreadable: config.cleanup_policy.is_none() || config.retention_ms.is_none(),
+            expired_ms: config.expiry_ms().filter(|ms| *ms < i64::MAX).map(ago),
+            tombstones_expired_ms: ago(config.delete_retention_ms.unwrap_or(DELETE_RETENTION_MS)),
+            may_be_compacted: config.is_compacted() != Some(false),
+            max_record_bytes: config.max_message_bytes,
+            has_column_timestamps: self.has_column_timestamps && !config.has_log_append_time,
             has_records_without_id: self.without_id.contains(name),
             ..Topic::default()
         }

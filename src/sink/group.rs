@@ -21,9 +21,7 @@ use super::topics;
 use crate::config::internal::SinkConnector;
 use crate::error::{Class, Failure};
 use crate::foreign::with_utf8_header_names;
-use crate::kafka::{
-    Role, Settings, classify, code_of, failed, partition_list, rebootstrap_if_lost,
-};
+use crate::kafka::{Role, Settings, classify, failed, partition_list, rebootstrap_if_lost};
 
 /// The default of `session.timeout.ms`.
 const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
@@ -128,7 +126,7 @@ impl Group {
     /// Fails unless the task can continue after `error`.
     fn handle_poll_error(&self, error: &KafkaError) -> Result<(), Failure> {
         const ATTEMPT: &str = "read the topics";
-        match code_of(error) {
+        match self.membership().log.polled_code(error) {
             // The partition cannot be restarted by a seek. The next consumer compares log and offset.
             Code::AutoOffsetReset => {
                 info!("an offset is out of range; rejoining the consumer group");

@@ -17,7 +17,7 @@ use tracing::info;
 
 use super::credentials::AuthenticatedOnce;
 use super::position::{Checkpoint, TopicPartition};
-use crate::kafka::{LoggingContext, Rebootstrap, RebootstrapContext, THROTTLED, code_of};
+use crate::kafka::{LoggingContext, Rebootstrap, RebootstrapContext, code_of, is_refusal};
 
 /// The consumer's rdkafka context, which handles rebalances and errors.
 #[derive(Default)]
@@ -155,8 +155,7 @@ impl ClientContext for Membership {
         }
         // The text of an authentication error may quote a token endpoint's response.
         let text = match code {
-            Code::Authentication if reason.contains(THROTTLED) => THROTTLED.to_owned(),
-            Code::Authentication => error.to_string(),
+            Code::Authentication if !is_refusal(reason) => error.to_string(),
             _ => reason.to_owned(),
         };
         self.state().error = Some((Instant::now(), text));

@@ -1,35 +1,29 @@
-//! Looks up topics, log offsets and the consumer group's commits, without joining the group.
+//! What a sink asks Kafka about its topics and its consumer group, without joining the group.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
-use super::group::settings;
 use super::position::{Commit, PartitionLog, TopicId, TopicPartition};
 use super::store::StoredOffsets;
-use super::topics;
 use crate::config::Topics;
 use crate::config::internal::SinkConnector;
 use crate::error::Failure;
-use crate::foreign::{TopicDescription, describe_topics, describe_topics_with_acls};
-use crate::kafka::{LookupClient, Settings, failed, failed_with};
+use crate::foreign::TopicDescription;
+use crate::kafka::{Inspector, failed, failed_with, partition_list, partitions_of};
 
-/// Timeout of one request.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a running sink retries a question. Its tasks cannot stop meanwhile.
+const RUNNING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A poll without a timeout ends at the first log line, before any error behind it.
-const EVENT_WAIT: Duration = Duration::from_millis(20);
+const DESCRIBE: &str = "describe the topics";
 
-/// A Kafka client that looks up topics, log offsets and committed offsets. Its methods block.
+/// An [`Inspector`] for the sink's consumer group. Its methods block.
 pub(super) struct OffsetClient {
-    lookup: LookupClient,
+    inspector: Inspector,
     group: String,
-    /// librdkafka reports a missing group ACL once, as an event, and lets requests time out.
-    group_denied: AtomicBool,
 }
 
 /// What exists of a sink's topics, and what it may not read.
@@ -42,25 +36,27 @@ pub(super) struct TopicAccess {
 impl OffsetClient {
     /// A client whose end offsets are high watermarks, regardless of open transactions.
     pub(super) fn new(sink: &SinkConnector) -> Result<Self, Failure> {
-        let mut settings = settings(sink, "survey")?;
-        settings.force("isolation.level", "read_uncommitted");
-        Self::create(sink, &settings)
+        Self::open(sink, "read_uncommitted")
     }
 
     /// A client whose end offsets follow the sink's `isolation.level`.
     pub(super) fn with_isolation(sink: &SinkConnector) -> Result<Self, Failure> {
-        Self::create(sink, &settings(sink, "survey")?)
+        let isolation = sink.consumer.get("isolation.level");
+        Self::open(sink, isolation.unwrap_or("read_committed").trim())
     }
 
-    fn create(sink: &SinkConnector, settings: &Settings) -> Result<Self, Failure> {
+    fn open(sink: &SinkConnector, isolation: &str) -> Result<Self, Failure> {
+        let overrides = [
+            ("group.id", sink.group().trim()),
+            ("isolation.level", isolation),
+        ];
         Ok(Self {
-            lookup: LookupClient::new(settings)?,
+            inspector: Inspector::open_with(&sink.consumer, &overrides)?,
             group: sink.group().to_owned(),
-            group_denied: AtomicBool::new(false),
         })
     }
 
-    /// Runs one lookup on the blocking pool, then drops the client.
+    /// Runs one lookup on the blocking pool.
     pub(super) async fn run_once<T: Send + 'static>(
         self,
         sink: &SinkConnector,
@@ -70,22 +66,13 @@ impl OffsetClient {
         blocking(move || lookup(&self, &sink)).await
     }
 
-    fn drain_events(&self, wait: Duration) {
-        let errors = self.lookup.serve_events(wait);
-        if errors.contains(&Code::GroupAuthorizationFailed) {
-            self.group_denied.store(true, Ordering::Relaxed);
-        }
-    }
-
     /// Every existing partition of the sink's topics.
     pub(super) fn partitions(&self, sink: &SinkConnector) -> Result<Vec<TopicPartition>, Failure> {
-        self.drain_events(Duration::ZERO);
-        let topics = topics::existing(&sink.topics, self.lookup.client());
-        let topics = topics.map_err(|error| failed("look up the topics", &error))?;
-        let topic_partitions = topics
-            .iter()
-            .flat_map(|(topic, count)| (0..).take(*count).map(|n| (topic.clone(), n)));
-        Ok(topic_partitions.collect())
+        let metadata = self.inspector.metadata(None);
+        let metadata = metadata.map_err(|error| error.failure("look up the topics"))?;
+        Ok(partitions_of(&metadata, |topic, _| {
+            sink.topics.includes(topic)
+        }))
     }
 
     /// Asks for each of the sink's topics by name, because Kafka omits the denied ones from a list.
@@ -95,7 +82,6 @@ impl OffsetClient {
         sink: &SinkConnector,
         stored: &StoredOffsets,
     ) -> Result<TopicAccess, Failure> {
-        const ATTEMPT: &str = "describe the topics";
         let mut names: BTreeSet<String> = match &sink.topics {
             Topics::Named(names) => names.iter().cloned().collect(),
             Topics::Matching(_) => self
@@ -113,16 +99,9 @@ impl OffsetClient {
             partitions: Vec::new(),
             denied: Vec::new(),
         };
-        if names.is_empty() {
-            return Ok(access);
-        }
-        self.drain_events(Duration::ZERO);
-        let described = describe_topics_with_acls(
-            self.lookup.client(),
-            names.iter().map(String::as_str),
-            TIMEOUT,
-        );
-        for topic in described.map_err(|code| failed_with(ATTEMPT, code))? {
+        let names = names.iter().map(String::as_str).collect();
+        let described = self.inspector.describe_topics(&names, true);
+        for topic in described.map_err(|error| error.failure(DESCRIBE))? {
             let numbers = (0..).take(topic.leaders.len());
             access
                 .partitions
@@ -131,7 +110,7 @@ impl OffsetClient {
                 Code::TopicAuthorizationFailed => access.denied.push(topic.name),
                 Code::NoError if topic.is_read_denied => access.denied.push(topic.name),
                 Code::NoError | Code::UnknownTopicOrPartition => {}
-                code => return Err(failed_with(ATTEMPT, code)),
+                code => return Err(failed_with(DESCRIBE, code)),
             }
         }
         Ok(access)
@@ -142,19 +121,13 @@ impl OffsetClient {
         &self,
         topics: &BTreeSet<&str>,
     ) -> Result<BTreeMap<String, TopicDescription>, Failure> {
-        const ATTEMPT: &str = "describe the topics";
         let mut existing = BTreeMap::new();
-        if topics.is_empty() {
-            return Ok(existing);
-        }
-        self.drain_events(Duration::ZERO);
-        let described =
-            describe_topics(self.lookup.client(), topics.iter().copied(), None, TIMEOUT);
-        for topic in described.map_err(|code| failed_with(ATTEMPT, code))? {
+        let described = self.inspector.describe_topics(topics, false);
+        for topic in described.map_err(|error| error.failure(DESCRIBE))? {
             match topic.error {
                 Code::NoError => drop(existing.insert(topic.name.clone(), topic)),
                 Code::UnknownTopicOrPartition | Code::TopicAuthorizationFailed => {}
-                code => return Err(failed_with(ATTEMPT, code)),
+                code => return Err(failed_with(DESCRIBE, code)),
             }
         }
         Ok(existing)
@@ -167,37 +140,25 @@ impl OffsetClient {
         topic_partitions: &[TopicPartition],
         at: Offset,
     ) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
-        self.lookup
-            .list_offsets(topic_partitions, at, TIMEOUT)
-            .map_err(|code| failed_with("list the partitions' offsets", code))
+        self.offsets_at(&partition_list(topic_partitions, at))
     }
 
     /// As [`OffsetClient::offsets`], with a timestamp for each partition.
-    pub(super) fn offsets_at<'p>(
+    pub(super) fn offsets_at(
         &self,
-        times: impl Iterator<Item = (&'p TopicPartition, Offset)>,
+        times: &TopicPartitionList,
     ) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
-        self.lookup
-            .list_offsets_at(times, TIMEOUT)
-            .map_err(|code| failed_with("list the partitions' offsets", code))
+        let offsets = self.inspector.list_offsets_at(times);
+        offsets.map_err(|error| error.failure("list the partitions' offsets"))
     }
 
     fn committed_offsets(
         &self,
         topic_partitions: &[TopicPartition],
     ) -> Result<BTreeMap<TopicPartition, Commit>, Failure> {
-        let found = self
-            .lookup
-            .committed_offsets(topic_partitions, TIMEOUT)
-            .map_err(|code| {
-                self.drain_events(EVENT_WAIT);
-                let attempt = format!("fetch the offsets of consumer group {:?}", self.group);
-                match self.group_denied.load(Ordering::Relaxed) {
-                    true => failed_with(&attempt, Code::GroupAuthorizationFailed),
-                    false => failed_with(&attempt, code),
-                }
-            })?;
-        self.group_denied.store(false, Ordering::Relaxed);
+        let attempt = format!("fetch the offsets of consumer group {:?}", self.group);
+        let found = self.inspector.committed_offsets(topic_partitions);
+        let found = found.map_err(|error| error.failure(&attempt))?;
         let commits = found
             .into_iter()
             .map(|(topic_partition, at)| (topic_partition, Commit::parse(at.offset, &at.metadata)));
@@ -259,7 +220,7 @@ impl OffsetClient {
 
     /// Sets offsets of the consumer group, which must have no members.
     pub(super) fn commit(&self, offsets: &TopicPartitionList) -> Result<(), Failure> {
-        let committed = self.lookup.commit(offsets);
+        let committed = self.inspector.commit(offsets);
         committed.map_err(|error| failed("set the consumer group's offsets", &error))
     }
 }
@@ -293,7 +254,11 @@ impl SharedOffsetClient {
     ) -> Result<T, Failure> {
         let offset_client = match &mut *self.current() {
             Some(offset_client) => Arc::clone(offset_client),
-            none => Arc::clone(none.insert(Arc::new(OffsetClient::new(sink)?))),
+            none => {
+                let mut opened = OffsetClient::new(sink)?;
+                opened.inspector = opened.inspector.within(RUNNING_TIMEOUT);
+                Arc::clone(none.insert(Arc::new(opened)))
+            }
         };
         lookup(&offset_client)
             .inspect_err(|_| drop(self.current().take_if(|it| Arc::ptr_eq(it, &offset_client))))

@@ -15,7 +15,7 @@ use super::store::{self, StoredOffsets};
 use crate::config::Versions;
 use crate::config::internal::SinkConnector;
 use crate::error::Failure;
-use crate::kafka::Admin;
+use crate::kafka::Inspector;
 use crate::postgres::{Transactional, literal};
 
 /// After this time without the database, the consumer group's copy of the offsets is shown.
@@ -193,8 +193,8 @@ pub(super) async fn require_empty_group(
     sink: &SinkConnector,
     group: &str,
     verb: &str,
-) -> Result<Admin, Failure> {
-    let admin = Admin::start(&sink.consumer, &format!("walpost-offsets-{}", sink.name))?;
+) -> Result<Inspector, Failure> {
+    let admin = Inspector::open(&sink.consumer)?;
     let members = admin.group_members(group, "consumer").await?;
     if members.is_empty() {
         return Ok(admin);

@@ -16,7 +16,7 @@ use super::store::StoredOffsets;
 use crate::config::Versions;
 use crate::config::internal::SinkConnector;
 use crate::error::Failure;
-use crate::kafka::{Admin, Offsets, scan_ranges};
+use crate::kafka::{Inspector, Offsets, scan_ranges};
 
 /// How many of the topics' first records are searched for a key that has changed its partition.
 const SAMPLED_RECORDS: usize = 500_000;
@@ -56,11 +56,11 @@ pub(super) async fn warnings(
     warnings.extend(deleted.map(|topic| incomplete(topic, "was deleted")));
     // The last event of each key is enough if it has the full state.
     if sink.versions != Versions::Snapshot {
-        let admin = Admin::start(&sink.consumer, &format!("walpost-offsets-{}", sink.name))?;
+        let admin = Inspector::open(&sink.consumer)?;
         for topic in existing {
             // The `DescribeConfigs` ACL is optional.
-            let policy = admin.setting(topic, "cleanup.policy").await.ok().flatten();
-            if policy.is_some_and(|policy| policy.contains("compact")) {
+            let settings = admin.topic_settings(topic).await.unwrap_or_default();
+            if settings.is_compacted() == Some(true) {
                 warnings.insert(incomplete(topic, "is compacted"));
             }
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::topic_partition_list::Offset;
 use tracing::{debug, warn};
 
@@ -14,7 +13,7 @@ use super::position::TopicPartition;
 use crate::check_result::Outcome;
 use crate::config::internal::SinkConnector;
 use crate::error::{Class, Failure};
-use crate::kafka::{Admin, classify, failed_with};
+use crate::kafka::{Inspector, TopicSettings};
 use crate::postgres::{Transactional, literal};
 use crate::record::wall_clock_ms;
 
@@ -36,41 +35,22 @@ enum Retention {
     Compacted,
 }
 
-/// Fetches the retention of each of `topics` that exists.
+/// Fetches the retention of each of `topics`.
 async fn topic_retentions<'t>(
     sink: &SinkConnector,
     topics: BTreeSet<&'t str>,
 ) -> Result<Vec<(Retention, &'t str)>, Failure> {
-    let admin = Admin::start(&sink.consumer, &format!("walpost-retention-{}", sink.name))?;
-    let mut found = Vec::new();
-    for topic in topics {
-        let settings = match admin.topic_settings(topic).await {
-            Err(Code::UnknownTopicOrPartition) => continue,
-            Err(code)
-                if code != Code::TopicAuthorizationFailed
-                    && classify(code).0 == Class::Retriable =>
-            {
-                return Err(failed_with(
-                    &format!("read the retention of topic {topic:?}"),
-                    code,
-                ));
-            }
-            settings => settings.ok(),
-        };
-        let setting = |name| settings.as_ref()?.get(name)?.value.as_deref();
-        let retention = match (
-            setting("cleanup.policy"),
-            setting("retention.ms").map(str::parse),
-        ) {
-            (Some("compact"), _) => Retention::Compacted,
-            (Some(policy), _) if !policy.contains("delete") => Retention::Unlimited,
-            (_, Some(Ok(ms))) => Retention::Limited(Duration::from_millis(ms)),
-            (_, Some(Err(_))) => Retention::Unlimited,
-            (_, None) => Retention::Unknown,
-        };
-        found.push((retention, topic));
-    }
-    Ok(found)
+    let (inspector, topics) = (Inspector::open(&sink.consumer)?, Vec::from_iter(topics));
+    let settings = inspector.settings_of_topics(&topics).await;
+    let settings = settings.map_err(|error| error.failure("read the retention of the topics"))?;
+    let retention = |settings: &TopicSettings| match (settings.cleanup_policy, settings.expiry_ms())
+    {
+        (Some(policy), _) if policy.compacts && !policy.deletes => Retention::Compacted,
+        (_, Some(i64::MAX)) => Retention::Unlimited,
+        (_, Some(ms)) => Retention::Limited(Duration::from_millis(ms.unsigned_abs())),
+        (_, None) => Retention::Unknown,
+    };
+    Ok(settings.iter().map(retention).zip(topics).collect())
 }
 
 /// Those of `topics` from which only compaction removes records.

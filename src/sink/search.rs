@@ -277,10 +277,10 @@ pub(super) fn scan(
         return Ok(());
     }
     let offsets_at = |time_of: fn(&Search) -> i64| {
-        let times = searches
-            .iter()
-            .map(|(topic_partition, search)| (topic_partition, Offset::Offset(time_of(search))));
-        offset_client.offsets_at(times)
+        let times = searches.iter().map(|(topic_partition, search)| {
+            (topic_partition.clone(), Offset::Offset(time_of(search)))
+        });
+        offset_client.offsets_at(&times.collect())
     };
     let remembered = offsets_at(|search| search.times().0)?;
     let first = offsets_at(Search::applied_since_ms)?;

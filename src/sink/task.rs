@@ -22,7 +22,7 @@ use super::read_model::{Fenced, ReadModel};
 use super::{Context, resume, store};
 use crate::backoff::Backoff;
 use crate::error::{Class, Failure};
-use crate::kafka::THROTTLED;
+use crate::kafka::is_refusal;
 use crate::observability::State;
 use crate::postgres::{Transactional, sqlstate};
 use crate::traces::{Operation, Tracer};
@@ -401,7 +401,7 @@ impl Task {
 /// the client's error distinguishes that from wrong credentials.
 fn retry_if_throttled(failure: Failure, group: &Group) -> Failure {
     match group.recent_error() {
-        Some(text) if failure.is_about_access() && text.contains(THROTTLED) => {
+        Some(text) if failure.is_about_access() && is_refusal(&text) => {
             Failure::retriable(format!("connect to Kafka: {text}"))
         }
         _ => failure,

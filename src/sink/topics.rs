@@ -2,31 +2,17 @@
 //! does not support Java's regular expressions.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use rdkafka::ClientContext;
 use rdkafka::client::Client;
-use rdkafka::error::KafkaResult;
 
 use crate::config::Topics;
 
 /// Interval between refreshes of the topic list.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Fetches the existing topics that match `wanted`, each with its number of partitions. Blocks.
-pub(super) fn existing<C: ClientContext>(
-    wanted: &Topics,
-    client: &Client<C>,
-) -> KafkaResult<BTreeMap<String, usize>> {
-    let metadata = client.fetch_metadata(None, REQUEST_TIMEOUT)?;
-    let topics = metadata.topics().iter();
-    let topics = topics.filter(|topic| wanted.includes(topic.name()));
-    Ok(topics
-        .map(|topic| (topic.name().to_owned(), topic.partitions().len()))
-        .collect())
-}
 
 /// Tracks which topics match a subscription.
 pub(super) struct Subscription {
@@ -58,7 +44,12 @@ impl Subscription {
         last.at = Some(Instant::now());
         let names = match &self.wanted {
             Topics::Named(names) => names.clone(),
-            Topics::Matching(_) => existing(&self.wanted, client).ok()?.into_keys().collect(),
+            Topics::Matching(_) => {
+                let metadata = client.fetch_metadata(None, REQUEST_TIMEOUT).ok()?;
+                let all = BTreeSet::from_iter(metadata.topics().iter().map(|topic| topic.name()));
+                let matching = all.into_iter().filter(|name| self.wanted.includes(name));
+                matching.map(str::to_owned).collect()
+            }
         };
         if names.is_empty() || names == last.names {
             return None;

@@ -1,7 +1,6 @@
 //! Reads Kafka with manually assigned partitions. No consumer here joins or commits to a group.
 
 mod follower;
-mod lookup;
 mod reader;
 #[cfg(test)]
 mod reader_tests;
@@ -9,25 +8,16 @@ mod scan;
 mod single_topic;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 pub(crate) use follower::{Follower, Tailer};
-pub(crate) use lookup::{
-    CommittedOffset, LookupClient, Offsets, TopicPartition, partition_list, retry_on_stale_metadata,
-};
 pub(crate) use reader::{ScanStart, ScannedPartition, TopicReader, scan_ranges};
 pub(crate) use single_topic::{EndOffsets, IfMissing, ReadEnd, read_topic, read_topic_to};
 
-use super::{LoggingContext, Settings, classify, code_of, describe, failed, failed_with};
+use super::{LoggingContext, Settings, classify, describe, failed, failed_with};
 use crate::error::{Class, Failure};
-
-/// Timeout of one request to a broker.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between retries, and between checks of an open transaction.
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Properties of a consumer with manually assigned partitions. They override the user's.
 const READER_SETTINGS: [(&str, &str); 7] = [
@@ -40,7 +30,7 @@ const READER_SETTINGS: [(&str, &str); 7] = [
     ("fetch.wait.max.ms", "50"),
 ];
 
-/// A client that fetches. It must not list offsets; see [`LookupClient`].
+/// A client that fetches. It must not list offsets; see [`Inspector`](super::Inspector).
 pub(crate) type Consumer = BaseConsumer<LoggingContext>;
 
 impl Settings {
@@ -71,7 +61,7 @@ impl Settings {
 pub(super) const READ_UNCOMMITTED: (&str, &str) = ("isolation.level", "read_uncommitted");
 
 /// Converts an error from reading a topic into a failure with its remedy.
-fn read_failure(attempt: &str, code: Code) -> Failure {
+pub(super) fn read_failure(attempt: &str, code: Code) -> Failure {
     let text = format!("{attempt}: {}", describe(code));
     match code {
         Code::TopicAuthorizationFailed => Failure::retriable(format!(
@@ -94,13 +84,12 @@ pub(crate) fn ignore_if_retried(
     attempt: &str,
     error: &KafkaError,
 ) -> Result<(), Failure> {
-    let code = code_of(error);
+    let code = log.polled_code(error);
     match classify(code).0 {
         // The client retries this too, but without reporting it.
         _ if code == Code::TopicAuthorizationFailed => Err(read_failure(attempt, code)),
         // Retried by the client.
         Class::Retriable => Ok(()),
-        _ if code == Code::Authentication && log.errors().is_throttled() => Ok(()),
         // EOF events are enabled on purpose, and the consumer group is never joined.
         _ if matches!(code, Code::PartitionEOF | Code::GroupAuthorizationFailed) => Ok(()),
         _ => Err(failed(&format!("{attempt} (needs READ)"), error)),

@@ -2,28 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::BorrowedMessage;
-use rdkafka::metadata::Metadata;
 use rdkafka::{Message as _, Offset};
 use tokio_util::sync::CancellationToken;
 
 use super::scan::{Scan, check_cancelled, ranges};
-use super::{
-    LookupClient, Offsets, READ_UNCOMMITTED, REQUEST_TIMEOUT, TopicPartition, read_failure,
-    retry_on_stale_metadata,
-};
+use super::{READ_UNCOMMITTED, read_failure};
 use crate::config::KafkaProperties;
 use crate::error::Failure;
-use crate::foreign::{TopicDescription, describe_topics_with_acls};
-use crate::kafka::{Role, Settings, code_of, failed_with};
+use crate::foreign::TopicDescription;
+use crate::kafka::{Inspector, Offsets, Role, Settings, TopicPartition};
 
 /// librdkafka fetches only with a group id. The group is never joined.
 const GROUP: (&str, &str) = ("group.id", "walpost-reader");
-/// How long to poll for the cause of a failed request.
-const ERROR_POLL_TIME: Duration = Duration::from_millis(20);
 /// How many topics an error message names.
 const NAMED_TOPICS: usize = 5;
 
@@ -54,43 +47,25 @@ pub(crate) struct ScannedPartition {
 /// Reads topics without a consumer group, and never creates one. Its methods block.
 pub(crate) struct TopicReader {
     settings: Settings,
-    /// Looks up topics and offsets. It is `read_uncommitted`, so that open transactions hide nothing.
-    lookup: LookupClient,
+    pub(crate) inspector: Inspector,
 }
 
 impl TopicReader {
     /// Connects in the background. Producer properties in `java` are ignored.
     pub(crate) fn open(java: &KafkaProperties, client_id: &str) -> Result<Self, Failure> {
-        let settings = Settings::translate(java, Role::Consumer, client_id)?;
-        let lookup = LookupClient::new(&settings.for_reader([READ_UNCOMMITTED]))?;
-        Ok(Self { settings, lookup })
+        Ok(Self {
+            settings: Settings::translate(java, Role::Consumer, client_id)?,
+            inspector: Inspector::open(java)?,
+        })
     }
 
     /// All topics that the principal may describe, sorted.
     pub(crate) fn topic_names(&self) -> Result<Vec<String>, Failure> {
-        let metadata = self.metadata()?;
+        let metadata = self.inspector.metadata(None);
+        let metadata = metadata.map_err(|error| error.read_failure("list the topics"))?;
         let names = metadata.topics().iter();
         let names = names.map(|topic| topic.name().to_owned());
         Ok(names.collect::<BTreeSet<_>>().into_iter().collect())
-    }
-
-    /// The high watermarks of the wanted topics' partitions that have a leader. Needs no `Read` ACL.
-    pub(crate) fn end_offsets(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Offsets, Failure> {
-        let mut partitions = Vec::new();
-        for topic in (self.metadata()?.topics().iter()).filter(|topic| is_wanted(topic.name())) {
-            let online = topic.partitions().iter().filter(|one| one.leader() >= 0);
-            partitions.extend(online.map(|one| (topic.name().to_owned(), one.id())));
-        }
-        self.list(&partitions, Offset::End, "list the topics' end offsets")
-    }
-
-    fn metadata(&self) -> Result<Metadata, Failure> {
-        self.lookup.serve_events(Duration::ZERO);
-        let metadata = self.lookup.client().fetch_metadata(None, REQUEST_TIMEOUT);
-        let metadata =
-            metadata.map_err(|error| self.failure("list the topics", code_of(&error)))?;
-        self.lookup.errors().clear();
-        Ok(metadata)
     }
 
     /// Passes each committed record from `start` up to the current high watermarks to `on_record`,
@@ -232,24 +207,8 @@ impl TopicReader {
         topics: &BTreeSet<&str>,
         attempt: &str,
     ) -> Result<Vec<TopicDescription>, Failure> {
-        if topics.is_empty() {
-            return Ok(Vec::new());
-        }
-        self.lookup.serve_events(Duration::ZERO);
-        let described = retry_on_stale_metadata(REQUEST_TIMEOUT, || {
-            let names = topics.iter().copied();
-            let described =
-                describe_topics_with_acls(self.lookup.client(), names, REQUEST_TIMEOUT)?;
-            let is_new = described.iter().any(|topic| match topic.error {
-                Code::NoError => topic.leaders.is_empty(),
-                code => code == Code::LeaderNotAvailable,
-            });
-            (!is_new)
-                .then_some(described)
-                .ok_or(Code::LeaderNotAvailable)
-        });
-        let described = described.map_err(|code| self.failure(attempt, code))?;
-        self.lookup.errors().clear();
+        let described = self.inspector.describe_topics(topics, true);
+        let described = described.map_err(|error| error.read_failure(attempt))?;
         let mut existing = Vec::new();
         for topic in described {
             let failed = |code| read_failure(&format!("read topic {:?}", topic.name), code);
@@ -271,19 +230,8 @@ impl TopicReader {
         at: Offset,
         attempt: &str,
     ) -> Result<Offsets, Failure> {
-        self.lookup
-            .list_offsets_with_retries(partitions, at)
-            .map_err(|code| self.failure(attempt, code))
-    }
-
-    /// A request only times out if the client cannot connect. The cause arrives as an event.
-    fn failure(&self, attempt: &str, code: Code) -> Failure {
-        self.lookup.serve_events(ERROR_POLL_TIME);
-        let errors = self.lookup.errors();
-        match errors.config_error() {
-            Some((cause, text)) => failed_with(&format!("{attempt}: {text}"), cause),
-            None => read_failure(&format!("{attempt}{}", errors.message_suffix()), code),
-        }
+        let offsets = self.inspector.list_offsets(partitions, at);
+        offsets.map_err(|error| error.read_failure(attempt))
     }
 }
 

@@ -11,10 +11,10 @@ use rdkafka::{ClientConfig, Message as _};
 use tokio_util::sync::CancellationToken;
 
 use super::scan::{Scan, ranges};
-use super::{ScanStart, ScannedPartition, TopicPartition, TopicReader};
+use super::{ScanStart, ScannedPartition, TopicReader};
 use crate::config::KafkaProperties;
 use crate::error::{Class, Failure};
-use crate::kafka::{Role, Settings};
+use crate::kafka::{Role, Settings, TopicPartition};
 use crate::record::wall_clock_ms;
 use crate::test_support::gateway::{Action, Gateway, METADATA};
 use crate::test_support::kafka::{Kafka, Options, PASSWORD, Secure, USER};

@@ -10,18 +10,17 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use rdkafka::consumer::Consumer as _;
-use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::error::KafkaError;
 use rdkafka::message::BorrowedMessage;
 use rdkafka::{Message as _, Offset, TopicPartitionList};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    Consumer, LookupClient, Offsets, RETRY_INTERVAL, TopicPartition, ignore_if_retried,
-    partition_list, read_failure,
-};
+use super::{Consumer, ignore_if_retried};
 use crate::error::Failure;
 use crate::foreign::with_utf8_header_names;
-use crate::kafka::{Settings, failed, failed_with, rebootstrap_if_lost};
+use crate::kafka::{
+    Inspector, Offsets, Settings, TopicPartition, failed, partition_list, rebootstrap_if_lost,
+};
 
 /// How long reading may go without progress. Longer than a producer's transaction may stay open by
 /// default, since a zombie's transaction has to end before the end can be read.
@@ -69,7 +68,7 @@ pub(super) fn ranges(starts: &Offsets, ends: &Offsets) -> Vec<Range> {
 pub(super) struct Scan<'a> {
     settings: Settings,
     /// Becomes the consumer once it has listed the offsets for the first pass.
-    client: LookupClient,
+    client: Inspector,
     attempt: &'a str,
     cancel: &'a CancellationToken,
 }
@@ -84,7 +83,7 @@ impl<'a> Scan<'a> {
     ) -> Result<Self, Failure> {
         let settings = settings.for_reader(PREFETCH.iter().chain(overrides).copied());
         Ok(Self {
-            client: LookupClient::new(&settings)?,
+            client: Inspector::unshared(&settings)?,
             settings,
             attempt,
             cancel,
@@ -114,7 +113,7 @@ impl<'a> Scan<'a> {
         }
         let (attempt, cancel) = (self.attempt, self.cancel);
         wait_for_open_transactions(&self.client, &ranges, attempt, cancel)?;
-        let consumer = self.client.into_consumer();
+        let consumer = self.client.into_consumer()?;
         // Most scans have one pass, and so need no second client.
         let mut lookup = None;
         let (mut waiting, mut eof_is_proof) = (Vec::new(), false);
@@ -137,7 +136,7 @@ impl<'a> Scan<'a> {
             ranges = waiting.extract_if(.., is_included).collect();
             let lookup = match &mut lookup {
                 Some(lookup) => lookup,
-                none => none.insert(LookupClient::new(&self.settings)?),
+                none => none.insert(Inspector::unshared(&self.settings)?),
             };
             wait_for_open_transactions(lookup, &ranges, attempt, cancel)?;
         }
@@ -148,7 +147,7 @@ impl<'a> Scan<'a> {
 /// `read_committed` consumer gets EOF at the first open transaction, even if committed records
 /// follow it.
 fn wait_for_open_transactions(
-    lookup: &LookupClient,
+    lookup: &Inspector,
     ranges: &[Range],
     attempt: &str,
     cancel: &CancellationToken,
@@ -159,8 +158,8 @@ fn wait_for_open_transactions(
         check_cancelled(cancel, attempt)?;
         let partitions = ranges.iter().map(|range| &range.partition);
         let stable = lookup
-            .list_offsets_with_retries(partitions, Offset::End)
-            .map_err(|code| read_failure(attempt, code))?;
+            .list_offsets(partitions, Offset::End)
+            .map_err(|error| error.read_failure(attempt))?;
         let is_hidden = |range: &&Range| stable[&range.partition] < range.end;
         let Some(Range { partition, .. }) = ranges.iter().find(is_hidden) else {
             return Ok(());
@@ -176,7 +175,7 @@ fn wait_for_open_transactions(
         if began.elapsed() > LOG_OPEN_TRANSACTION_AFTER && !std::mem::replace(&mut logged, true) {
             tracing::info!("{waiting}; waiting for it to end");
         }
-        std::thread::sleep(RETRY_INTERVAL);
+        std::thread::sleep(POLL_TIMEOUT);
     }
 }
 
@@ -254,9 +253,6 @@ impl<'a> Pass<'a> {
                     timeout = POLL_TIMEOUT;
                     rebootstrap_if_lost(consumer.client());
                     self.advance_to_positions()?;
-                }
-                Some(Err(_)) if consumer.context().errors().is_throttled() => {
-                    return Err(failed_with(attempt, Code::ThrottlingQuotaExceeded));
                 }
                 Some(Err(error)) => ignore_if_retried(consumer.context(), attempt, &error)?,
             }

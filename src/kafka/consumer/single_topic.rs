@@ -1,18 +1,16 @@
 //! Reads one topic that holds state, such as offsets or dead letters, from its start to its end.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rdkafka::Offset;
-use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::BorrowedMessage;
 use tokio_util::sync::CancellationToken;
 
 use super::scan::{Scan, ranges};
-use super::{
-    LookupClient, READ_UNCOMMITTED, REQUEST_TIMEOUT, read_failure, retry_on_stale_metadata,
-};
+use crate::config::KafkaProperties;
 use crate::error::Failure;
-use crate::kafka::{Settings, code_of};
+use crate::kafka::{Inspector, Role, Settings};
 
 /// The next offset of each partition.
 pub(crate) type EndOffsets = BTreeMap<i32, i64>;
@@ -38,9 +36,9 @@ pub(crate) enum ReadEnd {
 
 /// Passes each committed record of a topic to `on_record`, in order per partition, up to the
 /// current high watermarks, and returns those. `label_and_topic` is a description for error
-/// messages and the topic name. `group` is never joined: partitions are assigned manually. Blocks.
+/// messages and the topic name. `group` also names the client, and is never joined. Blocks.
 pub(crate) fn read_topic(
-    settings: Settings,
+    java: &KafkaProperties,
     group: &str,
     label_and_topic: (&str, &str),
     if_missing: IfMissing,
@@ -48,7 +46,7 @@ pub(crate) fn read_topic(
 ) -> Result<EndOffsets, Failure> {
     read_topic_to(
         ReadEnd::HighWatermark,
-        settings,
+        java,
         group,
         label_and_topic,
         if_missing,
@@ -59,50 +57,36 @@ pub(crate) fn read_topic(
 /// As [`read_topic`], up to `end`.
 pub(crate) fn read_topic_to(
     end: ReadEnd,
-    settings: Settings,
+    java: &KafkaProperties,
     group: &str,
     (what, topic): (&str, &str),
     if_missing: IfMissing,
     on_record: impl FnMut(&BorrowedMessage<'_>),
 ) -> Result<EndOffsets, Failure> {
     let attempt = format!("read {what} {topic:?}");
-    let failed = |code| read_failure(&attempt, code);
-    let isolation = (end == ReadEnd::HighWatermark).then_some(READ_UNCOMMITTED);
-    let lookup = LookupClient::new(&settings.for_reader(isolation))?;
-    let never = CancellationToken::new();
-    // Created first, so that both clients connect at the same time.
-    let scan = Scan::new(&settings, &[("group.id", group)], &attempt, &never)?;
-    let ids = retry_on_stale_metadata(REQUEST_TIMEOUT, || {
-        fetch_partition_ids(&lookup, topic, if_missing)
-    });
-    let partitions: Vec<_> = ids
-        .map_err(failed)?
-        .into_iter()
-        .map(|id| (topic.to_owned(), id))
-        .collect();
+    let inspector = match end {
+        ReadEnd::HighWatermark => Inspector::open(java)?,
+        ReadEnd::LastStableOffset => {
+            Inspector::open_with(java, &[("isolation.level", "read_committed")])?
+        }
+    };
+    let missing_timeout = match if_missing {
+        IfMissing::Empty => Duration::ZERO,
+        IfMissing::Fail => Duration::MAX,
+    };
+    let partitions = inspector.partitions(topic, missing_timeout);
+    let partitions = partitions.map_err(|error| error.read_failure(&attempt))?;
     let list = |at| {
-        lookup
-            .list_offsets_with_retries(&partitions, at)
-            .map_err(failed)
+        let offsets = inspector.list_offsets(&partitions, at);
+        offsets.map_err(|error| error.read_failure(&attempt))
     };
     let (starts, ends) = (list(Offset::Beginning)?, list(Offset::End)?);
-    scan.read_all(ranges(&starts, &ends), on_record)?;
-    Ok(ends.into_iter().map(|((_, id), end)| (id, end)).collect())
-}
-
-/// The partitions of a topic. Metadata with a topic-level error lists none, which is not "empty".
-fn fetch_partition_ids(
-    lookup: &LookupClient,
-    topic: &str,
-    if_missing: IfMissing,
-) -> Result<Vec<i32>, Code> {
-    let metadata = lookup.client().fetch_metadata(Some(topic), REQUEST_TIMEOUT);
-    let metadata = metadata.map_err(|error| code_of(&error))?;
-    let found = metadata.topics().first().ok_or(Code::LeaderNotAvailable)?;
-    match found.error().map(Code::from) {
-        Some(Code::UnknownTopicOrPartition) if if_missing == IfMissing::Empty => Ok(Vec::new()),
-        Some(code) => Err(code),
-        None if found.partitions().is_empty() => Err(Code::LeaderNotAvailable),
-        None => Ok(found.partitions().iter().map(|found| found.id()).collect()),
+    let ranges = ranges(&starts, &ends);
+    if !ranges.is_empty() {
+        let settings = Settings::translate(java, Role::Consumer, group)?;
+        let never = CancellationToken::new();
+        Scan::new(&settings, &[("group.id", group)], &attempt, &never)?
+            .read_all(ranges, on_record)?;
     }
+    Ok(ends.into_iter().map(|((_, id), end)| (id, end)).collect())
 }

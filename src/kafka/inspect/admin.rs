@@ -1,0 +1,82 @@
+//! Creates topics, and lists the members of groups and deletes them.
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use super::retry::BROKER_TIMEOUT;
+use super::{Inspector, RequestError};
+use crate::error::Failure;
+use crate::foreign::{create_topic, delete_group};
+use crate::kafka::{Creation, TopicSpec, code_of, failed_with};
+
+impl Inspector {
+    /// Creates a topic. Succeeds if it already exists.
+    pub(crate) async fn create(
+        &self,
+        plan: &TopicSpec<'_>,
+        creation: Creation,
+    ) -> Result<(), RequestError> {
+        let topic = plan.to_new_topic(creation);
+        let topic = topic.map_err(|_| Code::InvalidConfig)?;
+        let inspector = self.within(BROKER_TIMEOUT);
+        let verdict = inspector.detached(move |it| {
+            it.ask(|timeout| match create_topic(it.client(), &topic, timeout) {
+                Ok((code @ (Code::RequestTimedOut | Code::NotController), _)) => Err(code),
+                Err(Code::UnsupportedFeature) | Ok((Code::UnsupportedVersion, _))
+                    if creation == Creation::ValidateOnly =>
+                {
+                    Ok((Code::NoError, String::new()))
+                }
+                verdict => verdict,
+            })
+        });
+        match verdict.await? {
+            (Code::NoError | Code::TopicAlreadyExists, _) => Ok(()),
+            (code, message) if message.is_empty() => Err(code.into()),
+            // Only the message names a policy or a quota.
+            (code, message) => {
+                let detail = format!(" (the broker reports {message:?})");
+                Err(RequestError { code, detail })
+            }
+        }
+    }
+
+    /// The client IDs of the members of `group`, if the group has this protocol type: `connect` for
+    /// Kafka Connect workers, `consumer` for consumers.
+    pub(crate) async fn group_members(
+        &self,
+        group: &str,
+        protocol_type: &'static str,
+    ) -> Result<Vec<String>, Failure> {
+        let name = group.to_owned();
+        let members = self.detached(move |it| {
+            let found = it.ask(|timeout| {
+                let found = it.client().fetch_group_list(Some(&name), timeout);
+                found.map_err(|error| code_of(&error))
+            })?;
+            let groups = found.groups().iter();
+            let members = groups
+                .filter(|group| group.protocol_type() == protocol_type)
+                .flat_map(|group| group.members());
+            Ok(members.map(|one| one.client_id().to_owned()).collect())
+        });
+        let attempt = format!("look for members of group {group:?}");
+        members.await.map_err(|error| error.failure(&attempt))
+    }
+
+    /// Deletes a consumer group and its offsets. Succeeds if the group does not exist.
+    pub(crate) async fn delete_group(&self, group: &str) -> Result<(), Failure> {
+        let (inspector, name) = (self.within(BROKER_TIMEOUT), group.to_owned());
+        let is_deleted = inspector.detached(move |it| {
+            it.ask(|timeout| match delete_group(it.client(), &name, timeout) {
+                Ok(()) | Err(Code::GroupIdNotFound) => Ok(true),
+                Err(Code::NonEmptyGroup) => Ok(false),
+                Err(code) => Err(code),
+            })
+        });
+        let attempt = format!("delete consumer group {group:?} (needs DELETE on it)");
+        match is_deleted.await.map_err(|error| error.failure(&attempt))? {
+            true => Ok(()),
+            false => Err(failed_with(&attempt, Code::NonEmptyGroup)),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The rule by which every question to Kafka is retried on the same client.
+
+use std::time::{Duration, Instant};
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use crate::error::{Class, Failure};
+use crate::kafka::{ClientErrors, classify, failed_with, read_failure};
+
+/// How long a connector waits for a broker before its attempt fails.
+pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of one try. Rejected credentials are reported after it.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_millis(500);
+
+/// Why a request has failed.
+#[derive(Debug)]
+pub(crate) struct RequestError {
+    pub(crate) code: Code,
+    /// What the broker or the client has reported, to append to the attempt.
+    pub(crate) detail: String,
+}
+
+impl From<Code> for RequestError {
+    fn from(code: Code) -> Self {
+        let detail = String::new();
+        Self { code, detail }
+    }
+}
+
+impl RequestError {
+    pub(crate) fn failure(&self, attempt: &str) -> Failure {
+        failed_with(&format!("{attempt}{}", self.detail), self.code)
+    }
+
+    /// The failure, with the remedies for a client that reads.
+    pub(crate) fn read_failure(&self, attempt: &str) -> Failure {
+        read_failure(&format!("{attempt}{}", self.detail), self.code)
+    }
+}
+
+/// The tries of one question.
+pub(super) struct Retry<'a> {
+    errors: &'a ClientErrors,
+    began: Instant,
+    timeout: Duration,
+}
+
+impl<'a> Retry<'a> {
+    pub(super) fn new(errors: &'a ClientErrors, timeout: Duration) -> Self {
+        Self {
+            errors,
+            began: Instant::now(),
+            timeout,
+        }
+    }
+
+    pub(super) fn remaining(&self) -> Duration {
+        self.timeout.saturating_sub(self.began.elapsed())
+    }
+
+    /// How long to wait before the next try. Everything is retried until the timeout, except what a
+    /// broker has rejected: the credentials or the request.
+    pub(super) fn pause_after(&self, code: Code) -> Result<Duration, RequestError> {
+        if let Some((code, text)) = self.errors.config_error() {
+            let detail = format!(": {text}");
+            return Err(RequestError { code, detail });
+        }
+        let code = match code {
+            // A queued request fails with the code of its connection. Only the client's error, above,
+            // has the text that tells wrong credentials from a refused connection.
+            Code::Authentication | Code::SSL => Code::BrokerTransportFailure,
+            Code::TopicAuthorizationFailed | Code::InvalidReplicationFactor => {
+                return Err(code.into());
+            }
+            _ if classify(code).0 != Class::Retriable => return Err(code.into()),
+            _ => code,
+        };
+        if !self.remaining().is_zero() {
+            return Ok((self.began.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE));
+        }
+        let mut detail = self.errors.message_suffix();
+        if code == Code::BrokerTransportFailure {
+            detail.insert_str(0, ": no broker of bootstrap.servers is reachable");
+        }
+        Err(RequestError { code, detail })
+    }
+}
+
+/// Retries a blocking request of a producer. Dropping the future releases the producer after the
+/// current try.
+pub(super) async fn ask_producer<T: Send + 'static>(
+    errors: &ClientErrors,
+    request: impl FnOnce() -> Result<T, Code> + Clone + Send + 'static,
+) -> Result<T, RequestError> {
+    let retry = Retry::new(errors, BROKER_TIMEOUT);
+    loop {
+        let response = tokio::task::spawn_blocking(request.clone()).await;
+        match response.map_err(|_| Code::Fail)? {
+            Ok(response) => return Ok(response),
+            Err(code) => tokio::time::sleep(retry.pause_after(code)?).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rdkafka::error::KafkaError;
+
+    use super::*;
+    use crate::kafka::record_client_error;
+
+    #[test]
+    fn only_a_rejection_ends_a_question_before_its_timeout() {
+        use Class::{Config, Retriable};
+        // The client's error, the request's code, whether it is retried, and the final class.
+        for (reason, code, is_retried, class) in [
+            ("", Code::OperationTimedOut, true, Retriable),
+            ("", Code::NotLeaderForPartition, true, Retriable),
+            ("", Code::Authentication, true, Retriable),
+            ("Too many connects", Code::Authentication, true, Retriable),
+            ("Access denied", Code::OperationTimedOut, false, Config),
+            ("", Code::TopicAuthorizationFailed, false, Retriable),
+            ("", Code::GroupAuthorizationFailed, false, Config),
+        ] {
+            let errors = ClientErrors::default();
+            if !reason.is_empty() {
+                record_client_error(&errors, &KafkaError::Global(Code::Authentication), reason);
+            }
+            let pause = |timeout| Retry::new(&errors, timeout).pause_after(code);
+            assert_eq!(pause(BROKER_TIMEOUT).is_ok(), is_retried, "{reason} {code}");
+            let failure = pause(Duration::ZERO).unwrap_err().failure("ask");
+            assert_eq!(failure.class(), class, "{failure}");
+            assert!(failure.to_string().contains(reason), "{failure}");
+        }
+    }
+}

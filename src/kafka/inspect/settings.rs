@@ -1,0 +1,169 @@
+//! The settings of topics and brokers. A setting is unknown if the principal lacks the
+//! `DescribeConfigs` ACL, or the broker does not support that request. Neither is an error.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use super::{ANY_TOPIC, Inspector, RequestError};
+use crate::foreign::{ConfigEntries, Resource, describe_configs};
+
+/// How a topic loses records. It can do both, or neither.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct CleanupPolicy {
+    pub(crate) compacts: bool,
+    pub(crate) deletes: bool,
+}
+
+impl fmt::Display for CleanupPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match (self.compacts, self.deletes) {
+            (true, true) => "compact,delete",
+            (true, false) => "compact",
+            (false, true) => "delete",
+            (false, false) => "",
+        })
+    }
+}
+
+/// The topic settings of the same names.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TopicSettings {
+    pub(crate) cleanup_policy: Option<CleanupPolicy>,
+    /// Negative for no limit.
+    pub(crate) retention_ms: Option<i64>,
+    pub(crate) delete_retention_ms: Option<i64>,
+    pub(crate) max_message_bytes: Option<usize>,
+    pub(crate) segment_bytes: Option<usize>,
+    /// The broker replaces the records' timestamps.
+    pub(crate) has_log_append_time: bool,
+    pub(crate) timestamp_before_max_ms: Option<i64>,
+    pub(crate) timestamp_after_max_ms: Option<i64>,
+    /// Both of these limits before Kafka 3.6.
+    pub(crate) timestamp_difference_max_ms: Option<i64>,
+}
+
+impl TopicSettings {
+    fn parse(entries: &ConfigEntries) -> Self {
+        let policy = |text: &String| CleanupPolicy {
+            compacts: text.contains("compact"),
+            deletes: text.contains("delete"),
+        };
+        Self {
+            cleanup_policy: entries.get("cleanup.policy").map(policy),
+            retention_ms: value(entries, "retention.ms"),
+            delete_retention_ms: value(entries, "delete.retention.ms"),
+            max_message_bytes: value(entries, "max.message.bytes"),
+            segment_bytes: value(entries, "segment.bytes"),
+            has_log_append_time: (entries.get("message.timestamp.type"))
+                .is_some_and(|kind| kind == "LogAppendTime"),
+            timestamp_before_max_ms: value(entries, "message.timestamp.before.max.ms"),
+            timestamp_after_max_ms: value(entries, "message.timestamp.after.max.ms"),
+            timestamp_difference_max_ms: value(entries, "message.timestamp.difference.max.ms"),
+        }
+    }
+
+    pub(crate) fn is_compacted(&self) -> Option<bool> {
+        self.cleanup_policy.map(|policy| policy.compacts)
+    }
+
+    /// The age at which Kafka deletes records; `i64::MAX` if it never does.
+    pub(crate) fn expiry_ms(&self) -> Option<i64> {
+        match self.cleanup_policy {
+            Some(policy) if !policy.deletes => Some(i64::MAX),
+            _ => (self.retention_ms).map(|ms| if ms < 0 { i64::MAX } else { ms }),
+        }
+    }
+}
+
+/// The broker settings of the same names.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct BrokerSettings {
+    pub(crate) auto_create_topics: Option<bool>,
+    pub(crate) log_retention_ms: Option<u128>,
+    pub(crate) socket_request_max_bytes: Option<usize>,
+    pub(crate) transaction_max_timeout_ms: Option<u128>,
+}
+
+fn value<T: FromStr>(entries: &ConfigEntries, name: &str) -> Option<T> {
+    entries.get(name)?.parse().ok()
+}
+
+impl Inspector {
+    pub(crate) async fn topic_settings(&self, topic: &str) -> Result<TopicSettings, RequestError> {
+        let mut found = self.settings_of_topics(&[topic]).await?;
+        Ok(found.pop().unwrap_or_default())
+    }
+
+    /// The settings of several topics, in their order, with one request.
+    pub(crate) async fn settings_of_topics(
+        &self,
+        topics: &[impl AsRef<str> + Sync],
+    ) -> Result<Vec<TopicSettings>, RequestError> {
+        let names = BTreeSet::from_iter(topics.iter().map(|topic| topic.as_ref().to_owned()));
+        let found = self.detached(move |it| it.configs(Resource::Topic, &names));
+        let found = found.await?;
+        let entries = topics.iter().map(|topic| found.get(topic.as_ref()));
+        let settings = entries.map(|entries| entries.map(TopicSettings::parse));
+        Ok(settings.map(Option::unwrap_or_default).collect())
+    }
+
+    /// The settings of the first broker in the metadata. The others are assumed to match.
+    pub(crate) async fn broker_settings(&self) -> Result<BrokerSettings, RequestError> {
+        let found = self.detached(|it| {
+            let metadata = it.metadata(Some(ANY_TOPIC))?;
+            let broker = metadata.brokers().first().ok_or(Code::AllBrokersDown)?;
+            it.configs(Resource::Broker, &[broker.id().to_string()].into())
+        });
+        let entries = found.await?.into_values().next().unwrap_or_default();
+        Ok(BrokerSettings {
+            auto_create_topics: value(&entries, "auto.create.topics.enable"),
+            log_retention_ms: value(&entries, "log.retention.ms"),
+            socket_request_max_bytes: value(&entries, "socket.request.max.bytes"),
+            transaction_max_timeout_ms: value(&entries, "transaction.max.timeout.ms"),
+        })
+    }
+
+    fn configs(
+        &self,
+        kind: Resource,
+        names: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, ConfigEntries>, RequestError> {
+        if names.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        self.ask(
+            |timeout| match describe_configs(self.client(), kind, names, timeout) {
+                Err(Code::UnsupportedFeature | Code::UnsupportedVersion) => Ok(BTreeMap::new()),
+                response => response,
+            },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_expire_only_if_the_policy_deletes_them() {
+        for (policy, retention, is_compacted, expiry) in [
+            (None, None, None, None),
+            (None, Some("7"), None, Some(7)),
+            (Some("delete"), Some("7"), Some(false), Some(7)),
+            (Some("delete"), Some("-1"), Some(false), Some(i64::MAX)),
+            (Some("compact"), Some("7"), Some(true), Some(i64::MAX)),
+            (Some("delete, compact"), Some("7"), Some(true), Some(7)),
+            (Some(""), Some("7"), Some(false), Some(i64::MAX)),
+        ] {
+            let entries = [("cleanup.policy", policy), ("retention.ms", retention)];
+            let entries = (entries.into_iter())
+                .filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())));
+            let settings = TopicSettings::parse(&entries.collect());
+            let found = (settings.is_compacted(), settings.expiry_ms());
+            assert_eq!(found, (is_compacted, expiry), "{policy:?} {retention:?}");
+        }
+    }
+}
