@@ -20,6 +20,7 @@ use produce::Outcome;
 pub(crate) const PRODUCE: i16 = 0;
 pub(crate) const METADATA: i16 = 3;
 const FIND_COORDINATOR: i16 = 10;
+pub(crate) const API_VERSIONS: i16 = 18;
 pub(crate) const CREATE_TOPICS: i16 = 19;
 pub(crate) const DESCRIBE_CONFIGS: i16 = 32;
 
@@ -34,6 +35,8 @@ pub(crate) enum Action {
     Reject(String, i16),
     /// Leaves this topic out of a Metadata response, although the request names it.
     OmitTopic(String),
+    /// Leaves this API out of an ApiVersions response.
+    HideApi(i16),
     /// Fails a Produce request after a delay, during which later requests wait behind it.
     FailProduce(Outcome, Duration),
 }
@@ -147,6 +150,7 @@ fn serve(
                 write_frame(&broker, &without_topic(&request, &topic))?;
                 read_frame(&broker)?
             }
+            Action::HideApi(api) => without_api(&request, forward()?, api),
             Action::FailProduce(outcome, delay) => {
                 thread::sleep(delay);
                 if !matches!(outcome, Outcome::Reject(_)) {
@@ -231,6 +235,19 @@ fn without_topic(request: &Request, topic: &str) -> Vec<u8> {
     let count = 11 + usize::from(bytes[9]);
     bytes[count] -= 1;
     bytes
+}
+
+/// Removes an API from an ApiVersions response that lists fewer than 127.
+fn without_api(request: &Request, mut response: Vec<u8>, api: i16) -> Vec<u8> {
+    assert_eq!((request.api(), request.0[3]), (API_VERSIONS, 3));
+    // The number of entries follows the correlation id and the error. An entry has the key, two
+    // versions and tags.
+    let mut entries = response[7..].chunks(7).take(usize::from(response[6] - 1));
+    let index = entries.position(|entry| entry[..2] == api.to_be_bytes());
+    let at = 7 + 7 * index.unwrap();
+    response.drain(at..at + 7);
+    response[6] -= 1;
+    response
 }
 
 fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {

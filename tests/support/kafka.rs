@@ -65,6 +65,8 @@ pub(crate) struct Options<'a> {
     /// With `behind`: the same two ports for each further broker. These are no controllers, and topics
     /// keep a single replica.
     pub(crate) more_brokers: &'a [(u16, u16)],
+    /// For each node, the secure listener's port and the one that its clients are sent to.
+    pub(crate) secure_behind: &'a [(u16, u16)],
     /// The name that clients of the plain listener are sent to, in place of 127.0.0.1.
     pub(crate) host: Option<&'a str>,
     /// Adds a listener with this latency, see [`Kafka::delayed_bootstrap`]. The secure listener and
@@ -96,6 +98,7 @@ struct Node {
     port: u16,
     advertised: u16,
     secure_port: u16,
+    secure_advertised: u16,
     java_options: Vec<String>,
     delayed: Option<delayed::Listeners>,
     service: Mutex<Option<Service>>,
@@ -128,8 +131,13 @@ impl Kafka {
         });
         let nodes: Vec<Node> = controllers
             .chain(options.more_brokers.iter().map(|ports| (false, *ports)))
-            .map(|(is_controller, (port, advertised))| {
-                let secure_port = ports::free();
+            .enumerate()
+            .map(|(index, (is_controller, (port, advertised)))| {
+                let behind = options.secure_behind.get(index).copied();
+                let (secure_port, secure_advertised) = behind.unwrap_or_else(|| {
+                    let own = ports::free();
+                    (own, own)
+                });
                 let delay = |round_trip| delayed::Listeners::new(secure_port, round_trip);
                 Node {
                     is_controller,
@@ -137,6 +145,7 @@ impl Kafka {
                     port,
                     advertised,
                     secure_port,
+                    secure_advertised,
                     delayed: options.round_trip.map(delay),
                     java_options: options
                         .java_options

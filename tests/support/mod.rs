@@ -21,6 +21,7 @@ pub(crate) mod clock;
 pub(crate) mod collector;
 pub(crate) mod command;
 pub(crate) mod connect;
+pub(crate) mod connection_limit;
 pub(crate) mod connector;
 pub(crate) mod consumer;
 pub(crate) mod delay;

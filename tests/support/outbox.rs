@@ -26,7 +26,11 @@ impl Outbox {
 
     /// `table` is a file of `sql/`.
     pub(crate) fn on(stem: &str, postgres: Arc<Postgres>, table: &str) -> Self {
-        let mut scene = Scene::bare(stem, postgres, Kafka::shared());
+        Self::in_scene(Scene::bare(stem, postgres, Kafka::shared()), table)
+    }
+
+    /// `scene` has an empty database.
+    pub(crate) fn in_scene(mut scene: Scene, table: &str) -> Self {
         scene.sql(&scene::file(table));
         Self {
             worker: scene.worker(),

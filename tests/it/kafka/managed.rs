@@ -4,8 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use crate::support::connection_limit::ConnectionLimit;
 use crate::support::gateway::{self, Action, Gateway};
-use crate::support::{Connector, Scene, Walpost, Worker, wait};
+use crate::support::kafka::{Options, PASSWORD, Secure, USER};
+use crate::support::outbox::{Outbox, counts};
+use crate::support::tls::Authority;
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, wait};
 
 const UNKNOWN_SERVER_ERROR: i16 = -1;
 const UNKNOWN_TOPIC: i16 = 3;
@@ -198,4 +202,86 @@ fn a_metadata_error_is_not_an_empty_offsets_topic() {
         walpost.again().expect_exit(3, &["slot"]);
         assert!(first_error.get().is_some(), "error {code} was injected");
     }
+}
+
+#[test]
+#[ignore = "extended"]
+fn every_command_works_under_a_limit_of_four_new_connections_a_second() {
+    let (limit, authority) = (ConnectionLimit::default(), Authority::new());
+    let ports = [limit.relay(), limit.relay(), limit.relay()];
+    let kafka = Kafka::start(&Options {
+        nodes: 3,
+        secure: Some(Secure {
+            protocol: "SASL_PLAINTEXT",
+            authority: &authority,
+            client_certificates: false,
+        }),
+        secure_behind: &ports,
+        ..Options::default()
+    });
+    let scene = Scene::bare("limit", Postgres::shared(), kafka);
+    let mut outbox = Outbox::in_scene(scene, "outbox.sql");
+    outbox.scene.kafka.create_topic(&outbox.topic(), 6, &[]);
+    let servers = ports.map(|(_, front)| format!("127.0.0.1:{front}"));
+    let worker = (outbox.worker.clone())
+        .set("bootstrap.servers", &servers.join(","))
+        .set("security.protocol", "SASL_PLAINTEXT")
+        .set("offset.storage.partitions", "6");
+    outbox.worker = worker.clone().sasl("PLAIN", USER, PASSWORD);
+
+    // The second start also reads the offsets topic.
+    outbox.deliver(1..=2);
+    outbox.deliver(3..=3);
+    let before = limit.counts().0;
+    let checked = outbox.run(&["check"]).expect(0);
+    let admitted = limit.counts().0 - before;
+    assert!(admitted <= 20, "{admitted} connections: {checked:#?}");
+    assert!(!checked.text().contains("sasl.mechanism"), "{checked:#?}");
+    assert_eq!(counts(&outbox.json(&["verify", "--all"], 0)), "published 3");
+    assert_eq!(
+        outbox.json(&["locate", "--key", "k1"], 0)["state"],
+        "published"
+    );
+    outbox.scene.drop_slot();
+    outbox.insert([4]);
+    let recovered = outbox.json(&["recover", "--since", "1h"], 0);
+    assert_eq!(counts(&recovered), "published 3, missing 1");
+    outbox.assert_exactly(1..=4);
+    assert!(limit.counts().1 >= 4, "each kind of refusal has occurred");
+
+    outbox.worker = worker.sasl("PLAIN", USER, "wrong");
+    outbox
+        .run(&["verify"])
+        .expect(2)
+        .says(&["sasl.jaas.config"]);
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_broker_without_describe_configs_is_like_a_missing_acl() {
+    let mut outbox = Outbox::new("configs");
+    let gateway = Gateway::to(&outbox.scene.kafka);
+    gateway.set(|request| match request.api() {
+        gateway::API_VERSIONS => Action::HideApi(gateway::DESCRIBE_CONFIGS),
+        _ => Action::Forward,
+    });
+    outbox.worker = outbox.worker.set("bootstrap.servers", &gateway.bootstrap());
+    outbox.deliver(1..=1);
+    outbox.run(&["check"]).expect(0);
+    outbox.scene.drop_slot();
+    outbox.insert([2]);
+    let recovered = outbox.run(&["recover"]).expect(0);
+    recovered.says(&["cannot tell whether the topic is compacted"]);
+    assert_eq!(
+        outbox.json(&["locate", "--key", "k1"], 0)["state"],
+        "published"
+    );
+    // No record has the key of event 3, so its repair is safe on a compacted topic too.
+    outbox.lose(3..=3);
+    outbox.deliver(4..=4);
+    assert_eq!(
+        outbox.json(&["verify", "--all", "--repair"], 0)["repaired"],
+        1
+    );
+    outbox.assert_exactly(1..=4);
 }

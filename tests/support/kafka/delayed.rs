@@ -33,7 +33,7 @@ impl Listeners {
 impl Node {
     pub(super) fn advertised_secure_port(&self) -> u16 {
         let delayed = self.delayed.as_ref();
-        delayed.map_or(self.secure_port, |delayed| delayed.secure.port())
+        delayed.map_or(self.secure_advertised, |delayed| delayed.secure.port())
     }
 }
 
