@@ -145,7 +145,9 @@ impl Inspector {
                 Err(code) => code,
             };
             let is_connected = self.serve_events(ERROR_POLL_TIME);
-            std::thread::sleep(retry.pause_after(code)?);
+            // The next caller starts with new connections and metadata.
+            let pause = (retry.pause_after(code)).inspect_err(|_| self.connections.unshare());
+            std::thread::sleep(pause?);
             if code == Code::OperationTimedOut && is_connected {
                 // An admin request waits for the controller that the client last heard of.
                 let _ = self
@@ -182,12 +184,16 @@ impl Inspector {
 
 impl Connections {
     /// Waits until the client has had no response for [`SHARE_FOR`], and stops sharing it.
-    fn expire(self: Arc<Self>) {
+    fn expire(&self) {
         let remaining = || SHARE_FOR.checked_sub(lock(&self.responded_at).elapsed());
         while let Some(remaining) = remaining() {
             std::thread::sleep(remaining);
         }
-        lock(&SHARED).retain(|(_, shared)| !Arc::ptr_eq(shared, &self));
+        self.unshare();
+    }
+
+    fn unshare(&self) {
+        lock(&SHARED).retain(|(_, shared)| !std::ptr::eq(&**shared, self));
     }
 }
 
