@@ -9,8 +9,9 @@ use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::config::{DeadLetters, SnapshotMode, Worker};
 use crate::deadletter::Log;
+use crate::dry_run::relay::{Likeness, RelayRows, RelaySample};
 use crate::error::Failure;
-use crate::kafka::ReadEnd;
+use crate::kafka::{KeyPartitioner, ReadEnd};
 use crate::offset::{Decision, OffsetStore, Policy};
 use crate::postgres::{ServerIdentity, Session, Transactional};
 use crate::producer::{BatchSize, Producer};
@@ -44,6 +45,7 @@ pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {
                 checks.add(Subject::Kafka, probe(worker, source).await);
                 check_source(worker, source, &mut checks).await;
                 if !checks.has_failed(Subject::Kafka) && !checks.has_failed(Subject::Postgres) {
+                    check_relay_records(source, &mut checks).await;
                     check_topics(worker, source, &mut checks).await;
                 }
             }
@@ -53,6 +55,25 @@ pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {
         report.push(checks);
     }
     report
+}
+
+/// Only warns: the differences may have been accepted.
+async fn check_relay_records(source: &SourceConnector, checks: &mut Checks) {
+    let Some(rows) = RelayRows::of(source) else {
+        return;
+    };
+    let sample = RelaySample::read(source, &rows, &[]).await;
+    let comparison = sample.compare(KeyPartitioner::of(&source.delivery.producer));
+    match &comparison.likeness {
+        different @ Likeness::Different(_) => checks.warn(Subject::Records, different),
+        other => checks.add(Subject::Records, other.to_string()),
+    }
+    for warning in comparison.warnings() {
+        checks.warn(Subject::Records, warning);
+    }
+    if let Some(doubt) = comparison.marker {
+        checks.warn(Subject::Records, doubt);
+    }
 }
 
 async fn check_sink(sink: &SinkConnector, checks: &mut Checks) {

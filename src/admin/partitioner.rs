@@ -1,16 +1,18 @@
-//! Samples the latest records of topics to find the partitioner that wrote them.
+//! Samples the latest records of topics, and finds the partitioner that wrote them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use rdkafka::Message as _;
+use rdkafka::message::{BorrowedMessage, Headers as _};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::KafkaProperties;
 use crate::error::Failure;
 use crate::kafka::{KeyPartitioner, TopicReader, spawn_detached};
+use crate::record::{Header, Record};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RECORDS_PER_TOPIC: usize = 1000;
@@ -57,9 +59,9 @@ impl fmt::Display for Evidence {
 }
 
 /// A key's hash under each of [`KeyPartitioner::ALL`]. The key itself is not kept.
-pub(crate) type Hashes = [u32; KeyPartitioner::ALL.len()];
+type Hashes = [u32; KeyPartitioner::ALL.len()];
 
-pub(crate) fn hashes(key: &[u8]) -> Hashes {
+fn hashes(key: &[u8]) -> Hashes {
     KeyPartitioner::ALL.map(|one| one.hash(key).unwrap_or_default())
 }
 
@@ -79,8 +81,8 @@ impl KeySample {
         }
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Hashes> {
-        self.keys.keys()
+    pub(crate) fn partition_count(&self) -> u32 {
+        self.partition_count
     }
 
     pub(crate) fn evidence(&self) -> Evidence {
@@ -129,20 +131,69 @@ pub(crate) async fn sample_keys(
     producer: &KafkaProperties,
     topics: &[String],
 ) -> Result<Samples, Failure> {
+    let sampled = sample_records(producer, topics, RECORDS_PER_TOPIC, |(), _, _| {});
+    Ok(sampled.await?.0)
+}
+
+/// As [`sample_keys`], for about `count` records, which `add` collects by topic with their offsets.
+pub(crate) async fn sample_records<T: Default + Send + 'static>(
+    producer: &KafkaProperties,
+    topics: &[String],
+    count: usize,
+    add: fn(&mut T, &Record<'_>, i64),
+) -> Result<(Samples, BTreeMap<String, T>), Failure> {
+    let topics = topics.to_vec();
+    with_reader(producer, move |reader, cancel| {
+        let mut collected = BTreeMap::<String, T>::new();
+        let samples = read(reader, topics, count, cancel, |message| {
+            let topic = collected.entry(message.topic().to_owned()).or_default();
+            add(topic, &record(message), message.offset());
+        })?;
+        Ok((samples, collected))
+    })
+    .await
+}
+
+/// All topics that the producer's principal may describe.
+pub(crate) async fn topic_names(producer: &KafkaProperties) -> Result<Vec<String>, Failure> {
+    with_reader(producer, |reader, _| reader.topic_names()).await
+}
+
+async fn with_reader<T: Send + 'static>(
+    producer: &KafkaProperties,
+    read: impl FnOnce(&TopicReader, &CancellationToken) -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
     let reader = TopicReader::open(producer, "walpost-check")?;
-    let (topics, cancel) = (topics.to_vec(), CancellationToken::new());
+    let cancel = CancellationToken::new();
     let _stops_reading = cancel.clone().drop_guard();
-    let reading = spawn_detached(move || read(&reader, topics, &cancel));
-    match timeout(TIMEOUT, reading).await {
-        Ok(Ok(samples)) => samples,
+    match timeout(TIMEOUT, spawn_detached(move || read(&reader, &cancel))).await {
+        Ok(Ok(result)) => result,
         _ => Err(Failure::retriable("sample the topics: timed out")),
+    }
+}
+
+fn record<'m>(message: &'m BorrowedMessage<'_>) -> Record<'m> {
+    let headers = message.headers().into_iter().flat_map(|all| all.iter());
+    let headers = headers.map(|header| Header {
+        name: header.key.into(),
+        value: header.value.map(Into::into),
+    });
+    Record {
+        topic: message.topic().into(),
+        partition: Some(message.partition()),
+        key: message.key().map(Into::into),
+        value: message.payload().map(Into::into),
+        headers: headers.collect(),
+        timestamp_ms: message.timestamp().to_millis(),
     }
 }
 
 fn read(
     reader: &TopicReader,
     topics: Vec<String>,
+    per_topic: usize,
     cancel: &CancellationToken,
+    mut on_record: impl FnMut(&BorrowedMessage<'_>),
 ) -> Result<Samples, Failure> {
     let (mut samples, mut wanted) = (Samples::new(), BTreeMap::new());
     for topic in topics {
@@ -151,7 +202,7 @@ fn read(
             count => count,
         };
         if let Ok(count @ 1..) = count {
-            let records = (RECORDS_PER_TOPIC / count).max(MIN_RECORDS_PER_PARTITION) as i64;
+            let records = (per_topic / count).max(MIN_RECORDS_PER_PARTITION) as i64;
             let partitions = (0..).take(count);
             wanted.extend(partitions.map(|number| ((topic.clone(), number), records)));
         }
@@ -165,6 +216,7 @@ fn read(
         if let (Some(Ok(sample)), Some(key)) = (samples.get_mut(record.topic()), record.key()) {
             sample.add(key, record.partition().unsigned_abs());
         }
+        on_record(record);
     })?;
     Ok(samples)
 }

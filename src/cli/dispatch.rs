@@ -46,8 +46,13 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             Ok(0)
         }
         Command::Init(told) => {
-            let relay = told.relay.clone();
-            block_on(commands::init_with(&(*told).into(), &relay, answer))
+            let (relay, cut_over) = (told.relay.clone(), told.cut_over.clone());
+            block_on(commands::init_cut_over(
+                &(*told).into(),
+                &relay,
+                &cut_over,
+                answer,
+            ))
         }
         Command::Validate(files) => with(admin::validate(&files.request()), |loaded| {
             let summaries: String = loaded.config.connectors.iter().map(summary).collect();

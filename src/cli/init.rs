@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::commands::{InitRequest, RelayOptions};
+use crate::commands::{CutOverOptions, InitRequest, RelayOptions};
 use clap::Args;
 
 pub(crate) const AFTER_HELP: &str = "\
@@ -15,7 +15,7 @@ Examples:
 
 Exit codes:
   0  the file is written and passes `check`, except that Kafka may be unreachable
-  2  a required option is missing, or a reported step remains to be done
+  2  a required option is missing, the records differ from the old relay's, or a reported step remains to be done
   5  the database is unreachable";
 
 /// Every prompt has an option. Without a terminal, missing options are reported instead.
@@ -76,6 +76,8 @@ pub(crate) struct Init {
     force: bool,
     #[command(flatten)]
     pub(crate) relay: RelayOptions,
+    #[command(flatten)]
+    pub(crate) cut_over: CutOverOptions,
 }
 
 impl From<Init> for InitRequest {

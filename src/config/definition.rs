@@ -59,7 +59,13 @@ pub(crate) struct Loaded {
 /// Every problem found, none of which shows a secret.
 pub(crate) fn load(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
     let mut findings = Findings::default();
-    Definition::read(request, &mut findings)?.resolve_with(findings)
+    Definition::read(request, None, &mut findings)?.resolve_with(findings)
+}
+
+/// [`load`], with one more connector whose file has not been written yet.
+pub(crate) fn load_unwritten(request: &LoadRequest, pairs: Pairs) -> Result<Loaded, Vec<Problem>> {
+    let (mut findings, connector) = (Findings::default(), ("the new file".to_owned(), pairs));
+    Definition::read(request, Some(connector), &mut findings)?.resolve_with(findings)
 }
 
 /// [`load`], with a call to `fetch` before the placeholders are resolved.
@@ -68,7 +74,7 @@ pub(crate) async fn load_with<E>(
     fetch: impl AsyncFnOnce(&Definition) -> Result<(), E>,
 ) -> Result<Result<Loaded, Vec<Problem>>, E> {
     let mut findings = Findings::default();
-    let definition = Definition::read(request, &mut findings);
+    let definition = Definition::read(request, None, &mut findings);
     if let Ok(definition) = &definition {
         fetch(definition).await?;
     }
@@ -114,6 +120,7 @@ impl Definition {
     /// Reads the files of `request`.
     pub(super) fn read(
         request: &LoadRequest,
+        unwritten: Option<Written>,
         findings: &mut Findings,
     ) -> Result<Self, Vec<Problem>> {
         let variables = environment::worker_pairs(&request.environment);
@@ -122,7 +129,7 @@ impl Definition {
             let pairs = files::worker(path, findings);
             (path.display().to_string(), pairs)
         }));
-        let (mut connectors, mut unnamed) = (Vec::new(), Vec::new());
+        let (mut connectors, mut unnamed) = (Vec::from_iter(unwritten), Vec::new());
         let mut files = BTreeMap::new();
         for path in &request.connector_files {
             for (origin, mut pairs) in files::connectors(path, &request.environment, findings) {

@@ -78,7 +78,7 @@ pub(crate) use connection::url_query;
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 pub use date_pattern::{DatePattern, DatePatternError};
 pub use definition::LoadRequest;
-pub(crate) use definition::load_with;
+pub(crate) use definition::{load_unwritten, load_with};
 pub use java::RegexError;
 pub use plugins::{Plugin, plugins};
 pub(crate) use problem::printable;

@@ -11,6 +11,7 @@ mod live;
 mod omitted;
 mod pairing;
 pub(crate) mod preview;
+pub(crate) mod relay;
 mod report;
 pub(crate) mod shadow;
 mod topics;

@@ -174,6 +174,22 @@ impl OutboxReader {
         self.start(selections, |one| query::select(one, has_commit_times));
     }
 
+    /// As [`OutboxReader::select`], but only the last `limit` rows that meet an SQL condition, the newest first.
+    pub(crate) fn select_latest(
+        &mut self,
+        table: &Arc<ComparedTable>,
+        condition: &str,
+        limit: usize,
+    ) {
+        let selection = Selection {
+            table: Arc::clone(table),
+            conditions: vec![Condition::All],
+        };
+        self.start(&[selection], |one| {
+            query::select_latest(one, condition, limit)
+        });
+    }
+
     /// As [`OutboxReader::select`], but a row has only what finds its record: the columns that identify
     /// that record, and of the details `xid`, `time` and `commit_time`.
     pub(crate) fn select_brief(&mut self, selections: &[Selection]) {

@@ -96,12 +96,6 @@ impl Place {
         self.write_as(path, text, 0o666)
     }
 
-    /// Changes the connector's file after `write` has created it.
-    pub(super) fn rewrite(&self, text: &str) -> Result<(), Failure> {
-        let attempt = format!("write {}", self.connector.display());
-        fs::write(&self.connector, text).map_err(|error| Failure::config(attempt).caused_by(error))
-    }
-
     fn write_as(&self, path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
         let attempt = |error| Failure::config(format!("write {}", path.display())).caused_by(error);
         if let Some(folder) = path

@@ -43,8 +43,8 @@ pub(super) struct Plan {
     publication: Option<String>,
     role: Option<String>,
     sample: bool,
-    /// The table is polled, so the publication must publish only inserts.
-    polled: bool,
+    /// The statement that creates the publication of a polled table.
+    polled: Option<String>,
     /// What the role needs to mark sent rows.
     marking: Option<String>,
     schema: String,
@@ -70,7 +70,7 @@ impl Plan {
             publication: publication.then(|| stream.publication.clone()),
             role,
             sample,
-            polled: polled.is_some(),
+            polled: polled.map(|polled| polled.publication(&stream.publication)),
             marking: polled.and_then(|polled| polled.privilege.clone()),
             schema: schema.clone(),
             outbox: table.map_or_else(|| qualified(schema, "outbox"), OutboxTable::qualified),
@@ -83,12 +83,12 @@ impl Plan {
 
     /// Whether the connector cannot do without it.
     pub(super) fn is_needed(&self) -> bool {
-        self.table || self.sample || (self.polled && self.publication.is_some())
+        self.table || self.sample || (self.polled.is_some() && self.publication.is_some())
     }
 
     /// How to install it without `init`. `--print-sql` knows no polled table.
     pub(super) fn by_hand(&self, user: &str) -> String {
-        match self.polled {
+        match self.polled.is_some() {
             true => format!("run:\n{}", self.shown(user)),
             false => "run what --print-sql prints".to_owned(),
         }
@@ -126,7 +126,9 @@ impl Plan {
         if self.table {
             sql.push_str(OUTBOX);
         }
-        if let Some(name) = &self.publication {
+        if let (Some(_), Some(statement)) = (&self.publication, &self.polled) {
+            sql.push_str(&format!("{statement};\n"));
+        } else if let Some(name) = &self.publication {
             let outbox = format!("FOR TABLE {}", self.outbox);
             let text = PUBLICATION_SQL.replace(PUBLICATION, name);
             sql.push_str(&text.replace("FOR TABLE outbox", &outbox));
@@ -197,7 +199,7 @@ mod tests {
             publication: Some("mine".to_owned()),
             role: Some("walpost_2".to_owned()),
             sample: false,
-            polled: false,
+            polled: None,
             marking: None,
             schema: "Sales".to_owned(),
             outbox: "\"Sales\".\"Events\"".to_owned(),

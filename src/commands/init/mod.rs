@@ -3,6 +3,7 @@
 //! Asks first and acts then: until every question has its answer, neither the database nor a file is
 //! changed. `check` has the last word on what was written.
 
+mod cut_over;
 mod dialogue;
 mod files;
 mod install;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
+pub(crate) use self::cut_over::CutOverOptions;
 use self::dialogue::Dialogue;
 use self::files::{Pairs, Place};
 use self::install::Plan;
@@ -27,7 +29,6 @@ use self::server::Login;
 use self::survey::Stream;
 use super::shell::{program, quoted};
 use crate::admin::check::{check_source, probe};
-use crate::admin::partitioner::{Samples, sample_keys};
 use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::internal::{Connector, load};
 use crate::config::{LoadRequest, Secret};
@@ -98,6 +99,16 @@ pub async fn init_with(
     relay: &RelayOptions,
     answer: impl Fn(&str) -> Result<(), Failure>,
 ) -> Result<u8, Failure> {
+    init_cut_over(request, relay, &CutOverOptions::default(), answer).await
+}
+
+/// [`init`], with all options.
+pub(crate) async fn init_cut_over(
+    request: &InitRequest,
+    relay: &RelayOptions,
+    cut_over: &CutOverOptions,
+    answer: impl Fn(&str) -> Result<(), Failure>,
+) -> Result<u8, Failure> {
     if request.print_sql {
         return answer(&install::everything(request.sample)).map(|()| 0);
     }
@@ -105,7 +116,8 @@ pub async fn init_with(
     let dialogue = &mut dialogue;
     request.must_be_complete(dialogue)?;
     let (session, login) = request.connect(dialogue).await?;
-    let outbox = outbox::find(&session, request, relay, &login.database.dbname, dialogue).await?;
+    let (filter, database) = (cut_over.filter.as_deref(), &login.database.dbname);
+    let outbox = outbox::find(&session, request, (relay, filter), database, dialogue).await?;
     let stream = survey::stream(&session, request, dialogue, &outbox).await?;
     tell_found(dialogue, &outbox, &stream);
     let Outbox {
@@ -117,6 +129,31 @@ pub async fn init_with(
     let polled = polled.as_ref();
     let kafka = request.kafka(dialogue)?;
     let place = request.place(&name, dialogue)?;
+    let (mut chosen, mut explanation) = (relay.partitioner(), Vec::new());
+    if let Some(polled) = polled {
+        let mut pairs = kafka.clone();
+        pairs.push(("name".to_owned(), name.clone()));
+        pairs.extend(files::source(
+            &login,
+            None,
+            &polled.table,
+            &stream,
+            Some(polled),
+            None,
+        ));
+        let sample = cut_over::sample(request, pairs, &login, polled).await;
+        if !polled.table.columns.aggregate_id.is_empty() {
+            (chosen, explanation) = partitioner::choose(&sample.keys, chosen);
+            if polled.topics.is_empty() && chosen.is_none() {
+                explanation.push(partitioner::NOT_SAMPLED.to_owned());
+            }
+        }
+        cut_over.decide(
+            &sample.compare(chosen.unwrap_or_default()),
+            polled,
+            dialogue,
+        )?;
+    }
     let rights = survey::rights(&session, table.as_ref(), &stream).await?;
     let plan = Plan::new(table.as_ref(), &stream, &rights, request.sample, polled);
     let login = install(&session, request, dialogue, &plan, login).await?;
@@ -137,12 +174,10 @@ pub async fn init_with(
         }
     };
 
-    if polled.is_some() && !stream.published && !rights.can_publish {
+    if let Some(polled) = polled.filter(|_| !stream.published && !rights.can_publish) {
+        let statement = polled.publication(&stream.publication);
         dialogue.tell(format!(
-            "still to do: as the table's owner, run: CREATE PUBLICATION {} FOR TABLE {} WITH (publish = \
-             'insert', publish_via_partition_root = true)",
-            stream.publication,
-            table.qualified()
+            "still to do: as the table's owner, run: {statement}"
         ));
     }
 
@@ -166,22 +201,10 @@ pub async fn init_with(
         polled,
         type_column,
     ));
-    place.write(&place.connector, &files::connector(&name, pairs.clone()))?;
-    let mut chosen = relay.partitioner();
-    if let Some(polled) = polled.filter(|_| !table.columns.aggregate_id.is_empty()) {
-        // The file says how to reach Kafka, together with the worker file and the environment.
-        let samples = sample_topics(request, &place.connector, &polled.topics).await;
-        let mut lines;
-        (chosen, lines) = partitioner::choose(&samples, chosen);
-        lines.extend(polled.keys.warning(&samples));
-        if polled.topics.is_empty() && chosen.is_none() {
-            lines.push(partitioner::NOT_SAMPLED.to_owned());
-        }
-        dialogue.tell(lines.join("\n"));
-    }
-    if let Some(chosen) = chosen {
-        pairs.push((partitioner::PROPERTY.to_owned(), chosen.name().to_owned()));
-        place.rewrite(&files::connector(&name, pairs))?;
+    pairs.extend(chosen.map(|it| (partitioner::PROPERTY.to_owned(), it.name().to_owned())));
+    place.write(&place.connector, &files::connector(&name, pairs))?;
+    for line in explanation {
+        dialogue.tell(line);
     }
     if request.sample {
         sample::write(&place, &name, kafka, &login, secret, &table)?;
@@ -250,7 +273,7 @@ fn tell_found(dialogue: &Dialogue, outbox: &Outbox, stream: &Stream) {
         return dialogue.tell("found no outbox table");
     };
     dialogue.tell(format!("found outbox table {}", table.label()));
-    for line in outbox.polled.iter().flat_map(|polled| &polled.report) {
+    for line in outbox.polled.iter().flat_map(|polled| &polled.summary) {
         dialogue.tell(line);
     }
     if stream.taken_over {
@@ -304,22 +327,6 @@ async fn install(
     login.database.password = Some(Secret::new(password));
     login.variable = None;
     Ok(login)
-}
-
-/// The keys in `topics`. `try_out` reports a file or a broker that cannot be used.
-async fn sample_topics(request: &InitRequest, file: &Path, topics: &[String]) -> Samples {
-    let Ok(loaded) = load(&request.files(file)) else {
-        return Samples::new();
-    };
-    let [Connector::Source(source)] = &loaded.config.connectors[..] else {
-        return Samples::new();
-    };
-    let probe = tokio::time::timeout(KAFKA, probe(&loaded.config.worker, source));
-    if topics.is_empty() || !matches!(probe.await, Ok(Ok(_))) {
-        return Samples::new();
-    }
-    let samples = sample_keys(&source.delivery.producer, topics).await;
-    samples.unwrap_or_else(|failure| Samples::from([(topics.join(", "), Err(failure))]))
 }
 
 /// Lets `check` look at the file, and tells what is still to be done. Kafka may be out of reach from here:

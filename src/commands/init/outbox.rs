@@ -21,10 +21,11 @@ pub(super) struct Outbox {
 pub(super) async fn find(
     session: &Session,
     request: &InitRequest,
-    relay: &RelayOptions,
+    (relay, filter): (&RelayOptions, Option<&str>),
     database: &str,
     dialogue: &mut Dialogue,
 ) -> Result<Outbox, Failure> {
+    let is_described = relay.describe_relay() || filter.is_some();
     let routed = session.outbox_tables().await?;
     let mut labels = candidates(session, request, &routed).await?;
     let mut outbox = Outbox {
@@ -35,13 +36,13 @@ pub(super) async fn find(
     };
     let wanted = match &routed[..] {
         // Scripts that were written for 0.1.0 get the table that it chose.
-        [only] if request.table.is_none() && !relay.describe_relay() && !dialogue.asks() => {
+        [only] if request.table.is_none() && !is_described && !dialogue.asks() => {
             Some(only.label())
         }
         _ => choose(request, &labels, dialogue)?,
     };
     let Some(wanted) = wanted else {
-        return match relay.describe_relay() {
+        return match is_described {
             true => Err(Failure::config(
                 "no table looks like the outbox of a polling relay; name it with --table",
             )),
@@ -63,7 +64,7 @@ pub(super) async fn find(
 
     let is_alone = routed.len() == 1;
     let routed = routed.into_iter().find(|table| table.label() == label);
-    if let Some(table) = routed.filter(|_| !relay.describe_relay()) {
+    if let Some(table) = routed.filter(|_| !is_described) {
         let is_unmarked = markers.is_empty() || relay.no_marker();
         if is_unmarked || survey::has_other_reader(session, request, &table, &own).await? {
             if !is_unmarked {
@@ -101,7 +102,7 @@ pub(super) async fn find(
              relay; use an empty database for the sample"
         )));
     }
-    let polled = polled::examine(session, &label, relay, dialogue).await?;
+    let polled = polled::examine(session, &label, (relay, filter), dialogue).await?;
     outbox.table = Some(polled.table.clone());
     outbox.polled = Some(polled);
     Ok(outbox)

@@ -5,6 +5,7 @@ use super::InitRequest;
 use super::dialogue::Dialogue;
 use super::install::ROLE;
 use super::outbox::Outbox;
+use super::polled::Polled;
 use crate::error::Failure;
 use crate::postgres::{Session, is_refusal};
 use crate::source::OutboxTable;
@@ -117,9 +118,16 @@ pub(super) async fn stream(
     outbox: &Outbox,
 ) -> Result<Stream, Failure> {
     let Outbox { name, others, .. } = outbox;
-    let publication = match &outbox.table {
-        Some(table) => publication_of(session, table, outbox.polled.is_some()).await?,
-        None => None,
+    let publication = match (&outbox.table, &outbox.polled) {
+        (
+            Some(table),
+            Some(Polled {
+                filter: Some(filter),
+                ..
+            }),
+        ) => filter.publication(session, table).await?,
+        (Some(table), polled) => publication_of(session, table, polled.is_some()).await?,
+        (None, _) => None,
     };
     // A table that nobody publishes is behind no slot.
     let existing = match (&publication, &request.slot) {

@@ -182,6 +182,21 @@ pub(super) fn select(selection: &Selection, has_commit_times: bool) -> String {
     format!("SELECT {columns}, NULL FROM {}", selected(selection))
 }
 
+/// As [`select`], for a sample. A serial id has an index, whereas sorting by time may read the whole table.
+pub(super) fn select_latest(selection: &Selection, condition: &str, limit: usize) -> String {
+    let columns = &selection.table.columns;
+    let serial = (columns.id.as_ref()).filter(|_| columns.id == columns.sequence);
+    let order = match (serial, &columns.time) {
+        (Some(id), _) => format!("{} DESC", identifier(id)),
+        (None, Some(time)) => format!("{} DESC NULLS LAST, ctid DESC", identifier(time)),
+        (None, None) => "age(xmin), ctid DESC".to_owned(),
+    };
+    format!(
+        "SET LOCAL statement_timeout = '30s'; {} AND ({condition}) ORDER BY {order} LIMIT {limit}",
+        select(selection, false)
+    )
+}
+
 /// As [`select`], with NULL for all that neither identifies nor dates a record. Converting values to
 /// text is most of the server's work.
 pub(super) fn select_brief(selection: &Selection, has_commit_times: bool) -> String {

@@ -20,7 +20,7 @@ use crate::support::command::Finished;
 use crate::support::terminal::Terminal;
 use crate::support::{Scene, cleanup, postgres as server, wait};
 
-fn property(scene: &Scene, name: &str) -> Option<String> {
+pub(super) fn property(scene: &Scene, name: &str) -> Option<String> {
     let file: Value = serde_json::from_str(&fs::read_to_string(file(scene)).unwrap()).unwrap();
     file["config"][name].as_str().map(str::to_owned)
 }

@@ -2,5 +2,6 @@
 
 mod cli;
 pub(crate) mod init;
+mod init_cut_over;
 mod init_polled;
 mod init_watermill;

@@ -105,9 +105,28 @@ pub(super) struct Table {
     pub(super) sql: String,
     /// Without generated columns, which Postgres neither publishes nor updates.
     pub(super) columns: Vec<Column>,
+    /// `--where`, in parentheses.
+    pub(super) filter: Option<String>,
 }
 
 impl Table {
+    /// What follows FROM to read the connector's rows.
+    pub(super) fn rows(&self) -> String {
+        match &self.filter {
+            Some(filter) => format!("(SELECT * FROM {} WHERE {filter}) filtered", self.sql),
+            None => self.sql.clone(),
+        }
+    }
+
+    /// `condition`, for the connector's rows only.
+    pub(super) fn restrict(&self, condition: &str) -> String {
+        match (&self.filter, condition) {
+            (None, _) => condition.to_owned(),
+            (Some(filter), "true") => filter.clone(),
+            (Some(filter), _) => format!("{filter} AND ({condition})"),
+        }
+    }
+
     pub(super) fn label(&self) -> String {
         format!("{}.{}", self.schema, self.name)
     }
@@ -204,6 +223,7 @@ async fn tables(session: &Session, found: Vec<catalog::Table>) -> Result<Vec<Tab
             schema: table.name.0,
             name: table.name.1,
             sql: table.sql,
+            filter: None,
         })
     });
     Ok(tables.collect())
@@ -215,7 +235,7 @@ pub(super) async fn count(
     condition: &str,
 ) -> Result<u64, Failure> {
     let attempt = format!("count rows of {}", table.label());
-    let sql = format!("SELECT count(*) FROM {} WHERE {condition}", table.sql);
+    let sql = format!("SELECT count(*) FROM {} WHERE {condition}", table.rows());
     let row = session.row(&attempt, &sql).await?;
     crate::postgres::number(&attempt, row.get(0).unwrap_or_default())
 }
@@ -227,7 +247,7 @@ pub(super) async fn any(
     condition: &str,
 ) -> Result<bool, Failure> {
     let attempt = format!("read rows of {}", table.label());
-    let sql = format!("SELECT FROM {} WHERE {condition} LIMIT 1", table.sql);
+    let sql = format!("SELECT FROM {} WHERE {condition} LIMIT 1", table.rows());
     let row = session
         .row(&attempt, &format!("SELECT EXISTS ({sql})"))
         .await?;

@@ -128,7 +128,7 @@ pub(super) async fn key<'t>(
     let others = table.columns.iter().filter(|it| it.name != id.name);
     let others: Vec<&Column> = others.filter(could_be_key).collect();
     if others.is_empty() {
-        questions.warn(format!(
+        questions.guesses.push(format!(
             "the table has no key column, so {} is the key; give --no-key if the relay sends none",
             id.name
         ));
@@ -207,7 +207,8 @@ pub(super) fn topic<'t>(
     }
     let has = |name: &str| table.columns.iter().any(|column| column.name == name);
     if has("aggregatetype") && has("aggregateid") {
-        questions.warn("the topics have Debezium's names; give --topic if the relay uses others");
+        let text = "the topics have Debezium's names; give --topic if the relay uses others";
+        questions.guesses.push(text.to_owned());
         return Topic::new(table, "outbox.event.{aggregatetype}").map(Some);
     }
     let question = "Topic (a name, which may contain a {column})";

@@ -7,6 +7,7 @@ use super::columns::{self, Topic};
 use super::marker::{self, Marker};
 use super::order::{self, Order};
 use super::questions::Questions;
+use crate::dry_run::relay::RelayRows;
 use crate::error::Failure;
 use crate::outbox::is_topic;
 use crate::postgres::Session;
@@ -17,10 +18,10 @@ pub(super) struct Layout<'t> {
     pub(super) key: Option<&'t Column>,
     pub(super) payload: &'t Column,
     pub(super) topic: Topic<'t>,
-    headers: Option<&'t Column>,
+    pub(super) headers: Option<&'t Column>,
     /// Columns that become one header each, with its name.
     placed: Vec<(&'t Column, &'t str)>,
-    marker: Marker<'t>,
+    pub(super) marker: Marker<'t>,
     pub(super) order: Order<'t>,
 }
 
@@ -89,12 +90,37 @@ impl<'t> Layout<'t> {
         }
     }
 
-    /// An SQL condition for the rows that the relay has probably sent; `None` if it deletes them.
-    pub(super) fn sent(&self) -> Option<String> {
+    pub(super) fn rows(&self) -> RelayRows {
+        let (sent, unsent) = match &self.marker {
+            Marker::Update { sent, unsent, .. } => (Some(sent.as_str()), Some(unsent.as_str())),
+            Marker::None => (Some("true"), None),
+            Marker::Delete => (None, Some("true")),
+        };
+        RelayRows {
+            sent: sent.map(|it| self.table.restrict(it)),
+            unsent: unsent.map(|it| self.table.restrict(it)),
+        }
+    }
+
+    /// The columns that a record is made of.
+    pub(super) fn record_columns(&self) -> impl Iterator<Item = &'t Column> {
+        let optional = [
+            self.key,
+            self.topic.column,
+            self.headers,
+            columns::partition(self.table),
+        ];
+        let placed = self.placed.iter().map(|(column, _)| *column);
+        let required = [self.id, self.payload].into_iter();
+        required.chain(optional.into_iter().flatten()).chain(placed)
+    }
+
+    /// What happens to a sent row, for the user.
+    pub(super) fn marking(&self) -> String {
         match &self.marker {
-            Marker::Update { unsent, .. } => Some(format!("({unsent}) IS NOT TRUE")),
-            Marker::None => Some("true".to_owned()),
-            Marker::Delete => None,
+            Marker::None => "not marked".to_owned(),
+            Marker::Delete => "deleted".to_owned(),
+            Marker::Update { set, .. } => Self::assignments(set),
         }
     }
 
@@ -113,7 +139,7 @@ impl<'t> Layout<'t> {
             Marker::Delete => Some(format!("DELETE FROM {table} WHERE {id} = ANY (:ids)")),
             // With the condition, marking a row twice keeps its first time of sending. IS TRUE keeps the
             // planner from scanning the relay's partial index, which stale statistics make look empty.
-            Marker::Update { set, unsent } => Some(format!(
+            Marker::Update { set, unsent, .. } => Some(format!(
                 "UPDATE {table} SET {} WHERE {id} = ANY (:ids) AND ({unsent}) IS TRUE",
                 Self::assignments(set)
             )),
@@ -142,7 +168,7 @@ impl<'t> Layout<'t> {
         };
         let query = format!(
             "SELECT DISTINCT {sql}::text FROM (SELECT {sql} FROM {} LIMIT 100000) r ORDER BY 1 LIMIT 20",
-            self.table.sql
+            self.table.rows()
         );
         let rows = session
             .rows("read the topics of the outbox", &query)
@@ -173,29 +199,14 @@ impl<'t> Layout<'t> {
                 "the unsent condition ignores {failures}, so it may include rows that the relay abandoned"
             ));
         }
-        if let Some(column) = self.table.find("listenerid", &[Kind::Text]) {
-            questions.warn(format!(
-                "walpost publishes and marks the rows of every {}, including those of listeners \
-                 inside the application",
-                column.name
-            ));
-        }
-        let mut used = vec![self.id, self.payload];
-        used.extend(
-            [self.key, self.topic.column, self.headers]
-                .into_iter()
-                .flatten(),
-        );
-        used.extend(columns::partition(self.table));
-        used.extend(self.placed.iter().map(|(column, _)| column));
-        let is_unused = |column: &&Column| used.iter().all(|it| it.name != column.name);
+        let is_unused = |column: &&Column| self.record_columns().all(|it| it.name != column.name);
         let unused = names(
             all.iter()
                 .filter(is_unused)
                 .filter(|it| columns::may_be_sent(it)),
         );
         if !unused.is_empty() {
-            questions.warn(format!(
+            questions.guesses.push(format!(
                 "records will not contain {unused}; if consumers read such headers, give --header or \
                  --headers-column"
             ));
@@ -224,10 +235,9 @@ impl<'t> Layout<'t> {
         let name = |column: Option<&Column>| column.map_or("none".to_owned(), |it| it.name.clone());
         let placed = self.placed.iter().map(|(column, _)| *column);
         let headers = names(self.headers.into_iter().chain(placed));
-        let (sent, condition) = match &self.marker {
-            Marker::None => ("not marked".to_owned(), "every row"),
-            Marker::Delete => ("deleted".to_owned(), "every row"),
-            Marker::Update { set, unsent } => (Self::assignments(set), unsent.as_str()),
+        let condition = match self.unsent() {
+            "true" => "every row",
+            condition => condition,
         };
         let lines = [
             ("id", self.id.name.clone()),
@@ -239,9 +249,10 @@ impl<'t> Layout<'t> {
             ),
             ("partition", names(columns::partition(self.table))),
             ("headers", headers),
+            ("where", self.table.filter.clone().unwrap_or_default()),
             ("unsent", format!("{condition} ({unsent} now)")),
             ("order", self.order.sql()),
-            ("sent", sent),
+            ("sent", self.marking()),
         ];
         let lines = lines.into_iter().filter(|(_, value)| !value.is_empty());
         lines
@@ -273,9 +284,10 @@ impl<'t> Layout<'t> {
         let statement = self.statement();
         let label = self.table.label();
         let override_name = format!("snapshot.select.statement.overrides.{label}");
-        let filter = match &self.marker {
-            Marker::Update { unsent, .. } => format!(" WHERE {unsent}"),
-            Marker::Delete | Marker::None => String::new(),
+        let unsent = self.table.restrict(self.unsent());
+        let filter = match unsent.as_str() {
+            "true" => String::new(),
+            _ => format!(" WHERE {unsent}"),
         };
         let select = format!(
             "SELECT * FROM {}{filter} ORDER BY {}",
@@ -317,7 +329,7 @@ impl<'t> Layout<'t> {
             (&override_name, Some(select)),
             (
                 "mark.unsent.condition",
-                statement.as_ref().and(text(self.unsent())),
+                statement.as_ref().and(text(&unsent)),
             ),
             ("mark.sent.statement", statement),
         ];

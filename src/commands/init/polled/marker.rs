@@ -123,6 +123,8 @@ pub(super) enum Marker<'t> {
         /// Columns with their new values in SQL.
         set: Vec<(&'t Column, String)>,
         unsent: String,
+        /// Unlike the negation of `unsent`, this leaves out failed rows.
+        sent: String,
     },
 }
 
@@ -168,7 +170,7 @@ pub(super) async fn find<'t>(
             columns[index].name
         )));
     }
-    let (mut set, mut unsent, mut complete) = (Vec::new(), None, true);
+    let (mut set, mut conditions, mut complete) = (Vec::new(), None, true);
     for (index, column) in columns.iter().copied().enumerate() {
         let none = RelayOptions::default();
         let options = if index == valued.unwrap_or(0) {
@@ -186,8 +188,12 @@ pub(super) async fn find<'t>(
         };
         complete &= part.is_some();
         if let Some(part) = part {
+            let sent = match role(column) {
+                Role::Time => sent_time::is_set(column),
+                Role::Flag | Role::Status => format!("{} = {}", column.sql, part.value),
+            };
             set.push((column, part.value));
-            unsent.get_or_insert(part.unsent);
+            conditions.get_or_insert((part.unsent, sent));
         }
     }
     // If an insert leaves it NULL, only the relay's update can set it.
@@ -203,8 +209,8 @@ pub(super) async fn find<'t>(
             column.name
         ));
     }
-    let unsent = unsent.filter(|_| complete);
-    Ok(unsent.map(|unsent| Marker::Update { set, unsent }))
+    let conditions = conditions.filter(|_| complete);
+    Ok(conditions.map(|(unsent, sent)| Marker::Update { set, unsent, sent }))
 }
 
 enum Choice<'t> {

@@ -5,7 +5,8 @@
 mod catalog;
 mod columns;
 mod discovery;
-mod keys;
+mod effects;
+mod filter;
 mod layout;
 mod marker;
 mod order;
@@ -16,11 +17,12 @@ mod status;
 pub(super) use self::discovery::candidates;
 
 use self::catalog::{Column, names};
-use self::keys::SentKeys;
+use self::filter::Filter;
 use self::layout::Layout;
 use self::questions::Questions;
 use super::dialogue::Dialogue;
 use super::files::Pairs;
+use crate::dry_run::relay::RelayRows;
 use crate::error::Failure;
 use crate::kafka::KeyPartitioner;
 use crate::postgres::{Session, is_refusal};
@@ -106,9 +108,30 @@ pub(super) struct Polled {
     pub(super) privilege: Option<String>,
     /// The topics of some rows, whose records show the partitioner.
     pub(super) topics: Vec<String>,
-    pub(super) keys: SentKeys,
-    /// The conclusions and warnings, for the user.
-    pub(super) report: Vec<String>,
+    pub(super) filter: Option<Filter>,
+    pub(super) rows: RelayRows,
+    /// What marking does, for the user.
+    pub(super) marker: String,
+    pub(super) is_marker_given: bool,
+    /// The conclusions, for the user.
+    pub(super) summary: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// Warnings from names alone, which the relay's records make needless.
+    pub(super) guesses: Vec<String>,
+}
+
+impl Polled {
+    /// The statement that creates its publication. That publishes only inserts, so neither a row filter
+    /// nor a missing primary key can make an update or a delete fail.
+    pub(super) fn publication(&self, name: &str) -> String {
+        let filter = self.filter.as_ref().map(|it| format!(" WHERE {}", it.sql));
+        format!(
+            "CREATE PUBLICATION {name} FOR TABLE {}{} WITH (publish = 'insert', \
+             publish_via_partition_root = true)",
+            self.table.qualified(),
+            filter.unwrap_or_default()
+        )
+    }
 }
 
 /// The columns of a table that suggest a polling relay.
@@ -158,15 +181,21 @@ pub(super) async fn possible_markers(session: &Session, table: &str) -> Result<S
 pub(super) async fn examine(
     session: &Session,
     table: &str,
-    options: &RelayOptions,
+    (options, filter): (&RelayOptions, Option<&str>),
     dialogue: &mut Dialogue,
 ) -> Result<Polled, Failure> {
-    let table = catalog::named(session, table).await?;
+    let mut table = catalog::named(session, table).await?;
+    let filter = match filter {
+        Some(text) => Some(Filter::new(session, &table.sql, text).await?),
+        None => None,
+    };
+    table.filter = filter.as_ref().map(|it| it.sql.clone());
     let mut questions = Questions::new(dialogue);
     let layout = Layout::find(session, &table, options, &mut questions).await?;
     let unsent = catalog::count(session, &table, layout.unsent()).await?;
     let topics = layout.topics(session, &mut questions).await?;
     layout.warn(&mut questions);
+    effects::warn(session, &layout, &mut questions).await?;
     if let Some(exhausted) = columns::exhausted(&table) {
         let condition = format!("({}) AND {exhausted}", layout.unsent());
         let rows = catalog::count(session, &table, &condition).await?;
@@ -177,8 +206,6 @@ pub(super) async fn examine(
             ));
         }
     }
-    let mut report = layout.summary(unsent);
-    report.extend(questions.warnings.iter().map(|it| format!("warning: {it}")));
     let name = |column: Option<&Column>| column.map(|it| it.name.clone()).unwrap_or_default();
     Ok(Polled {
         table: OutboxTable {
@@ -195,7 +222,12 @@ pub(super) async fn examine(
         properties: layout.properties(),
         privilege: layout.privilege(),
         topics,
-        keys: SentKeys::read(session, &layout).await?,
-        report,
+        filter,
+        rows: layout.rows(),
+        marker: layout.marking(),
+        is_marker_given: !options.sent_column.is_empty() || options.sent_value.is_some(),
+        summary: layout.summary(unsent),
+        warnings: questions.warnings,
+        guesses: questions.guesses,
     })
 }

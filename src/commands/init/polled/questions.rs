@@ -9,6 +9,8 @@ pub(super) struct Questions<'d> {
     dialogue: &'d mut Dialogue,
     unanswered: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// Warnings that are shown only if the relay's records cannot be compared.
+    pub(super) guesses: Vec<String>,
 }
 
 impl<'d> Questions<'d> {
@@ -17,6 +19,7 @@ impl<'d> Questions<'d> {
             dialogue,
             unanswered: Vec::new(),
             warnings: Vec::new(),
+            guesses: Vec::new(),
         }
     }
 

@@ -1,0 +1,98 @@
+//! Compares the new connector's records with the old relay's, before anything is installed or written.
+
+use super::dialogue::Dialogue;
+use super::files::Pairs;
+use super::polled::Polled;
+use super::server::Login;
+use super::{InitRequest, KAFKA};
+use crate::admin::check::probe;
+use crate::config::internal::Connector;
+use crate::config::{LoadRequest, load_unwritten};
+use crate::dry_run::relay::{Comparison, MarkerDoubt, RelaySample};
+use crate::error::Failure;
+
+/// The options about a polling relay that [`super::RelayOptions`], a released type, lacks.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[command(next_help_heading = "Polling relay", about = None, long_about = None)]
+pub(crate) struct CutOverOptions {
+    /// Publish only the rows that meet this SQL condition. Needs Postgres 15.
+    #[arg(long = "where", value_name = "CONDITION", conflicts_with_all = ["sample", "print_sql"])]
+    pub(super) filter: Option<String>,
+    /// Write the file even if the old relay's records have other values, or Kafka lacks its sent rows.
+    #[arg(long)]
+    accept_differences: bool,
+}
+
+/// `pairs` are those of the new file, without a password.
+pub(super) async fn sample(
+    request: &InitRequest,
+    pairs: Pairs,
+    login: &Login,
+    polled: &Polled,
+) -> RelaySample {
+    let files = LoadRequest {
+        worker_file: request.worker.clone(),
+        connector_files: Vec::new(),
+        environment: request.environment.clone(),
+    };
+    let config = load_unwritten(&files, pairs).map(|loaded| loaded.config);
+    // The problems are reported once the file is written.
+    let loaded = config.as_ref().map(|it| (&it.worker, &it.connectors[..]));
+    let Ok((worker, [Connector::Source(source)])) = loaded else {
+        return RelaySample::unavailable("the configuration is invalid".to_owned());
+    };
+    let answer = tokio::time::timeout(KAFKA, probe(worker, source)).await;
+    if let Err(failure) = answer.unwrap_or_else(|_| Err(Failure::retriable("timed out"))) {
+        return RelaySample::unavailable(format!("Kafka is unreachable ({failure})"));
+    }
+    let mut source = (**source).clone();
+    source.database.clone_from(&login.database);
+    RelaySample::read(&source, &polled.rows, &polled.topics).await
+}
+
+impl CutOverOptions {
+    /// Reports the comparison and the warnings. Fails if `init` must not go on.
+    pub(super) fn decide(
+        &self,
+        comparison: &Comparison,
+        polled: &Polled,
+        dialogue: &mut Dialogue,
+    ) -> Result<(), Failure> {
+        dialogue.tell(format!("  records   {}", comparison.likeness));
+        let guesses = polled.guesses.iter().filter(|_| !comparison.is_conclusive);
+        for warning in comparison.warnings().chain(&polled.warnings).chain(guesses) {
+            dialogue.tell(format!("warning: {warning}"));
+        }
+        let refuse = |text| Failure::config(format!("nothing was changed: {text}"));
+        if comparison.changes_values() && !self.accept_differences {
+            return Err(refuse(
+                "consumers would get other values than from the old relay; if they can read \
+                 both, give --accept-differences"
+                    .to_owned(),
+            ));
+        }
+        let (doubt, options, is_answered) = match comparison.marker {
+            None => return Ok(()),
+            Some(doubt @ MarkerDoubt::Lacking(_)) => (
+                doubt,
+                "--sent-value, --sent-column, --delete-sent or --topic to correct that, or \
+                 --accept-differences",
+                self.accept_differences,
+            ),
+            Some(doubt @ MarkerDoubt::Unused) => (
+                doubt,
+                "--delete-sent if it does, or else --sent-column",
+                polled.is_marker_given,
+            ),
+        };
+        let doubt = format!("{doubt} (marker: {})", polled.marker);
+        if is_answered || dialogue.asks() {
+            dialogue.tell(format!("warning: {doubt}"));
+        }
+        let answers = ["stop".to_owned(), "keep this marker".to_owned()];
+        match is_answered || dialogue.choose("What now", &answers)? == Some(1) {
+            true => Ok(()),
+            false => Err(refuse(format!("{doubt}: give {options}"))),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! `--where`: the rows that belong to the connector.
+
+use crate::error::Failure;
+use crate::postgres::{Session, literal};
+use crate::source::OutboxTable;
+
+const ROW_FILTERS_SINCE: u32 = 150_000;
+
+#[derive(Debug, Clone)]
+pub(in crate::commands::init) struct Filter {
+    /// The condition, in parentheses.
+    pub(super) sql: String,
+    plan: Vec<String>,
+}
+
+/// How Postgres understands a condition, whatever its spelling. Inside CASE, text that is more than one
+/// expression, such as `a) OR (b`, is a syntax error.
+async fn plan(session: &Session, table: &str, condition: &str) -> Result<Vec<String>, Failure> {
+    let sql = format!(
+        "EXPLAIN (VERBOSE, COSTS OFF) SELECT CASE WHEN {condition} THEN 1 END FROM ONLY {table}"
+    );
+    let rows = session.rows("evaluate --where", &sql).await?;
+    let lines = rows.iter().filter_map(|row| row.get(0));
+    let output = lines.filter(|line| !line.starts_with("Query Identifier"));
+    Ok(output.map(str::to_owned).collect())
+}
+
+impl Filter {
+    /// `table` is its name in SQL.
+    pub(super) async fn new(session: &Session, table: &str, text: &str) -> Result<Self, Failure> {
+        if session.version().await? < ROW_FILTERS_SINCE {
+            return Err(Failure::config(
+                "--where needs Postgres 15 or later, which has row filters in publications",
+            ));
+        }
+        Ok(Self {
+            plan: plan(session, table, text).await?,
+            sql: format!("({text})"),
+        })
+    }
+
+    /// A publication of the table with this row filter and every column. It must publish only inserts:
+    /// otherwise a filter outside of the replica identity makes updates and deletes fail.
+    pub(in crate::commands::init) async fn publication(
+        &self,
+        session: &Session,
+        table: &OutboxTable,
+    ) -> Result<Option<String>, Failure> {
+        let table = table.qualified();
+        let sql = format!(
+            "SELECT pubname, pg_get_expr(prqual, prrelid) FROM pg_publication p \
+             JOIN pg_publication_rel ON prpubid = p.oid WHERE prrelid = {}::regclass \
+             AND pubinsert AND NOT pubupdate AND NOT pubdelete AND prattrs IS NULL ORDER BY 1",
+            literal(&table)
+        );
+        for row in session
+            .rows("look for the table's publication", &sql)
+            .await?
+        {
+            if let Some(condition) = row.get(1)
+                && plan(session, &table, condition).await? == self.plan
+            {
+                return Ok(row.get(0).map(str::to_owned));
+            }
+        }
+        Ok(None)
+    }
+}

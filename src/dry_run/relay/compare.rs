@@ -1,0 +1,529 @@
+//! Whether a connector's records are those of the old relay. No text here contains a payload or a key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use super::pairs::{self, Message, Pair, Row, Topic};
+use super::value::{Relation, Shape};
+use crate::kafka::KeyPartitioner;
+
+/// A column with more values does not divide the rows into kinds.
+const MAX_KINDS: usize = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    Topic,
+    Partition,
+    Key,
+    Value,
+    Headers,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Likeness {
+    /// For this many records. Added headers and the spelling of JSON do not count.
+    Identical(usize),
+    /// In these parts, each with what differs and the remedy.
+    Different(Vec<(Part, String)>),
+    NotProven(String),
+}
+
+impl fmt::Display for Likeness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Identical(count) => write!(f, "identical for {count} records of the old relay"),
+            Self::NotProven(reason) => write!(f, "not proven: {reason}"),
+            Self::Different(parts) => {
+                let name = |(part, _): &(Part, _)| format!("{part:?}").to_lowercase();
+                let mut names: Vec<String> = parts.iter().map(name).collect();
+                names.dedup();
+                write!(f, "different from the old relay's: {}", names.join(", "))
+            }
+        }
+    }
+}
+
+/// How Kafka contradicts the sent marker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MarkerDoubt {
+    /// Kafka has none of these recent rows, which count as sent.
+    Lacking(usize),
+    /// The topics have the relay's records, and no row counts as sent.
+    Unused,
+}
+
+impl fmt::Display for MarkerDoubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Lacking(rows) => write!(
+                f,
+                "Kafka lacks the {rows} recent rows that count as sent, so the marker, the topic or \
+                 the payload is not the relay's"
+            ),
+            Self::Unused => f.write_str(
+                "the topics have the relay's records, but no row has the sent marker, so the relay \
+                 may delete sent rows",
+            ),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Comparison {
+    pub(crate) likeness: Likeness,
+    pub(crate) marker: Option<MarkerDoubt>,
+    /// The relay's records were found, so no header of theirs is unknown.
+    pub(crate) is_conclusive: bool,
+    remarks: Vec<String>,
+}
+
+impl Comparison {
+    pub(super) fn not_proven(reason: impl Into<String>) -> Self {
+        Self {
+            likeness: Likeness::NotProven(reason.into()),
+            marker: None,
+            is_conclusive: false,
+            remarks: Vec::new(),
+        }
+    }
+
+    fn differences(&self) -> &[(Part, String)] {
+        match &self.likeness {
+            Likeness::Different(parts) => parts,
+            _ => &[],
+        }
+    }
+
+    /// Whether consumers would get other values. Records in other topics may be another application's.
+    pub(crate) fn changes_values(&self) -> bool {
+        let differs = |part| self.differences().iter().any(|(its, _)| *its == part);
+        differs(Part::Value) && !differs(Part::Topic)
+    }
+
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = &String> {
+        let differences = self.differences().iter().map(|(_, text)| text);
+        differences.chain(&self.remarks)
+    }
+}
+
+/// The latest rows, the newest first, and the latest records.
+#[derive(Debug, Default)]
+pub(super) struct Evidence {
+    pub(super) sent: Vec<Row>,
+    pub(super) unsent: Vec<Row>,
+    /// The topics to which the connector sends the rows.
+    pub(super) topics: BTreeMap<String, Topic>,
+    pub(super) other_topics: BTreeMap<String, Topic>,
+    /// The relay deletes sent rows.
+    pub(super) deletes: bool,
+    /// The table has no marker, so the relay may not have reached the `sent` rows yet.
+    pub(super) is_unmarked: bool,
+    /// The connector has a slot, so a record with an `id` header may be its own.
+    pub(super) has_run: bool,
+}
+
+impl Evidence {
+    pub(super) fn compare(&self, partitioner: KeyPartitioner) -> Comparison {
+        if self.sent.is_empty() {
+            return self.compare_shapes();
+        }
+        let found = self.pairs(&self.sent);
+        if found.is_empty() {
+            return self.explain_absence(partitioner);
+        }
+        // A record that may be walpost's counts only if nothing else does, and walpost has no slot.
+        let (own, mut pairs): (Vec<_>, Vec<_>) = found.iter().partition(|it| it.may_be_own());
+        let only_own = pairs.is_empty();
+        if only_own && !self.has_run {
+            pairs = own;
+        }
+        let differences = differences(&pairs, &self.topics, partitioner);
+        let respelled = count(&pairs, |it| it.relation == Relation::Respelled);
+        let mut remarks = Vec::from_iter(self.lacking_rows(&found));
+        if respelled > 0 {
+            remarks.push(format!(
+                "{respelled} values are equal JSON in another spelling, such as spacing or the order \
+                 of members; that matters only if consumers hash or sign the bytes"
+            ));
+        }
+        let likeness = match () {
+            () if !differences.is_empty() => Likeness::Different(differences),
+            () if only_own && respelled == 0 => Likeness::NotProven(format!(
+                "the {} records of recent rows have walpost's id header, so they may be its own",
+                found.len()
+            )),
+            () if pairs.iter().all(|it| it.has_rival) => Likeness::NotProven(
+                "the topics have each payload both as it is and in another form; find out which of \
+                 them the relay writes"
+                    .to_owned(),
+            ),
+            () => Likeness::Identical(pairs.len()),
+        };
+        Comparison {
+            is_conclusive: !matches!(likeness, Likeness::NotProven(_)),
+            likeness,
+            marker: None,
+            remarks,
+        }
+    }
+
+    /// Whether there are sent rows to look for, and their topics have none of them.
+    pub(super) fn finds_no_row(&self) -> bool {
+        let mut values = self.sent.iter().map(|row| &row.record.value);
+        values.any(|it| it.is_distinctive) && self.pairs(&self.sent).is_empty()
+    }
+
+    fn pairs<'a>(&'a self, rows: &'a [Row]) -> Vec<Pair<'a>> {
+        let of_topic = |(name, topic): (&String, &'a Topic)| {
+            let rows = rows.iter().enumerate();
+            let rows: Vec<_> = rows.filter(|(_, it)| it.record.topic == *name).collect();
+            pairs::find(&rows, topic)
+        };
+        self.topics.iter().flat_map(of_topic).collect()
+    }
+
+    fn records(&self) -> impl Iterator<Item = &Message> + Clone {
+        self.topics.values().flat_map(|topic| &topic.records)
+    }
+
+    /// Whether the row's record would have been found. Nothing identifies a tombstone.
+    fn covers(&self, row: &Row) -> bool {
+        let topic = self.topics.get(&row.record.topic);
+        !self.is_unmarked
+            && row.record.value.shape != Shape::Null
+            && topic.is_some_and(|it| it.covers(row))
+    }
+
+    /// The result if no sent row is in its topic.
+    fn explain_absence(&self, partitioner: KeyPartitioner) -> Comparison {
+        let mut comparison = Comparison::not_proven(match self.records().next() {
+            None => NO_RECORDS,
+            Some(_) => "none of the recently sent rows is among the latest records of its topic",
+        });
+        let mut lacking = self.sent.iter().filter(|row| self.covers(row)).count();
+        // The sample reaches far enough if it has most of the rows that count as unsent.
+        if 2 * self.pairs(&self.unsent).len() > self.unsent.len() {
+            lacking = self.sent.len();
+        }
+        comparison.marker = (lacking > 0).then_some(MarkerDoubt::Lacking(lacking));
+
+        let rows: Vec<_> = self.sent.iter().enumerate().collect();
+        let elsewhere = self.other_topics.values();
+        let mut elsewhere: Vec<_> = elsewhere.flat_map(|it| pairs::find(&rows, it)).collect();
+        elsewhere.retain(|it| it.row.record.value.is_distinctive);
+        elsewhere.sort_by_key(|it| (it.index, it.relation));
+        elsewhere.dedup_by_key(|it| it.index);
+        let keys: BTreeSet<&[u8]> = self.records().filter_map(|it| it.key.as_deref()).collect();
+        let mut ours = self.sent.iter().filter_map(|it| it.record.key.as_deref());
+        if 2 * elsewhere.len() > rows.len() {
+            let differences = differences(&elsewhere, &self.other_topics, partitioner);
+            comparison.likeness = Likeness::Different(differences);
+        } else if !keys.is_empty() && ours.clone().count() > 0 && !ours.any(|it| keys.contains(it))
+        {
+            let rows: Vec<&Row> = self.sent.iter().collect();
+            comparison.remarks.push(format!(
+                "no sampled record has the key of a sent row, so keys and their partitions would \
+                 change; {}",
+                key_advice(&rows, |_, key| keys.contains(key))
+            ));
+        }
+        comparison
+    }
+
+    /// A warning if Kafka has only some of the sent rows.
+    fn lacking_rows(&self, found: &[Pair<'_>]) -> Option<String> {
+        let found: BTreeSet<usize> = found.iter().map(|pair| pair.index).collect();
+        let oldest = *found.last()?;
+        let rows = self.sent.iter().enumerate();
+        let lacking = rows.filter(|(index, row)| {
+            let has_records = |topic: &Topic| !topic.records.is_empty();
+            let is_between =
+                *index < oldest && (self.topics.get(&row.record.topic)).is_some_and(has_records);
+            !found.contains(index) && (is_between || self.covers(row))
+        });
+        let lacking: Vec<&Row> = lacking.map(|(_, row)| row).collect();
+        let found: Vec<&Row> = found.iter().map(|index| &self.sent[*index]).collect();
+        let separates = |name: &&str| {
+            let [found, lacking] = [&found, &lacking].map(|rows| {
+                let values = rows.iter().map(|row| row.columns.get(*name));
+                (values.collect::<BTreeSet<_>>(), rows.len())
+            });
+            let kinds = found.0.len() + lacking.0.len();
+            found.0.is_disjoint(&lacking.0) && kinds <= MAX_KINDS.min((found.1 + lacking.1) / 2)
+        };
+        let columns = column_names(&self.sent.iter().collect::<Vec<_>>());
+        let columns: Vec<&str> = columns.into_iter().filter(separates).collect();
+        let certain = lacking.iter().filter(|row| self.covers(row)).count();
+        match () {
+            () if lacking.is_empty() => None,
+            () if !columns.is_empty() => Some(format!(
+                "{} separates the {} sent rows that Kafka has from the {} that it lacks; if the relay \
+                 sends only some rows, give --where",
+                columns.join(", "),
+                found.len(),
+                lacking.len()
+            )),
+            () => (certain > 0)
+                .then(|| format!("Kafka lacks {certain} of the recent rows that count as sent")),
+        }
+    }
+
+    /// Without sent rows, compares unsent rows with the records of other events.
+    fn compare_shapes(&self) -> Comparison {
+        if self.unsent.is_empty() {
+            return Comparison::not_proven("the table has no row to compare");
+        }
+        let mut pairs = Vec::new();
+        for record in self.records() {
+            let rows = self.unsent.iter().enumerate();
+            let rows = rows.filter(|(_, row)| row.record.topic == record.topic);
+            let candidates = rows.map(|(index, row)| Pair {
+                index,
+                row,
+                record,
+                relation: row.record.value.shape_relation(&record.value),
+                has_rival: false,
+            });
+            pairs.extend(candidates.min_by_key(|pair| pair.relation));
+        }
+        let is_own = |it: &Pair<'_>| it.relation == Relation::Same && it.record.id.is_some();
+        let has_own = pairs.iter().any(is_own);
+        let is_related = |it: &Pair<'_>| it.relation != Relation::Other;
+        if has_own && (self.has_run || pairs.iter().any(|it| is_related(it) && !is_own(it))) {
+            pairs.retain(|it| is_related(it) && !is_own(it));
+        }
+        let Some(best) = pairs.iter().min_by_key(|it| it.relation).copied() else {
+            return Comparison::not_proven(match has_own {
+                true => "no sent row is left, and the latest records may be walpost's own",
+                false => NO_RECORDS,
+            });
+        };
+        pairs.retain(|it| it.relation == best.relation);
+        let kinds = |it: &Pair<'_>| {
+            (
+                it.record.value.shape.kind(),
+                it.row.record.value.shape.kind(),
+            )
+        };
+        let is_null = |it: &&Row| it.record.value.shape == Shape::Null;
+        let has_kind = |pair: &Pair<'_>| {
+            let mut rows = self.unsent.iter();
+            rows.any(|row| row.record.value.shape.kind() == kinds(pair).0)
+        };
+        if !is_related(&best) {
+            let mut comparison = Comparison::not_proven(
+                "no sent row is left, and no record has the value shape of an unsent row",
+            );
+            // With a marker and without a sent row, the relay may never have written to the topic.
+            if self.deletes
+                && !pairs.iter().any(has_kind)
+                && !self.unsent.iter().all(|it| is_null(&it))
+            {
+                let (theirs, ours) = kinds(&best);
+                let text = format!("the relay's value is {theirs}, and walpost's would be {ours}");
+                comparison.likeness = Likeness::Different(vec![(Part::Value, text)]);
+            }
+            return comparison;
+        }
+        let mut differences = Vec::from_iter(value_difference(&pairs));
+        // Only some event types may have a header, so any row that has it counts.
+        let names = pairs.iter().flat_map(|it| it.record.headers.keys());
+        let is_lost = |name: &&String| {
+            !self
+                .unsent
+                .iter()
+                .any(|it| it.record.headers.contains_key(*name))
+        };
+        let lost: BTreeSet<&String> = names.filter(is_lost).collect();
+        let rows: Vec<&Row> = self.unsent.iter().collect();
+        differences.extend(lost_headers(&lost, |name| {
+            let values = pairs
+                .iter()
+                .filter_map(|it| it.record.headers.get(name)?.as_deref());
+            let values: BTreeSet<&[u8]> = values.collect();
+            let (column, _) = best_column(&rows, |_, value| values.contains(value))?;
+            Some(column)
+        }));
+        Comparison {
+            likeness: match differences.is_empty() {
+                false => Likeness::Different(differences),
+                true => Likeness::NotProven(format!(
+                    "no sent row is left, but {} records have the header names and the value shape \
+                     of unsent rows",
+                    pairs.len()
+                )),
+            },
+            marker: (!self.deletes && !self.has_run).then_some(MarkerDoubt::Unused),
+            is_conclusive: true,
+            remarks: Vec::new(),
+        }
+    }
+}
+
+const NO_RECORDS: &str = "the topics have no records";
+
+fn count(pairs: &[Pair<'_>], test: impl Fn(&Pair<'_>) -> bool) -> usize {
+    pairs.iter().filter(|pair| test(pair)).count()
+}
+
+fn joined(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    // Any producer chooses header names.
+    let names = names
+        .into_iter()
+        .map(|it| it.as_ref().escape_debug().to_string());
+    Vec::from_iter(names.collect::<BTreeSet<_>>()).join(", ")
+}
+
+fn differences(
+    pairs: &[Pair<'_>],
+    topics: &BTreeMap<String, Topic>,
+    partitioner: KeyPartitioner,
+) -> Vec<(Part, String)> {
+    let mut found = Vec::new();
+    let moved = pairs
+        .iter()
+        .filter(|it| it.record.topic != it.row.record.topic);
+    if moved.clone().count() > 0 {
+        let theirs = joined(moved.clone().map(|it| &it.record.topic));
+        let ours = joined(moved.map(|it| &it.row.record.topic));
+        let text = format!("the sent rows are in topic {theirs}, not in {ours}; give --topic");
+        found.push((Part::Topic, text));
+    }
+    let misplaced = count(pairs, |pair| {
+        let (ours, theirs) = (&pair.row.record, pair.record);
+        let by_key = || {
+            let hash = partitioner.hash(ours.key.as_deref().filter(|_| pair.has_equal_key())?)?;
+            let partition = hash.checked_rem(topics.get(&theirs.topic)?.partition_count)?;
+            Some(partition.cast_signed())
+        };
+        (ours.partition.or_else(by_key)).is_some_and(|it| Some(it) != theirs.partition)
+    });
+    if misplaced > 0 {
+        let text = format!(
+            "{misplaced} records would be in another partition, so let consumers catch up before \
+             walpost starts"
+        );
+        found.push((Part::Partition, text));
+    }
+    let rekeyed: Vec<_> = pairs.iter().filter(|it| !it.has_equal_key()).collect();
+    if !rekeyed.is_empty() {
+        let rows: Vec<&Row> = rekeyed.iter().map(|it| it.row).collect();
+        let advice = match pairs.iter().all(|it| it.record.key.is_none()) {
+            true => "they have none, so give --no-key".to_owned(),
+            false => key_advice(&rows, |at, key| {
+                rekeyed[at].record.key.as_deref() == Some(key)
+            }),
+        };
+        let text = format!(
+            "{} records of the relay have another key; {advice}",
+            rows.len()
+        );
+        found.push((Part::Key, text));
+    }
+    found.extend(value_difference(pairs));
+
+    let (mut lost, mut changed) = (BTreeSet::new(), BTreeSet::new());
+    for pair in pairs {
+        for (name, theirs) in &pair.record.headers {
+            match pair.row.record.headers.get(name) {
+                None => lost.insert(name),
+                Some(ours) => ours != theirs && changed.insert(name),
+            };
+        }
+    }
+    found.extend(lost_headers(&lost, |name| {
+        let having = pairs
+            .iter()
+            .filter_map(|it| Some((it.row, it.record.headers.get(name)?.as_deref()?)));
+        let (rows, values): (Vec<&Row>, Vec<&[u8]>) = having.unzip();
+        let (column, count) = best_column(&rows, |at, value| values[at] == value)?;
+        (count == rows.len()).then_some(column)
+    }));
+    if changed.remove(&"id".to_owned()) {
+        let text = "the relay's header id has another value; walpost replaces it with the row's id";
+        found.push((Part::Headers, text.to_owned()));
+    }
+    if !changed.is_empty() {
+        let text = format!("the headers {} would have other values", joined(changed));
+        found.push((Part::Headers, text));
+    }
+    found
+}
+
+fn value_difference(pairs: &[Pair<'_>]) -> Option<(Part, String)> {
+    let different = || pairs.iter().filter(|it| !it.has_equal_value());
+    let cause = match different().map(|it| it.relation).min()? {
+        Relation::Wrapped => "the relay wraps the payload, and walpost would send it bare",
+        Relation::Unwrapped => "the relay sends only a part of the payload, and walpost all of it",
+        _ => "the relay converts the payload, or sends another column (see --payload-column)",
+    };
+    let text = format!("{} values differ: {cause}", different().count());
+    Some((Part::Value, text))
+}
+
+/// `column_of` finds the column that has a header's values.
+fn lost_headers<'a>(
+    lost: &BTreeSet<&String>,
+    column_of: impl Fn(&str) -> Option<&'a str>,
+) -> Option<(Part, String)> {
+    let option = |name: &&String| {
+        Some(format!(
+            " --header {}:{}",
+            column_of(name)?,
+            name.escape_debug()
+        ))
+    };
+    let options: String = lost.iter().filter_map(option).collect();
+    let advice = match options.is_empty() {
+        true => "no column has their values, unless a JSON column does (see --headers-column)"
+            .to_owned(),
+        false => format!("give{options}"),
+    };
+    let text = format!(
+        "the relay's headers {} would be lost; {advice}",
+        joined(lost)
+    );
+    (!lost.is_empty()).then_some((Part::Headers, text))
+}
+
+fn column_names<'a>(rows: &[&'a Row]) -> BTreeSet<&'a str> {
+    let names = rows.iter().flat_map(|row| row.columns.keys());
+    names.map(String::as_str).collect()
+}
+
+/// The column whose value `fits` in the most rows, and in how many. `fits` gets the row's position.
+fn best_column<'a>(
+    rows: &[&'a Row],
+    fits: impl Fn(usize, &[u8]) -> bool,
+) -> Option<(&'a str, usize)> {
+    let counted = column_names(rows).into_iter().map(|name| {
+        let values = rows.iter().map(|row| row.columns.get(name)).enumerate();
+        let fitting = values.filter(|(at, value)| value.is_some_and(|it| fits(*at, it)));
+        (name, fitting.count())
+    });
+    counted
+        .filter(|(_, count)| *count > 0)
+        .max_by_key(|(_, count)| *count)
+}
+
+/// `is_key` tells whether the relay uses these bytes as the key of the row at this position.
+fn key_advice(rows: &[&Row], is_key: impl Fn(usize, &[u8]) -> bool) -> String {
+    // As Java's LongSerializer and IntegerSerializer write it.
+    let is_binary = rows.iter().enumerate().any(|(at, row)| {
+        let text = String::from_utf8_lossy(row.record.key.as_deref().unwrap_or_default());
+        text.parse::<i64>()
+            .is_ok_and(|it| is_key(at, &it.to_be_bytes()))
+            || text
+                .parse::<i32>()
+                .is_ok_and(|it| is_key(at, &it.to_be_bytes()))
+    });
+    match best_column(rows, &is_key) {
+        _ if is_binary => {
+            "the relay writes it as a binary integer and walpost as text, so consumers \
+                           must read both, and catch up before walpost starts"
+                .to_owned()
+        }
+        Some((name, _)) => format!("they have {name}, so give --key-column {name}"),
+        None => "give --key-column if the relay uses another column".to_owned(),
+    }
+}

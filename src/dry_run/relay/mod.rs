@@ -1,0 +1,253 @@
+//! Compares the records that a connector makes of recently sent rows with those that the old polling
+//! relay wrote for them. `init` and `check` use it.
+
+mod compare;
+mod pairs;
+#[cfg(test)]
+mod tests;
+mod value;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use self::compare::{Comparison, Likeness, MarkerDoubt};
+
+use self::compare::Evidence;
+use self::pairs::{Message, Row, Topic};
+use super::{Router, Verdict};
+use crate::admin::partitioner::{KeySample, Samples, sample_records, topic_names};
+use crate::config::internal::SourceConnector;
+use crate::error::Failure;
+use crate::kafka::KeyPartitioner;
+use crate::lsn::{Lsn, ResumePoint};
+use crate::outbox::timestamp_micros;
+use crate::postgres::row::Cell;
+use crate::recovery::outbox_tables;
+use crate::source::row::{Change, Event, Operation};
+use crate::source::{ComparedTable, OutboxReader, RowEvent};
+
+/// Of the sent and of the unsent rows of each table.
+const ROWS: usize = 200;
+/// More than [`ROWS`], since partitions fill unevenly and other producers may share a topic.
+const RECORDS_PER_TOPIC: usize = 2000;
+const MAX_TOPICS: usize = 20;
+/// A time without a zone may be this far ahead of UTC.
+const MAX_ZONE_OFFSET_MS: i64 = 14 * 3_600_000;
+const BYTEA: u32 = 17;
+const TIME_TYPES: [u32; 3] = [1082, 1114, 1184];
+
+/// Which rows the relay has sent, as SQL conditions.
+#[derive(Debug, Clone)]
+pub(crate) struct RelayRows {
+    /// `None` if the relay deletes them.
+    pub(crate) sent: Option<String>,
+    /// `None` if the table has no marker.
+    pub(crate) unsent: Option<String>,
+}
+
+impl RelayRows {
+    /// `None` if nothing suggests that the connector replaces a relay.
+    pub(crate) fn of(connector: &SourceConnector) -> Option<Self> {
+        let unsent = connector.recovery.unsent_condition.clone();
+        let statement = connector.recovery.mark_statement.as_ref();
+        let verb = statement.and_then(|it| it.sql.split_whitespace().next());
+        let sent = match &unsent {
+            _ if verb.is_some_and(|it| it.eq_ignore_ascii_case("delete")) => None,
+            Some(unsent) => Some(format!("{unsent} IS NOT TRUE")),
+            None if connector.snapshot.select_overrides.is_empty() => return None,
+            None => Some("true".to_owned()),
+        };
+        Some(Self { sent, unsent })
+    }
+}
+
+/// The latest rows of the outbox and the latest records of their topics.
+#[derive(Debug, Default)]
+pub(crate) struct RelaySample {
+    evidence: Evidence,
+    /// The keys in each topic, or why it could not be read.
+    pub(crate) keys: Samples,
+    /// Why nothing can be compared.
+    obstacle: Option<String>,
+}
+
+impl RelaySample {
+    pub(crate) fn unavailable(reason: String) -> Self {
+        Self {
+            obstacle: Some(reason),
+            ..Self::default()
+        }
+    }
+
+    /// Also reads `topics`, which the latest rows may not name. Creates nothing.
+    pub(crate) async fn read(
+        connector: &SourceConnector,
+        rows: &RelayRows,
+        topics: &[String],
+    ) -> Self {
+        let mut sample = Self::default();
+        sample.evidence.deletes = rows.sent.is_none();
+        sample.evidence.is_unmarked = rows.unsent.is_none();
+        // Kafka is read last, so that it has every row that was sent by then.
+        if let Err(failure) = read_rows(connector, rows, &mut sample.evidence).await {
+            sample.obstacle = Some(failure.to_string());
+        }
+        let rows = sample.evidence.sent.iter().chain(&sample.evidence.unsent);
+        let mut names = Vec::new();
+        for name in rows.map(|row| &row.record.topic).chain(topics) {
+            if names.len() < MAX_TOPICS && !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        (sample.keys, sample.evidence.topics) =
+            read_topics(connector, &names, RECORDS_PER_TOPIC).await;
+        if !sample.evidence.has_run && sample.evidence.finds_no_row() {
+            let others = other_topics(connector, &names, &sample.evidence.sent).await;
+            (_, sample.evidence.other_topics) = read_topics(connector, &others, 2 * ROWS).await;
+        }
+        sample
+    }
+
+    pub(crate) fn compare(&self, partitioner: KeyPartitioner) -> Comparison {
+        if let Some(reason) = &self.obstacle {
+            return Comparison::not_proven(reason.as_str());
+        }
+        let comparison = self.evidence.compare(partitioner);
+        match self.keys.values().find_map(|it| it.as_ref().err()) {
+            Some(failure) if matches!(comparison.likeness, Likeness::NotProven(_)) => {
+                Comparison::not_proven(failure.to_string())
+            }
+            _ => comparison,
+        }
+    }
+}
+
+async fn read_rows(
+    connector: &SourceConnector,
+    rows: &RelayRows,
+    evidence: &mut Evidence,
+) -> Result<(), Failure> {
+    let mut router = Router::connect(connector, "relay comparison", Duration::ZERO).await?;
+    let connector = connector.at(router.session.host());
+    evidence.has_run = router.session.slot(&connector.slot.name).await?.is_some();
+    let at = ResumePoint::slot_start(Lsn::MIN);
+    let mut reader = OutboxReader::open(&connector.database, None, at).await?;
+    for table in outbox_tables(&router.session, &connector).await? {
+        let table = Arc::new(table);
+        for (condition, found) in [
+            (&rows.sent, &mut evidence.sent),
+            (&rows.unsent, &mut evidence.unsent),
+        ] {
+            if let Some(condition) = condition {
+                reader.select_latest(&table, condition, ROWS);
+                found.extend(route_rows(&mut reader, &mut router, &table).await?);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Leaves out rows that become no record, and fails if that holds for all.
+async fn route_rows(
+    reader: &mut OutboxReader,
+    router: &mut Router,
+    table: &ComparedTable,
+) -> Result<Vec<Row>, Failure> {
+    let ahead = i64::from(table.columns.time_is_local) * MAX_ZONE_OFFSET_MS;
+    let (mut rows, mut read) = (Vec::new(), 0);
+    while reader.ask().await? {
+        match reader.next_row()? {
+            Some(RowEvent::Relation(it)) => drop(router.route(Event::Relation(it)).await?),
+            Some(RowEvent::Row(change, details)) => {
+                read += 1;
+                let time_us = details.time.and_then(timestamp_micros);
+                if let Some(Verdict::Publish(record, ..)) =
+                    router.route(Event::Change(change)).await?
+                {
+                    rows.push(Row {
+                        record: Message::new(&record),
+                        columns: columns(&change),
+                        time_ms: time_us.map(|it| it / 1000 - ahead),
+                    });
+                }
+            }
+            None => reader.fill().await?,
+        }
+    }
+    match read > 0 && rows.is_empty() {
+        true => Err(Failure::config(format!(
+            "the latest rows of {} become no records; walpost preview shows why",
+            table.label
+        ))),
+        false => Ok(rows),
+    }
+}
+
+fn columns(change: &Change<'_>) -> BTreeMap<String, Vec<u8>> {
+    let Operation::Read { new } = change.operation else {
+        return BTreeMap::new();
+    };
+    let byte = |hex: &[u8]| u8::from_str_radix(std::str::from_utf8(hex).ok()?, 16).ok();
+    let columns = change.relation.columns.iter().enumerate();
+    let values = columns.filter_map(|(index, column)| {
+        let value = match new.cell(index) {
+            // The prefix \x is no byte.
+            Cell::Text(text) if column.type_oid == BYTEA => {
+                text.chunks(2).filter_map(byte).collect()
+            }
+            Cell::Text(text) if !TIME_TYPES.contains(&column.type_oid) => text.to_vec(),
+            _ => return None,
+        };
+        Some((column.name.clone(), value))
+    });
+    values.collect()
+}
+
+async fn read_topics(
+    connector: &SourceConnector,
+    names: &[String],
+    records: usize,
+) -> (Samples, BTreeMap<String, Topic>) {
+    if names.is_empty() {
+        return Default::default();
+    }
+    let read = sample_records(&connector.delivery.producer, names, records, Topic::add);
+    let (keys, mut topics) = read.await.unwrap_or_else(|failure| {
+        let keys = Samples::from([(names.join(", "), Err(failure))]);
+        (keys, BTreeMap::new())
+    });
+    for (name, topic) in &mut topics {
+        let keys = keys.get(name).and_then(|it| it.as_ref().ok());
+        topic.partition_count = keys.map_or(0, KeySample::partition_count);
+    }
+    (keys, topics)
+}
+
+/// Where else the relay may have sent `rows`: the topics whose names have the most in common with `own`
+/// and with the rows' short values.
+async fn other_topics(connector: &SourceConnector, own: &[String], rows: &[Row]) -> Vec<String> {
+    const MAX_NAME_BYTES: usize = 249;
+    let values = rows.iter().flat_map(|row| row.columns.values());
+    let values = values
+        .map(Vec::as_slice)
+        .filter(|it| it.len() <= MAX_NAME_BYTES);
+    let texts = own.iter().map(String::as_bytes).chain(values);
+    let known = texts.flat_map(|text| text.windows(4).map(<[u8]>::to_ascii_lowercase));
+    let known: BTreeSet<Vec<u8>> = known.collect();
+    let mut names = topic_names(&connector.delivery.producer)
+        .await
+        .unwrap_or_default();
+    names.retain(|name| !name.starts_with('_') && !own.contains(name));
+    names.sort_by_cached_key(|name| {
+        let parts = name.as_bytes().windows(4);
+        Reverse(
+            parts
+                .filter(|it| known.contains(&it.to_ascii_lowercase()))
+                .count(),
+        )
+    });
+    names.truncate(MAX_TOPICS);
+    names
+}

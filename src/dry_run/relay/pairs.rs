@@ -1,0 +1,220 @@
+//! Finds the relay's record for each row, without assuming that the connector routes the row as the
+//! relay did.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::value::{Relation, Value, hash};
+use crate::record::Record;
+
+/// Shorter ids, such as serial numbers, occur in unrelated records.
+const MIN_ID_BYTES: usize = 12;
+/// Fewer similar records may be another producer's.
+const MIN_SIMILAR: usize = 3;
+/// The clocks of Postgres and of the relay may differ by this much.
+const CLOCK_SKEW_MS: i64 = 60_000;
+/// A row that is this much older than a topic's first record may have gone to an earlier topic.
+const RECENT_MS: i64 = 2 * 24 * 3_600_000;
+
+/// A record, from Kafka or from the router.
+#[derive(Debug)]
+pub(super) struct Message {
+    pub(super) topic: String,
+    pub(super) partition: Option<i32>,
+    pub(super) key: Option<Vec<u8>>,
+    pub(super) value: Value,
+    pub(super) headers: BTreeMap<String, Option<Vec<u8>>>,
+    /// The `id` header.
+    pub(super) id: Option<String>,
+}
+
+impl Message {
+    pub(super) fn new(record: &Record<'_>) -> Self {
+        let headers = record.headers.iter();
+        let headers = headers.map(|it| (it.name.to_string(), it.value.as_deref().map(Vec::from)));
+        Self {
+            topic: record.topic.to_string(),
+            partition: record.partition,
+            key: record.key.as_deref().map(Vec::from),
+            value: Value::new(record.value.as_deref()),
+            headers: headers.collect(),
+            id: record.event_id(),
+        }
+    }
+
+    fn header_values(&self) -> impl Iterator<Item = &[u8]> {
+        self.headers.values().filter_map(Option::as_deref)
+    }
+
+    fn mentions(&self, id: &str) -> bool {
+        let mut places = self.header_values().chain(self.key.as_deref());
+        places.any(|it| it == id.as_bytes()) || self.value.scalars.contains(&hash(id.as_bytes()))
+    }
+}
+
+/// An outbox row with the record that the connector makes of it.
+#[derive(Debug)]
+pub(super) struct Row {
+    pub(super) record: Message,
+    /// Without timestamps. NULL is absent.
+    pub(super) columns: BTreeMap<String, Vec<u8>>,
+    /// The earliest time at which it may have been inserted.
+    pub(super) time_ms: Option<i64>,
+}
+
+impl Row {
+    fn has(&self, bytes: &[u8]) -> bool {
+        let mut values = self.columns.values().map(Vec::as_slice);
+        values.any(|it| it == bytes) || self.record.header_values().any(|it| it == bytes)
+    }
+}
+
+/// The latest records of a topic.
+#[derive(Debug, Default)]
+pub(super) struct Topic {
+    pub(super) partition_count: u32,
+    pub(super) records: Vec<Message>,
+    /// By partition: the first offset, its timestamp, and the last offset.
+    ranges: BTreeMap<Option<i32>, (i64, Option<i64>, i64)>,
+    /// Offsets are missing between the records, so compaction may have removed some.
+    has_gaps: bool,
+}
+
+impl Topic {
+    /// A partition's records must arrive in order.
+    pub(super) fn add(&mut self, record: &Record<'_>, offset: i64) {
+        let range = self.ranges.entry(record.partition);
+        let (_, _, last) = range.or_insert((offset, record.timestamp_ms, offset));
+        self.has_gaps |= offset > *last + 1;
+        *last = offset;
+        self.records.push(Message::new(record));
+    }
+
+    /// Whether the sample would have the row's record, if the relay had sent the row here.
+    pub(super) fn covers(&self, row: &Row) -> bool {
+        let is_overwritten = || self.records.iter().any(|it| it.key == row.record.key);
+        let times = || row.time_ms.into_iter();
+        let mut ranges = self.ranges.values();
+        let is_recent = |(_, first, _): &_| times().all(|time| Some(time + RECENT_MS) >= *first);
+        let is_within = |(offset, first, _): &(i64, Option<i64>, i64)| {
+            *offset == 0
+                || times()
+                    .zip(*first)
+                    .any(|(time, first)| time >= first + CLOCK_SKEW_MS)
+        };
+        ranges.clone().any(is_recent)
+            && ranges.all(is_within)
+            && !(self.has_gaps && is_overwritten())
+    }
+}
+
+/// A row and a record that is probably its own.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pair<'a> {
+    /// The row's position; the newest row is first.
+    pub(super) index: usize,
+    pub(super) row: &'a Row,
+    pub(super) record: &'a Message,
+    pub(super) relation: Relation,
+    /// Another record with the row's content is as likely to be the relay's, and has another value.
+    pub(super) has_rival: bool,
+}
+
+impl Pair<'_> {
+    pub(super) fn has_equal_key(&self) -> bool {
+        self.row.record.key == self.record.key
+    }
+
+    pub(super) fn has_equal_value(&self) -> bool {
+        self.relation <= Relation::Respelled
+    }
+
+    /// The record has the `id` header that walpost writes.
+    pub(super) fn may_be_own(&self) -> bool {
+        self.record.id.is_some() && self.record.id == self.row.record.id
+    }
+
+    /// Whether more than a coincidence connects the record with the row.
+    fn is_plausible(&self) -> bool {
+        let (ours, theirs) = (&self.row.record, self.record);
+        let shares_key = self.has_equal_key() && ours.key.is_some();
+        let has_id = ours.id.as_ref().is_some_and(|id| {
+            (shares_key && self.may_be_own()) || (id.len() >= MIN_ID_BYTES && theirs.mentions(id))
+        });
+        let scalars = &ours.value.scalars;
+        has_id
+            || match self.relation {
+                Relation::Same | Relation::Respelled => {
+                    self.has_equal_key() || ours.value.is_distinctive
+                }
+                Relation::Wrapped => shares_key || ours.value.is_distinctive,
+                Relation::Unwrapped => shares_key || theirs.value.is_distinctive,
+                // The relay has added or renamed members.
+                Relation::Other => {
+                    shares_key && !scalars.is_empty() && scalars.is_subset(&theirs.value.scalars)
+                }
+            }
+    }
+
+    /// The lowest is the best. Headers tell the records of rows with equal payloads apart.
+    fn rank(&self) -> impl Ord + use<> {
+        let agreeing = self.record.header_values().filter(|it| self.row.has(it));
+        (
+            (!self.has_equal_value(), self.relation == Relation::Other),
+            (!self.has_equal_key(), self.may_be_own()),
+            (Reverse(agreeing.count()), self.index),
+        )
+    }
+}
+
+/// Pairs `rows`, each with its position, with the records of one topic. A record belongs to one row.
+pub(super) fn find<'a>(rows: &[(usize, &'a Row)], topic: &'a Topic) -> Vec<Pair<'a>> {
+    let mut candidates = Vec::new();
+    for &(index, row) in rows {
+        let value = &row.record.value;
+        let twins = rows
+            .iter()
+            .filter(|(_, it)| value.relation(&it.record.value) == Relation::Same);
+        let is_unique = twins.count() == 1;
+        for (place, record) in topic.records.iter().enumerate().rev() {
+            let pair = Pair {
+                index,
+                row,
+                record,
+                relation: value.relation(&record.value),
+                has_rival: false,
+            };
+            // With another id, it may be walpost's record of another row with this payload.
+            let fits_id = || {
+                let id = record.id.as_ref().filter(|_| !is_unique);
+                id.is_none_or(|id| row.has(id.as_bytes()))
+            };
+            if pair.is_plausible() && fits_id() {
+                candidates.push((place, pair));
+            }
+        }
+    }
+    candidates.sort_by_cached_key(|(_, pair)| pair.rank());
+    let (mut pairs, mut taken) = (BTreeMap::<usize, Pair<'a>>::new(), BTreeSet::new());
+    for (place, pair) in candidates {
+        match pairs.get_mut(&pair.index) {
+            _ if taken.contains(&place) => {}
+            Some(best) => {
+                let is_nested = matches!(pair.relation, Relation::Wrapped | Relation::Unwrapped);
+                let is_as_likely = pair.has_equal_key() || !best.has_equal_key();
+                best.has_rival |= best.has_equal_value() && is_nested && is_as_likely;
+            }
+            None => {
+                taken.insert(place);
+                pairs.insert(pair.index, pair);
+            }
+        }
+    }
+    let mut pairs: Vec<Pair<'a>> = pairs.into_values().collect();
+    // Another producer may quote a row whose own record is older than the sample.
+    let similar = pairs.iter().filter(|it| !it.has_equal_value()).count();
+    let is_the_rule = similar >= MIN_SIMILAR.min(rows.len())
+        && (pairs.iter()).all(|it| !it.has_equal_value() || it.may_be_own());
+    pairs.retain(|it| it.has_equal_value() || is_the_rule || topic.covers(it.row));
+    pairs
+}

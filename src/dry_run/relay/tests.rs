@@ -1,0 +1,397 @@
+use std::borrow::Cow;
+
+use super::compare::{Comparison, Evidence, Likeness, MarkerDoubt, Part};
+use super::pairs::{Message, Row, Topic};
+use crate::kafka::KeyPartitioner;
+use crate::record::{Header, Record};
+
+const NOW: i64 = 1_800_000_000_000;
+const HOUR: i64 = 3_600_000;
+const EVENTS: std::ops::Range<u32> = 0..6;
+
+/// The key, the value and the headers of an event, in which `#` stands for its number.
+type Template<'a> = (&'a str, &'a str, &'a [(&'a str, &'a str)]);
+
+const PAYLOAD: &str = r#"{"secret": #, "state": "placed"}"#;
+const ID: (&str, &str) = ("id", "0190-event-id-#");
+const OURS: Template<'_> = ("key-#", PAYLOAD, &[ID]);
+const BARE: Template<'_> = ("key-#", PAYLOAD, &[]);
+const WRAPPED: Template<'_> = ("key-#", r#"{"data": {"state":"placed","secret":#}}"#, &[]);
+const FOREIGN: Template<'_> = ("key-#", r#"{"invoice": #}"#, &[("source", "billing")]);
+
+fn record((key, value, headers): Template<'_>, n: u32) -> Record<'static> {
+    let bytes = |text: &str| {
+        (!text.is_empty()).then(|| Cow::Owned(text.replace('#', &n.to_string()).into_bytes()))
+    };
+    let header = |(name, value): &(&str, &str)| Header {
+        name: (*name).to_owned().into(),
+        value: bytes(value),
+    };
+    Record {
+        topic: "orders".into(),
+        partition: None,
+        key: bytes(key),
+        value: bytes(value),
+        headers: headers.iter().map(header).collect(),
+        timestamp_ms: Some(NOW),
+    }
+}
+
+fn rows(template: Template<'_>, events: std::ops::Range<u32>) -> Vec<Row> {
+    let row = |n: u32| {
+        let columns = [
+            ("id", format!("0190-event-id-{n}")),
+            ("kind", "Placed".to_owned()),
+            ("customer", format!("customer-{n}")),
+            ("parity", (n % 2).to_string()),
+        ];
+        Row {
+            record: Message::new(&record(template, n)),
+            columns: columns
+                .map(|(name, value)| (name.to_owned(), value.into_bytes()))
+                .into(),
+            time_ms: Some(NOW),
+        }
+    };
+    events.rev().map(row).collect()
+}
+
+/// A topic with one partition, which starts at `offset`.
+fn topic(
+    name: &str,
+    offset: i64,
+    records: impl Iterator<Item = Record<'static>>,
+) -> (String, Topic) {
+    let mut topic = Topic::default();
+    topic.partition_count = 1;
+    for (offset, mut record) in (offset..).zip(records) {
+        (record.topic, record.partition) = (name.to_owned().into(), Some(0));
+        topic.add(&record, offset);
+    }
+    (name.to_owned(), topic)
+}
+
+fn all<'a>(producers: &'a [Template<'a>]) -> impl Iterator<Item = Record<'static>> + 'a {
+    EVENTS.flat_map(move |n| producers.iter().map(move |it| record(*it, n)))
+}
+
+/// Each of the `producers` has written a record for each sent row.
+fn evidence(ours: Template<'_>, producers: &[Template<'_>]) -> Evidence {
+    Evidence {
+        sent: rows(ours, EVENTS),
+        topics: [topic("orders", 0, all(producers))].into(),
+        ..Evidence::default()
+    }
+}
+
+/// Checks that the output has these texts, and no payload or key.
+#[track_caller]
+fn expect(evidence: &Evidence, texts: &[&str]) -> Comparison {
+    let comparison = evidence.compare(KeyPartitioner::default());
+    let warnings: Vec<&str> = comparison.warnings().map(String::as_str).collect();
+    let output = format!("{}. {}", comparison.likeness, warnings.join(". "));
+    assert!(
+        texts.iter().all(|it| output.contains(it)),
+        "{texts:?}: {output}"
+    );
+    assert!(
+        !output.contains("secret") && !output.contains("key-1"),
+        "{output}"
+    );
+    comparison
+}
+
+#[test]
+fn each_part_of_a_record_is_compared() {
+    let cases: [(Template<'_>, &[Part], &str); 16] = [
+        (BARE, &[], "identical for 6 records"),
+        (
+            ("key-#", r#"{"state":"placed","secret":#.0}"#, &[]),
+            &[],
+            "6 values are equal JSON",
+        ),
+        (
+            ("key-#", r#"{"state":"placed","secret":#}"#, &[ID]),
+            &[],
+            "identical for 6",
+        ),
+        (WRAPPED, &[Part::Value], "wraps the payload"),
+        (
+            (
+                "key-#",
+                r#"{"payload": "{\"secret\":#,\"state\":\"placed\"}"}"#,
+                &[],
+            ),
+            &[Part::Value],
+            "wraps",
+        ),
+        (
+            ("key-#", r#""{\"secret\":#,\"state\":\"placed\"}""#, &[]),
+            &[Part::Value],
+            "wraps",
+        ),
+        (
+            (
+                "key-#",
+                "\0\0\0\0\u{1}{\"secret\":#,\"state\":\"placed\"}",
+                &[],
+            ),
+            &[Part::Value],
+            "wraps",
+        ),
+        (("", WRAPPED.1, &[]), &[Part::Key, Part::Value], "--no-key"),
+        (
+            ("key-#", r#"{"Secret": #, "State": "placed", "v": 1}"#, &[]),
+            &[Part::Value],
+            "converts",
+        ),
+        (
+            ("key-#", "avro #", &[("uuid", ID.1)]),
+            &[Part::Value, Part::Headers],
+            "--header id:uuid",
+        ),
+        (
+            ("customer-#", PAYLOAD, &[]),
+            &[Part::Key],
+            "give --key-column customer",
+        ),
+        (
+            ("other-#", PAYLOAD, &[]),
+            &[Part::Key],
+            "if the relay uses another column",
+        ),
+        (
+            ("key-#", PAYLOAD, &[("type", "Placed")]),
+            &[Part::Headers],
+            "give --header kind:type",
+        ),
+        (
+            ("key-#", PAYLOAD, &[("trace", "t#")]),
+            &[Part::Headers],
+            "headers trace would be lost; no column",
+        ),
+        (
+            ("key-#", PAYLOAD, &[("id", "theirs-#")]),
+            &[Part::Headers],
+            "walpost replaces it",
+        ),
+        (
+            ("key-#", PAYLOAD, &[("added", "b")]),
+            &[Part::Headers],
+            "added would have other values",
+        ),
+    ];
+    for (relay, parts, text) in cases {
+        let ours = ("key-#", PAYLOAD, &[ID, ("added", "a")][..]);
+        let comparison = expect(&evidence(ours, &[relay, FOREIGN]), &[text]);
+        let found: Vec<Part> = match &comparison.likeness {
+            Likeness::Different(parts) => parts.iter().map(|(part, _)| *part).collect(),
+            other => {
+                assert_eq!(*other, Likeness::Identical(6));
+                Vec::new()
+            }
+        };
+        assert_eq!(found, parts, "{relay:?}");
+        assert_eq!(comparison.changes_values(), parts.contains(&Part::Value));
+        assert_eq!(comparison.marker, None);
+    }
+}
+
+#[test]
+fn an_envelope_in_the_row_or_in_base64_is_a_difference() {
+    let envelope = ("key-#", WRAPPED.1, &[ID][..]);
+    expect(&evidence(envelope, &[BARE]), &["sends only a part"]);
+    let encoded = ("", r#"{"payload": "c2VjcmV0IQ=="}"#, &[][..]);
+    expect(&evidence(("", "secret!", &[]), &[encoded]), &["wraps"]);
+}
+
+#[test]
+fn a_partition_and_a_topic_are_compared() {
+    let mut grown = evidence(OURS, &[BARE]);
+    grown
+        .topics
+        .values_mut()
+        .for_each(|it| it.partition_count = 64);
+    expect(&grown, &["different", "would be in another partition"]);
+
+    let mut moved = evidence(OURS, &[]);
+    assert!(moved.finds_no_row());
+    moved.other_topics = [topic("a", 0, all(&[WRAPPED])), topic("b", 0, all(&[BARE]))].into();
+    expect(&moved, &["in topic b, not in orders"]);
+    moved.other_topics.remove("b");
+    assert!(!expect(&moved, &["topic, value"]).changes_values());
+}
+
+#[test]
+fn records_of_walpost_and_of_other_producers_prove_nothing() {
+    let quoting = ("key-#", r#"{"cause": "0190-event-id-#"}"#, &[][..]);
+    let audit = ("audit", WRAPPED.1, &[][..]);
+    let cases: [(&[Template<'_>], &str); 5] = [
+        (&[], "not proven: the topics have no records"),
+        (
+            &[OURS],
+            "not proven: the 6 records of recent rows have walpost's id",
+        ),
+        (
+            &[OURS, ("key-#", PAYLOAD, &[("trace", "t")])],
+            "trace would be lost",
+        ),
+        (&[BARE, quoting, audit], "identical for 6"),
+        (
+            &[BARE, WRAPPED],
+            "not proven: the topics have each payload both",
+        ),
+    ];
+    for (producers, text) in cases {
+        let comparison = expect(&evidence(OURS, producers), &[text]);
+        assert!(!comparison.changes_values() && comparison.marker.is_none());
+    }
+    // walpost has taken over from a relay that wrapped.
+    let mut mixed = evidence(OURS, &[]);
+    let records = EVENTS.map(|n| record(if n < 2 { WRAPPED } else { OURS }, n));
+    mixed.topics = [topic("orders", 0, records)].into();
+    expect(&mixed, &["2 values differ"]);
+    // It has run with another file.
+    let mut rerun = evidence(OURS, &[("key-#", WRAPPED.1, &[ID])]);
+    expect(&rerun, &["wraps"]);
+    rerun.has_run = true;
+    expect(&rerun, &["not proven"]);
+    // Its records of older rows have the same payload.
+    let mut constant = evidence(("k", "ping-pong", &[ID]), &[]);
+    let records = (10..20).map(|n| record(("k", "ping-pong", &[ID]), n));
+    constant.topics = [topic("orders", 0, records)].into();
+    expect(&constant, &["not proven"]);
+    // The relay's older records are outside of the sample, but records that quote them are not.
+    let mut shared = evidence(OURS, &[]);
+    let records = all(&[quoting])
+        .collect::<Vec<_>>()
+        .into_iter()
+        .chain([record(BARE, 5)]);
+    shared.topics = [topic("orders", 5000, records)].into();
+    expect(&shared, &["identical for 1 records"]);
+}
+
+#[test]
+fn only_rows_that_the_sample_would_have_count_as_lacking() {
+    let cases = [
+        (0, Some(NOW), true),
+        (0, None, true),
+        (0, Some(NOW - 100 * HOUR), false),
+        (5000, Some(NOW + HOUR), true),
+        (5000, Some(NOW - HOUR), false),
+        (5000, None, false),
+    ];
+    for (offset, time_ms, is_lacking) in cases {
+        let mut evidence = evidence(OURS, &[]);
+        evidence.topics = [topic("orders", offset, all(&[FOREIGN]))].into();
+        evidence
+            .sent
+            .iter_mut()
+            .for_each(|row| row.time_ms = time_ms);
+        let doubt = expect(&evidence, &["not proven: none of"]).marker;
+        assert_eq!(
+            doubt,
+            is_lacking.then_some(MarkerDoubt::Lacking(6)),
+            "{offset} {time_ms:?}"
+        );
+    }
+    let mut unmarked = evidence(OURS, &[FOREIGN]);
+    unmarked.is_unmarked = true;
+    assert_eq!(expect(&unmarked, &["not proven"]).marker, None);
+    let inverted = Evidence {
+        sent: rows(OURS, 10..12),
+        unsent: rows(OURS, EVENTS),
+        topics: [topic("orders", 5000, all(&[BARE]))].into(),
+        ..Evidence::default()
+    };
+    let doubt = expect(&inverted, &["no sampled record has the key"]).marker;
+    assert_eq!(doubt, Some(MarkerDoubt::Lacking(2)));
+}
+
+#[test]
+fn rows_that_kafka_lacks_are_reported_unless_compaction_explains_them() {
+    let with = |events: &[u32], ours, relay| {
+        let mut evidence = evidence(ours, &[]);
+        evidence.topics = [topic("orders", 0, events.iter().map(|n| record(relay, *n)))].into();
+        evidence
+    };
+    expect(
+        &with(&[0, 2, 4], OURS, BARE),
+        &["identical for 3", "parity separates the 3 sent rows"],
+    );
+    expect(&with(&[0, 1, 2, 5], OURS, BARE), &["Kafka lacks 2 of"]);
+    let one_key = ("k", PAYLOAD, &[][..]);
+    let mut compacted = with(&[0], one_key, one_key);
+    let mut last = record(one_key, 5);
+    last.partition = Some(0);
+    compacted
+        .topics
+        .values_mut()
+        .for_each(|it| it.add(&last, 5));
+    assert_eq!(
+        expect(&compacted, &["identical for 2"]).warnings().count(),
+        0
+    );
+}
+
+#[test]
+fn without_sent_rows_header_names_and_shapes_are_compared() {
+    let typed = ("key-#", PAYLOAD, &[("type", "Placed")][..]);
+    let envelope = ("key-#", WRAPPED.1, &[ID][..]);
+    // The texts, whether values change, and whether a marker would be in doubt.
+    let cases: [(Template<'_>, &[Template<'_>], &str, bool, bool); 8] = [
+        (OURS, &[], "the topics have no records", false, false),
+        (
+            OURS,
+            &[BARE, FOREIGN],
+            "6 records have the header names and",
+            false,
+            true,
+        ),
+        (
+            OURS,
+            &[typed, FOREIGN],
+            "headers type would be lost; give --header kind:type",
+            false,
+            true,
+        ),
+        (OURS, &[WRAPPED, FOREIGN], "wraps", true, true),
+        (OURS, &[WRAPPED, OURS], "wraps", true, true),
+        (envelope, &[BARE], "sends only a part", true, true),
+        (
+            OURS,
+            &[FOREIGN],
+            "no record has the value shape",
+            false,
+            false,
+        ),
+        (
+            OURS,
+            &[("", "\0avro", &[])],
+            "is binary data, and walpost's would be a JSON object",
+            true,
+            false,
+        ),
+    ];
+    for (ours, producers, text, changes_values, is_unused) in cases {
+        let mut evidence = evidence(ours, producers);
+        (evidence.sent, evidence.unsent, evidence.deletes) = (Vec::new(), rows(ours, 10..12), true);
+        let comparison = expect(&evidence, &[text]);
+        assert_eq!(
+            (comparison.changes_values(), comparison.marker),
+            (changes_values, None),
+            "{text}"
+        );
+        evidence.deletes = false;
+        assert_eq!(
+            expect(&evidence, &[]).marker,
+            is_unused.then_some(MarkerDoubt::Unused),
+            "{text}"
+        );
+        evidence.unsent.clear();
+        assert_eq!(expect(&evidence, &["no row to compare"]).marker, None);
+    }
+    let mut running = evidence(OURS, &[OURS, ("", "\0avro", &[])]);
+    (running.sent, running.unsent, running.has_run) = (Vec::new(), rows(OURS, 10..12), true);
+    expect(&running, &["may be walpost's own"]);
+}
