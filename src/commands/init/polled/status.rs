@@ -136,7 +136,7 @@ impl<'t> Status<'t> {
              FROM {} GROUP BY 1 ORDER BY 1 LIMIT {}",
             column.sql,
             time.map_or("false".to_owned(), sent_time::is_set),
-            table.sql,
+            table.rows(),
             VALUES_MAX + 1
         );
         let rows = session.rows(&attempt, &sql).await?;
@@ -386,7 +386,9 @@ impl<'t> Status<'t> {
             values
         };
         let (new, in_flight) = (with(Meaning::New), with(Meaning::InFlight));
-        let (failed, unknown) = (with(Meaning::Failed), with(Meaning::Unknown));
+        // Only one value means sent. Another that sounds like it may be that of a new row.
+        let failed = with(Meaning::Failed);
+        let unknown = [with(Meaning::Sent), with(Meaning::Unknown)].concat();
         if unknown.iter().any(|value| value.rows > 0 || new.is_empty()) {
             let doubt = format!(
                 "rows whose {name} is {} may be sent or unsent",
@@ -412,8 +414,7 @@ impl<'t> Status<'t> {
             return Ok(Some(self.one_of(unsent)));
         }
         // Only the application knows what it inserts. Excluding the other values needs no guess.
-        let others = left.into_iter().chain(with(Meaning::Sent));
-        let others = others.map(|value| value.text.as_deref());
+        let others = left.into_iter().map(|value| value.text.as_deref());
         let others = self.one_of(std::iter::once(Some(sent)).chain(others));
         Ok(Some(match self.column.nullable {
             true => format!("({others}) IS NOT TRUE"),

@@ -195,7 +195,8 @@ insert into outbox (completed, published_at) values (true, now()), (true, null);
 
 -- case: only the later of two sent values has rows; exhausted retries; delays
 -- asks: --sent-value
--- with: --sent-value SENT
+-- rejects: --sent-value SENT | rows whose status is ACKNOWLEDGED may be sent or unsent
+-- with: --sent-value SENT --unsent-value PENDING
 -- says: 1 unsent rows have retry_count >= max_retries | does not honour backoff_until, retry_time, deliver_on:
 create table outbox (id serial primary key, topic text, payload text, retry_count int, max_retries int default 5,
     status text default 'PENDING' check (status in ('PENDING', 'SENT', 'ACKNOWLEDGED')),
