@@ -30,11 +30,13 @@ pub(crate) enum Resource {
 /// The values of settings, by name.
 pub(crate) type ConfigEntries = BTreeMap<String, String>;
 
-/// Blocks for at most `timeout`. `send` starts a request with the options and the queue that it gets,
-/// and `read` copies from its successful result. Their pointers are valid only during the call.
+/// Asks `broker`, or else the request's default one. Blocks for at most `timeout`. `send` starts the
+/// request with the options and the queue that it gets, and `read` copies from its successful result.
+/// Their pointers are valid only during the call.
 #[expect(unsafe_code, reason = "rdkafka does not offer the call")]
 pub(super) fn request<C: ClientContext, T>(
     client: &Client<C>,
+    broker: Option<i32>,
     timeout: Duration,
     send: impl FnOnce(*mut c::rd_kafka_AdminOptions_t, *mut c::rd_kafka_queue_t),
     read: impl FnOnce(*mut c::rd_kafka_event_t) -> Result<T, Code>,
@@ -49,6 +51,9 @@ pub(super) fn request<C: ClientContext, T>(
         let options = c::rd_kafka_AdminOptions_new(client.native_ptr(), any);
         c::rd_kafka_AdminOptions_set_request_timeout(options, timeout, null_mut(), 0);
         c::rd_kafka_AdminOptions_set_operation_timeout(options, timeout, null_mut(), 0);
+        if let Some(broker) = broker {
+            c::rd_kafka_AdminOptions_set_broker(options, broker, null_mut(), 0);
+        }
         send(options, queue);
         c::rd_kafka_AdminOptions_destroy(options);
         // The request's own timeout comes first, as an event.
@@ -92,7 +97,7 @@ pub(crate) fn create_topic<C: ClientContext>(
             c::rd_kafka_CreateTopics(client.native_ptr(), &raw mut new, 1, options, queue);
             c::rd_kafka_NewTopic_destroy(new);
         };
-        request(client, timeout, send, |event| {
+        request(client, None, timeout, send, |event| {
             let result = c::rd_kafka_event_CreateTopics_result(event);
             let topics = items(|count| c::rd_kafka_CreateTopics_result_topics(result, count));
             let topic = *topics.first().ok_or(Code::Fail)?;
@@ -109,6 +114,7 @@ pub(crate) fn describe_configs<C: ClientContext>(
     client: &Client<C>,
     kind: Resource,
     names: &BTreeSet<String>,
+    broker: Option<i32>,
     timeout: Duration,
 ) -> Result<BTreeMap<String, ConfigEntries>, Code> {
     let kind = match kind {
@@ -137,7 +143,7 @@ pub(crate) fn describe_configs<C: ClientContext>(
             let name = owned(c::rd_kafka_ConfigResource_name(resource))?;
             Some((name, entries.into_iter().filter_map(entry).collect()))
         };
-        request(client, timeout, send, |event| {
+        request(client, broker, timeout, send, |event| {
             let result = c::rd_kafka_event_DescribeConfigs_result(event);
             let found = items(|count| c::rd_kafka_DescribeConfigs_result_resources(result, count));
             Ok(found.into_iter().filter_map(resource).collect())
@@ -160,7 +166,7 @@ pub(crate) fn delete_group<C: ClientContext>(
             c::rd_kafka_DeleteGroups(client.native_ptr(), &raw mut group, 1, options, queue);
             c::rd_kafka_DeleteGroup_destroy(group);
         };
-        request(client, timeout, send, |event| {
+        request(client, None, timeout, send, |event| {
             let result = c::rd_kafka_event_DeleteGroups_result(event);
             let groups = items(|count| c::rd_kafka_DeleteGroups_result_groups(result, count));
             let error = c::rd_kafka_group_result_error(*groups.first().ok_or(Code::Fail)?);

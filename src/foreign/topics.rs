@@ -49,9 +49,10 @@ pub(crate) fn describe_topics<'t, C: ClientContext>(
 pub(crate) fn describe_topics_with_acls<'t, C: ClientContext>(
     client: &Client<C>,
     topics: impl Iterator<Item = &'t str>,
+    broker: Option<i32>,
     timeout: Duration,
 ) -> Result<Vec<TopicDescription>, Code> {
-    describe(client, topics, None, true, timeout)
+    describe(client, topics, broker, true, timeout)
 }
 
 #[expect(unsafe_code, reason = "rdkafka does not offer the call")]
@@ -72,9 +73,6 @@ fn describe<'t, C: ClientContext>(
         let send = |options, queue| {
             let topics =
                 rd::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
-            if let Some(broker) = broker {
-                rd::rd_kafka_AdminOptions_set_broker(options, broker, std::ptr::null_mut(), 0);
-            }
             if with_acls {
                 // The options accept every setting, so there is no error to free.
                 rd::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
@@ -82,7 +80,7 @@ fn describe<'t, C: ClientContext>(
             rd::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
             rd::rd_kafka_TopicCollection_destroy(topics);
         };
-        request(client, timeout, send, |event| {
+        request(client, broker, timeout, send, |event| {
             let (result, mut count) = (rd::rd_kafka_event_DescribeTopics_result(event), 0);
             let topics = rd::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
             // An omitted topic leaves a null entry, or none if it is among the last.

@@ -77,11 +77,11 @@ impl Inspector {
         if topics.is_empty() {
             return Ok(Vec::new());
         }
-        self.ask(|timeout| {
+        self.ask_connected(|broker, timeout| {
             let (client, names) = (self.client(), topics.iter().copied());
             let described = match with_acls {
-                true => describe_topics_with_acls(client, names, timeout)?,
-                false => describe_topics(client, names, None, timeout)?,
+                true => describe_topics_with_acls(client, names, broker, timeout)?,
+                false => describe_topics(client, names, broker, timeout)?,
             };
             let is_new = |topic: &TopicDescription| match topic.error {
                 Code::NoError => topic.leaders.is_empty(),

@@ -149,14 +149,24 @@ impl Inspector {
             let pause = (retry.pause_after(code)).inspect_err(|_| self.connections.unshare());
             std::thread::sleep(pause?);
             if code == Code::OperationTimedOut && is_connected {
-                // An admin request waits for the controller that the client last heard of.
-                let _ = self
-                    .client()
-                    .fetch_metadata(Some(ANY_TOPIC), Duration::ZERO);
                 timeout = (timeout * 2).min(retry.remaining());
             }
             timeout = timeout.clamp(REQUEST_TIMEOUT, MAX_REQUEST_TIMEOUT);
         }
+    }
+
+    /// Retries an admin request, which also gets a connected broker unless that is a bootstrap server.
+    /// While such a request waits for a connection, librdkafka reconnects without any backoff. The
+    /// metadata request before it does back off, and also finds a new controller.
+    fn ask_connected<T>(
+        &self,
+        mut request: impl FnMut(Option<i32>, Duration) -> Result<T, Code>,
+    ) -> Result<T, RequestError> {
+        self.ask(|timeout| {
+            let response = metadata::fetch_metadata(self.client(), Some(ANY_TOPIC), timeout)?;
+            let broker = response.orig_broker_id();
+            request((broker >= 0).then_some(broker), timeout)
+        })
     }
 
     /// Serves the client's events, which would otherwise accumulate, and rebootstraps it if

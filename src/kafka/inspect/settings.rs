@@ -110,12 +110,14 @@ impl Inspector {
         Ok(settings.map(Option::unwrap_or_default).collect())
     }
 
-    /// The settings of the first broker in the metadata. The others are assumed to match.
+    /// The settings of one broker, if possible a connected one. The others are assumed to match.
     pub(crate) async fn broker_settings(&self) -> Result<BrokerSettings, RequestError> {
         let found = self.detached(|it| {
             let metadata = it.metadata(Some(ANY_TOPIC))?;
-            let broker = metadata.brokers().first().ok_or(Code::AllBrokersDown)?;
-            it.configs(Resource::Broker, &[broker.id().to_string()].into())
+            let first = metadata.brokers().first().ok_or(Code::AllBrokersDown)?;
+            let connected = Some(metadata.orig_broker_id()).filter(|id| *id >= 0);
+            let broker = connected.unwrap_or(first.id());
+            it.configs(Resource::Broker, &[broker.to_string()].into())
         });
         let entries = found.await?.into_values().next().unwrap_or_default();
         Ok(BrokerSettings {
@@ -134,12 +136,14 @@ impl Inspector {
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
-        self.ask(
-            |timeout| match describe_configs(self.client(), kind, names, timeout) {
+        self.ask_connected(|connected, timeout| {
+            // A broker describes only itself.
+            let broker = connected.filter(|_| matches!(kind, Resource::Topic));
+            match describe_configs(self.client(), kind, names, broker, timeout) {
                 Err(Code::UnsupportedFeature | Code::UnsupportedVersion) => Ok(BTreeMap::new()),
                 response => response,
-            },
-        )
+            }
+        })
     }
 }
 
