@@ -349,3 +349,33 @@ fn what_cannot_be_compared_is_not_proven_and_other_changes_are_named() {
         .says(&[&format!("in topic {}, not in {absent}", scene.name)]);
     assert!(!scene.kafka.topics().contains_key(&absent));
 }
+
+#[test]
+#[ignore = "extended"]
+fn a_silent_broker_or_rows_without_records_prove_nothing() {
+    let scene = with_table(
+        fresh(),
+        "create table outbox (id serial primary key, topic text, payload text, sent bool);
+         insert into outbox select n, 'no topic', payload, true from events",
+    );
+    without_payload(init(&scene, &["--install"]))
+        .expect(0)
+        .says(&["not proven: the latest rows of public.outbox become no records"]);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let kafka = silent.local_addr().unwrap().to_string();
+    let (login, path) = (url(&scene, server::USER), file(&scene));
+    let arguments = [
+        "init",
+        "--url",
+        &login,
+        "--bootstrap-servers",
+        &kafka,
+        "--force",
+    ];
+    run_with(
+        &[&arguments[..], &["-o", path.to_str().unwrap()]].concat(),
+        &[PASSWORD],
+    )
+    .expect(0)
+    .says(&["not proven: Kafka is unreachable"]);
+}
