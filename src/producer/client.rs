@@ -22,6 +22,7 @@ use super::reports::Reports;
 use super::spans::Spans;
 use super::transaction::PositionRecord;
 use crate::error::{Failure, Restart};
+use crate::foreign::PausedPartition;
 use crate::kafka::{self, ClientErrors, PolledProducer, Settings};
 use crate::record::{Origin, Record};
 
@@ -144,6 +145,11 @@ impl Client {
         self.reports()
             .record_rejection(kafka::code_of(&error), &message, opaque);
         false
+    }
+
+    /// Builds no request for the partition until the result is dropped.
+    pub(super) fn pause(&self, topic: &str, partition: i32) -> PausedPartition<'_, Reports> {
+        PausedPartition::new(self.client().client(), topic, partition)
     }
 
     /// How many established connections it has lost.

@@ -24,11 +24,12 @@ const PIPELINED_RECORDS: usize = 5;
 /// The maximum size of a batch. librdkafka splits it into requests of `batch.size`.
 const BATCH_BYTES: usize = 3 << 20;
 
-/// The number of records that can be passed to librdkafka before it builds their request. It would
-/// busy-poll for any that miss the request.
-const BATCH_RECORDS: usize = 1_000;
+/// Passing this many records to librdkafka may take longer than it waits to build their request. It
+/// would busy-poll for any that miss the request, so it gets them while their partition is paused.
+const PAUSE_FROM_RECORDS: usize = 300;
 
-/// A partition that has had waiting records for this long needs full requests, even at that cost.
+/// A partition that has had waiting records for this long gets several requests at once, although
+/// librdkafka busy-polls until it has sent the last.
 const BEHIND_AFTER: Duration = Duration::from_millis(50);
 
 /// How long after an acknowledgement the broker is assumed to remember the producer id.
@@ -175,6 +176,8 @@ impl PartitionQueue {
             sent_at: Instant::now(),
         };
         let is_behind = self.since.elapsed() > BEHIND_AFTER;
+        let _paused = (!batch.alone && self.waiting.len() >= PAUSE_FROM_RECORDS)
+            .then(|| client.pause(&self.topic, self.partition));
         let one_request = self.has_old_timestamp && !transactional;
         let old_before_ms = wall_clock_ms() - OLD_TIMESTAMP_MS;
         while let Some(record) = self.waiting.pop_front() {
@@ -186,10 +189,10 @@ impl PartitionQueue {
             let fills_request = |next: &QueuedRecord| {
                 batch.bytes + next.size + (batch.records + 1) * RECORD_OVERHEAD > client.batch_bytes
             };
-            let ends_batch =
-                |next: &QueuedRecord| next.alone || (one_request && fills_request(next));
+            let ends_batch = |next: &QueuedRecord| {
+                next.alone || ((one_request || !is_behind) && fills_request(next))
+            };
             let is_last = batch.alone
-                || (batch.records >= BATCH_RECORDS && !is_behind)
                 || batch.bytes >= BATCH_BYTES
                 || self.waiting.front().is_none_or(ends_batch);
             if !client.send((&self.topic, self.partition), &record, is_last) || is_last {
