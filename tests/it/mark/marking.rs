@@ -809,11 +809,8 @@ fn a_migration_does_not_wait_while_a_sweep_reads_kafka() {
         .unwrap();
     producer.flush(wait::SOON).unwrap();
     let mut walpost = outbox.start();
-    let scanning = "select count(*) from pg_stat_activity
-                    where datname = current_database() and query like 'WITH RECURSIVE%ROLLBACK TO unlocked'";
-    wait::until("the sweep has read the rows", wait::SOON, || {
-        outbox.scene.number(scanning) == Some(1)
-    });
+    // The sweep has read the rows by then.
+    walpost.wait_log("waiting for it to end");
     outbox
         .scene
         .sql("set lock_timeout = '30s'; alter table outbox alter marks type bigint");
