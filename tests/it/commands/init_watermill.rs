@@ -96,7 +96,9 @@ fn its_consumer_receives_each_message_once_across_a_cut_over_and_a_rollback() {
         "--install --table {table} --topic {topic} --no-key --headers-column metadata \
          --header uuid:_watermill_message_uuid"
     );
-    init(&scene, &options.split(' ').collect::<Vec<_>>()).expect(0);
+    init(&scene, &options.split(' ').collect::<Vec<_>>())
+        .expect(0)
+        .says(&["identical for"]);
     run(&["check"]);
     relay.stop();
     let cut_over = wait_marked(PHASE);
