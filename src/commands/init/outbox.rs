@@ -103,6 +103,9 @@ pub(super) async fn find(
         )));
     }
     let polled = polled::examine(session, &label, (relay, filter), dialogue).await?;
+    if let Some(filter) = &polled.filter {
+        outbox.name = survey::tagged(&outbox.name, &filter.tag);
+    }
     outbox.table = Some(polled.table.clone());
     outbox.polled = Some(polled);
     Ok(outbox)

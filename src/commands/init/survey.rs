@@ -5,7 +5,6 @@ use super::InitRequest;
 use super::dialogue::Dialogue;
 use super::install::ROLE;
 use super::outbox::Outbox;
-use super::polled::Polled;
 use crate::error::Failure;
 use crate::postgres::{Session, is_refusal};
 use crate::source::OutboxTable;
@@ -118,15 +117,10 @@ pub(super) async fn stream(
     outbox: &Outbox,
 ) -> Result<Stream, Failure> {
     let Outbox { name, others, .. } = outbox;
-    let publication = match (&outbox.table, &outbox.polled) {
-        (
-            Some(table),
-            Some(Polled {
-                filter: Some(filter),
-                ..
-            }),
-        ) => filter.publication(session, table).await?,
-        (Some(table), polled) => publication_of(session, table, polled.is_some()).await?,
+    let filter = outbox.polled.as_ref().and_then(|it| it.filter.as_ref());
+    let publication = match (&outbox.table, filter) {
+        (Some(table), Some(filter)) => filter.publication(session, table).await?,
+        (Some(table), None) => publication_of(session, table, outbox.polled.is_some()).await?,
         (None, _) => None,
     };
     // A table that nobody publishes is behind no slot.
@@ -159,9 +153,12 @@ pub(super) async fn stream(
     let is_foreign = !is_own(&slot)
         && free(session, &slot, "slot_name FROM pg_replication_slots").await? != slot;
     let published = publication.is_some();
+    let usual = filter.map_or(PUBLICATION.to_owned(), |it| {
+        format!("{PUBLICATION}_{}", it.tag)
+    });
     let publication = match publication {
         Some(publication) => publication,
-        None => free(session, PUBLICATION, "pubname FROM pg_publication").await?,
+        None => free(session, &usual, "pubname FROM pg_publication").await?,
     };
     Ok(Stream {
         slot,
@@ -233,6 +230,12 @@ async fn free(session: &Session, name: &str, catalog: &str) -> Result<String, Fa
         .unwrap_or_default())
 }
 
+/// The name of a connector with a row filter. Connectors with other rows must share neither offsets nor
+/// a slot, so it is short enough for [`slot_name`] to keep the tag.
+pub(super) fn tagged(name: &str, tag: &str) -> String {
+    format!("{name:.41}-{tag}")
+}
+
 /// What a slot may be called, made of the connector's name.
 fn slot_name(name: &str) -> String {
     let plain = |c: char| match c.to_ascii_lowercase() {
@@ -246,7 +249,18 @@ fn slot_name(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::slot_name;
+    use super::{slot_name, tagged};
+
+    #[test]
+    fn a_slot_name_keeps_the_tag_of_a_filter() {
+        for name in ["shop", "shop.public.outbox", &"x".repeat(99)] {
+            let slot = slot_name(&tagged(name, "0123abcd"));
+            assert!(
+                slot.ends_with("_0123abcd_outbox") && slot.len() < 60,
+                "{slot}"
+            );
+        }
+    }
 
     #[test]
     fn any_name_makes_a_slot_name() {

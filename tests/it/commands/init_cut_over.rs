@@ -1,7 +1,7 @@
 //! `walpost init` and `check` against the records of an old relay. Each relay is imitated by a query that
 //! returns the key, the value and the headers of its records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
@@ -174,6 +174,7 @@ fn where_leaves_the_rows_of_other_handlers_alone() {
         )
     };
     scene.sql(&insert("-backlog"));
+    let mut publications = BTreeSet::new();
     for condition in [
         "handler_id = 'kafka' OR handler_id = '$$'",
         "(handler_id='kafka' or handler_id='$$')",
@@ -184,11 +185,9 @@ fn where_leaves_the_rows_of_other_handlers_alone() {
         );
         let done = done.expect(0).says(&["identical for 8 records"]);
         assert!(!done.stderr.contains("give --where"), "{done:?}");
-        assert_eq!(
-            property(&scene, "publication.name").unwrap(),
-            "dbz_publication_2"
-        );
+        publications.insert(property(&scene, "publication.name").unwrap());
     }
+    assert_eq!(publications.len(), 1);
     let mut running = start(&scene);
     scene.sql(&insert("-streamed"));
     let unsent = |scene: &mut Scene, rows: i64| {
@@ -218,6 +217,36 @@ fn where_leaves_the_rows_of_other_handlers_alone() {
     );
     // The filter's column is not in the replica identity.
     scene.sql("update outbox_record set status = 'COMPLETED'; delete from outbox_record");
+}
+
+#[test]
+#[ignore = "extended"]
+fn each_condition_has_its_own_name_slot_and_publication() {
+    let mut scene = with_table(
+        Scene::bare("init", Postgres::at_least(15, &[]), Kafka::shared()),
+        "create table outbox (id serial primary key, payload text, h varchar(9), sent bool)",
+    );
+    let mut names = |options: &[&str]| {
+        install(&scene, options).expect(0);
+        let written = std::fs::read_to_string(file(&scene)).unwrap();
+        let written: serde_json::Value = serde_json::from_str(&written).unwrap();
+        let slot = property(&scene, "slot.name").unwrap();
+        // As if the connector had run.
+        scene.sql(&format!(
+            "select pg_create_logical_replication_slot('{slot}', 'pgoutput')
+             where not exists (select from pg_replication_slots where slot_name = '{slot}')"
+        ));
+        let publication = property(&scene, "publication.name").unwrap_or_default();
+        [written["name"].to_string(), slot, publication]
+    };
+    let a = names(&["--no-key", "--where", "h = 'a'"]);
+    let b = names(&["--no-key", "--where", "h = 'b'"]);
+    let all = names(&["--no-key"]);
+    for ((a, b), all) in a.iter().zip(&b).zip(&all) {
+        assert!(a != b && a != all && b != all, "{a} {b} {all}");
+    }
+    assert_eq!(names(&["--no-key", "--where", "(H='a')"]), a);
+    assert_eq!(names(&["--no-key"]), all);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `--where`: the rows that belong to the connector.
 
 use crate::error::Failure;
+use crate::kafka::murmur2;
 use crate::postgres::{Session, literal};
 use crate::source::OutboxTable;
 
@@ -10,14 +11,17 @@ const ROW_FILTERS_SINCE: u32 = 150_000;
 pub(in crate::commands::init) struct Filter {
     /// The condition, in parentheses.
     pub(super) sql: String,
+    /// A hash of the table and the condition, for the names of the connector and its objects.
+    pub(in crate::commands::init) tag: String,
     plan: Vec<String>,
 }
 
 /// How Postgres understands a condition, whatever its spelling. Inside CASE, text that is more than one
-/// expression, such as `a) OR (b`, is a syntax error.
+/// expression, such as `a) OR (b`, is a syntax error. Without a scan, statistics do not change the plan.
 async fn plan(session: &Session, table: &str, condition: &str) -> Result<Vec<String>, Failure> {
     let sql = format!(
-        "EXPLAIN (VERBOSE, COSTS OFF) SELECT CASE WHEN {condition} THEN 1 END FROM ONLY {table}"
+        "EXPLAIN (VERBOSE, COSTS OFF) SELECT CASE WHEN {condition} THEN 1 END FROM ONLY {table} \
+         WHERE false"
     );
     let rows = session.rows("evaluate --where", &sql).await?;
     let lines = rows.iter().filter_map(|row| row.get(0));
@@ -33,8 +37,11 @@ impl Filter {
                 "--where needs Postgres 15 or later, which has row filters in publications",
             ));
         }
+        let plan = plan(session, table, text).await?;
+        let hash = murmur2(format!("{table} {}", plan.join("\n")).as_bytes());
         Ok(Self {
-            plan: plan(session, table, text).await?,
+            tag: format!("{hash:08x}"),
+            plan,
             sql: format!("({text})"),
         })
     }
