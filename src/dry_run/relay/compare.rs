@@ -186,12 +186,12 @@ impl Evidence {
         self.topics.values().flat_map(|topic| &topic.records)
     }
 
-    /// Whether the row's record would have been found. Nothing identifies a tombstone.
-    fn covers(&self, row: &Row) -> bool {
+    /// Whether the row's record should be among the latest ones. Nothing identifies a tombstone.
+    fn expects(&self, row: &Row) -> bool {
         let topic = self.topics.get(&row.record.topic);
         !self.is_unmarked
             && row.record.value.shape != Shape::Null
-            && topic.is_some_and(|it| it.covers(row))
+            && topic.is_some_and(|it| !it.records.is_empty())
     }
 
     /// The result if no sent row is in its topic.
@@ -200,11 +200,7 @@ impl Evidence {
             None => NO_RECORDS,
             Some(_) => "none of the recently sent rows is among the latest records of its topic",
         });
-        let mut lacking = self.sent.iter().filter(|row| self.covers(row)).count();
-        // The sample reaches far enough if it has most of the rows that count as unsent.
-        if 2 * self.pairs(&self.unsent).len() > self.unsent.len() {
-            lacking = self.sent.len();
-        }
+        let lacking = self.sent.iter().filter(|row| self.expects(row)).count();
         comparison.marker = (lacking > 0).then_some(MarkerDoubt::Lacking(lacking));
 
         let rows: Vec<_> = self.sent.iter().enumerate().collect();
@@ -239,7 +235,7 @@ impl Evidence {
             let has_records = |topic: &Topic| !topic.records.is_empty();
             let is_between =
                 *index < oldest && (self.topics.get(&row.record.topic)).is_some_and(has_records);
-            !found.contains(index) && (is_between || self.covers(row))
+            !found.contains(index) && (is_between || self.expects(row))
         });
         let lacking: Vec<&Row> = lacking.map(|(_, row)| row).collect();
         let found: Vec<&Row> = found.iter().map(|index| &self.sent[*index]).collect();
@@ -253,7 +249,7 @@ impl Evidence {
         };
         let columns = column_names(&self.sent.iter().collect::<Vec<_>>());
         let columns: Vec<&str> = columns.into_iter().filter(separates).collect();
-        let certain = lacking.iter().filter(|row| self.covers(row)).count();
+        let certain = lacking.iter().filter(|row| self.expects(row)).count();
         match () {
             () if lacking.is_empty() => None,
             () if !columns.is_empty() => Some(format!(

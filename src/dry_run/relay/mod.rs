@@ -22,7 +22,6 @@ use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::kafka::KeyPartitioner;
 use crate::lsn::{Lsn, ResumePoint};
-use crate::outbox::timestamp_micros;
 use crate::postgres::row::Cell;
 use crate::recovery::outbox_tables;
 use crate::source::row::{Change, Event, Operation};
@@ -33,8 +32,6 @@ const ROWS: usize = 200;
 /// More than [`ROWS`], since partitions fill unevenly and other producers may share a topic.
 const RECORDS_PER_TOPIC: usize = 2000;
 const MAX_TOPICS: usize = 20;
-/// A time without a zone may be this far ahead of UTC.
-const MAX_ZONE_OFFSET_MS: i64 = 14 * 3_600_000;
 const BYTEA: u32 = 17;
 const TIME_TYPES: [u32; 3] = [1082, 1114, 1184];
 
@@ -155,21 +152,18 @@ async fn route_rows(
     router: &mut Router,
     table: &ComparedTable,
 ) -> Result<Vec<Row>, Failure> {
-    let ahead = i64::from(table.columns.time_is_local) * MAX_ZONE_OFFSET_MS;
     let (mut rows, mut read) = (Vec::new(), 0);
     while reader.ask().await? {
         match reader.next_row()? {
             Some(RowEvent::Relation(it)) => drop(router.route(Event::Relation(it)).await?),
-            Some(RowEvent::Row(change, details)) => {
+            Some(RowEvent::Row(change, _)) => {
                 read += 1;
-                let time_us = details.time.and_then(timestamp_micros);
                 if let Some(Verdict::Publish(record, ..)) =
                     router.route(Event::Change(change)).await?
                 {
                     rows.push(Row {
                         record: Message::new(&record),
                         columns: columns(&change),
-                        time_ms: time_us.map(|it| it / 1000 - ahead),
                     });
                 }
             }

@@ -11,10 +11,6 @@ use crate::record::Record;
 const MIN_ID_BYTES: usize = 12;
 /// Fewer similar records may be another producer's.
 const MIN_SIMILAR: usize = 3;
-/// The clocks of Postgres and of the relay may differ by this much.
-const CLOCK_SKEW_MS: i64 = 60_000;
-/// A row that is this much older than a topic's first record may have gone to an earlier topic.
-const RECENT_MS: i64 = 2 * 24 * 3_600_000;
 
 /// A record, from Kafka or from the router.
 #[derive(Debug)]
@@ -58,8 +54,6 @@ pub(super) struct Row {
     pub(super) record: Message,
     /// Without timestamps. NULL is absent.
     pub(super) columns: BTreeMap<String, Vec<u8>>,
-    /// The earliest time at which it may have been inserted.
-    pub(super) time_ms: Option<i64>,
 }
 
 impl Row {
@@ -74,37 +68,20 @@ impl Row {
 pub(super) struct Topic {
     pub(super) partition_count: u32,
     pub(super) records: Vec<Message>,
-    /// By partition: the first offset, its timestamp, and the last offset.
-    ranges: BTreeMap<Option<i32>, (i64, Option<i64>, i64)>,
-    /// Offsets are missing between the records, so compaction may have removed some.
-    has_gaps: bool,
+    /// The first sampled offset of each partition.
+    starts: BTreeMap<Option<i32>, i64>,
 }
 
 impl Topic {
     /// A partition's records must arrive in order.
     pub(super) fn add(&mut self, record: &Record<'_>, offset: i64) {
-        let range = self.ranges.entry(record.partition);
-        let (_, _, last) = range.or_insert((offset, record.timestamp_ms, offset));
-        self.has_gaps |= offset > *last + 1;
-        *last = offset;
+        self.starts.entry(record.partition).or_insert(offset);
         self.records.push(Message::new(record));
     }
 
-    /// Whether the sample would have the row's record, if the relay had sent the row here.
-    pub(super) fn covers(&self, row: &Row) -> bool {
-        let is_overwritten = || self.records.iter().any(|it| it.key == row.record.key);
-        let times = || row.time_ms.into_iter();
-        let mut ranges = self.ranges.values();
-        let is_recent = |(_, first, _): &_| times().all(|time| Some(time + RECENT_MS) >= *first);
-        let is_within = |(offset, first, _): &(i64, Option<i64>, i64)| {
-            *offset == 0
-                || times()
-                    .zip(*first)
-                    .any(|(time, first)| time >= first + CLOCK_SKEW_MS)
-        };
-        ranges.clone().any(is_recent)
-            && ranges.all(is_within)
-            && !(self.has_gaps && is_overwritten())
+    /// Whether the sample starts with the topic's first records.
+    pub(super) fn is_whole(&self) -> bool {
+        self.starts.values().all(|offset| *offset == 0)
     }
 }
 
@@ -215,6 +192,14 @@ pub(super) fn find<'a>(rows: &[(usize, &'a Row)], topic: &'a Topic) -> Vec<Pair<
     let similar = pairs.iter().filter(|it| !it.has_equal_value()).count();
     let is_the_rule = similar >= MIN_SIMILAR.min(rows.len())
         && (pairs.iter()).all(|it| !it.has_equal_value() || it.may_be_own());
-    pairs.retain(|it| it.has_equal_value() || is_the_rule || topic.covers(it.row));
+    // The sample reaches a row's record if it has that of an older row in the same partition.
+    let equal = pairs.iter().filter(|it| it.has_equal_value());
+    let oldest: BTreeMap<_, _> = equal.map(|it| (it.record.partition, it.index)).collect();
+    let is_reached = |it: &Pair<'_>| {
+        let is_placed =
+            topic.partition_count == 1 || (it.has_equal_key() && it.record.key.is_some());
+        is_placed && oldest.get(&it.record.partition) > Some(&it.index)
+    };
+    pairs.retain(|it| it.has_equal_value() || is_the_rule || topic.is_whole() || is_reached(it));
     pairs
 }

@@ -6,7 +6,6 @@ use crate::kafka::KeyPartitioner;
 use crate::record::{Header, Record};
 
 const NOW: i64 = 1_800_000_000_000;
-const HOUR: i64 = 3_600_000;
 const EVENTS: std::ops::Range<u32> = 0..6;
 
 /// The key, the value and the headers of an event, in which `#` stands for its number.
@@ -50,7 +49,6 @@ fn rows(template: Template<'_>, events: std::ops::Range<u32>) -> Vec<Row> {
             columns: columns
                 .map(|(name, value)| (name.to_owned(), value.into_bytes()))
                 .into(),
-            time_ms: Some(NOW),
         }
     };
     events.rev().map(row).collect()
@@ -251,6 +249,10 @@ fn records_of_walpost_and_of_other_producers_prove_nothing() {
     let records = EVENTS.map(|n| record(if n < 2 { WRAPPED } else { OURS }, n));
     mixed.topics = [topic("orders", 0, records)].into();
     expect(&mixed, &["2 values differ"]);
+    // The relay wraps some events, in a topic whose first records are gone.
+    let records = EVENTS.map(|n| record(if n == 3 { WRAPPED } else { BARE }, n));
+    mixed.topics = [topic("orders", 5000, records)].into();
+    expect(&mixed, &["1 values differ"]);
     // It has run with another file.
     let mut rerun = evidence(OURS, &[("key-#", WRAPPED.1, &[ID])]);
     expect(&rerun, &["wraps"]);
@@ -272,27 +274,21 @@ fn records_of_walpost_and_of_other_producers_prove_nothing() {
 }
 
 #[test]
-fn only_rows_that_the_sample_would_have_count_as_lacking() {
-    let cases = [
-        (0, Some(NOW), true),
-        (0, None, true),
-        (0, Some(NOW - 100 * HOUR), false),
-        (5000, Some(NOW + HOUR), true),
-        (5000, Some(NOW - HOUR), false),
-        (5000, None, false),
+fn the_marker_is_in_doubt_if_a_topic_with_records_has_no_sent_row() {
+    let tombstone = ("key-#", "", &[ID][..]);
+    let cases: [(Template<'_>, &[Template<'_>], i64, bool); 4] = [
+        (OURS, &[FOREIGN], 0, true),
+        (OURS, &[FOREIGN], 5000, true),
+        (OURS, &[], 0, false),
+        (tombstone, &[FOREIGN], 0, false),
     ];
-    for (offset, time_ms, is_lacking) in cases {
-        let mut evidence = evidence(OURS, &[]);
-        evidence.topics = [topic("orders", offset, all(&[FOREIGN]))].into();
-        evidence
-            .sent
-            .iter_mut()
-            .for_each(|row| row.time_ms = time_ms);
-        let doubt = expect(&evidence, &["not proven: none of"]).marker;
+    for (ours, producers, offset, is_lacking) in cases {
+        let mut evidence = evidence(ours, &[]);
+        evidence.topics = [topic("orders", offset, all(producers))].into();
         assert_eq!(
-            doubt,
+            expect(&evidence, &["not proven"]).marker,
             is_lacking.then_some(MarkerDoubt::Lacking(6)),
-            "{offset} {time_ms:?}"
+            "{ours:?} {producers:?} {offset}"
         );
     }
     let mut unmarked = evidence(OURS, &[FOREIGN]);

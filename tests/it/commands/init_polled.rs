@@ -152,7 +152,7 @@ fn unsent_rows_arrive_as_the_relay_would_send_them() {
            insert into outbox (payload, created_at, status, headers, kind) values
              ('\xff02', '2020-01-02', 'NEW', null, null),
              ('\xff01', '2020-01-01', 'NEW', '{{"tenant": "a"}}', 'Placed'),
-             ('\xff00', '2019-01-01', 'SENT', null, null);
+             ('old', '2019-01-01', 'SENT', null, null);
            create publication dbz_publication for table outbox"#
     ));
     init(&scene, &[])
