@@ -139,7 +139,9 @@ impl Evidence {
         }
         let differences = differences(&pairs, &self.topics, partitioner);
         let respelled = count(&pairs, |it| it.relation == Relation::Respelled);
-        let mut remarks = Vec::from_iter(self.lacking_rows(&found));
+        let (gap, separation) = self.lacking_rows(&found);
+        let mut remarks = Vec::from_iter(separation);
+        remarks.extend(gap.clone().filter(|_| !differences.is_empty()));
         if respelled > 0 {
             remarks.push(format!(
                 "{respelled} values are equal JSON in another spelling, such as spacing or the order \
@@ -157,7 +159,7 @@ impl Evidence {
                  them the relay writes"
                     .to_owned(),
             ),
-            () => Likeness::Identical(pairs.len()),
+            () => gap.map_or(Likeness::Identical(pairs.len()), Likeness::NotProven),
         };
         Comparison {
             is_conclusive: !matches!(likeness, Likeness::NotProven(_)),
@@ -226,17 +228,33 @@ impl Evidence {
         comparison
     }
 
-    /// A warning if Kafka has only some of the sent rows.
-    fn lacking_rows(&self, found: &[Pair<'_>]) -> Option<String> {
+    /// If Kafka has only some of the sent rows: which it lacks, and a warning if a column tells them apart.
+    fn lacking_rows(&self, found: &[Pair<'_>]) -> (Option<String>, Option<String>) {
         let found: BTreeSet<usize> = found.iter().map(|pair| pair.index).collect();
-        let oldest = *found.last()?;
-        let rows = self.sent.iter().enumerate();
-        let lacking = rows.filter(|(index, row)| {
-            let has_records = |topic: &Topic| !topic.records.is_empty();
-            let is_between =
-                *index < oldest && (self.topics.get(&row.record.topic)).is_some_and(has_records);
-            !found.contains(index) && (is_between || self.expects(row))
+        let (Some(&newest), Some(&oldest)) = (found.first(), found.last()) else {
+            return (None, None);
+        };
+        // Without a marker, the relay may not have reached the newest rows.
+        let start = if self.is_unmarked { newest } else { 0 };
+        let rows = self.sent.iter().enumerate().skip(start);
+        let rows = rows.filter(|(index, _)| !found.contains(index));
+        let newer = rows.clone().filter(|(index, _)| *index < oldest);
+        let topics: Vec<&String> = newer.map(|(_, row)| &row.record.topic).collect();
+        let gap = (!topics.is_empty()).then(|| {
+            format!(
+                "Kafka lacks {} of the {} latest sent rows, in topic {}",
+                topics.len(),
+                topics.len() + found.len(),
+                joined(&topics)
+            )
         });
+        // An older row may precede the sample.
+        let is_whole = |row: &Row| {
+            self.topics
+                .get(&row.record.topic)
+                .is_none_or(Topic::is_whole)
+        };
+        let lacking = rows.filter(|(index, row)| *index < oldest || is_whole(row));
         let lacking: Vec<&Row> = lacking.map(|(_, row)| row).collect();
         let found: Vec<&Row> = found.iter().map(|index| &self.sent[*index]).collect();
         let separates = |name: &&str| {
@@ -249,19 +267,17 @@ impl Evidence {
         };
         let columns = column_names(&self.sent.iter().collect::<Vec<_>>());
         let columns: Vec<&str> = columns.into_iter().filter(separates).collect();
-        let certain = lacking.iter().filter(|row| self.expects(row)).count();
-        match () {
-            () if lacking.is_empty() => None,
-            () if !columns.is_empty() => Some(format!(
-                "{} separates the {} sent rows that Kafka has from the {} that it lacks; if the relay \
-                 sends only some rows, give --where",
+        let separation = (!lacking.is_empty() && !columns.is_empty()).then(|| {
+            format!(
+                "{} separates the {} sent rows that Kafka has from the {} that it lacks; either the \
+                 relay sends only some rows (give --where), or it converts or routes the others \
+                 differently, and --where would stop them",
                 columns.join(", "),
                 found.len(),
                 lacking.len()
-            )),
-            () => (certain > 0)
-                .then(|| format!("Kafka lacks {certain} of the recent rows that count as sent")),
-        }
+            )
+        });
+        (gap, separation)
     }
 
     /// Without sent rows, compares unsent rows with the records of other events.

@@ -305,28 +305,39 @@ fn the_marker_is_in_doubt_if_a_topic_with_records_has_no_sent_row() {
 }
 
 #[test]
-fn rows_that_kafka_lacks_are_reported_unless_compaction_explains_them() {
-    let with = |events: &[u32], ours, relay| {
-        let mut evidence = evidence(ours, &[]);
+fn a_lacking_row_that_is_newer_than_a_found_one_prevents_a_proof() {
+    let cases: [(&[u32], &[&str]); 4] = [
+        (
+            &[0, 2, 4],
+            &[
+                "not proven: Kafka lacks 3 of the 6",
+                "parity separates the 3 sent rows",
+                "(give --where), or it converts or routes",
+            ],
+        ),
+        (&[0, 5], &["not proven: Kafka lacks 4 of the 6"]),
+        (&[2, 3, 4], &["not proven: Kafka lacks 1 of the 4"]),
+        (&[3, 4, 5], &["identical for 3"]),
+    ];
+    let with = |events: &[u32], relay| {
+        let mut evidence = evidence(OURS, &[]);
         evidence.topics = [topic("orders", 0, events.iter().map(|n| record(relay, *n)))].into();
         evidence
     };
+    for (events, texts) in cases {
+        let comparison = expect(&with(events, BARE), texts);
+        assert!(!comparison.changes_values() && comparison.marker.is_none());
+    }
+    let traced = ("key-#", PAYLOAD, &[("trace", "t")][..]);
+    expect(&with(&[0, 5], traced), &["different", "Kafka lacks 4 of"]);
+    let mut unmarked = with(&[2, 3, 4], BARE);
+    unmarked.is_unmarked = true;
+    expect(&unmarked, &["identical for 3"]);
+    let mut split = evidence(OURS, &[BARE]);
+    split.sent[1].record.topic = "absent".to_owned();
     expect(
-        &with(&[0, 2, 4], OURS, BARE),
-        &["identical for 3", "parity separates the 3 sent rows"],
-    );
-    expect(&with(&[0, 1, 2, 5], OURS, BARE), &["Kafka lacks 2 of"]);
-    let one_key = ("k", PAYLOAD, &[][..]);
-    let mut compacted = with(&[0], one_key, one_key);
-    let mut last = record(one_key, 5);
-    last.partition = Some(0);
-    compacted
-        .topics
-        .values_mut()
-        .for_each(|it| it.add(&last, 5));
-    assert_eq!(
-        expect(&compacted, &["identical for 2"]).warnings().count(),
-        0
+        &split,
+        &["not proven: Kafka lacks 1 of the 6 latest sent rows, in topic absent"],
     );
 }
 
