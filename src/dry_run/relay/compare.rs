@@ -283,7 +283,15 @@ impl Evidence {
     /// Without sent rows, compares unsent rows with the records of other events.
     fn compare_shapes(&self) -> Comparison {
         if self.unsent.is_empty() {
-            return Comparison::not_proven("the table has no row to compare");
+            let mut comparison = Comparison::not_proven("the table has no row to compare");
+            if !self.deletes && !self.is_unmarked && self.records().next().is_some() {
+                comparison.remarks.push(
+                    "no row shows the sent marker, although the topics have records; if the relay \
+                     deletes sent rows, give --delete-sent"
+                        .to_owned(),
+                );
+            }
+            return comparison;
         }
         let mut pairs = Vec::new();
         for record in self.records() {

@@ -402,3 +402,21 @@ fn without_sent_rows_header_names_and_shapes_are_compared() {
     (running.sent, running.unsent, running.has_run) = (Vec::new(), rows(OURS, 10..12), true);
     expect(&running, &["may be walpost's own"]);
 }
+
+#[test]
+fn an_empty_table_beside_records_causes_a_warning_about_its_marker() {
+    let cases: [(&[Template<'_>], bool, bool, bool); 4] = [
+        (&[BARE], false, false, true),
+        (&[], false, false, false),
+        (&[BARE], true, false, false),
+        (&[BARE], false, true, false),
+    ];
+    for (producers, deletes, is_unmarked, warns) in cases {
+        let mut evidence = evidence(OURS, producers);
+        (evidence.sent, evidence.deletes, evidence.is_unmarked) =
+            (Vec::new(), deletes, is_unmarked);
+        let comparison = expect(&evidence, &["not proven: the table has no row"]);
+        let has_warning = comparison.warnings().any(|it| it.contains("--delete-sent"));
+        assert_eq!((has_warning, comparison.marker), (warns, None));
+    }
+}
