@@ -10,6 +10,7 @@ use crate::config::internal::Connector;
 use crate::config::{LoadRequest, load_unwritten};
 use crate::dry_run::relay::{Comparison, MarkerDoubt, RelaySample};
 use crate::error::Failure;
+use crate::postgres::sqlstate;
 
 /// The options about a polling relay that [`super::RelayOptions`], a released type, lacks.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -51,6 +52,19 @@ pub(super) async fn sample(
 }
 
 impl CutOverOptions {
+    /// Explains an installation that failed because a row filter allows less than a query.
+    pub(super) fn explain(&self, failure: Failure) -> Failure {
+        const FEATURE_NOT_SUPPORTED: &str = "0A000";
+        if self.filter.is_none() || sqlstate(&failure) != Some(FEATURE_NOT_SUPPORTED) {
+            return failure;
+        }
+        Failure::config(format!(
+            "nothing was changed: {failure}; --where may use only columns of built-in types (no \
+             enums or domains), constants, and immutable built-in operators and functions; for a \
+             varchar column, write v = 'a' OR v = 'b' instead of IN"
+        ))
+    }
+
     /// Reports the comparison and the warnings. Fails if `init` must not go on.
     pub(super) fn decide(
         &self,

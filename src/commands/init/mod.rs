@@ -156,7 +156,8 @@ pub(crate) async fn init_cut_over(
     }
     let rights = survey::rights(&session, table.as_ref(), &stream).await?;
     let plan = Plan::new(table.as_ref(), &stream, &rights, request.sample, polled);
-    let login = install(&session, request, dialogue, &plan, login).await?;
+    let login = install(&session, request, dialogue, &plan, login).await;
+    let login = login.map_err(|failure| cut_over.explain(failure))?;
     if login.database.user != rights.role {
         dialogue.tell(format!(
             "warning: no dedicated role was created, so the file uses your own credentials (role \

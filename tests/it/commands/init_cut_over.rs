@@ -226,6 +226,8 @@ fn each_condition_has_its_own_name_slot_and_publication() {
         Scene::bare("init", Postgres::at_least(15, &[]), Kafka::shared()),
         "create table outbox (id serial primary key, payload text, h varchar(9), sent bool)",
     );
+    let list = ["--no-key", "--where", "h IN ('a', 'c')"];
+    is_rejected(&mut scene, &list, &["no enums", "instead of IN"]);
     let mut names = |options: &[&str]| {
         install(&scene, options).expect(0);
         let written = std::fs::read_to_string(file(&scene)).unwrap();
