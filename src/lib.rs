@@ -49,6 +49,7 @@ pub mod redact;
 mod registry;
 #[cfg(feature = "sabotage")]
 mod sabotage;
+mod shell;
 mod sink;
 pub mod source;
 pub mod state;

@@ -1,6 +1,7 @@
 //! Commands that an operator can paste into a shell.
 
 use crate::config::internal::{Config, Connector};
+pub(super) use crate::shell::quoted;
 
 /// The command that applies `words` to a connector of `config`, with the files that it was loaded from.
 pub(super) fn command(config: &Config, connector: &Connector, words: &[&str]) -> String {
@@ -29,15 +30,6 @@ fn option(name: &str, value: &str) -> String {
 pub(super) fn program() -> String {
     let program = std::env::args_os().next();
     program.map_or("walpost".to_owned(), |name| quoted(&name.to_string_lossy()))
-}
-
-/// Quotes what a shell would take apart.
-pub(super) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+=,".contains(c);
-    match !word.is_empty() && word.chars().all(plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
 }
 
 #[cfg(test)]

@@ -24,31 +24,35 @@ pub(crate) struct CutOverOptions {
     accept_differences: bool,
 }
 
-/// `pairs` are those of the new file, without a password.
+/// `pairs` are those of the new file, without a password. Fails if they are invalid.
 pub(super) async fn sample(
     request: &InitRequest,
     pairs: Pairs,
     login: &Login,
     polled: &Polled,
-) -> RelaySample {
+) -> Result<RelaySample, Failure> {
     let files = LoadRequest {
         worker_file: request.worker.clone(),
         connector_files: Vec::new(),
         environment: request.environment.clone(),
     };
-    let config = load_unwritten(&files, pairs).map(|loaded| loaded.config);
-    // The problems are reported once the file is written.
-    let loaded = config.as_ref().map(|it| (&it.worker, &it.connectors[..]));
-    let Ok((worker, [Connector::Source(source)])) = loaded else {
-        return RelaySample::unavailable("the configuration is invalid".to_owned());
+    let loaded = load_unwritten(&files, pairs).map_err(|problems| {
+        let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        Failure::config(format!("nothing was changed: {}", problems.join("\n  ")))
+    })?;
+    let worker = &loaded.config.worker;
+    let [Connector::Source(source)] = &loaded.config.connectors[..] else {
+        return Err(Failure::internal("the new file defines no source"));
     };
     let answer = tokio::time::timeout(KAFKA, probe(worker, source)).await;
     if let Err(failure) = answer.unwrap_or_else(|_| Err(Failure::retriable("timed out"))) {
-        return RelaySample::unavailable(format!("Kafka is unreachable ({failure})"));
+        return Ok(RelaySample::unavailable(format!(
+            "Kafka is unreachable ({failure})"
+        )));
     }
     let mut source = (**source).clone();
     source.database.clone_from(&login.database);
-    RelaySample::read(&source, &polled.rows, &polled.topics).await
+    Ok(RelaySample::read(&source, &polled.rows, &polled.topics).await)
 }
 
 impl CutOverOptions {

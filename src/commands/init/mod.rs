@@ -141,7 +141,7 @@ pub(crate) async fn init_cut_over(
             Some(polled),
             None,
         ));
-        let sample = cut_over::sample(request, pairs, &login, polled).await;
+        let sample = cut_over::sample(request, pairs, &login, polled).await?;
         if !polled.table.columns.aggregate_id.is_empty() {
             (chosen, explanation) = partitioner::choose(&sample.keys, chosen);
             if polled.topics.is_empty() && chosen.is_none() {

@@ -5,6 +5,7 @@ use super::polled::{self, Polled, RelayOptions, Signs};
 use super::{InitRequest, survey};
 use crate::error::Failure;
 use crate::postgres::Session;
+use crate::shell::quoted;
 use crate::source::OutboxTable;
 
 #[derive(Debug)]
@@ -85,7 +86,7 @@ pub(super) async fn find(
             if let Some(topic) = topic {
                 dialogue.tell(format!(
                     "warning: the topics have Debezium's names, and {topic} is not used; if a polling \
-                     relay reads this table, give --delete-sent, or --topic '{{{topic}}}'"
+                     relay reads this table, give --delete-sent, or --topic {}", quoted(&format!("{{{topic}}}"))
                 ));
             }
             // Offsets are stored under the name, so a polled table elsewhere must not change it.

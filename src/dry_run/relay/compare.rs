@@ -6,6 +6,7 @@ use std::fmt;
 use super::pairs::{self, Message, Pair, Row, Topic};
 use super::value::{Relation, Shape};
 use crate::kafka::KeyPartitioner;
+use crate::shell::quoted;
 
 /// A column with more values does not divide the rows into kinds.
 const MAX_KINDS: usize = 10;
@@ -486,16 +487,21 @@ fn lost_headers<'a>(
     lost: &BTreeSet<&String>,
     column_of: impl Fn(&str) -> Option<&'a str>,
 ) -> Option<(Part, String)> {
+    // The property separates with : and , trims its parts, and resolves placeholders.
+    let is_expressible = |text: &str| {
+        let is_special = |c: char| c == ':' || c == ',' || c.is_control();
+        !text.is_empty()
+            && text.trim() == text
+            && !text.contains(is_special)
+            && !text.contains("${")
+    };
     let option = |name: &&String| {
-        Some(format!(
-            " --header {}:{}",
-            column_of(name)?,
-            name.escape_debug()
-        ))
+        let column = column_of(name).filter(|it| is_expressible(it) && is_expressible(name))?;
+        Some(format!(" --header {}", quoted(&format!("{column}:{name}"))))
     };
     let options: String = lost.iter().filter_map(option).collect();
     let advice = match options.is_empty() {
-        true => "no column has their values, unless a JSON column does (see --headers-column)"
+        true => "no column can supply them with --header; for a JSON column, see --headers-column"
             .to_owned(),
         false => format!("give{options}"),
     };
@@ -543,7 +549,7 @@ fn key_advice(rows: &[&Row], is_key: impl Fn(usize, &[u8]) -> bool) -> String {
                            must read both, and catch up before walpost starts"
                 .to_owned()
         }
-        Some((name, _)) => format!("they have {name}, so give --key-column {name}"),
+        Some((name, _)) => format!("they have {name}, so give --key-column {}", quoted(name)),
         None => "give --key-column if the relay uses another column".to_owned(),
     }
 }

@@ -420,3 +420,22 @@ fn an_empty_table_beside_records_causes_a_warning_about_its_marker() {
         assert_eq!((has_warning, comparison.marker), (warns, None));
     }
 }
+
+#[test]
+fn advice_on_headers_is_quoted_and_possible() {
+    for (name, advice) in [
+        ("event type", "give --header 'kind:event type'"),
+        ("$(x)", "give --header 'kind:$(x)'"),
+        ("ce:type", "no column can supply"),
+        ("a,b", "no column can supply"),
+        ("${env}", "no column can supply"),
+        (" type", "no column can supply"),
+        ("a\nb", "no column can supply"),
+    ] {
+        let headers = [(name, "Placed")];
+        expect(
+            &evidence(OURS, &[("key-#", PAYLOAD, &headers[..])]),
+            &[advice],
+        );
+    }
+}

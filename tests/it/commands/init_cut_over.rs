@@ -410,3 +410,13 @@ fn a_silent_broker_or_rows_without_records_prove_nothing() {
     .expect(0)
     .says(&["not proven: Kafka is unreachable"]);
 }
+
+#[test]
+fn an_invalid_configuration_is_rejected_before_anything_is_installed() {
+    let mut scene = with_table(
+        shared(),
+        "create table outbox (id serial primary key, key text, kind text, payload text, sent bool)",
+    );
+    let texts = ["nothing was changed", "column:place:alias"];
+    is_rejected(&mut scene, &["--header", "kind:ce:type"], &texts);
+}

@@ -24,9 +24,13 @@ pub(super) async fn warn(
         if !is_chosen
             && (any(session, table, &several).await? || !any(session, table, "true").await?)
         {
+            let condition = match sql.contains('"') {
+                true => crate::shell::quoted(&format!("{sql} = '…'")),
+                false => format!("\"{sql} = '…'\""),
+            };
             questions.warn(format!(
                 "walpost publishes and marks the rows of every {name}; if the relay sends only some \
-                 to Kafka, give --where \"{sql} = '…'\""
+                 to Kafka, give --where {condition}"
             ));
         }
     }

@@ -8,6 +8,7 @@ use super::sent_time;
 use super::status::{self, SENT, Status};
 use crate::error::Failure;
 use crate::postgres::Session;
+use crate::shell::quoted;
 
 /// Names of a flag that is true until the row is sent.
 const UNSENT_FLAGS: &str = "pending new unsent unpublished unprocessed undelivered undispatched \
@@ -333,7 +334,7 @@ async fn warn_of_contradictions(
             (0, _) => {}
             (_, []) => questions.warn(format!(
                 "{name} may show {rows} rows as sent, and walpost publishes them all; if the relay has \
-                 sent them, delete them first, or give --sent-column {name}"
+                 sent them, delete them first, or give --sent-column {}", quoted(name)
             )),
             _ => questions.warn(format!(
                 "marking neither reads nor sets {name}; add it to --sent-column if the relay sets it"
