@@ -8,7 +8,7 @@ use super::{InitRequest, KAFKA};
 use crate::admin::check::probe;
 use crate::config::internal::Connector;
 use crate::config::{LoadRequest, load_unwritten};
-use crate::dry_run::relay::{Comparison, MarkerDoubt, RelaySample};
+use crate::dry_run::relay::{Comparison, Likeness, MarkerDoubt, RelaySample};
 use crate::error::Failure;
 use crate::postgres::sqlstate;
 
@@ -89,19 +89,25 @@ impl CutOverOptions {
                     .to_owned(),
             ));
         }
+        let is_unproven = matches!(comparison.likeness, Likeness::NotProven(_));
         let (doubt, options, is_answered) = match comparison.marker {
-            None => return Ok(()),
             Some(doubt @ MarkerDoubt::Lacking(_)) => (
-                doubt,
+                doubt.to_string(),
                 "--sent-value, --sent-column, --delete-sent or --topic to correct that, or \
                  --accept-differences",
                 self.accept_differences,
             ),
+            _ if polled.is_marker_ambiguous && is_unproven => (
+                "the marker's columns disagree, and Kafka does not show which is right".to_owned(),
+                "--sent-column or --sent-value to correct that, or --accept-differences",
+                self.accept_differences,
+            ),
             Some(doubt @ MarkerDoubt::Unused) => (
-                doubt,
+                doubt.to_string(),
                 "--delete-sent if it does, or else --sent-column",
                 polled.is_marker_given,
             ),
+            None => return Ok(()),
         };
         let doubt = format!("{doubt} (marker: {})", polled.marker);
         if is_answered || dialogue.asks() {

@@ -316,6 +316,7 @@ async fn warn_of_contradictions(
     let is_chosen = |column: &&Column| chosen.iter().any(|it| it.name == column.name);
     let (used, mut unused): (Vec<_>, Vec<_>) = candidates(table).into_iter().partition(is_chosen);
     if disagree(session, table, &used).await? {
+        questions.is_marker_ambiguous = true;
         questions.warn(format!(
             "{} disagree on which rows are sent, and only {} decides; if that is not the relay's \
              marker, name the marker with --sent-column",

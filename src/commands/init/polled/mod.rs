@@ -113,6 +113,8 @@ pub(super) struct Polled {
     /// What marking does, for the user.
     pub(super) marker: String,
     pub(super) is_marker_given: bool,
+    /// The marker's columns disagree on which rows are sent.
+    pub(super) is_marker_ambiguous: bool,
     /// The conclusions, for the user.
     pub(super) summary: Vec<String>,
     pub(super) warnings: Vec<String>,
@@ -226,6 +228,7 @@ pub(super) async fn examine(
         rows: layout.rows(),
         marker: layout.marking(),
         is_marker_given: !options.sent_column.is_empty() || options.sent_value.is_some(),
+        is_marker_ambiguous: questions.is_marker_ambiguous,
         summary: layout.summary(unsent),
         warnings: questions.warnings,
         guesses: questions.guesses,

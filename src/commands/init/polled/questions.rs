@@ -11,6 +11,8 @@ pub(super) struct Questions<'d> {
     pub(super) warnings: Vec<String>,
     /// Warnings that are shown only if the relay's records cannot be compared.
     pub(super) guesses: Vec<String>,
+    /// The marker's columns disagree on which rows are sent.
+    pub(super) is_marker_ambiguous: bool,
 }
 
 impl<'d> Questions<'d> {
@@ -20,6 +22,7 @@ impl<'d> Questions<'d> {
             unanswered: Vec::new(),
             warnings: Vec::new(),
             guesses: Vec::new(),
+            is_marker_ambiguous: false,
         }
     }
 

@@ -17,7 +17,7 @@ insert into relay_queue (topic, pending) values ('no topic', true), ('a', false)
 -- case: NULL in a flag that is set
 -- says: unsent "isSent" IS NOT TRUE (2 now) | 1 rows where isSent is NULL | sent "isSent" = true, sent_at = now()
 create table outbox (id serial primary key, topic text, payload text, "isSent" bool, sent_at timestamptz);
-insert into outbox ("isSent") values (null), (false), (true);
+insert into outbox ("isSent", sent_at) values (null, null), (false, null), (true, now());
 
 -- case: NULL in a flag that is cleared
 -- asks: --unsent-value true or
@@ -271,13 +271,16 @@ create table outbox (id serial primary key, topic text, payload text, published 
 
 -- case: a status and a flag that disagree, and a time that the options leave out
 -- asks: status, published disagree
--- with: --sent-column status,published
+-- rejects: --sent-column status,published | Kafka does not show which is right
+-- with: --sent-column status,published --accept-differences
 -- says: only status decides | neither reads nor sets updated_at
 create table outbox (id serial primary key, topic text, payload text, published bool not null default false,
     status text not null default 'PENDING', updated_at timestamptz);
 insert into outbox (status, published, updated_at) values ('SENT', false, now());
 
 -- case: the application's status, after a cleanup of the sent rows
+-- asks: Kafka does not show which is right
+-- with: --accept-differences
 -- says: status, sent_at disagree | only status decides | sent_at has no time zone
 create table outbox (id serial primary key, topic text, payload text, status text, sent_at timestamp);
 insert into outbox (status) values ('CREATED'), ('COMPLETED');
