@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use rdkafka::Message as _;
 use rdkafka::message::{BorrowedMessage, Headers as _};
+use rdkafka::{Message as _, Timestamp};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -172,7 +172,8 @@ async fn with_reader<T: Send + 'static>(
     }
 }
 
-fn record<'m>(message: &'m BorrowedMessage<'_>) -> Record<'m> {
+/// Its timestamp is the producer's: the broker's own time does not depend on the connector.
+pub(crate) fn record<'m>(message: &'m BorrowedMessage<'_>) -> Record<'m> {
     let headers = message.headers().into_iter().flat_map(|all| all.iter());
     let headers = headers.map(|header| Header {
         name: header.key.into(),
@@ -184,7 +185,10 @@ fn record<'m>(message: &'m BorrowedMessage<'_>) -> Record<'m> {
         key: message.key().map(Into::into),
         value: message.payload().map(Into::into),
         headers: headers.collect(),
-        timestamp_ms: message.timestamp().to_millis(),
+        timestamp_ms: match message.timestamp() {
+            Timestamp::CreateTime(ms) => Some(ms),
+            Timestamp::LogAppendTime(_) | Timestamp::NotAvailable => None,
+        },
     }
 }
 

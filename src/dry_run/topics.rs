@@ -5,16 +5,16 @@
 //! event has turned up in such a topic, a second consumer searches the other topics for them. It
 //! also searches them for events that walpost would not publish.
 
-use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::message::{BorrowedMessage, Headers};
-use rdkafka::{Message, Offset, Timestamp, TopicPartitionList};
+use rdkafka::message::BorrowedMessage;
+use rdkafka::{Message, Offset, TopicPartitionList};
 
+use crate::admin::partitioner::record;
 use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::foreign::with_utf8_header_names;
@@ -22,7 +22,7 @@ use crate::kafka::{
     Consumer, Inspector, Offsets, Role, Settings, code_of, failed, ignore_if_retried,
     rebootstrap_if_lost,
 };
-use crate::record::{Header, Record};
+use crate::record::Record;
 
 const ATTEMPT: &str = "read the live connector's topics";
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -386,25 +386,4 @@ fn is_late(ends: Option<&Offsets>, message: &BorrowedMessage<'_>) -> bool {
         let end = ends.get(&(message.topic().to_owned(), message.partition()));
         end.is_none_or(|end| message.offset() >= *end)
     })
-}
-
-fn record<'a>(message: &'a BorrowedMessage<'_>) -> Record<'a> {
-    let headers = message.headers().into_iter().flat_map(Headers::iter);
-    Record {
-        topic: Cow::Borrowed(message.topic()),
-        partition: Some(message.partition()),
-        key: message.key().map(Cow::Borrowed),
-        value: message.payload().map(Cow::Borrowed),
-        headers: headers
-            .map(|header| Header {
-                name: Cow::Borrowed(header.key),
-                value: header.value.map(Cow::Borrowed),
-            })
-            .collect(),
-        timestamp_ms: match message.timestamp() {
-            Timestamp::CreateTime(ms) => Some(ms),
-            // The broker's own time does not depend on the connector.
-            Timestamp::LogAppendTime(_) | Timestamp::NotAvailable => None,
-        },
-    }
 }
