@@ -7,9 +7,10 @@ use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 /// Longer than the interval of the publication check.
 const CHECK_HAS_RUN: Duration = Duration::from_secs(12);
 
-/// An open transaction on the shared server would hold up every other test's new slot.
+/// An open transaction on the shared server would hold up every other test's new slot. Since Postgres 16,
+/// listing a publication's tables locks them.
 fn private_scene() -> Scene {
-    Scene::on("locks", Postgres::private(&[]), Kafka::shared())
+    Scene::on("locks", Postgres::at_least(17, &[]), Kafka::shared())
 }
 
 fn delivers_while_locked(mut scene: Scene, published: &str, locked: &str) {
