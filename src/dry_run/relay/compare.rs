@@ -59,7 +59,8 @@ impl fmt::Display for MarkerDoubt {
             Self::Lacking(rows) => write!(
                 f,
                 "Kafka lacks the {rows} recent rows that count as sent, so the marker, the topic or \
-                 the payload is not the relay's"
+                 the payload is not the relay's, unless their records have expired or other producers \
+                 have written thousands since"
             ),
             Self::Unused => f.write_str(
                 "the topics have the relay's records, but no row has the sent marker, so the relay \
@@ -232,15 +233,20 @@ impl Evidence {
     /// If Kafka has only some of the sent rows: which it lacks, and a warning if a column tells them apart.
     fn lacking_rows(&self, found: &[Pair<'_>]) -> (Option<String>, Option<String>) {
         let found: BTreeSet<usize> = found.iter().map(|pair| pair.index).collect();
-        let (Some(&newest), Some(&oldest)) = (found.first(), found.last()) else {
+        let Some(&newest) = found.first() else {
             return (None, None);
         };
         // Without a marker, the relay may not have reached the newest rows.
         let start = if self.is_unmarked { newest } else { 0 };
         let rows = self.sent.iter().enumerate().skip(start);
         let rows = rows.filter(|(index, _)| !found.contains(index));
-        let newer = rows.clone().filter(|(index, _)| *index < oldest);
-        let topics: Vec<&String> = newer.map(|(_, row)| &row.record.topic).collect();
+        // Only a row that is older than those that its own topic has may just precede the sample.
+        let topic_of = |index: &usize| &self.sent[*index].record.topic;
+        let oldest: BTreeMap<_, _> = found.iter().map(|it| (topic_of(it), *it)).collect();
+        let is_unexplained =
+            |index: &usize| oldest.get(topic_of(index)).is_none_or(|it| index < it);
+        let unexplained = rows.clone().filter(|(index, _)| is_unexplained(index));
+        let topics: Vec<&String> = unexplained.map(|(_, row)| &row.record.topic).collect();
         let gap = (!topics.is_empty()).then(|| {
             format!(
                 "Kafka lacks {} of the {} latest sent rows, in topic {}",
@@ -249,13 +255,12 @@ impl Evidence {
                 joined(&topics)
             )
         });
-        // An older row may precede the sample.
         let is_whole = |row: &Row| {
             self.topics
                 .get(&row.record.topic)
                 .is_none_or(Topic::is_whole)
         };
-        let lacking = rows.filter(|(index, row)| *index < oldest || is_whole(row));
+        let lacking = rows.filter(|(index, row)| is_unexplained(index) || is_whole(row));
         let lacking: Vec<&Row> = lacking.map(|(_, row)| row).collect();
         let found: Vec<&Row> = found.iter().map(|index| &self.sent[*index]).collect();
         let separates = |name: &&str| {

@@ -31,6 +31,7 @@ use crate::source::{ComparedTable, OutboxReader, RowEvent};
 const ROWS: usize = 200;
 /// More than [`ROWS`], since partitions fill unevenly and other producers may share a topic.
 const RECORDS_PER_TOPIC: usize = 2000;
+/// Besides those of the sampled rows. More topics share the same number of records.
 const MAX_TOPICS: usize = 20;
 const BYTEA: u32 = 17;
 const TIME_TYPES: [u32; 3] = [1082, 1114, 1184];
@@ -92,14 +93,11 @@ impl RelaySample {
             sample.obstacle = Some(failure.to_string());
         }
         let rows = sample.evidence.sent.iter().chain(&sample.evidence.unsent);
-        let mut names = Vec::new();
-        for name in rows.map(|row| &row.record.topic).chain(topics) {
-            if names.len() < MAX_TOPICS && !names.contains(name) {
-                names.push(name.clone());
-            }
-        }
-        (sample.keys, sample.evidence.topics) =
-            read_topics(connector, &names, RECORDS_PER_TOPIC).await;
+        let names = rows.map(|row| &row.record.topic);
+        let names: BTreeSet<_> = names.chain(topics.iter().take(MAX_TOPICS)).collect();
+        let names: Vec<String> = names.into_iter().cloned().collect();
+        let records = RECORDS_PER_TOPIC * MAX_TOPICS / names.len().max(MAX_TOPICS);
+        (sample.keys, sample.evidence.topics) = read_topics(connector, &names, records).await;
         if !sample.evidence.has_run && sample.evidence.finds_no_row() {
             let others = other_topics(connector, &names, &sample.evidence.sent).await;
             (_, sample.evidence.other_topics) = read_topics(connector, &others, 2 * ROWS).await;

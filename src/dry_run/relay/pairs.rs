@@ -9,8 +9,6 @@ use crate::record::Record;
 
 /// Shorter ids, such as serial numbers, occur in unrelated records.
 const MIN_ID_BYTES: usize = 12;
-/// Fewer similar records may be another producer's.
-const MIN_SIMILAR: usize = 3;
 
 /// A record, from Kafka or from the router.
 #[derive(Debug)]
@@ -187,19 +185,5 @@ pub(super) fn find<'a>(rows: &[(usize, &'a Row)], topic: &'a Topic) -> Vec<Pair<
             }
         }
     }
-    let mut pairs: Vec<Pair<'a>> = pairs.into_values().collect();
-    // Another producer may quote a row whose own record is older than the sample.
-    let similar = pairs.iter().filter(|it| !it.has_equal_value()).count();
-    let is_the_rule = similar >= MIN_SIMILAR.min(rows.len())
-        && (pairs.iter()).all(|it| !it.has_equal_value() || it.may_be_own());
-    // The sample reaches a row's record if it has that of an older row in the same partition.
-    let equal = pairs.iter().filter(|it| it.has_equal_value());
-    let oldest: BTreeMap<_, _> = equal.map(|it| (it.record.partition, it.index)).collect();
-    let is_reached = |it: &Pair<'_>| {
-        let is_placed =
-            topic.partition_count == 1 || (it.has_equal_key() && it.record.key.is_some());
-        is_placed && oldest.get(&it.record.partition) > Some(&it.index)
-    };
-    pairs.retain(|it| it.has_equal_value() || is_the_rule || topic.is_whole() || is_reached(it));
-    pairs
+    pairs.into_values().collect()
 }

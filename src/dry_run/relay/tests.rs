@@ -263,14 +263,14 @@ fn records_of_walpost_and_of_other_producers_prove_nothing() {
     let records = (10..20).map(|n| record(("k", "ping-pong", &[ID]), n));
     constant.topics = [topic("orders", 0, records)].into();
     expect(&constant, &["not proven"]);
-    // The relay's older records are outside of the sample, but records that quote them are not.
+    // Records that quote older rows cannot be told from a relay that wraps only some events.
     let mut shared = evidence(OURS, &[]);
     let records = all(&[quoting])
         .collect::<Vec<_>>()
         .into_iter()
         .chain([record(BARE, 5)]);
     shared.topics = [topic("orders", 5000, records)].into();
-    expect(&shared, &["identical for 1 records"]);
+    expect(&shared, &["5 values differ"]);
 }
 
 #[test]
@@ -334,7 +334,7 @@ fn a_lacking_row_that_is_newer_than_a_found_one_prevents_a_proof() {
     unmarked.is_unmarked = true;
     expect(&unmarked, &["identical for 3"]);
     let mut split = evidence(OURS, &[BARE]);
-    split.sent[1].record.topic = "absent".to_owned();
+    split.sent[5].record.topic = "absent".to_owned();
     expect(
         &split,
         &["not proven: Kafka lacks 1 of the 6 latest sent rows, in topic absent"],
