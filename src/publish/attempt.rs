@@ -421,6 +421,8 @@ impl<'c> Attempt<'c> {
             .session
             .verify_slot_has_not_moved(name, expected)
             .await?;
+        // Before the connector is ready, or `verify` could not vouch for its first events.
+        ready.sampler.start_scope(&ready.session).await?;
         source.skip_recovered(self.context.observers.horizon.current().1.recovered);
         if let Some(lock) = ready.lock {
             // From here on the active slot excludes other instances, and only while this process is

@@ -191,6 +191,17 @@ impl Sampler {
         }
     }
 
+    /// Starts an unknown scope now. The slot must exist, so that it has every transaction that ends later.
+    pub(crate) async fn start_scope(&mut self, session: &Session) -> Result<(), Failure> {
+        let horizon = self.late_tables.horizon.clone();
+        if horizon.current().1.scope == Scope::Unknown
+            && let Some(reading) = self.sample(session).await?
+        {
+            horizon.update(|horizon| horizon.scope = Scope::From(reading.xmax, reading.time_ms));
+        }
+        Ok(())
+    }
+
     /// A new session while the stream runs, and `shared` before.
     async fn own_session_or(&self, shared: &Session) -> Result<Session, Failure> {
         let Some(credentials) = &self.credentials else {
@@ -257,14 +268,7 @@ impl Sampler {
                 .await
                 .inspect_err(|error| debug!(%error, "cannot sample the horizon"));
             let reading = reading.ok().flatten();
-            if let Some(reading) = reading.as_ref().filter(|_| std::mem::take(&mut is_first)) {
-                // The slot exists, so it has every transaction that ends from now on.
-                horizon.update(|horizon| {
-                    if horizon.scope == Scope::Unknown {
-                        horizon.scope = Scope::From(reading.xmax, reading.time_ms);
-                    }
-                });
-            }
+            is_first &= reading.is_none();
             if samples
                 .send(reading.map(|reading| reading.lsn))
                 .await

@@ -2,6 +2,7 @@
 //! and recoveries to the others.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -10,7 +11,8 @@ use serde_json::Value;
 
 use crate::support::outbox::{Outbox, counts, insert};
 use crate::support::postgres::Shutdown;
-use crate::support::{Postgres, Walpost, consumer, postgres, wait};
+use crate::support::relay::Weather;
+use crate::support::{Postgres, Relay, Walpost, consumer, postgres, wait};
 
 const MARK: &str = "UPDATE outbox SET sent_at = now(), marks = marks + 1 WHERE id = ANY (:ids)";
 const CANNOT_MARK: &str = "cannot mark delivered rows";
@@ -610,6 +612,27 @@ fn verify_tells_rows_of_the_old_relay_from_lost_events() {
     repaired
         .expect(0)
         .says(&["still meet mark.unsent.condition"]);
+}
+
+/// The scope began with a sample that the running stream took in the background.
+#[test]
+#[ignore = "extended"]
+fn verify_answers_for_the_first_events_after_the_connector_is_ready() {
+    let outbox = marked();
+    let relay = Relay::to(outbox.scene.postgres.port());
+    let mut outbox = outbox.set("database.port", &relay.port().to_string());
+    relay.set(Weather::Delay(Duration::from_millis(100)));
+    let mut walpost = outbox.spawn();
+    walpost.wait_log("streaming; the slot");
+    outbox.insert(1..=2);
+    relay.set(Weather::Fair);
+    outbox.catch_up();
+    walpost.stop();
+    assert_eq!(unsent(&mut outbox), [0; 0]);
+    outbox.scene.kafka.delete_topic(&outbox.topic());
+    outbox.deliver(3..=3);
+    let found = counts(&outbox.json(&["verify", "--all"], 3));
+    assert_eq!(found, "published 1, missing 2");
 }
 
 #[test]
