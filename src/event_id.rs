@@ -1,4 +1,8 @@
 //! Reads an event's id from the bytes of its header, reversing the converter that wrote them.
+//!
+//! A sink passes its converter, because the ids in its inbox must never change. Other readers infer
+//! JsonConverter's quotes and envelope from the bytes, since another connector may have written
+//! them.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,7 @@
 //! Decodes an Avro datum to plain JSON: unions are unwrapped, decimals are numbers, bytes are base64.
+//!
+//! `big-decimal`, `duration` and a fixed `uuid` are base64 too, because sinks' statements and the
+//! inbox's hashes rely on that form.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

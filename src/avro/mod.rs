@@ -1,4 +1,8 @@
 //! Avro schemas, the binary encoding, and the framing that links a record to a schema registry. No I/O.
+//!
+//! The codec is our own: schema texts must equal Java's to get the same ids, and values are encoded
+//! without a second value tree. Java's reader with its logical type conversions decides what may be
+//! published, defaults included.
 
 mod decode;
 mod encode;

@@ -3,6 +3,9 @@
 //! Postgres streams such a row as a new event, so it would be published again. That happens when an
 //! update moves a row to another partition, and when a trigger or function copies it. The statement's
 //! text cannot show this, but the transaction's statistics do.
+//!
+//! Skipping the session's transactions in the stream instead would need a privilege, for a
+//! replication origin, and would lose an event that a trigger inserts.
 
 use super::tables::with_descendants;
 use crate::error::Failure;

@@ -1,4 +1,9 @@
 //! The session that runs `mark.sent.statement`.
+//!
+//! The statement runs only for transactions that the session sees, so a missing row is gone for
+//! good and needs no retry. It is the user's statement and cannot skip locked rows; a short lock
+//! timeout and bisection isolate them instead. A row count does not prove that rows are marked, so
+//! the unsent condition is evaluated again if the count is unexpected, and periodically.
 
 use std::time::{Duration, Instant};
 

@@ -2,6 +2,9 @@
 //!
 //! Unless an id is a UUID, its record must also have the row's value, so such rows look absent. But a
 //! record with the same id and key may also be another table's, or be from before a sequence restarted.
+//!
+//! Unless history has forked, such a record may be the row's. If the times do not prove that, the
+//! recovery needs `--force`.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;

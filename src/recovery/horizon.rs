@@ -1,4 +1,7 @@
 //! What an offset says about rows, so that it stays useful without its slot.
+//!
+//! Older samples, witnesses and checkpoints are spaced exponentially, because the offset is written
+//! many times a second. The encoded horizon is near 1 kB, and checkpoints add at most about 4 kB.
 
 mod checkpoints;
 mod encoding;

@@ -3,6 +3,9 @@
 //!
 //! Rows are routed with the connector's configuration and reduced to fingerprints, which one scan of
 //! the topics ticks off. Only if some remain are the rows read again, to explain each absence.
+//!
+//! Before a verification reports a loss, it repeats the scan from the start of the topics, in case
+//! the time column is wrong.
 
 mod decision;
 mod edited;

@@ -2,6 +2,9 @@
 //!
 //! The ids are remembered for the whole process. A connector's own caches end with its attempt, and
 //! an attempt often ends because the registry is restarting.
+//!
+//! A second schema for an id stops the connector, unless the registry still returns the first for
+//! that one's subject, as it does with Confluent's contexts.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, Mutex, PoisonError};

@@ -1,5 +1,8 @@
 //! Reads selected rows of the outbox tables under one snapshot, as often as needed, and presents them
 //! as the stream would: with its columns, its table names and the publication's row filters.
+//!
+//! Postgres sorts the rows, so memory does not grow with a gap. A short list of rows is fetched by
+//! `ctid`, so that only those are sorted.
 
 mod columns;
 mod query;

@@ -1,4 +1,7 @@
 //! What all TLS connections share: OpenSSL contexts, trust anchors and streams.
+//!
+//! All connections use OpenSSL, because a web PKI verifier rejects certificates that libpq and Java
+//! accept.
 
 mod roots;
 

@@ -1,5 +1,7 @@
 //! Finds the relay's record for each row, without assuming that the connector routes the row as the
 //! relay did.
+//!
+//! The latest sent rows belong with the latest records; no clock is consulted.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

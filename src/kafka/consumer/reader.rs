@@ -1,4 +1,8 @@
 //! Scans many topics from their start or a time, to compare them with an outbox table.
+//!
+//! Log start offsets are looked up after the scan, so that retention cannot overtake it unnoticed.
+//! The `Read` ACL is taken from a topic's authorized operations, because a failed fetch names no
+//! topic and an empty range needs none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

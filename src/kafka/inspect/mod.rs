@@ -3,6 +3,10 @@
 //! It neither fetches nor produces. When ListOffsets meets a leader change, librdkafka 2.16 frees the
 //! topic's cached metadata on the caller's thread. When Fetch or Produce meets one, its main thread
 //! uses that entry without a lock.
+//!
+//! Managed services limit new connections, so callers with equal settings and credentials share one
+//! client. Keys and certificates are compared by content. A client gets no new caller after a
+//! failed question.
 
 mod admin;
 mod metadata;

@@ -1,5 +1,8 @@
 //! When a row was committed. Neither its transaction id nor its time column says so: both follow the
 //! start of its transaction, and give only a lower bound.
+//!
+//! Only a commit timestamp or a later sample gives an upper bound. An update, a rewrite or a dump
+//! renews `xmin`, which then dates nothing.
 
 use super::Gap;
 use crate::recovery::horizon::{Checkpoint, Sample, Scope};

@@ -1,5 +1,12 @@
 //! What a topic shows about an absent record: whether something may have removed it, and whether its
 //! key has a later one.
+//!
+//! On a compacted topic, a row is published only if it provably follows its key's last record from
+//! any producer. The stream is in commit order, so a row above the horizon that Kafka never had
+//! follows every streamed record. A version column that was found only by its name proves nothing.
+//!
+//! A log that starts at offset 0 may be a copy without the expired records, so it proves a loss
+//! only within retention.
 
 use std::cmp::Ordering;
 

@@ -1,5 +1,8 @@
 //! Detects a restored copy of the data directory that has written past the stored offset. It has the
 //! same timeline, so its WAL looks like that of a server after a restart.
+//!
+//! The evidence is a transaction id that went back, or a lost witness whose predecessor exists.
+//! Deletes can imitate the latter, so it never gives up the intact slot of a table with deletes.
 
 use super::is_same_row;
 use crate::error::Failure;

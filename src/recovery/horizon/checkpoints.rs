@@ -1,5 +1,7 @@
 //! End offsets of the connector's topics at a few earlier times. They prove that a record was not deleted
 //! where timestamps cannot: in an emptied partition, or if a column sets the timestamps.
+//!
+//! The end offsets come from acknowledgements, so they cost no request.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Reads the server's oldest open transaction together with its WAL position.
+//!
+//! A role cannot see when other roles' transactions began, so these are dated by the last sample
+//! without their lock in `pg_locks`.
 
 use std::collections::{HashMap, VecDeque};
 

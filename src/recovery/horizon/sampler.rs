@@ -1,4 +1,8 @@
 //! Samples the horizon, and notes tables that entered the publication late, before any sample passes them.
+//!
+//! Each sample includes a checksum of the publication's members, and each Relation message is
+//! checked against it, so a late table is recorded before its new rows overtake the earlier ones. A
+//! table that leaves the publication keeps its last sample.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,8 @@
 //! What the scanned records and the inbox prove about a sink's position.
+//!
+//! Not finding the remembered records does not prove a new topic, because a copy may have new
+//! timestamps. An offset that someone else has committed for the topic then stops the sink, unless
+//! the records have ids.
 
 use super::Finding;
 use super::{Inbox, MAX_RECORDS, Scanned, Search};

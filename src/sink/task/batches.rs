@@ -1,4 +1,6 @@
 //! Applies fetched records: all partitions in one transaction, and partition by partition after an error.
+//!
+//! The next batch is fetched and decoded while a transaction runs.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;

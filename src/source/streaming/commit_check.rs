@@ -9,6 +9,9 @@
 //! the walsender's caches without its own DDL, and a block that ends at a rolled-back subtransaction
 //! loses the DDL of others. Rows are then missing or wrong, and the stream does not show it. Each
 //! commit, even an empty one, therefore waits until it is visible, and checks the catalog.
+//!
+//! That check needs no state of walpost's. A partition that was attached and dropped is missed only
+//! after a rollback to a savepoint, so such a commit is never trusted with a partitioned outbox.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! Registry responses. Expanded JSON can have any number of shapes, so the cache is bounded; when
 //! full, it starts over.
+//!
+//! A budget bounds the requests for a subject's latest version. An event does not wait for it,
+//! which would slow every stream that omits a field.
 
 use std::sync::Arc;
 
