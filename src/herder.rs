@@ -6,6 +6,7 @@
 mod answers;
 mod brokers;
 mod letters;
+mod locate;
 mod offsets;
 mod slots;
 mod topics;
@@ -32,6 +33,7 @@ pub use crate::state::{ConnectorState as State, Target};
 pub use answers::{Info, Kind, Refusal, Standing, Status, TaskId, TaskStanding};
 pub use brokers::Away;
 pub use letters::{LetterAction, WaitingLetters};
+pub(crate) use locate::Found;
 
 use brokers::Brokers;
 use offsets::apart;
@@ -60,6 +62,7 @@ pub struct Herder {
     /// Once somebody asked and Kafka answered.
     cluster_id: Arc<OnceCell<String>>,
     brokers: Brokers,
+    searches: locate::Searches,
     kept: Kept,
 }
 
@@ -115,6 +118,7 @@ impl Herder {
             client: config.worker.client.into(),
             cluster_id: Arc::default(),
             brokers: Brokers::default(),
+            searches: Arc::default(),
             kept,
         }
     }

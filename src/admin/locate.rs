@@ -1,7 +1,7 @@
 //! `walpost locate`.
 
 use super::recover::connect;
-use super::verify::await_snapshot;
+use super::verify::{SlotUse, await_snapshot};
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::error::Failure;
 use crate::recovery::{Comparison, LocateRequest, LocatedEvent, Target};
@@ -14,11 +14,16 @@ pub(crate) struct Located {
 }
 
 /// How far each event of `target` has got in the configuration's source and sinks.
-pub(crate) async fn locate(config: &Config, target: &Target) -> Result<Vec<Located>, Failure> {
+pub(crate) async fn locate(
+    config: &Config,
+    target: &Target,
+    slot_use: SlotUse,
+) -> Result<Vec<Located>, Failure> {
     let (configured, sinks) = source_and_sinks(config)?;
     let (session, connector) = connect(config, configured, "locate").await?;
     let mut comparison = Comparison::open(&session, &connector, None).await?;
-    let (facts, pending_from, _) = await_snapshot(&config.worker, &connector, &session).await?;
+    let (facts, pending_from, _) =
+        await_snapshot(&config.worker, &connector, &session, slot_use).await?;
     let request = LocateRequest {
         target,
         horizon: &facts.horizon,

@@ -57,7 +57,8 @@ pub(crate) async fn verify(
         false => None,
     };
     let mut comparison = Comparison::open(&session, &connector, None).await?;
-    let (facts, pending_from, slot) = await_snapshot(&config.worker, &connector, &session).await?;
+    let (facts, pending_from, slot) =
+        await_snapshot(&config.worker, &connector, &session, SlotUse::IfIdle).await?;
     let request = VerifyRequest {
         since_ms,
         horizon: &facts.horizon,
@@ -90,12 +91,20 @@ pub(crate) async fn verify(
     })
 }
 
+/// Whether a comparison may decode the slot to look for a gap. The connector cannot start meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SlotUse {
+    IfIdle,
+    Never,
+}
+
 /// Waits for a running connector to deliver what has committed so far. Returns the oldest transaction
 /// whose rows it will still deliver, if there is one, and the slot's status.
 pub(super) async fn await_snapshot(
     worker: &Worker,
     connector: &SourceConnector,
     session: &Session,
+    slot_use: SlotUse,
 ) -> Result<(Facts, Option<u64>, SlotStatus), Failure> {
     let end = session.read_horizon(&connector.publication.name, session.version().await?);
     let end: Lsn = end.await?.lsn;
@@ -107,7 +116,9 @@ pub(super) async fn await_snapshot(
     wait_for_connector(end, confirmed).await?;
     drop(progress);
     let mut facts = Facts::read(worker, connector, session).await?;
-    facts.probe_publication(connector, session).await?;
+    if slot_use == SlotUse::IfIdle {
+        facts.probe_publication(connector, session).await?;
+    }
     let (gap, fate) = facts.gap(&Policy::for_source(connector))?;
     if matches!(gap, Some(Gap::Foreign { .. })) {
         facts.horizon.forget_transaction_ids();

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::{ListFormat, shell};
 use crate::admin::locate::Located;
+use crate::admin::verify::SlotUse;
 use crate::config::internal::{Config, Connector};
 use crate::config::printable;
 use crate::error::Failure;
@@ -21,7 +22,7 @@ pub(crate) async fn locate(
     target: &Target,
     format: ListFormat,
 ) -> Result<String, Failure> {
-    let events = crate::admin::locate::locate(config, target).await?;
+    let events = crate::admin::locate::locate(config, target, SlotUse::IfIdle).await?;
     Ok(match format {
         ListFormat::Json => events.iter().map(json_line).collect(),
         _ if events.is_empty() => "no row, record or dead-letter record has this key\n".to_owned(),
@@ -43,27 +44,31 @@ fn json_line(Located { event, sinks }: &Located) -> String {
     format!("{line}\n")
 }
 
-fn text(config: &Config, Located { event, sinks }: &Located) -> String {
-    let (id, connectors) = (printable(&event.id), config.connectors.iter());
-    let (of_sinks, of_source): (Vec<_>, Vec<_>) =
-        connectors.partition(|one| matches!(one, Connector::Sink(_)));
-    let mut text = format!("event {id}\n  source: {}", event.state.label());
-    for source in of_source {
-        text += &with_commands(source_advice(event), config, source, &id);
-    }
-    text.push('\n');
+fn text(config: &Config, located: &Located) -> String {
+    let (Located { event, sinks }, (of_source, of_sinks)) = (located, advice(config, located));
+    let (id, state) = (printable(&event.id), event.state.label());
+    let mut text = format!("event {id}\n  source: {state}{of_source}\n");
     for record in &event.records {
         let (topic, partition, offset) = (record.topic(), record.partition(), record.offset());
         text += &format!("  record: topic {topic}, partition {partition}, offset {offset}\n");
     }
-    for ((name, state), sink) in sinks.iter().zip(of_sinks) {
-        let (name, advice) = (
-            printable(name),
-            with_commands(sink_advice(*state), config, sink, &id),
-        );
-        text += &format!("  sink {name}: {}{advice}\n", state.label());
+    for ((name, state), advice) in sinks.iter().zip(of_sinks) {
+        text += &format!("  sink {}: {}{advice}\n", printable(name), state.label());
     }
     text
+}
+
+/// What follows the state of the source and of each sink: nothing, or "; " and the next step.
+pub(crate) fn advice(config: &Config, located: &Located) -> (String, Vec<String>) {
+    let Located { event, sinks } = located;
+    let (id, connectors) = (printable(&event.id), config.connectors.iter());
+    let (of_sinks, of_source): (Vec<_>, Vec<_>) =
+        connectors.partition(|one| matches!(one, Connector::Sink(_)));
+    let complete = |advice: &str, connector| with_commands(advice, config, connector, &id);
+    let of_source = (of_source.into_iter()).map(|source| complete(source_advice(event), source));
+    let of_sinks =
+        (sinks.iter().zip(of_sinks)).map(|((_, state), sink)| complete(sink_advice(*state), sink));
+    (of_source.collect(), of_sinks.collect())
 }
 
 /// Completes the commands that `advice` has in braces, where `ID` stands for the event.

@@ -10,6 +10,7 @@ use super::assemble::{Trust, assemble};
 use super::check::belongs_to_worker;
 use super::connector::is_sink;
 use super::disclosure::Secrets;
+use super::effective::EffectiveConfig;
 use super::environment::{self, ENVIRONMENT};
 use super::files::Pairs;
 use super::placeholder::{Placeholders, Resolved};
@@ -234,6 +235,12 @@ impl Definition {
             .first()
             .map(|(_, pairs)| pairs.iter().cloned());
         Properties(pairs.into_iter().flatten().collect())
+    }
+
+    /// What applies to its first connector.
+    pub(crate) fn effective(&self) -> EffectiveConfig {
+        let connector = self.connector().0.into_iter().collect();
+        EffectiveConfig::new(&self.worker, &connector, self.clustered)
     }
 
     /// The configuration that it means now: files that placeholders name are read for it.

@@ -94,7 +94,7 @@ impl Herder {
     }
 
     /// What was written of the connector, for a configuration with the logins of now.
-    fn definition_of(&self, name: &str) -> Result<Definition, Refusal> {
+    pub(crate) fn definition_of(&self, name: &str) -> Result<Definition, Refusal> {
         let found = match &self.kept {
             Kept::Files(files) => find(files, name).map(|one| one.definition.clone()),
             Kept::Topics(topics) => topics
@@ -105,7 +105,7 @@ impl Herder {
     }
 }
 
-async fn resolved(definition: &Definition) -> Result<Config, Failure> {
+pub(super) async fn resolved(definition: &Definition) -> Result<Config, Failure> {
     crate::credentials::providers::fetch(definition).await?;
     let resolved = definition.resolve().map_err(|problems| {
         let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();

@@ -46,7 +46,7 @@ impl Herder {
     }
 
     /// The connector as it would run now.
-    async fn connector(&self, name: &str) -> Result<(Arc<Worker>, Connector), Refusal> {
+    pub(crate) async fn connector(&self, name: &str) -> Result<(Arc<Worker>, Connector), Refusal> {
         let unknown = || Refusal::Unknown(format!("Connector {name} not found"));
         Ok(match &self.kept {
             Kept::Files(files) => {
