@@ -8,6 +8,7 @@ use crate::error::Failure;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Subject {
     ApplyStatement,
+    Cleanup,
     Comparison,
     Connection,
     Connectors,
@@ -37,6 +38,7 @@ pub(crate) enum Subject {
     TimeZone,
     Topics,
     Transactions,
+    WalRetention,
     Workers,
 }
 
@@ -44,6 +46,7 @@ impl Subject {
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::ApplyStatement => "apply.statement",
+            Self::Cleanup => "cleanup",
             Self::Comparison => "comparison",
             Self::Connection => "connection",
             Self::Connectors => "connectors",
@@ -73,6 +76,7 @@ impl Subject {
             Self::TimeZone => "time zone",
             Self::Topics => "topics",
             Self::Transactions => "transactions",
+            Self::WalRetention => "wal retention",
             Self::Workers => "workers",
         }
     }
@@ -152,8 +156,32 @@ impl Checks {
         self.add(subject, Outcome::Warning(text.to_string()));
     }
 
+    /// `topics` have one replica on a cluster with more brokers.
+    pub(crate) fn warn_of_single_replicas(&mut self, topics: &[String]) {
+        if !topics.is_empty() {
+            let text = format!(
+                "the replication factor of {} is 1 on a cluster with more brokers, so the loss of one \
+                 broker loses records; add replicas with kafka-reassign-partitions.sh",
+                name_topics(topics)
+            );
+            self.warn(Subject::Topics, text);
+        }
+    }
+
     pub(crate) fn has_failed(&self, subject: Subject) -> bool {
         (self.results.iter()).any(|(its, outcome)| *its == subject && outcome.failure().is_some())
+    }
+}
+
+/// Names the first few of `topics`.
+pub(crate) fn name_topics(topics: &[String]) -> String {
+    const NAMED: usize = 10;
+    let names = topics.iter().take(NAMED).map(|name| format!("{name:?}"));
+    let names = names.collect::<Vec<_>>().join(", ");
+    match topics.len() {
+        1 => format!("topic {names}"),
+        ..=NAMED => format!("topics {names}"),
+        count => format!("topics {names} and {} more", count - NAMED),
     }
 }
 

@@ -1,32 +1,43 @@
-//! The part of `walpost check` that looks at the existing topics of a source.
+//! The part of `walpost check` that looks at the topics of a source.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::partitioner::{Evidence, KeySample, sample_keys};
-use crate::check_result::{Checks, Outcome, Subject};
+use super::check_broker::{settings, topic_creation_warning};
+use super::partitioner::{Evidence, KeySample, Samples, sample_keys};
+use crate::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{OffsetStorage, Place, Worker};
 use crate::error::Failure;
-use crate::kafka::{Inspector, KeyPartitioner, Leaders};
+use crate::kafka::{Inspector, KeyPartitioner, Leaders, RequestError, spawn_detached};
 use crate::outbox::{routed_topic, router_of};
 use crate::postgres::Session;
-use crate::recovery::{may_publish_to, outbox_tables};
+use crate::recovery::may_publish_to;
+use crate::source::ComparedTable;
 
 const MAX_SAMPLED_TOPICS: usize = 20;
 /// Beyond this, the round trips of a transaction to one broker dominate its latency.
 const MANY_PARTITIONS_PER_BROKER: usize = 16;
 
-/// No result is a failure, because delivery does not depend on them.
+/// No result is a failure, because the connector would start. Events have `named` some topics, and
+/// the keys of some are already `sampled`.
 pub(super) async fn check_topics(
     worker: &Worker,
     connector: &SourceConnector,
+    named: BTreeSet<String>,
+    sampled: Samples,
     checks: &mut Checks,
 ) {
-    let topics = match Topics::find(worker, connector).await {
+    let topics = match Topics::find(worker, connector, named).await {
         Ok(topics) => topics,
-        Err(failure) => return checks.add(Subject::Partitioner, not_checked(&failure)),
+        Err(failure) => {
+            return checks.add(Subject::Topics, Outcome::NotChecked(failure.to_string()));
+        }
     };
-    for outcome in topics.partitioner_findings(connector).await {
+    if let Some(outcome) = topics.creation(connector).await {
+        checks.add(Subject::Topics, outcome);
+    }
+    checks.warn_of_single_replicas(&topics.unreplicated);
+    for outcome in topics.partitioner_findings(connector, sampled).await {
         checks.add(Subject::Partitioner, outcome);
     }
     if let Some(text) = topics.transaction_latency(connector) {
@@ -46,26 +57,79 @@ enum Fit {
     No,
 }
 
-/// The connector's topics that exist.
+/// The connector's topics.
 struct Topics {
+    /// Of those that exist.
     leaders: Leaders,
     /// No row named a topic, so these are all whose names the routing could produce.
     is_guessed: bool,
+    missing: Vec<String>,
+    /// Also its offsets and dead-letter topics.
+    unreplicated: Vec<String>,
 }
 
 impl Topics {
-    async fn find(worker: &Worker, connector: &SourceConnector) -> Result<Self, Failure> {
+    async fn find(
+        worker: &Worker,
+        connector: &SourceConnector,
+        named: BTreeSet<String>,
+    ) -> Result<Self, Failure> {
         let admin = Inspector::open(&connector.delivery.producer)?;
         let mut leaders = admin.topics().await?;
-        // Streaming does not need the SELECT privilege.
-        let named = topics_of_rows(connector).await.unwrap_or_default();
-        leaders.retain(|topic, _| match named.is_empty() {
+        let is_guessed = named.is_empty();
+        leaders.retain(|topic, _| match is_guessed {
             true => may_publish_to(connector, topic) && !is_storage_topic(worker, topic),
             false => named.contains(topic),
         });
+        // A listing also omits the topics without an ACL or a leader.
+        let mut unlisted = named;
+        unlisted.retain(|topic| !leaders.contains_key(topic));
+        let found = spawn_detached(move || -> Result<_, RequestError> {
+            let missing = admin.missing_topics(&unlisted.iter().map(String::as_str).collect())?;
+            Ok((missing, admin.unreplicated_topics()?))
+        });
+        let found = (found.await).map_err(|_| Failure::internal("look up the topics"))?;
+        let (missing, mut unreplicated) =
+            found.map_err(|error| error.failure("look up the topics"))?;
+        let letters = connector.errors.letters_in_use();
+        unreplicated.retain(|topic| {
+            leaders.contains_key(topic)
+                || is_storage_topic(worker, topic)
+                || connector.own_offset_topic.as_ref() == Some(topic)
+                || letters.is_some_and(|it| it.topic == *topic || it.audit_topic() == *topic)
+        });
         Ok(Self {
             leaders,
-            is_guessed: named.is_empty(),
+            is_guessed,
+            missing,
+            unreplicated,
+        })
+    }
+
+    /// Whether the topics exist, or will be created. `None` if there is nothing to report.
+    async fn creation(&self, connector: &SourceConnector) -> Option<Outcome> {
+        let warning = topic_creation_warning(connector).await;
+        let is_ours = connector.delivery.topic_creation.is_some();
+        if self.missing.is_empty() {
+            return warning.map(|warning| match is_ours || self.leaders.is_empty() {
+                true => Outcome::Warning(warning),
+                false => Outcome::Passed(
+                    "the broker creates none, so create each further topic before its first event"
+                        .to_owned(),
+                ),
+            });
+        }
+        let missing = format!("events need the missing {}", name_topics(&self.missing));
+        if let Some(warning) = warning {
+            return Some(Outcome::Warning(format!("{missing}: {warning}")));
+        }
+        let is_created = is_ours
+            || (settings(connector).await).is_some_and(|it| it.auto_create_topics == Some(true));
+        Some(match is_created {
+            true => Outcome::Passed(format!("{missing}, which will be created")),
+            false => Outcome::NotChecked(format!(
+                "{missing}; whether the broker creates topics needs DESCRIBE_CONFIGS on the cluster"
+            )),
         })
     }
 
@@ -79,7 +143,11 @@ impl Topics {
     }
 
     /// One finding for each group of topics with the same result.
-    async fn partitioner_findings(&self, connector: &SourceConnector) -> Vec<Outcome> {
+    async fn partitioner_findings(
+        &self,
+        connector: &SourceConnector,
+        mut samples: Samples,
+    ) -> Vec<Outcome> {
         let partitioned = self.leaders.iter().filter(|(_, leaders)| leaders.len() > 1);
         let mut topics: Vec<String> = partitioned.map(|(topic, _)| topic.clone()).collect();
         if topics.is_empty() || has_partition_column(connector) {
@@ -87,10 +155,14 @@ impl Topics {
         }
         let omitted = topics.split_off(topics.len().min(MAX_SAMPLED_TOPICS)).len();
         let producer = &connector.delivery.producer;
-        let samples = match sample_keys(producer, &topics).await {
-            Ok(samples) => samples,
-            Err(failure) => return vec![not_checked(&failure)],
-        };
+        samples.retain(|topic, _| topics.contains(topic));
+        topics.retain(|topic| !samples.contains_key(topic));
+        if !topics.is_empty() {
+            match sample_keys(producer, &topics).await {
+                Ok(further) => samples.extend(further),
+                Err(failure) => return vec![not_checked(&failure)],
+            }
+        }
         let mut groups = BTreeMap::<_, Vec<String>>::new();
         for (topic, sample) in samples {
             let result = match sample {
@@ -158,11 +230,21 @@ fn judge(sample: &KeySample, configured: KeyPartitioner) -> Option<(Fit, String)
 }
 
 /// The topics of some rows of each outbox table.
-async fn topics_of_rows(connector: &SourceConnector) -> Result<BTreeSet<String>, Failure> {
-    let session = Session::open(&connector.database, "check").await?;
+pub(super) async fn topics_of_rows(
+    session: &Session,
+    connector: &SourceConnector,
+    tables: &[ComparedTable],
+    checks: &mut Checks,
+) -> BTreeSet<String> {
     let mut topics = BTreeSet::new();
-    for table in outbox_tables(&session, connector).await? {
-        let values = session.sample_routing_values(&table).await?;
+    for table in tables {
+        // Streaming does not need the SELECT privilege.
+        let sampled = session.sample_routing_values(table).await;
+        let values = sampled.unwrap_or_else(|failure| {
+            let text = format!("the topics of existing rows: {failure}");
+            checks.add(Subject::Topics, Outcome::NotChecked(text));
+            Vec::new()
+        });
         for (schema, name) in table.sent_names() {
             let routed = |value: &String| routed_topic(connector, schema, name, value);
             topics.extend(values.iter().filter_map(routed));
@@ -171,7 +253,10 @@ async fn topics_of_rows(connector: &SourceConnector) -> Result<BTreeSet<String>,
             }
         }
     }
-    Ok(topics)
+    // A row with any other name is poison, and needs no topic.
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    topics.retain(|topic: &String| (1..=249).contains(&topic.len()) && topic.bytes().all(is_legal));
+    topics
 }
 
 fn has_partition_column(connector: &SourceConnector) -> bool {

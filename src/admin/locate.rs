@@ -2,9 +2,12 @@
 
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
+use crate::config::Worker;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
+use crate::dry_run::backlog::Backlog;
 use crate::error::Failure;
-use crate::recovery::{Comparison, LocateRequest, LocatedEvent, Target};
+use crate::publish::Facts;
+use crate::recovery::{Comparison, LocateRequest, LocatedEvent, State, Target};
 use crate::sink::{self, SinkState};
 
 pub(crate) struct Located {
@@ -31,7 +34,8 @@ pub(crate) async fn locate(
         subscriptions: sinks.iter().map(|sink| &sink.topics).collect(),
     };
     let _progress = comparison.log_progress();
-    let events = comparison.locate(&request).await?;
+    let mut events = comparison.locate(&request).await?;
+    find_poison(&config.worker, &connector, &facts, &mut events).await;
     let mut states = vec![Vec::new(); events.len()];
     for sink in sinks {
         let found = sink::locate(sink, &events).await;
@@ -42,6 +46,36 @@ pub(crate) async fn locate(
     }
     let located = |(event, sinks)| Located { event, sinks };
     Ok(events.into_iter().zip(states).map(located).collect())
+}
+
+/// Marks the events that a start of the stopped connector would not deliver, because of a poison event.
+async fn find_poison(
+    worker: &Worker,
+    connector: &SourceConnector,
+    facts: &Facts,
+    events: &mut [LocatedEvent],
+) {
+    // The row of a poison event may have been deleted.
+    let undelivered =
+        (events.iter()).filter(|it| matches!(it.state, State::Pending | State::Unknown));
+    let ids: std::collections::BTreeSet<_> = undelivered.map(|event| event.id.clone()).collect();
+    if ids.is_empty() || connector.errors.tolerate || facts.is_slot_active() {
+        return;
+    }
+    let backlog = match Backlog::read(worker, connector, facts, ids).await {
+        Ok(backlog) => backlog,
+        Err(error) => return tracing::info!(%error, "cannot look for a poison event"),
+    };
+    let poison = backlog.poison.as_ref().and_then(|it| it.id.as_ref());
+    for event in events {
+        let is_reached = backlog.reached.contains(&event.id);
+        if event.state == State::Unknown && (is_reached || poison == Some(&event.id)) {
+            event.state = State::Pending;
+        }
+        if event.state == State::Pending && !is_reached {
+            event.stopped_by = backlog.describe_poison(connector);
+        }
+    }
 }
 
 fn source_and_sinks(config: &Config) -> Result<(&SourceConnector, Vec<&SinkConnector>), Failure> {

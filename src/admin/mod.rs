@@ -4,6 +4,7 @@
 
 pub(crate) mod check;
 pub(crate) mod check_broker;
+mod check_database;
 mod check_topics;
 pub(crate) mod dlq;
 pub(crate) mod locate;

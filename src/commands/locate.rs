@@ -65,7 +65,10 @@ pub(crate) fn advice(config: &Config, located: &Located) -> (String, Vec<String>
     let (of_sinks, of_source): (Vec<_>, Vec<_>) =
         connectors.partition(|one| matches!(one, Connector::Sink(_)));
     let complete = |advice: &str, connector| with_commands(advice, config, connector, &id);
-    let of_source = (of_source.into_iter()).map(|source| complete(source_advice(event), source));
+    let of_source = of_source.into_iter().map(|source| match &event.stopped_by {
+        Some(poison) => format!("; a start would not deliver it: {poison}"),
+        None => complete(source_advice(event), source),
+    });
     let of_sinks =
         (sinks.iter().zip(of_sinks)).map(|((_, state), sink)| complete(sink_advice(*state), sink));
     (of_source.collect(), of_sinks.collect())

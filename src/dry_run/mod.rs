@@ -3,6 +3,7 @@
 //! Both use [`crate::source`] and [`crate::outbox`] as `run` does. `shadow` also applies the
 //! checks of the producer and of startup. Neither writes to Kafka or fences the live connector.
 
+pub(crate) mod backlog;
 mod causes;
 mod checks;
 mod display;

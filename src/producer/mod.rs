@@ -16,6 +16,7 @@ mod client;
 mod committing;
 mod disconnects;
 mod dispatcher;
+mod limits;
 mod partitioner;
 mod pool;
 mod preparing;
@@ -46,6 +47,7 @@ pub use batch_size::BatchSize;
 use batch_size::Suspects;
 use client::Client;
 use dispatcher::{Dispatcher, Urgency};
+pub(crate) use limits::RecordLimits;
 pub(crate) use preparing::Lateness;
 use rules::Rules;
 use topics::Topics;
@@ -132,20 +134,7 @@ impl Producer {
     /// # Errors
     /// `Config`, naming the invalid property.
     pub fn open(options: &ProducerOptions) -> Result<Self, Failure> {
-        let mut settings = Settings::translate(
-            &options.delivery.producer,
-            Role::Producer,
-            &options.client_id,
-        )?;
-        client::apply_settings(
-            &mut settings,
-            options.delivery.topic_creation.is_some(),
-            &options.batch_size,
-        );
-        if let Some(options) = &options.delivery.exactly_once {
-            transaction::apply_settings(&mut settings, options);
-        }
-        settings.log_notices();
+        let settings = client_settings(options)?;
         let record_limit = settings.number("message.max.bytes");
         let tracker = Tracker::new(options.delivery.limits);
         let topics = Topics::new(
@@ -413,6 +402,25 @@ impl Producer {
         let client = self.client.client().clone();
         kafka::wait_for_broker(client, self.client.errors()).await
     }
+}
+
+/// The librdkafka properties of the producer's clients.
+fn client_settings(options: &ProducerOptions) -> Result<Settings, Failure> {
+    let mut settings = Settings::translate(
+        &options.delivery.producer,
+        Role::Producer,
+        &options.client_id,
+    )?;
+    client::apply_settings(
+        &mut settings,
+        options.delivery.topic_creation.is_some(),
+        &options.batch_size,
+    );
+    if let Some(options) = &options.delivery.exactly_once {
+        transaction::apply_settings(&mut settings, options);
+    }
+    settings.log_notices();
+    Ok(settings)
 }
 
 /// The version and built-in features (codecs, TLS, SASL mechanisms) of librdkafka, for `--version`.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Producer;
+use super::rules::Rules;
 use crate::error::Failure;
 use crate::record::{Origin, Record, wall_clock_ms};
 
@@ -138,12 +139,8 @@ impl Producer {
                 record.topic
             )));
         };
-        if let Some(partition) = record.partition.filter(|p| !(0..partitions).contains(p)) {
-            return Err(invalid_record_failure(
-                record,
-                origin,
-                &format!("partition {partition} does not exist, the topic has {partitions}"),
-            ));
+        if let Some(why) = missing_partition(record, partitions) {
+            return Err(invalid_record_failure(record, origin, &why));
         }
         self.validate_ignoring_partition(record, origin)
     }
@@ -154,23 +151,29 @@ impl Producer {
         record: &Record<'_>,
         origin: Origin,
     ) -> Result<(), Failure> {
-        if record.timestamp_ms.is_some_and(|time| time < 0) {
-            return Err(invalid_record_failure(
-                record,
-                origin,
-                "the timestamp is before 1970, which Kafka cannot store",
-            ));
-        }
-        if let Some(why) = self.topics.rules.violation(record) {
-            return Err(invalid_record_failure(record, origin, &why));
-        }
-        let limit = self.record_limit;
-        if wire_size(record) > limit {
-            let why = format!("larger than the client limit max.request.size ({limit} bytes)");
-            return Err(invalid_record_failure(record, origin, &why));
-        }
-        Ok(())
+        let why = violation(record, &self.topics.rules, self.record_limit);
+        why.map_or(Ok(()), |why| {
+            Err(invalid_record_failure(record, origin, &why))
+        })
     }
+}
+
+pub(super) fn missing_partition(record: &Record<'_>, partitions: i32) -> Option<String> {
+    let partition = record.partition.filter(|p| !(0..partitions).contains(p))?;
+    Some(format!(
+        "partition {partition} does not exist, the topic has {partitions}"
+    ))
+}
+
+/// Why Kafka, or a client with this `limit`, would reject the record.
+pub(super) fn violation(record: &Record<'_>, rules: &Rules, limit: usize) -> Option<String> {
+    if record.timestamp_ms.is_some_and(|time| time < 0) {
+        return Some("the timestamp is before 1970, which Kafka cannot store".to_owned());
+    }
+    rules.violation(record).or_else(|| {
+        (wire_size(record) > limit)
+            .then(|| format!("larger than the client limit max.request.size ({limit} bytes)"))
+    })
 }
 
 /// The failure of records whose timestamps have become too old for `topic` while they waited.

@@ -5,8 +5,8 @@ use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::offset::{
-    Decision, Gap, Horizon, OffsetStore, Policy, ServerFacts, SlotFacts, SlotFate, StoredOffset,
-    decide, decide_without_publication, find_gap, verify_takeover,
+    Decision, Gap, Horizon, OffsetStore, Ownership, Policy, ServerFacts, SlotFacts, SlotFate,
+    StoredOffset, decide, decide_without_publication, find_gap, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{Replication, SlotState};
@@ -116,6 +116,18 @@ impl Facts {
 
     pub(crate) fn offset(&self) -> Option<Lsn> {
         Some(self.stored.as_ref()?.position?.lsn())
+    }
+
+    /// The outbox tables in the stored offset, unless their OIDs are those of another database.
+    pub(crate) fn stored_tables(&self) -> Ownership {
+        let (ownership, server) = (Ownership::default(), &self.server);
+        if let Some(stored) = &self.stored
+            && let Some(identity) = &stored.identity
+            && (&identity.system_id, &identity.database) == (&server.system_id, &server.database)
+        {
+            ownership.recall(stored.tables.clone());
+        }
+        ownership
     }
 
     pub(crate) fn is_slot_active(&self) -> bool {

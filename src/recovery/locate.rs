@@ -34,6 +34,8 @@ pub(crate) struct LocatedEvent {
     /// The topic of its row or of its first record.
     pub(crate) topic: Option<String>,
     pub(crate) records: Vec<OwnedMessage>,
+    /// Describes the poison event that keeps the connector from delivering it, which may be itself.
+    pub(crate) stopped_by: Option<String>,
     /// That of its row's record.
     fingerprint: Option<Fingerprint>,
 }
@@ -46,6 +48,7 @@ impl LocatedEvent {
             has_row: false,
             topic: None,
             records: Vec::new(),
+            stopped_by: None,
             fingerprint: None,
         }
     }
@@ -90,6 +93,7 @@ impl Comparison {
                 id: id.clone(),
                 state,
                 has_row: true,
+                stopped_by: None,
                 fingerprint: row.record().map(|one| one.fingerprint),
                 topic: (row.record()).map(|one| self.router.topic_names()[one.topic].clone()),
                 records: (found.into_iter().flatten().map(|one| one.record.clone())).collect(),

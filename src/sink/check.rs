@@ -4,9 +4,9 @@ use super::inbox;
 use super::offset_client::OffsetClient;
 use super::rename::reject_if_renamed;
 use super::store::StoredOffsets;
-use crate::check_result::{Checks, Outcome, Subject};
+use crate::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::config::internal::SinkConnector;
-use crate::config::{Statement, Versions};
+use crate::config::{Statement, Topics, Versions};
 use crate::error::Failure;
 use crate::postgres::Transactional;
 
@@ -26,19 +26,20 @@ pub(crate) async fn check(db: &Transactional, sink: &SinkConnector, checks: &mut
 pub(crate) async fn check_topics(
     db: &Transactional,
     sink: &SinkConnector,
-) -> Result<String, Failure> {
+    checks: &mut Checks,
+) -> Result<(), Failure> {
     // A missing inbox has its own finding.
     let stored = StoredOffsets::read(db, sink).await;
     let (has_inbox, stored) = (stored.is_ok(), stored.unwrap_or_default());
     let lookup = move |offset_client: &OffsetClient, sink: &SinkConnector| {
         let access = offset_client.access(sink, &stored)?;
-        Ok((
-            access.denied,
-            offset_client.logs(access.partitions)?,
-            stored,
-        ))
+        let missing = missing_topics(&sink.topics, &access.partitions);
+        let logs = offset_client.logs(access.partitions)?;
+        let unreplicated = offset_client.unreplicated_topics(sink)?;
+        Ok((access.denied, missing, unreplicated, logs, stored))
     };
-    let (denied, logs, stored) = OffsetClient::new(sink)?.run_once(sink, lookup).await?;
+    let found = OffsetClient::new(sink)?.run_once(sink, lookup).await?;
+    let (denied, missing, unreplicated, logs, stored) = found;
     if !denied.is_empty() {
         return Err(Failure::config(format!(
             "read topics {denied:?}: not authorized; grant the Read ACL to the sink's principal"
@@ -47,7 +48,34 @@ pub(crate) async fn check_topics(
     if has_inbox {
         reject_if_renamed(sink, db, &stored, &logs).await?;
     }
-    Ok("readable".to_owned())
+    match missing {
+        Some(warning) => checks.warn(Subject::Topics, warning),
+        None => checks.add(Subject::Topics, "readable".to_owned()),
+    }
+    checks.warn_of_single_replicas(&unreplicated);
+    Ok(())
+}
+
+/// A warning unless the existing `partitions` cover the subscription.
+fn missing_topics(topics: &Topics, partitions: &[(String, i32)]) -> Option<String> {
+    match topics {
+        Topics::Named(names) => {
+            let mut missing = names.clone();
+            missing.retain(|name| partitions.iter().all(|(topic, _)| topic != name));
+            (!missing.is_empty()).then(|| {
+                format!(
+                    "missing {}, for which the sink waits; correct the property topics, or create \
+                     what is missing",
+                    name_topics(&missing)
+                )
+            })
+        }
+        Topics::Matching(_) => partitions.is_empty().then(|| {
+            "topics.regex matches the whole name of no topic that the sink may describe; correct it, \
+             create the topics, or grant the Read ACL"
+                .to_owned()
+        }),
+    }
 }
 
 /// Reports the server's host, version and database, and fails on a standby. Calls no WAL function,

@@ -75,6 +75,14 @@ impl OffsetClient {
         }))
     }
 
+    /// See [`Inspector::unreplicated_topics`].
+    pub(super) fn unreplicated_topics(&self, sink: &SinkConnector) -> Result<Vec<String>, Failure> {
+        let topics = self.inspector.unreplicated_topics();
+        let mut topics = topics.map_err(|error| error.failure("look up the topics"))?;
+        topics.retain(|topic| sink.topics.includes(topic));
+        Ok(topics)
+    }
+
     /// Asks for each of the sink's topics by name, because Kafka omits the denied ones from a list.
     /// With `topics.regex`, only `stored` still knows them.
     pub(super) fn access(

@@ -38,8 +38,8 @@ pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub(crate) use late_tables::LateTable;
 pub use lock::SetupLock;
 pub(crate) use outbox_rows::{
-    ComparedTable, Condition, FoundRow, OutboxReader, RowColumns, RowDetails, RowEvent, RowId,
-    Selection, TableActivity, TableSummary, rfc3339,
+    CleanupSigns, ComparedTable, Condition, FoundRow, OutboxReader, RowColumns, RowDetails,
+    RowEvent, RowId, Selection, TableActivity, TableSummary, rfc3339,
 };
 pub use outboxes::{OutboxColumns, OutboxTable};
 pub use ownership::Inventory;

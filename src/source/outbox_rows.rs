@@ -4,6 +4,7 @@
 //! Postgres sorts the rows, so memory does not grow with a gap. A short list of rows is fetched by
 //! `ctid`, so that only those are sorted.
 
+mod cleanup;
 mod columns;
 mod query;
 mod summary;
@@ -25,6 +26,7 @@ use crate::lsn::{Lsn, ResumePoint};
 use crate::postgres::row::{Cell, Tuple};
 use crate::postgres::{Session, number};
 use crate::record::FastMap;
+pub(crate) use cleanup::CleanupSigns;
 pub(crate) use columns::RowColumns;
 pub(crate) use query::Condition;
 use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, TIED, Tids, UNVERSIONED};

@@ -140,7 +140,7 @@ impl SnapshotReader {
 
     /// From now on, releases its table locks after each statement, and ends the transaction if another
     /// session waits for it nevertheless.
-    pub(super) async fn yield_to_locks(&mut self, session: &Session) -> Result<(), Failure> {
+    pub(crate) async fn yield_to_locks(&mut self, session: &Session) -> Result<(), Failure> {
         self.query("set a savepoint", "SAVEPOINT unlocked").await?;
         self.releases_locks = true;
         self.blocking_watch.yield_through(session.clone());

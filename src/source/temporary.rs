@@ -12,8 +12,8 @@ use crate::config::Slot;
 use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
-use crate::offset::{OwnTables, Ownership};
-use crate::postgres::{Session, number};
+use crate::offset::{OwnTables, Ownership, Partial};
+use crate::postgres::{Doing, Session, literal, number};
 
 /// No standby waits for this slot, so its reader may pause for longer than a connector.
 const SENDER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,21 +46,47 @@ impl TemporaryStream {
         let ownership = Ownership::default();
         ownership.recall(also.unwrap_or_default());
         let options = StartOptions {
-            slot: slot.name.clone(),
-            publication: connector.publication.name.clone(),
-            at: read.lsn(),
             messages,
-            tables: connector.tables.clone(),
-            ownership,
-            foreign: Foreign::PassOver,
-            stream_params: slot.stream_params,
-            status_interval: STATUS_INTERVAL,
-            skip: None,
+            ..start_options(connector, &slot.name, read.lsn(), ownership)
         };
         let mut source = replication.start(options).await?;
         source.provide_transaction_metadata(connector.routing.transaction_topic.is_some());
         tracing::info!(slot = slot.name, lsn = %read.lsn(), "reading new events from a temporary slot");
         Ok(Self { source, read })
+    }
+
+    /// Reads what the connector has yet to deliver, from a copy of its slot, so that the slot itself stays
+    /// free. Delivered are all commits up to `at`, the `partial` part of a transaction, and the
+    /// commits of the `recovered` tables.
+    pub(crate) async fn copy(
+        session: &Session,
+        connector: &SourceConnector,
+        (at, partial, recovered): (Lsn, Option<Partial>, Vec<(String, u64)>),
+        tables: Ownership,
+    ) -> Result<Self, Failure> {
+        require_stream(session, connector).await?;
+        let name = format!("walpost_copy_{}", uuid::Uuid::new_v4().simple());
+        let mut replication = Replication::open(&connector.at(session.host()).database).await?;
+        let attempt = format!("make a temporary copy of slot {:?}", connector.slot.name);
+        let sql = format!(
+            "SELECT 1 FROM pg_copy_logical_replication_slot({}, '{name}', true)",
+            literal(&connector.slot.name)
+        );
+        let connection = &mut replication.connection;
+        connection.query(&attempt, Doing::Anything, &sql).await?;
+        let options = StartOptions {
+            skip: partial.filter(|partial| partial.xid.is_some()),
+            ..start_options(connector, &name, at, tables)
+        };
+        let mut source = replication.start(options).await?;
+        source.skip_recovered(recovered);
+        let read = ResumePoint::slot_start(at);
+        Ok(Self { source, read })
+    }
+
+    /// Ends the stream without an error in the server's log. A broken connection drops the slot too.
+    pub(crate) async fn close(self) {
+        let _ = self.source.stop().await;
     }
 
     /// Every commit up to here has been handed out.
@@ -90,6 +116,26 @@ impl TemporaryStream {
             self.source.report().await?;
         }
         Ok(())
+    }
+}
+
+fn start_options(
+    connector: &SourceConnector,
+    slot: &str,
+    at: Lsn,
+    ownership: Ownership,
+) -> StartOptions {
+    StartOptions {
+        slot: slot.to_owned(),
+        publication: connector.publication.name.clone(),
+        at,
+        messages: connector.wants_messages(),
+        tables: connector.tables.clone(),
+        ownership,
+        foreign: Foreign::PassOver,
+        stream_params: connector.slot.stream_params.clone(),
+        status_interval: STATUS_INTERVAL,
+        skip: None,
     }
 }
 

@@ -94,6 +94,34 @@ impl Inspector {
         })
     }
 
+    /// Those of `topics` that certainly do not exist.
+    pub(crate) fn missing_topics(
+        &self,
+        topics: &BTreeSet<&str>,
+    ) -> Result<Vec<String>, RequestError> {
+        let described = self.describe_topics(topics, false)?.into_iter();
+        let missing = described.filter(|topic| topic.error == Code::UnknownTopicOrPartition);
+        Ok(missing.map(|topic| topic.name).collect())
+    }
+
+    /// The topics with a partition that has one replica, unless the cluster has only one broker.
+    pub(crate) fn unreplicated_topics(&self) -> Result<Vec<String>, RequestError> {
+        let metadata = self.metadata(None)?;
+        let topics = metadata.topics().iter().filter(|topic| {
+            metadata.brokers().len() > 1
+                && (topic.partitions().iter()).any(|one| one.replicas().len() == 1)
+        });
+        let names = BTreeSet::from_iter(topics.map(|topic| topic.name().to_owned()));
+        Ok(names.into_iter().collect())
+    }
+
+    /// Waits until some broker responds.
+    pub(crate) async fn wait_for_broker(&self) -> Result<(), Failure> {
+        let inspector = self.within(BROKER_TIMEOUT);
+        let response = inspector.detached(|it| it.metadata(Some(ANY_TOPIC)).map(drop));
+        (response.await).map_err(|error| error.failure("connect to Kafka"))
+    }
+
     /// Checks with one try that some broker responds, and otherwise returns the reason.
     pub(crate) fn check_reachable(&self) -> Result<(), String> {
         let response = self.within(Duration::ZERO).metadata(Some(ANY_TOPIC));

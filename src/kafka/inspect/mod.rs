@@ -65,6 +65,8 @@ struct Connections {
     responded_at: Mutex<Instant>,
     /// librdkafka reports a missing group ACL once, as an event, and lets requests time out.
     is_group_denied: AtomicBool,
+    /// Its clones are those of [`Inspector::hold`].
+    holders: Arc<()>,
 }
 
 impl Inspector {
@@ -101,6 +103,7 @@ impl Inspector {
             consumer: settings.create(LoggingContext::default())?,
             responded_at: Mutex::new(Instant::now()),
             is_group_denied: AtomicBool::new(false),
+            holders: Arc::default(),
         })))
     }
 
@@ -117,6 +120,11 @@ impl Inspector {
             connections,
             timeout: TIMEOUT,
         }
+    }
+
+    /// Keeps the client shared while it is idle, until the result is dropped.
+    pub(crate) fn hold(&self) -> Arc<()> {
+        Arc::clone(&self.connections.holders)
     }
 
     /// The same client, which retries each question for `timeout`.
@@ -200,7 +208,8 @@ impl Connections {
     /// Waits until the client has had no response for [`SHARE_FOR`], and stops sharing it.
     fn expire(&self) {
         let remaining = || SHARE_FOR.checked_sub(lock(&self.responded_at).elapsed());
-        while let Some(remaining) = remaining() {
+        let held = || (Arc::strong_count(&self.holders) > 1).then_some(SHARE_FOR);
+        while let Some(remaining) = remaining().or_else(held) {
             std::thread::sleep(remaining);
         }
         self.unshare();

@@ -30,11 +30,11 @@ pub(crate) struct ComparedTable {
     /// `mark.unsent.condition`.
     pub(crate) unsent_condition: Option<String>,
     /// The tables that hold its rows, by OID.
-    members: BTreeMap<u32, Member>,
+    pub(super) members: BTreeMap<u32, Member>,
 }
 
 #[derive(Debug, Clone)]
-struct Member {
+pub(super) struct Member {
     /// The OID and name under which the stream sends its rows.
     sent_as: (u32, TableName),
     is_published: bool,

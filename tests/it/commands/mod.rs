@@ -1,5 +1,6 @@
 //! The command line and `walpost init`.
 
+mod check;
 mod cli;
 pub(crate) mod init;
 mod init_cut_over;

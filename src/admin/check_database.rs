@@ -1,0 +1,184 @@
+//! The part of `walpost check` that finds what would hurt a source's database in production.
+
+use crate::check_result::{Checks, Outcome, Subject};
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
+use crate::error::Failure;
+use crate::outbox::router_of;
+use crate::postgres::Session;
+use crate::source::{CleanupSigns, ComparedTable};
+
+const TIMESTAMP: u32 = 1114;
+/// A row of this age should have met a cleanup.
+const OLD_DAYS: f64 = 7.0;
+/// The same if partitions are dropped, which leaves no trace. Also the longest pause of a cleanup job.
+const MONTH_DAYS: f64 = 30.0;
+
+/// The zone is NULL if it equals UTC in winter and summer. `reset_val` is that of other sessions.
+const SETTINGS: &str = "SELECT current_setting('max_slot_wal_keep_size', true), pg_is_in_recovery(), \
+    (SELECT reset_val FROM pg_settings, unnest(ARRAY[now(), now() + interval '6 months']) t \
+    WHERE name = 'TimeZone' AND t AT TIME ZONE (CASE name WHEN 'TimeZone' THEN reset_val END) \
+    <> t AT TIME ZONE 'UTC' LIMIT 1)";
+
+pub(super) async fn check_database(
+    session: &Session,
+    connector: &SourceConnector,
+    tables: &[ComparedTable],
+    checks: &mut Checks,
+) -> Result<(), Failure> {
+    let settings = session.row("read the server's settings", SETTINGS).await?;
+    if settings.get(0) == Some("-1") && connector.snapshot.mode != SnapshotMode::InitialOnly {
+        let text = "max_slot_wal_keep_size is -1, so the slot of a stopped connector retains WAL until \
+            the disk is full; set it to a size that the disk can spare, such as ALTER SYSTEM SET \
+            max_slot_wal_keep_size = '50GB', and run SELECT pg_reload_conf()";
+        checks.warn(Subject::WalRetention, text);
+    }
+    let is_standby = settings.get(1) == Some("t");
+    for table in tables {
+        if let Some(outcome) = cleanup(session, connector, table, is_standby).await {
+            checks.add(Subject::Cleanup, outcome);
+        }
+    }
+    let Some(zone) = settings.get(2) else {
+        return Ok(());
+    };
+    for table in tables {
+        for column in local_time_columns(connector, table) {
+            let text = format!(
+                "column {column:?} of table {} is a timestamp without time zone, which is read as UTC, but \
+                 the server's time zone is {zone}, so records can get shifted times; change it to \
+                 timestamptz, or write UTC and give it the default (now() AT TIME ZONE 'UTC')",
+                table.label
+            );
+            checks.warn(Subject::TimeZone, text);
+        }
+    }
+    Ok(())
+}
+
+/// The `timestamp` columns whose values reach records, unless their default shows that they hold UTC.
+fn local_time_columns<'t>(connector: &SourceConnector, table: &'t ComparedTable) -> Vec<&'t str> {
+    let names = table.sent_names().into_iter();
+    let routers = names.filter_map(|(schema, name)| router_of(connector, schema, name).ok());
+    let mut sent = Vec::new();
+    for router in routers.map(|router| router.options) {
+        sent.extend(&router.timestamp);
+        sent.extend(router.placements.iter().map(|placement| &placement.column));
+    }
+    let holds_utc = |default: &String| default.to_lowercase().contains("utc'");
+    (table.state.columns.iter())
+        .filter(|column| column.type_oid == TIMESTAMP && sent.contains(&&column.name))
+        .filter(|column| !column.default.as_ref().is_some_and(holds_utc))
+        .map(|column| column.name.as_str())
+        .collect()
+}
+
+/// `None` if there is nothing to report.
+async fn cleanup(
+    session: &Session,
+    connector: &SourceConnector,
+    table: &ComparedTable,
+    is_standby: bool,
+) -> Option<Outcome> {
+    let (label, state) = (&table.label, &table.state);
+    let not_checked = |why: &str| Some(Outcome::NotChecked(format!("table {label}: {why}")));
+    let marking = connector.recovery.mark_statement.as_ref();
+    let verb = marking.and_then(|statement| statement.sql.split_whitespace().next());
+    if verb.is_some_and(|verb| verb.eq_ignore_ascii_case("delete")) {
+        return None;
+    }
+    if !state.may_select || (state.row_security && !state.policies_allow_all) {
+        return not_checked("finding old rows needs SELECT on all rows");
+    }
+    if is_standby {
+        return not_checked("a standby does not count deleted rows");
+    }
+    let signs = match session.cleanup_signs(table).await {
+        Ok(signs) => signs,
+        Err(failure) => return Some(Outcome::NotChecked(failure.to_string())),
+    };
+    let fits_kit = state.name.1 == "outbox" && state.column("created_at").is_some();
+    let has_partitions = state.partitioned || state.has_children;
+    match is_cleaned(&signs, has_partitions, fits_kit) {
+        Some(true) => return None,
+        None => return not_checked("too young to show a cleanup; make sure that one is scheduled"),
+        Some(false) => {}
+    }
+    let remedy = match (fits_kit, state.partitioned) {
+        (true, false) => {
+            "install sql/cleanup.sql, and schedule CALL outbox_delete_older_than(interval '3 days')"
+        }
+        (true, true) => {
+            "install sql/cleanup.sql, and schedule SELECT \
+             outbox_drop_partitions_older_than(interval '3 days')"
+        }
+        (false, true) => "schedule a job that drops old partitions",
+        (false, false) => "schedule a job that deletes old rows",
+    };
+    let age = (signs.oldest_days.filter(|days| *days >= OLD_DAYS))
+        .map_or_else(String::new, |days| {
+            format!(", which has rows from {days:.0} days ago")
+        });
+    Some(Outcome::Warning(format!(
+        "nothing seems to clean table {label}{age}, and walpost does not delete published rows; {remedy}"
+    )))
+}
+
+/// `None` if it is too early to tell. `fits_kit`: `sql/cleanup.sql` can be installed for the table.
+fn is_cleaned(signs: &CleanupSigns, has_partitions: bool, fits_kit: bool) -> Option<bool> {
+    let limit = if has_partitions { MONTH_DAYS } else { OLD_DAYS };
+    let is_old = signs.oldest_days.map(|days| days >= limit);
+    let has_deletes = signs.deleted > 0.0;
+    // A few deletes by hand are no cleanup.
+    let has_many_deletes = has_deletes && signs.deleted * 100.0 >= signs.inserted;
+    match (is_old, signs.ran_days_ago) {
+        _ if !signs.has_rows => Some(true),
+        (Some(true), Some(days)) => Some(days <= MONTH_DAYS + 1.0),
+        (Some(true), None) => Some(has_many_deletes),
+        _ if has_deletes || signs.is_installed => Some(true),
+        _ if has_partitions => None,
+        (Some(false), _) if !fits_kit => None,
+        _ => Some(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_is_cleaned_if_old_rows_leave_it_or_soon_will() {
+        let rows = |oldest_days, deleted| CleanupSigns {
+            has_rows: true,
+            oldest_days,
+            deleted,
+            inserted: 1000.0,
+            ..CleanupSigns::default()
+        };
+        let installed = |oldest_days, ran_days_ago| CleanupSigns {
+            is_installed: true,
+            ran_days_ago,
+            ..rows(Some(oldest_days), 0.0)
+        };
+        // The signs, whether the table has partitions, whether it fits the kit, and the result.
+        for (signs, has_partitions, fits_kit, expected) in [
+            (CleanupSigns::default(), false, true, Some(true)),
+            (rows(Some(0.1), 0.0), false, true, Some(false)),
+            (rows(Some(0.1), 0.0), false, false, None),
+            (rows(Some(0.1), 1.0), false, true, Some(true)),
+            (rows(Some(14.0), 0.0), true, true, None),
+            (rows(Some(40.0), 0.0), true, true, Some(false)),
+            (rows(Some(90.0), 1.0), false, false, Some(false)),
+            (rows(Some(90.0), 100.0), false, false, Some(true)),
+            (rows(None, 0.0), false, false, Some(false)),
+            (rows(None, 1.0), false, false, Some(true)),
+            (installed(0.1, None), false, true, Some(true)),
+            (installed(8.0, None), false, true, Some(false)),
+            (installed(90.0, Some(1.0)), true, true, Some(true)),
+            (installed(90.0, Some(60.0)), false, true, Some(false)),
+        ] {
+            let found = is_cleaned(&signs, has_partitions, fits_kit);
+            assert_eq!(found, expected, "{signs:?} {has_partitions} {fits_kit}");
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Routes the events that a connector has yet to deliver, to find a poison event and the topics that
+//! they need. A row that was deleted or corrected is still in the WAL, so only the slot can tell.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{Router, Verdict, poison_reason};
+use crate::config::Worker;
+use crate::config::internal::SourceConnector;
+use crate::error::{Class, Failure};
+use crate::kafka::{Inspector, Leaders};
+use crate::lsn::{Lsn, ResumePoint};
+use crate::offset::{Decision, Policy};
+use crate::producer::{BatchSize, RecordLimits};
+use crate::publish::{Facts, producer_options};
+use crate::record::Record;
+use crate::registry::NOT_REGISTERED_YET;
+use crate::source::row::Event;
+use crate::source::{SnapshotReader, TemporaryStream};
+
+const TIME_LIMIT: Duration = Duration::from_secs(10);
+const MAX_SNAPSHOT_ROWS: u64 = 100_000;
+
+/// What the next start would meet, as far as it was read.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    /// The events are the rows of a snapshot.
+    pub(crate) is_snapshot: bool,
+    pub(crate) events: u64,
+    /// No event is left unread.
+    pub(crate) is_complete: bool,
+    /// Some events have an Avro schema that only `run` would register.
+    pub(crate) has_new_schema: bool,
+    /// The first one. Nothing is read behind it, unless the connector tolerates it.
+    pub(crate) poison: Option<PoisonEvent>,
+    pub(crate) topics: BTreeSet<String>,
+    /// Those of the wanted ids that the connector would reach.
+    pub(crate) reached: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct PoisonEvent {
+    pub(crate) id: Option<String>,
+    reason: String,
+}
+
+impl Backlog {
+    /// Empty if a start would neither stream nor take a snapshot. Creates no topic or schema, and
+    /// leaves the connector's slot alone.
+    pub(crate) async fn read(
+        worker: &Worker,
+        connector: &SourceConnector,
+        facts: &Facts,
+        wanted: BTreeSet<String>,
+    ) -> Result<Self, Failure> {
+        let is_snapshot = match facts.decide(&Policy::for_source(connector)) {
+            Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } => true,
+            Decision::Adopt { .. } | Decision::Resume { .. } | Decision::Wait { .. } => false,
+            Decision::Create { .. } | Decision::Stop(_) | Decision::Done => {
+                return Ok(Self {
+                    is_complete: true,
+                    ..Self::default()
+                });
+            }
+        };
+        let inspector = Inspector::open(&connector.delivery.producer)?;
+        let mut scan = Scan {
+            router: Router::connect(connector, "backlog", Duration::ZERO).await?,
+            limits: RecordLimits::new(&producer_options(worker, connector, BatchSize::default()))?,
+            leaders: inspector.topics().await?,
+            inspector,
+            tolerates: connector.errors.tolerate,
+            wanted,
+            found: Self {
+                is_snapshot,
+                ..Self::default()
+            },
+        };
+        let reading = async {
+            match is_snapshot {
+                true => scan.read_snapshot(connector).await,
+                false => scan.read_slot(connector, facts).await,
+            }
+        };
+        let read = tokio::time::timeout(TIME_LIMIT, reading).await;
+        read.unwrap_or(Ok(()))?;
+        Ok(scan.found)
+    }
+
+    /// The poison event, what it does to the connector, and the remedy.
+    pub(crate) fn describe_poison(&self, connector: &SourceConnector) -> Option<String> {
+        let PoisonEvent { id, reason } = self.poison.as_ref()?;
+        let event = id.as_ref().map_or_else(
+            || "an event without a readable id".to_owned(),
+            |id| format!("event {id:?}"),
+        );
+        let fix = match self.is_snapshot {
+            true => "correct or delete the row, or fix the cause",
+            false => "it is in the WAL, so changing its row does not help; fix the cause",
+        };
+        let effect = match (connector.errors.tolerate, connector.errors.letters_in_use()) {
+            (_, Some(letters)) => format!("it will go to topic {:?}", letters.topic),
+            (true, None) => format!(
+                "errors.tolerance=all will skip it; {fix}, or set \
+                 errors.deadletterqueue.topic.name to keep the event"
+            ),
+            (false, None) => format!(
+                "the connector stops there; {fix}, or set errors.tolerance=all and \
+                 errors.deadletterqueue.topic.name"
+            ),
+        };
+        Some(format!("{event} is poison ({reason}), and {effect}"))
+    }
+}
+
+struct Scan {
+    router: Router,
+    limits: RecordLimits,
+    inspector: Inspector,
+    leaders: Leaders,
+    tolerates: bool,
+    wanted: BTreeSet<String>,
+    found: Backlog,
+}
+
+impl Scan {
+    async fn read_snapshot(&mut self, connector: &SourceConnector) -> Result<(), Failure> {
+        let mut database = connector.at(self.router.session.host()).database;
+        // The server would finish a sort for a client that has gone.
+        let limit = format!("SET statement_timeout = '{}s'", TIME_LIMIT.as_secs() + 1);
+        database.initial_statements.push(limit);
+        let at = ResumePoint::slot_start(Lsn::MIN);
+        let mut reader = SnapshotReader::start(&database, connector, None, at).await?;
+        reader.yield_to_locks(&self.router.session).await?;
+        while reader.ask().await? {
+            if self.has_stopped() || self.found.events >= MAX_SNAPSHOT_ROWS {
+                return Ok(());
+            }
+            match reader.next_event()? {
+                Some(event) => self.route(event).await?,
+                None => reader.fill().await?,
+            }
+        }
+        self.found.is_complete = true;
+        reader.close().await;
+        Ok(())
+    }
+
+    async fn read_slot(
+        &mut self,
+        connector: &SourceConnector,
+        facts: &Facts,
+    ) -> Result<(), Failure> {
+        let end = self.router.session.flushed_position().await?;
+        let confirmed = facts.slot.as_ref().and_then(|slot| slot.confirmed);
+        let at = facts.offset().max(confirmed).unwrap_or(Lsn::MIN);
+        let partial = facts.stored.as_ref().and_then(|stored| stored.partial);
+        let delivered = (at, partial, facts.horizon.recovered.clone());
+        let (session, tables) = (&self.router.session, facts.stored_tables());
+        let mut stream = TemporaryStream::copy(session, connector, delivered, tables).await?;
+        while stream.position() < end && !self.has_stopped() {
+            match stream.next_event() {
+                Ok(Some(event)) => self.route(event).await?,
+                Ok(None) => stream.fill(Duration::from_millis(100)).await?,
+                // Postgres cannot send the event, so no tolerance gets past it.
+                Err(failure) if failure.class() == Class::Poison && !self.tolerates => {
+                    self.add_poison(failure.event().map(str::to_owned), failure.to_string());
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        self.found.is_complete = stream.position() >= end;
+        stream.close().await;
+        Ok(())
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.found.poison.is_some() && !self.tolerates
+    }
+
+    fn add_poison(&mut self, id: Option<String>, reason: String) {
+        self.found.poison.get_or_insert(PoisonEvent { id, reason });
+    }
+
+    async fn route(&mut self, event: Event<'_>) -> Result<(), Failure> {
+        let id = match self.router.route(event).await? {
+            Some(Verdict::Publish(mut record, origin, _)) => {
+                // The connector renews a commit time that is too old for the topic.
+                if record.timestamp_ms == origin.committed_us.map(|us| us / 1000) {
+                    record.timestamp_ms = None;
+                }
+                if let Some(why) = self.rejection(&record).await {
+                    self.add_poison(
+                        record.event_id(),
+                        format!("topic {:?}: {why}", record.topic),
+                    );
+                }
+                record.event_id()
+            }
+            Some(Verdict::Poison(poison) | Verdict::Rejected(poison)) => {
+                match poison.reason.contains(NOT_REGISTERED_YET) {
+                    true => self.found.has_new_schema = true,
+                    false => self.add_poison(poison.event_id.clone(), poison_reason(&poison)),
+                }
+                poison.event_id
+            }
+            Some(Verdict::Filtered(id)) => id,
+            Some(Verdict::Unread(_) | Verdict::Omitted(_)) | None => return Ok(()),
+        };
+        self.found.events += 1;
+        if !self.has_stopped() {
+            (self.found.reached).extend(id.filter(|id| self.wanted.contains(id)));
+        }
+        Ok(())
+    }
+
+    /// Why the producer or the broker would reject the record. A missing topic has no limits yet.
+    async fn rejection(&mut self, record: &Record<'_>) -> Option<String> {
+        let partitions = self.leaders.get(&*record.topic).map(Vec::len);
+        if self.found.topics.insert(record.topic.to_string()) && partitions.is_some() {
+            self.limits.look_up(record, &self.inspector).await;
+        }
+        self.limits.rejection(record, partitions)
+    }
+}

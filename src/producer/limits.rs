@@ -1,0 +1,40 @@
+//! Judges records as a producer would, without a client.
+
+use super::ProducerOptions;
+use super::preparing::{missing_partition, violation};
+use super::rules::Rules;
+use crate::error::Failure;
+use crate::kafka::{Inspector, RECORD_BYTES};
+use crate::record::Record;
+
+pub(crate) struct RecordLimits {
+    rules: Rules,
+    record_limit: usize,
+}
+
+impl RecordLimits {
+    /// Fails if the Kafka client does not accept the producer's settings.
+    pub(crate) fn new(options: &ProducerOptions) -> Result<Self, Failure> {
+        let settings = super::client_settings(options)?;
+        settings.validate()?;
+        Ok(Self {
+            rules: Rules::new(&settings),
+            record_limit: settings.number("message.max.bytes").unwrap_or(RECORD_BYTES),
+        })
+    }
+
+    /// Reads the limits of the record's topic, which must exist.
+    pub(crate) async fn look_up(&mut self, record: &Record<'_>, inspector: &Inspector) {
+        self.rules.look_up(record, inspector).await;
+    }
+
+    /// Why the record would be rejected, if that is certain. `partitions` is its topic's count.
+    pub(crate) fn rejection(
+        &self,
+        record: &Record<'_>,
+        partitions: Option<usize>,
+    ) -> Option<String> {
+        (partitions.and_then(|count| missing_partition(record, count as i32)))
+            .or_else(|| violation(record, &self.rules, self.record_limit))
+    }
+}

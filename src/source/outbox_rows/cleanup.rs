@@ -1,0 +1,67 @@
+//! Looks for signs that old rows leave an outbox table. Reads statistics and a bounded sample.
+
+use super::ComparedTable;
+use super::query::column_or_null;
+use crate::error::Failure;
+use crate::postgres::{Session, literal, qualified};
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct CleanupSigns {
+    pub(crate) has_rows: bool,
+    /// The age of the oldest sampled row; `None` without a time column.
+    pub(crate) oldest_days: Option<f64>,
+    /// Since the statistics were reset.
+    pub(crate) deleted: f64,
+    pub(crate) inserted: f64,
+    /// `sql/cleanup.sql` is installed in the table's schema.
+    pub(crate) is_installed: bool,
+    /// How long ago it has last recorded a cutoff.
+    pub(crate) ran_days_ago: Option<f64>,
+}
+
+impl Session {
+    pub(crate) async fn cleanup_signs(
+        &self,
+        table: &ComparedTable,
+    ) -> Result<CleanupSigns, Failure> {
+        const LIMIT: &str = "SET LOCAL statement_timeout = '5s'";
+        let attempt = format!("look for a cleanup of table {}", table.label);
+        let days = |time: &str| {
+            format!("(date_part('epoch', now()) - date_part('epoch', {time})) / 86400")
+        };
+        let cutoffs = qualified(&table.state.name.0, "walpost_cleanup");
+        let oids: Vec<String> = table.members.keys().map(u32::to_string).collect();
+        let sql = format!(
+            "{LIMIT}; SELECT found, {}, deleted, inserted, to_regclass({}) \
+             FROM (SELECT count(*), min(t) FROM (SELECT {} FROM {} LIMIT 10000) r (t)) s (found, oldest), \
+             (SELECT sum(pg_stat_get_tuples_deleted(o)), sum(pg_stat_get_tuples_inserted(o)) \
+             FROM unnest('{{{}}}'::oid[]) o) a (deleted, inserted)",
+            days("oldest"),
+            literal(&cutoffs),
+            column_or_null(&table.columns.time, "timestamptz"),
+            table.source(),
+            oids.join(",")
+        );
+        let row = self.row(&attempt, &sql).await?;
+        let value = |index: usize| row.get(index).and_then(|text| text.parse::<f64>().ok());
+        let mut signs = CleanupSigns {
+            has_rows: value(0) > Some(0.0),
+            oldest_days: value(1),
+            deleted: value(2).unwrap_or_default(),
+            inserted: value(3).unwrap_or_default(),
+            // The kit cleans only this table. A job that drops partitions may record its cutoff too.
+            is_installed: row.get(4).is_some()
+                && (table.state.name.1 == "outbox" || table.state.partitioned),
+            ran_days_ago: None,
+        };
+        if signs.is_installed {
+            let sql = format!(
+                "{LIMIT}; SELECT {} FROM {cutoffs}",
+                days("max(recorded_at)")
+            );
+            let row = self.row(&attempt, &sql).await?;
+            signs.ran_days_ago = row.get(0).and_then(|text| text.parse().ok());
+        }
+        Ok(signs)
+    }
+}

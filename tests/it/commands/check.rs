@@ -1,0 +1,220 @@
+//! The warnings of `walpost check`, and that their remedies end them.
+
+use crate::sink;
+use crate::support::command::{Finished, run_files};
+use crate::support::kafka::Options;
+use crate::support::outbox::Outbox;
+use crate::support::{Kafka, Postgres, Scene, scene, wait};
+
+/// The warnings about `subject`, which never change the exit code.
+#[track_caller]
+fn warnings(checked: Finished, subject: &str) -> String {
+    let (report, mark) = (checked.expect(0).stdout, format!(": {subject}: warning: "));
+    let lines = report.lines().filter(|line| line.contains(&mark));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+#[track_caller]
+fn warns(outbox: &Outbox, subject: &str, texts: &[&str]) {
+    let found = warnings(outbox.run(&["check"]), subject);
+    assert!(texts.iter().all(|it| found.contains(it)), "{found:?}");
+    assert!(!found.contains("secret"), "{found}");
+}
+
+#[track_caller]
+fn is_silent(outbox: &Outbox, subject: &str) {
+    assert_eq!(warnings(outbox.run(&["check"]), subject), "");
+}
+
+fn id(n: u32) -> String {
+    format!("00000000-0000-4000-8000-{n:012}")
+}
+
+/// Inserts an event whose payload has at least `size` bytes.
+fn insert(outbox: &mut Outbox, n: u32, route: &str, size: usize) {
+    outbox.scene.sql(&format!(
+        "insert into outbox (id, aggregatetype, aggregateid, type, payload)
+         values ('{}', '{route}', 'secret', 'T', to_jsonb('secret' || repeat('x', {size})))",
+        id(n)
+    ));
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
+    for exactly_once in [false, true] {
+        let mut outbox = Outbox::new("check");
+        outbox.worker = outbox.scene.worker_for(exactly_once);
+        let (topic, kafka) = (outbox.topic(), outbox.scene.kafka.clone());
+        kafka.create_topic(&topic, 1, &[("max.message.bytes", "2000")]);
+        outbox
+            .scene
+            .sql("alter table outbox drop constraint outbox_aggregatetype_check");
+        insert(&mut outbox, 1, "no topic", 0);
+        warns(&outbox, "events", &[&id(1), "delete the row"]);
+        outbox.scene.sql("delete from outbox");
+        is_silent(&outbox, "events");
+
+        outbox.deliver(1..=1);
+        insert(&mut outbox, 2, "order", 0);
+        insert(&mut outbox, 3, "order", 5000);
+        insert(&mut outbox, 4, "order", 0);
+        let locate = |outbox: &Outbox, n| outbox.run(&["locate", "--id", &id(n)]).expect(0);
+        locate(&outbox, 2).says(&["Start the connector"]);
+        outbox.spawn().expect_exit(4, &[&id(3)]);
+        outbox
+            .scene
+            .sql(&format!("delete from outbox where id = '{}'", id(3)));
+        let confirmed = outbox.scene.confirmed();
+        warns(
+            &outbox,
+            "events",
+            &[&id(3), "max.message.bytes", "errors.tolerance=all"],
+        );
+        for n in [3, 4] {
+            let poison = format!("event {:?} is poison", id(3));
+            let located = locate(&outbox, n).says(&["source: pending", &poison]);
+            assert!(!located.stdout.contains("Start the"), "{located:?}");
+        }
+        assert_eq!(outbox.scene.confirmed(), confirmed);
+
+        kafka.set_topic(&topic, &[("max.message.bytes", "100000")]);
+        is_silent(&outbox, "events");
+        insert(&mut outbox, 5, "no topic", 0);
+        warns(&outbox, "events", &[&id(5), "stops there"]);
+        outbox = outbox.set("errors.tolerance", "all");
+        warns(&outbox, "events", &[&id(5), "will skip it"]);
+        let letters = outbox.scene.topic("dead");
+        outbox = outbox
+            .set("errors.deadletterqueue.topic.name", &letters)
+            .set("errors.deadletterqueue.topic.replication.factor", "1");
+        is_silent(&outbox, "events");
+        outbox.deliver(2..=2);
+        outbox = outbox.set("errors.tolerance", "none");
+        outbox.run(&["check"]).says(&["events: 0 to deliver"]);
+        let copies = "select count(*) from pg_replication_slots
+                      where temporary and database = current_database()";
+        wait::until("the copies of the slot are gone", wait::SOON, || {
+            outbox.scene.number(copies) == Some(0)
+        });
+    }
+}
+
+#[test]
+#[ignore = "extended"]
+fn each_warning_about_the_database_ends_with_its_remedy() {
+    let postgres = Postgres::private(&[("timezone", "Asia/Tokyo")]);
+    let mut outbox = Outbox::on("check", postgres, "outbox.sql");
+    warns(&outbox, "wal retention", &["max_slot_wal_keep_size"]);
+    outbox
+        .scene
+        .sql("alter system set max_slot_wal_keep_size = '50GB'");
+    outbox.scene.sql("select pg_reload_conf()");
+
+    outbox.insert(1..=3);
+    warns(&outbox, "cleanup", &["public.outbox", "sql/cleanup.sql"]);
+    outbox.scene.sql(&scene::file("cleanup.sql"));
+    is_silent(&outbox, "cleanup");
+    outbox
+        .scene
+        .sql("update outbox set created_at = now() - interval '20 days' where version = 1");
+    warns(&outbox, "cleanup", &["20 days ago"]);
+    outbox
+        .scene
+        .sql("call outbox_delete_older_than(interval '3 days')");
+
+    outbox
+        .scene
+        .sql("alter table outbox add at timestamp default now()");
+    is_silent(&outbox, "time zone");
+    outbox.connector = outbox.connector.router("table.field.event.timestamp", "at");
+    warns(
+        &outbox,
+        "time zone",
+        &["\"at\"", "Asia/Tokyo", "timestamptz"],
+    );
+    outbox
+        .scene
+        .sql("alter table outbox alter at set default (now() at time zone 'UTC')");
+    is_silent(&outbox, "time zone");
+    outbox
+        .scene
+        .sql("alter table outbox alter at type timestamptz, alter at set default now()");
+    let report = outbox.run(&["check"]).expect(0).stdout;
+    assert!(!report.contains("WARN"), "{report}");
+
+    // A role that can only stream, on a server without a free slot.
+    outbox.deliver(4..=4);
+    outbox.scene.sql(
+        "create role streamer login replication password 'streamer-password';
+         select pg_create_physical_replication_slot('spare_' || n)
+         from generate_series(2, current_setting('max_replication_slots')::int) n",
+    );
+    outbox.connector = (outbox.connector.without("offset.gap.strategy"))
+        .set("publication.autocreate.mode", "disabled")
+        .set("snapshot.mode", "no_data")
+        .set("database.user", "streamer")
+        .set("database.password", "streamer-password");
+    outbox.run(&["check"]).expect(0).says(&[
+        "events: not checked: make a temporary copy",
+        "cleanup: not checked: table public.outbox",
+        "topics: not checked: the topics of existing rows",
+    ]);
+}
+
+#[test]
+#[ignore = "extended"]
+fn missing_topics_and_single_replicas_are_named() {
+    let kafka = Kafka::start(&Options {
+        nodes: 3,
+        properties: &[("auto.create.topics.enable", "false")],
+        ..Options::default()
+    });
+    let scene = Scene::bare("check", Postgres::shared(), kafka.clone());
+    let mut outbox = Outbox::in_scene(scene, "outbox.sql");
+    outbox.worker = outbox.worker.set("offset.storage.replication.factor", "3");
+    let (order, loan) = (outbox.topic(), outbox.scene.topic("loan"));
+    outbox.insert([1]);
+    warns(&outbox, "topics", &[&order, "create the topics"]);
+    assert!(!kafka.topics().contains_key(&order));
+    kafka.create_topic(&order, 1, &[]);
+    is_silent(&outbox, "topics");
+
+    // Only the slot has this event.
+    outbox.deliver(2..=2);
+    insert(&mut outbox, 1, "loan", 0);
+    outbox
+        .scene
+        .sql("delete from outbox where aggregatetype = 'loan'");
+    warns(&outbox, "topics", &[&loan]);
+    outbox = outbox
+        .set("topic.creation.default.partitions", "1")
+        .set("topic.creation.default.replication.factor", "1");
+    is_silent(&outbox, "topics");
+    outbox.deliver(3..=3);
+    insert(&mut outbox, 2, "loan", 0);
+    let single = format!("replication factor of topic {loan:?} is 1");
+    warns(&outbox, "topics", &[&single]);
+
+    let view = sink::with("check", Postgres::shared(), kafka);
+    let connector = sink::sink(&view, sink::UNTYPED_EFFECT).set("topics", &loan);
+    run_files(&["check"], &view.worker(), &[&connector]).says(&[&single]);
+}
+
+#[test]
+fn a_sink_warns_about_a_topic_that_does_not_exist() {
+    let scene = sink::scene("check");
+    let topic = scene.topic("loan");
+    let named = sink::sink(&scene, sink::UNTYPED_EFFECT);
+    let matching = named.clone().without("topics").set("topics.regex", &topic);
+    let check = |connector| run_files(&["check"], &scene.worker(), &[connector]);
+    for (connector, text) in [(&named, topic.as_str()), (&matching, "topics.regex")] {
+        let checked = check(connector);
+        assert!(!checked.stdout.contains("readable"), "{checked:?}");
+        assert!(warnings(checked, "topics").contains(text));
+    }
+    scene.kafka.create_topic(&topic, 1, &[]);
+    for connector in [&named, &matching] {
+        check(connector).expect(0).says(&["topics: readable"]);
+    }
+}
