@@ -36,6 +36,13 @@ pub(super) async fn check_topics(
     if let Some(outcome) = topics.creation(connector).await {
         checks.add(Subject::Topics, outcome);
     }
+    if !topics.hidden.is_empty() {
+        let text = format!(
+            "{}: no DESCRIBE ACL, or no leader",
+            name_topics(&topics.hidden)
+        );
+        checks.add(Subject::Topics, Outcome::NotChecked(text));
+    }
     checks.warn_of_single_replicas(&topics.unreplicated);
     for outcome in topics.partitioner_findings(connector, sampled).await {
         checks.add(Subject::Partitioner, outcome);
@@ -64,6 +71,8 @@ struct Topics {
     /// No row named a topic, so these are all whose names the routing could produce.
     is_guessed: bool,
     missing: Vec<String>,
+    /// Neither available nor certainly missing.
+    hidden: Vec<String>,
     /// Also its offsets and dead-letter topics.
     unreplicated: Vec<String>,
 }
@@ -86,10 +95,15 @@ impl Topics {
         unlisted.retain(|topic| !leaders.contains_key(topic));
         let found = spawn_detached(move || -> Result<_, RequestError> {
             let missing = admin.missing_topics(&unlisted.iter().map(String::as_str).collect())?;
-            Ok((missing, admin.unreplicated_topics()?))
+            unlisted.retain(|topic| !missing.contains(topic));
+            Ok((
+                missing,
+                Vec::from_iter(unlisted),
+                admin.unreplicated_topics()?,
+            ))
         });
         let found = (found.await).map_err(|_| Failure::internal("look up the topics"))?;
-        let (missing, mut unreplicated) =
+        let (missing, hidden, mut unreplicated) =
             found.map_err(|error| error.failure("look up the topics"))?;
         let letters = connector.errors.letters_in_use();
         unreplicated.retain(|topic| {
@@ -102,6 +116,7 @@ impl Topics {
             leaders,
             is_guessed,
             missing,
+            hidden,
             unreplicated,
         })
     }

@@ -56,7 +56,8 @@ impl Backlog {
         let is_snapshot = match facts.decide(&Policy::for_source(connector)) {
             Decision::Create { snapshot: true } | Decision::SnapshotAgain { .. } => true,
             Decision::Adopt { .. } | Decision::Resume { .. } | Decision::Wait { .. } => false,
-            Decision::Create { .. } | Decision::Stop(_) | Decision::Done => {
+            Decision::Stop(_) => return Err(Failure::gap("the slot has a gap to recover first")),
+            Decision::Create { .. } | Decision::Done => {
                 return Ok(Self {
                     is_complete: true,
                     ..Self::default()

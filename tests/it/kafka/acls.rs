@@ -88,6 +88,10 @@ fn each_right_of_the_list_is_enough_and_its_absence_is_named() {
     .expect(0)
     .says(&["not checked: events.sampled: sampling keys needs the READ ACL"]);
     scene.event("k", 1);
+    let hidden = sampled.router("route.topic.replacement", "hidden");
+    run_files(&["check"], &worker(&scene, &authority, "whole"), &[&hidden])
+        .expect(0)
+        .says(&["not checked: topic \"hidden\": no DESCRIBE ACL"]);
     for (user, lack) in USERS {
         let own = format!("{}_{user}", scene.name);
         let connector = scene
