@@ -37,6 +37,9 @@ pub fn main() -> ! {
 }
 
 fn dispatch(cli: Cli) -> Result<u8, Failure> {
+    if !matches!(cli.command, Command::Run(_) | Command::Shadow(_)) {
+        crate::kafka::fail_fast_if_unreachable();
+    }
     match cli.command {
         Command::Config { format } => {
             answer(&match format {
@@ -277,7 +280,7 @@ async fn hung_up(hangup: &mut Option<Signal>) {
     }
 }
 
-/// Whether whoever started us wants us to outlive the terminal, as `nohup` does.
+/// Whether the process has inherited an ignored SIGHUP, as under `nohup`.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -238,6 +238,7 @@ pub(crate) fn is_refusal(reason: &str) -> bool {
 /// Stores an error from a client's error callback in `errors`. Ignores group coordinator errors,
 /// and omits a token endpoint's response.
 pub(crate) fn record_client_error(errors: &ClientErrors, error: &KafkaError, reason: &str) {
+    super::unreachable::record_error(reason);
     // A consumer must name a group, but these never join it, so the coordinator may be unavailable.
     if reason.starts_with("GroupCoordinator") || reason.starts_with("FindCoordinator") {
         tracing::debug!(target: "librdkafka", "{reason}");

@@ -19,6 +19,7 @@ mod properties;
 mod rebootstrap;
 mod security;
 mod storage;
+mod unreachable;
 mod written_ends;
 
 use std::sync::Arc;
@@ -58,6 +59,7 @@ pub(crate) use rebootstrap::{
     REBOOTSTRAP_CHECK_INTERVAL, Rebootstrap, RebootstrapContext, rebootstrap_if_lost,
 };
 pub(crate) use storage::{StorageKind, storage_producer};
+pub(crate) use unreachable::fail_fast_if_unreachable;
 pub(crate) use written_ends::{TopicEnds, WrittenEnds, short_topic_id};
 
 use crate::config::{KafkaProperties, jaas};

@@ -92,6 +92,12 @@ impl Rebootstrap {
         }
     }
 
+    /// The value of `bootstrap.servers`.
+    pub(super) fn servers(&self) -> &str {
+        let servers = self.0.servers.get();
+        servers.and_then(|it| it.to_str().ok()).unwrap_or_default()
+    }
+
     /// Call with each error that the client reports, to detect that all brokers are down.
     pub(crate) fn on_error(&self, code: Code) {
         if code == Code::AllBrokersDown {

@@ -286,9 +286,14 @@ async fn within<T>(
     }
 }
 
+fn connect_failure(host: &Host, error: io::Error) -> Failure {
+    let attempt = format!("connect to {host} (database.hostname and database.port)");
+    Failure::retriable(attempt).caused_by(error)
+}
+
 /// The host once for each of its addresses.
 async fn addresses(host: &Host) -> Result<Vec<Host>, Failure> {
-    let reach = |error| Failure::retriable(format!("connect to {host}")).caused_by(error);
+    let reach = |error| connect_failure(host, error);
     let found: Vec<Host> = tokio::net::lookup_host((host.name.as_str(), host.port))
         .await
         .map_err(reach)?
@@ -314,7 +319,8 @@ async fn open_stream(
 ) -> Result<(Stream, Option<Vec<u8>>), Failure> {
     let reach = |error| Failure::retriable(format!("connect to {host}")).caused_by(error);
     let Some(address) = host.address else {
-        let stream = UnixStream::connect(host.to_string()).await.map_err(reach)?;
+        let stream = UnixStream::connect(host.to_string()).await;
+        let stream = stream.map_err(|error| connect_failure(host, error))?;
         return Ok((Stream::Unix(stream), None));
     };
     // Before anything is opened where it will be needed for certain: a certificate that is not
@@ -323,7 +329,8 @@ async fn open_stream(
         Encryption::Never | Encryption::IfOffered => None,
         Encryption::Always => Some(tls::Client::new(db)?),
     };
-    let mut tcp = connect(address, db.tcp_keepalive).await.map_err(reach)?;
+    let tcp = connect(address, db.tcp_keepalive).await;
+    let mut tcp = tcp.map_err(|error| connect_failure(host, error))?;
     if encryption == Encryption::Never {
         return Ok((Stream::Tcp(tcp), None));
     }

@@ -12,7 +12,8 @@ use crate::http_client::encode_component;
 use crate::postgres::Session;
 
 /// What the properties that messages name are called on the command line.
-const WORDS: [(&str, &str); 5] = [
+const WORDS: [(&str, &str); 6] = [
+    ("database.port", "--port"),
     ("database.user", "--user"),
     (
         "database.password",

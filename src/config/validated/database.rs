@@ -58,6 +58,7 @@ impl Database {
     pub(crate) fn words(&self) -> &'static [(&'static str, &'static str)] {
         match self.by_url {
             true => &[
+                ("database.hostname and database.port", "connection.url"),
                 ("database.user", "connection.username"),
                 ("database.password", "connection.password"),
                 ("database.hostname", "the host in connection.url"),

@@ -13,7 +13,9 @@ use super::retry::{BROKER_TIMEOUT, REQUEST_TIMEOUT, ask_producer};
 use super::{Inspector, RequestError, TopicPartition};
 use crate::error::{Class, Failure};
 use crate::foreign::{TopicDescription, describe_topics, describe_topics_with_acls};
-use crate::kafka::{ClientErrors, RebootstrapContext, code_of, describe, rebootstrap_if_lost};
+use crate::kafka::{
+    ClientErrors, RebootstrapContext, code_of, describe, rebootstrap_if_lost, unreachable,
+};
 
 /// The topic to name in a metadata request whose topic does not matter.
 pub(in crate::kafka) const ANY_TOPIC: &str = "__consumer_offsets";
@@ -158,7 +160,13 @@ pub(super) fn fetch_metadata<C: RebootstrapContext>(
 ) -> Result<Metadata, Code> {
     rebootstrap_if_lost(client);
     let metadata = client.fetch_metadata(topic, timeout);
-    metadata.map_err(|error| code_of(&error))
+    let metadata = metadata.map_err(|error| code_of(&error))?;
+    unreachable::record_response(bootstrap_servers(client));
+    Ok(metadata)
+}
+
+pub(super) fn bootstrap_servers<C: RebootstrapContext>(client: &Client<C>) -> &str {
+    client.context().rebootstrap().servers()
 }
 
 /// The leader of each partition. Fails unless all have one.
@@ -210,8 +218,9 @@ pub(crate) async fn find_topic<C: ProducerContext + RebootstrapContext + 'static
     topic: &str,
     missing_timeout: Duration,
 ) -> Result<Option<Vec<i32>>, Failure> {
+    let servers = bootstrap_servers(producer.client());
     let (producer, name, began) = (Arc::clone(producer), topic.to_owned(), Instant::now());
-    let found = ask_producer(errors, move || {
+    let found = ask_producer(errors, servers, move || {
         let is_final = began.elapsed() >= missing_timeout;
         fetch_leaders(producer.client(), &name, is_final, REQUEST_TIMEOUT)
     });
@@ -223,7 +232,8 @@ pub(crate) async fn wait_for_broker<C: ProducerContext + RebootstrapContext + 's
     producer: Arc<BaseProducer<C>>,
     errors: &ClientErrors,
 ) -> Result<(), Failure> {
-    let response = ask_producer(errors, move || ping(producer.client())).await;
+    let servers = bootstrap_servers(producer.client()).to_owned();
+    let response = ask_producer(errors, &servers, move || ping(producer.client())).await;
     response.map_err(|error| error.failure("connect to Kafka"))
 }
 

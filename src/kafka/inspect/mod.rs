@@ -145,7 +145,8 @@ impl Inspector {
         mut request: impl FnMut(Duration) -> Result<T, Code>,
     ) -> Result<T, RequestError> {
         let errors = self.client().context().errors();
-        let (retry, mut timeout) = (Retry::new(errors, self.timeout), REQUEST_TIMEOUT);
+        let servers = metadata::bootstrap_servers(self.client());
+        let (retry, mut timeout) = (Retry::new(errors, servers, self.timeout), REQUEST_TIMEOUT);
         loop {
             self.serve_events(Duration::ZERO);
             let code = match request(timeout) {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use crate::error::{Class, Failure};
-use crate::kafka::{ClientErrors, classify, failed_with, read_failure};
+use crate::kafka::{ClientErrors, classify, failed_with, read_failure, unreachable};
 
 /// How long a connector waits for a broker before its attempt fails.
 pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -13,6 +13,7 @@ pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_millis(500);
+const NO_BROKER: &str = ": no broker of bootstrap.servers is reachable";
 
 /// Why a request has failed.
 #[derive(Debug)]
@@ -43,14 +44,17 @@ impl RequestError {
 /// The tries of one question.
 pub(super) struct Retry<'a> {
     errors: &'a ClientErrors,
+    /// The client's `bootstrap.servers`.
+    servers: &'a str,
     began: Instant,
     timeout: Duration,
 }
 
 impl<'a> Retry<'a> {
-    pub(super) fn new(errors: &'a ClientErrors, timeout: Duration) -> Self {
+    pub(super) fn new(errors: &'a ClientErrors, servers: &'a str, timeout: Duration) -> Self {
         Self {
             errors,
+            servers,
             began: Instant::now(),
             timeout,
         }
@@ -77,12 +81,17 @@ impl<'a> Retry<'a> {
             _ if classify(code).0 != Class::Retriable => return Err(code.into()),
             _ => code,
         };
+        if let Some(causes) = unreachable::causes(self.servers) {
+            let code = Code::BrokerTransportFailure;
+            let detail = format!("{NO_BROKER} ({causes})");
+            return Err(RequestError { code, detail });
+        }
         if !self.remaining().is_zero() {
             return Ok((self.began.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE));
         }
         let mut detail = self.errors.message_suffix();
         if code == Code::BrokerTransportFailure {
-            detail.insert_str(0, ": no broker of bootstrap.servers is reachable");
+            detail.insert_str(0, NO_BROKER);
         }
         Err(RequestError { code, detail })
     }
@@ -92,9 +101,10 @@ impl<'a> Retry<'a> {
 /// current try.
 pub(super) async fn ask_producer<T: Send + 'static>(
     errors: &ClientErrors,
+    servers: &str,
     request: impl FnOnce() -> Result<T, Code> + Clone + Send + 'static,
 ) -> Result<T, RequestError> {
-    let retry = Retry::new(errors, BROKER_TIMEOUT);
+    let retry = Retry::new(errors, servers, BROKER_TIMEOUT);
     loop {
         let response = tokio::task::spawn_blocking(request.clone()).await;
         match response.map_err(|_| Code::Fail)? {
@@ -128,7 +138,7 @@ mod tests {
             if !reason.is_empty() {
                 record_client_error(&errors, &KafkaError::Global(Code::Authentication), reason);
             }
-            let pause = |timeout| Retry::new(&errors, timeout).pause_after(code);
+            let pause = |timeout| Retry::new(&errors, "", timeout).pause_after(code);
             assert_eq!(pause(BROKER_TIMEOUT).is_ok(), is_retried, "{reason} {code}");
             let failure = pause(Duration::ZERO).unwrap_err().failure("ask");
             assert_eq!(failure.class(), class, "{failure}");

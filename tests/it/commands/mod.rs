@@ -6,3 +6,4 @@ pub(crate) mod init;
 mod init_cut_over;
 mod init_polled;
 mod init_watermill;
+mod unreachable;
