@@ -6,13 +6,12 @@ use super::problem::Findings;
 use super::properties::{
     APICURIO_AVRO, CONFLUENT_AVRO, CONNECTOR, CONSUMER, DATABASE, FRAMEWORK, Family, KAFKA,
     LIBRDKAFKA, OWN, PREDICATE, Property, RECONCILE, SINK, Status, TOPIC_GROUP, TRANSFORM, WORKER,
-    nearest,
 };
 use super::settings::{Setting, Settings};
 use super::transforms::Offered;
 use super::unknown::{self, Unknown};
 use super::written::CLIENT_PREFIXES;
-use super::{converters, disclosure, transforms, value};
+use super::{converters, disclosure, legacy, suggestion, transforms, value};
 
 /// What a reconciliation has in common with connectors and sinks.
 const OF_BOTH_ENDS: [&str; 9] = [
@@ -37,6 +36,18 @@ pub(super) enum Scope {
     Undeclared(String),
 }
 
+impl Scope {
+    fn find(&self, name: &str) -> Option<&'static Property> {
+        let Scope::Families(prefix, families) = self else {
+            return None;
+        };
+        let rest = &name[prefix.len()..];
+        families.iter().find_map(|family| family.find(rest))
+    }
+}
+
+type ScopeOf = fn(&Settings, &str) -> Scope;
+
 /// Whether a property of a connector's file belongs to the worker.
 pub(super) fn belongs_to_worker(name: &str) -> bool {
     if name.starts_with("producer.override.") || name.starts_with("consumer.override.") {
@@ -54,35 +65,28 @@ pub(super) fn belongs_to_worker(name: &str) -> bool {
 /// Checks a connector's file.
 pub(super) fn connector(settings: &Settings, unknown: Unknown, findings: &mut Findings) {
     for setting in settings.iter() {
-        let scope = connector_scope(settings, &setting.name);
-        judge(settings, setting, scope, unknown, findings);
+        judge(settings, setting, connector_scope, unknown, findings);
     }
 }
 
 /// Checks worker properties from a worker file or the environment.
 pub(super) fn worker(settings: &Settings, unknown: Unknown, findings: &mut Findings) {
     for setting in settings.iter() {
-        let scope = worker_scope(settings, &setting.name);
-        judge(settings, setting, scope, unknown, findings);
+        judge(settings, setting, worker_scope, unknown, findings);
     }
 }
 
 /// The entry of the property table for `name`, in a worker or connector file.
 pub(super) fn property(settings: &Settings, name: &str) -> Option<&'static Property> {
-    let in_scope = |scope| match scope {
-        Scope::Families(prefix, families) => {
-            let rest = &name[prefix.len()..];
-            families.iter().find_map(|family| family.find(rest))
-        }
-        Scope::Nothing | Scope::Undeclared(_) => None,
-    };
     // A worker's converter class and its options may be in different layers.
     let of_registry = || {
         let (_, option) = name.split_once(".converter.")?;
         let option = option.trim_start_matches("delegate.converter.type.");
         CONFLUENT_AVRO.find(option).or(APICURIO_AVRO.find(option))
     };
-    in_scope(connector_scope(settings, name)).or_else(of_registry)
+    connector_scope(settings, name)
+        .find(name)
+        .or_else(of_registry)
 }
 
 /// Where a name of a connector's file belongs.
@@ -220,12 +224,12 @@ fn converter_scope(settings: &Settings, name: &str) -> Option<Scope> {
 fn judge(
     settings: &Settings,
     setting: &Setting,
-    scope: Scope,
+    scope_of: ScopeOf,
     unknown: Unknown,
     findings: &mut Findings,
 ) {
     let (origin, name) = (setting.origin.as_str(), setting.name.as_str());
-    match scope {
+    match scope_of(settings, name) {
         Scope::Nothing => {}
         Scope::Undeclared(text) => unknown.report(settings, setting, &text, findings),
         Scope::Families(prefix, families) => {
@@ -240,13 +244,7 @@ fn judge(
                 }
                 Some(property) => judge_value(setting, property, origin, findings),
                 None => {
-                    let candidates: Vec<String> = families
-                        .iter()
-                        .flat_map(|family| family.properties)
-                        .filter(|property| !property.name.contains('<'))
-                        .map(|property| format!("{prefix}{}", property.name))
-                        .collect();
-                    let text = match nearest(name, &candidates) {
+                    let text = match suggest(settings, name, scope_of) {
                         Some(known) => format!("no such property; did you mean {known}?"),
                         None => "no such property; `walpost config` lists them".to_owned(),
                     };
@@ -255,6 +253,31 @@ fn judge(
             }
         }
     }
+}
+
+/// The property that this file can set, and that the unknown `name` stands for.
+fn suggest(settings: &Settings, name: &str, scope_of: ScopeOf) -> Option<String> {
+    /// Bounds the time spent on a file that is not a configuration.
+    const MAX_PROPERTIES: usize = 200;
+    let Scope::Families(prefix, families) = scope_of(settings, name) else {
+        return None;
+    };
+    if settings.iter().count() > MAX_PROPERTIES {
+        return None;
+    }
+    let mut scopes = unknown::scopes(settings, true);
+    scopes.push(("consumer.override.".to_owned(), &CONSUMER));
+    scopes.extend(families.into_iter().map(|it| (prefix.clone(), it)));
+    let mut known: Vec<_> = legacy::names().map(|it| (it.to_owned(), false)).collect();
+    for (prefix, family) in scopes {
+        let named = family.properties.iter().filter(|it| !it.name.contains('<'));
+        known.extend(named.map(|it| (format!("{prefix}{}", it.name), it.status == Status::Works)));
+    }
+    let is_known = |name: &str| scope_of(settings, name).find(name).is_some();
+    // Only a source has the names of Debezium 1.x.
+    let is_legacy =
+        |name: &str| legacy::names().any(|it| it == name) && is_known("table.include.list");
+    suggestion::property(name, &prefix, &known, |it| is_known(it) || is_legacy(it))
 }
 
 fn judge_value(setting: &Setting, property: &Property, origin: &str, findings: &mut Findings) {

@@ -47,6 +47,7 @@ mod settings;
 mod sink;
 mod source;
 mod statement;
+mod suggestion;
 mod topics;
 mod transforms;
 mod unenforceable;
@@ -91,6 +92,7 @@ pub use rest::users;
 pub use rewriter::TopicRewriter;
 pub use secret::Secret;
 pub use statement::{Parameter, SqlType, Statement};
+pub(crate) use suggestion::closest_spelling;
 pub use validated::*;
 pub use validation::{Field, Validation};
 pub use written::Properties;
@@ -101,5 +103,7 @@ pub struct WorkerPairs(pub Vec<(String, String)>);
 
 #[cfg(test)]
 mod golden_tests;
+#[cfg(test)]
+mod suggestion_tests;
 #[cfg(test)]
 mod tests;

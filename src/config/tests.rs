@@ -24,7 +24,10 @@ fn environment(more: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 /// Writes files into a folder and loads them; `*.worker` is the worker file.
-fn load_texts(files: &[(&str, &str)], more: &[(&str, &str)]) -> Result<Loaded, Vec<Problem>> {
+pub(super) fn load_texts(
+    files: &[(&str, &str)],
+    more: &[(&str, &str)],
+) -> Result<Loaded, Vec<Problem>> {
     let folder = tempfile::tempdir().unwrap();
     let mut request = LoadRequest {
         environment: environment(more),
@@ -42,7 +45,7 @@ fn load_texts(files: &[(&str, &str)], more: &[(&str, &str)]) -> Result<Loaded, V
     load(&request)
 }
 
-fn problems(loaded: Result<Loaded, Vec<Problem>>) -> Vec<String> {
+pub(super) fn problems(loaded: Result<Loaded, Vec<Problem>>) -> Vec<String> {
     let problems = loaded.err().unwrap_or_default();
     problems
         .iter()

@@ -90,7 +90,7 @@ impl Unknown {
             _ if restriction.is_some() => restriction,
             Unknown::Warn => None,
             Unknown::Refuse => (!is_registry_option(name)).then(|| text.to_owned()),
-            Unknown::RefuseTypos => objection(file, name),
+            Unknown::RefuseTypos => objection(file, name, text),
         };
         let unsafe_to_ignore = || {
             (secures_database(setting)
@@ -181,7 +181,7 @@ pub(super) fn is_registry_option(name: &str) -> bool {
 }
 
 /// Why `name` is an error even in a file written for Debezium.
-fn objection(file: &Settings, name: &str) -> Option<String> {
+fn objection(file: &Settings, name: &str, text: &str) -> Option<String> {
     if name
         .strip_prefix("database.")
         .is_some_and(|setting| DRIVER_SETTINGS.contains(&setting))
@@ -191,22 +191,27 @@ fn objection(file: &Settings, name: &str) -> Option<String> {
         );
     }
     let length = name.chars().count();
-    let similar = known_names(file).filter(|known| known.len().abs_diff(length) <= MAX_EDITS);
-    let (edits, known) = similar
-        .map(|known| (strsim::osa_distance(name, &known), known))
+    let scopes = scopes(file, is_debezium(file));
+    let current = scopes.iter().flat_map(|(prefix, family)| {
+        let properties = family.properties.iter();
+        properties.map(move |property| format!("{prefix}{}", property.name))
+    });
+    let known = current.chain(legacy::names().map(str::to_owned));
+    let similar = known.filter(|known| known.len().abs_diff(length) <= MAX_EDITS);
+    let edits = similar
+        .map(|known| strsim::osa_distance(name, &known))
         .min()?;
-    (1..=MAX_EDITS)
-        .contains(&edits)
-        .then(|| format!("no such property; did you mean {known}?"))
+    (1..=MAX_EDITS).contains(&edits).then(|| text.to_owned())
 }
 
-/// The full names that a source or its worker can set, so that a typo in a prefix is found too.
-fn known_names(file: &Settings) -> impl Iterator<Item = String> {
-    let mut scopes: Vec<(String, &Family)> = Vec::new();
+/// The prefixes and families that a worker, and a source if `with_source`, can set. With them, a typo in a
+/// prefix is found too.
+pub(super) fn scopes(file: &Settings, with_source: bool) -> Vec<(String, &'static Family)> {
+    let mut scopes: Vec<(String, &'static Family)> = Vec::new();
     let mut add = |prefix: &str, families: &[&'static Family]| {
         scopes.extend(families.iter().map(|family| (prefix.to_owned(), *family)));
     };
-    if is_debezium(file) {
+    if with_source {
         add("", &[&DATABASE, &CONNECTOR, &FRAMEWORK]);
         add("producer.override.", &[&KAFKA]);
         add("topic.creation.default.", &[&TOPIC_GROUP]);
@@ -233,11 +238,5 @@ fn known_names(file: &Settings) -> impl Iterator<Item = String> {
             add(&prefix, &[&TRANSFORM, offered.family]);
         }
     }
-    let current = scopes.into_iter().flat_map(|(prefix, family)| {
-        family
-            .properties
-            .iter()
-            .map(move |property| format!("{prefix}{}", property.name))
-    });
-    current.chain(legacy::names().map(str::to_owned))
+    scopes
 }

@@ -190,31 +190,3 @@ pub fn families() -> impl Iterator<Item = &'static Family> {
             &LIBRDKAFKA,
         ])
 }
-
-/// Mistaken names and what they stand for.
-const RENAMED: &[(&str, &str)] = &[
-    ("slot.drop_on_stop", "slot.drop.on.stop"),
-    ("route.topic.field", "route.by.field"),
-];
-
-/// The known name that `unknown` most likely means, out of `candidates`.
-pub(super) fn nearest(unknown: &str, candidates: &[String]) -> Option<String> {
-    let renamed = RENAMED.iter().find(|(old, _)| unknown.ends_with(old));
-    if let Some((old, new)) = renamed {
-        return Some(format!("{}{new}", &unknown[..unknown.len() - old.len()]));
-    }
-    let length = unknown.chars().count();
-    candidates
-        .iter()
-        .filter_map(|known| {
-            let limit = (known.len() / 4).max(2);
-            // Two names differ by at least what one is longer, and that is cheaper to see.
-            if known.len().abs_diff(length) > limit {
-                return None;
-            }
-            let distance = strsim::osa_distance(unknown, known);
-            (distance <= limit).then_some((distance, known))
-        })
-        .min_by_key(|(distance, _)| *distance)
-        .map(|(_, known)| known.clone())
-}

@@ -4,7 +4,7 @@ use tokio_postgres::types::Type;
 
 use super::{Check, Severity};
 use crate::config::internal::Router;
-use crate::config::{NameAdjustment, Place};
+use crate::config::{NameAdjustment, Place, closest_spelling};
 use crate::outbox::{self, Dropped, TableRouter};
 use crate::postgres::identifier;
 use crate::source::catalog::{Column, Table, TableName};
@@ -189,14 +189,7 @@ fn may_hold_json(column: &Column) -> bool {
 
 /// ` (did you mean "x"?)` for a column of nearly that name.
 fn close_to(wanted: &str, columns: &[Column]) -> String {
-    let plain = |name: &str| name.to_lowercase().replace('_', "");
-    columns
-        .iter()
-        .find(|column| {
-            plain(&column.name) == plain(wanted)
-                || strsim::damerau_levenshtein(&column.name, wanted) <= 2
-        })
-        .map_or_else(String::new, |column| {
-            format!(" (did you mean \"{}\"?)", column.name)
-        })
+    let names = columns.iter().map(|column| column.name.as_str());
+    let closest = closest_spelling(wanted, names);
+    closest.map_or_else(String::new, |name| format!(" (did you mean \"{name}\"?)"))
 }
