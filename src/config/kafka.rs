@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use super::connector::{is_reconciliation, is_sink};
 use super::problem::Findings;
 use super::properties::{CONSUMER, KAFKA, Kind, LIBRDKAFKA, OWN, Property, Status, WORKER};
 use super::settings::{Setting, Settings};
@@ -132,6 +133,15 @@ pub(super) fn producer(
     let settings = (connector, worker);
     let (producer, found) = of_connector(Client::Producer, settings, client, findings);
     refuse_reordering(connector, &found, findings);
+    let produces = !(is_sink(connector) || is_reconciliation(connector))
+        || (connector.get("errors.deadletterqueue.topic.name")).is_some_and(|it| !it.is_empty());
+    if let Some(setting) = found.get("queue.buffering.backpressure.threshold")
+        && produces
+        && setting.value.trim().parse().is_ok_and(|it: i64| it > 1)
+    {
+        let text = "must be 1, because the producer is idempotent; remove it";
+        findings.problem(&setting.origin, &setting.name, text);
+    }
     producer
 }
 

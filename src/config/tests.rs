@@ -256,6 +256,19 @@ fn refused_properties_may_keep_their_default() {
 }
 
 #[test]
+fn an_idempotent_producer_allows_no_backpressure_threshold_above_1() {
+    const NAME: &str = "producer.override.queue.buffering.backpressure.threshold";
+    connector(&[(NAME, "1")]);
+    let problems = refusals(&[(NAME, "2"), ("allow.reordering", "true")]);
+    let expected = format!("f: {NAME}: must be 1, because the producer is idempotent; remove it");
+    assert_eq!(problems, [expected]);
+    let sink = format!("topics=a\n{APPLY}\n{NAME}=2\n");
+    assert!(sink_file(&sink).is_ok(), "it has no producer");
+    let problems = sink_file(&format!("{sink}errors.deadletterqueue.topic.name=d")).unwrap_err();
+    assert!(problems.concat().contains("must be 1"), "{problems:?}");
+}
+
+#[test]
 fn a_producer_that_could_lose_or_reorder_is_refused() {
     let risky = [
         ("producer.override.acks", "1"),

@@ -32,7 +32,7 @@ pub(in super::super) static LIBRDKAFKA: Family = Family {
         works("message.copy.max.bytes", Kind::Number(0, 1000000000), "65535", DOC),
         works("message.max.bytes", Kind::Number(1000, 1000000000), "104855552", DOC),
         works("partitioner", Kind::Choice(&["murmur2_random", "consistent_random", "fnv1a_random"]), "murmur2_random", "Hash that chooses a key's partition: that of Java, of librdkafka, or of Sarama and kafka-go. See [Partitioners](routing.md#partitioners)."),
-        works("queue.buffering.backpressure.threshold", Kind::Number(1, 1000000), "1", DOC),
+        works("queue.buffering.backpressure.threshold", Kind::Number(1, 1000000), "1", "Must be 1 for a connector's producer, which is idempotent. Only the worker's own clients accept more."),
         no_effect("queue.buffering.max.kbytes", Kind::Number(1, 2147483647), "1048576", DOC, "walpost limits the records in flight itself"),
         no_effect("queue.buffering.max.messages", Kind::Number(0, 2147483647), "100000", DOC, "walpost limits the records in flight itself"),
         works("receive.message.max.bytes", Kind::Number(1000, 2147483647), "100000000", DOC),
