@@ -2,6 +2,7 @@
 //! relay wrote for them. `init` and `check` use it.
 
 mod compare;
+mod differences;
 mod pairs;
 #[cfg(test)]
 mod tests;
