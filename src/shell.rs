@@ -5,6 +5,29 @@ pub(crate) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+=,".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
         true => word.to_owned(),
+        // Easier to read than an escape for each single quote, as in an SQL condition.
+        false if word.contains('\'') && !word.contains(['"', '$', '`', '\\', '!']) => {
+            format!("\"{word}\"")
+        }
         false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn double_quotes_are_used_only_where_the_shell_expands_nothing() {
+        for (word, expected) in [
+            ("a.json", "a.json"),
+            ("a b", "'a b'"),
+            ("kind = 'a'", r#""kind = 'a'""#),
+            (r#""K" = '"#, r#"'"K" = '\'''"#),
+            ("'$x", r"''\''$x'"),
+            ("'`x`", r"''\''`x`'"),
+            ("'!", r"''\''!'"),
+            (r"'\", r"''\''\'"),
+        ] {
+            assert_eq!(super::quoted(word), expected);
+        }
     }
 }

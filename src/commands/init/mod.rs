@@ -27,13 +27,14 @@ use self::outbox::Outbox;
 pub use self::polled::RelayOptions;
 use self::server::Login;
 use self::survey::Stream;
-use super::shell::{program, quoted};
+use super::shell::program;
 use crate::admin::check::{check_source, probe};
 use crate::check_result::{Checks, Outcome, Subject};
 use crate::config::internal::{Connector, load};
 use crate::config::{LoadRequest, Secret};
 use crate::error::{Class, Failure};
 use crate::postgres::Session;
+use crate::shell::quoted;
 use crate::source::OutboxTable;
 
 /// A broker that is there answers much sooner.

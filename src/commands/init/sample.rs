@@ -4,9 +4,9 @@
 use super::files::{Pairs, Place, connector};
 use super::install;
 use super::server::{Login, address};
-use crate::commands::shell::quoted;
 use crate::error::Failure;
 use crate::postgres::identifier;
+use crate::shell::quoted;
 use crate::source::OutboxTable;
 
 /// What there is beside its source.

@@ -7,6 +7,7 @@ use super::marker::Marker;
 use super::questions::Questions;
 use crate::error::Failure;
 use crate::postgres::Session;
+use crate::shell::quoted;
 
 pub(super) async fn warn(
     session: &Session,
@@ -24,10 +25,7 @@ pub(super) async fn warn(
         if !is_chosen
             && (any(session, table, &several).await? || !any(session, table, "true").await?)
         {
-            let condition = match sql.contains('"') {
-                true => crate::shell::quoted(&format!("{sql} = '…'")),
-                false => format!("\"{sql} = '…'\""),
-            };
+            let condition = quoted(&format!("{sql} = '…'"));
             questions.warn(format!(
                 "walpost publishes and marks the rows of every {name}; if the relay sends only some \
                  to Kafka, give --where {condition}"
