@@ -37,6 +37,20 @@ pub struct Preflight {
 }
 
 impl Session {
+    /// The problem and its remedy, unless `wal_level` is `logical`.
+    pub(crate) async fn wal_level_problem(&self) -> Result<Option<Failure>, Failure> {
+        let sql = "SELECT current_setting('wal_level')";
+        let row = self.row("read wal_level", sql).await?;
+        let level = row.get(0).unwrap_or_default();
+        if level == "logical" {
+            return Ok(None);
+        }
+        let remedy = self.service().await.unwrap_or(&UNMANAGED).enable;
+        Ok(Some(Failure::config(format!(
+            "wal_level is {level}, but logical decoding needs logical; {remedy}"
+        ))))
+    }
+
     /// Checks the server against the connector's needs and changes nothing.
     ///
     /// # Errors
@@ -308,24 +322,14 @@ impl<'a> Check<'a> {
     }
 
     async fn server(&mut self) -> Result<(), Failure> {
-        const ATTEMPT: &str = "read wal_level";
         const OLDEST: u32 = 14;
         if self.session.version().await? / 10_000 < OLDEST {
             self.notes.push(format!(
                 "the server is older than Postgres {OLDEST}, the oldest version that is tested"
             ));
         }
-        let row = self
-            .session
-            .row(ATTEMPT, "SELECT current_setting('wal_level')")
-            .await?;
-        let level = row.get(0).unwrap_or_default();
-        if level != "logical" {
-            let remedy = self.session.service().await.unwrap_or(&UNMANAGED).enable;
-            self.problem(format!(
-                "wal_level is {level}, but logical decoding needs logical; {remedy}"
-            ));
-        }
+        self.problems
+            .extend(self.session.wal_level_problem().await?);
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::polled::Polled;
 use super::server::Login;
 use super::survey::{PUBLICATION, Stream};
+use crate::config::internal::Database;
 use crate::config::{Host, SslMode};
 use crate::error::Failure;
 use crate::source::OutboxTable;
@@ -104,6 +105,10 @@ impl Place {
         {
             fs::create_dir_all(folder).map_err(attempt)?;
         }
+        // An unchanged file keeps the owner and mode that a running connector depends on.
+        if self.force && crate::file::read(path).is_ok_and(|it| it == text.as_bytes()) {
+            return Ok(());
+        }
         if self.force && path.exists() {
             // The mode counts only for a new file.
             fs::remove_file(path).map_err(attempt)?;
@@ -143,6 +148,20 @@ pub(super) fn type_header(column: &str) -> String {
     format!("{column}:header:eventType")
 }
 
+/// The values of `database.hostname` and, unless it is the default, `database.port`.
+pub(super) fn hostname_and_port(database: &Database) -> (String, Option<String>) {
+    match &database.hosts[..] {
+        [host] => (
+            host.name.clone(),
+            (host.port != 5432).then(|| host.port.to_string()),
+        ),
+        several => {
+            let places: Vec<String> = several.iter().map(Host::to_string).collect();
+            (places.join(","), None)
+        }
+    }
+}
+
 /// The properties of the source: what has a default that fits is left out.
 pub(super) fn source(
     login: &Login,
@@ -153,16 +172,7 @@ pub(super) fn source(
     type_column: Option<&str>,
 ) -> Pairs {
     let database = &login.database;
-    let (hostname, port) = match &database.hosts[..] {
-        [host] => (
-            host.name.clone(),
-            Some(host.port).filter(|port| *port != 5432),
-        ),
-        several => {
-            let places: Vec<String> = several.iter().map(Host::to_string).collect();
-            (places.join(","), None)
-        }
-    };
+    let (hostname, port) = hostname_and_port(database);
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let (tls, columns) = (&database.tls, &table.columns);
     let mode = Some(tls.mode).filter(|mode| *mode != SslMode::Prefer);
@@ -171,7 +181,7 @@ pub(super) fn source(
     let required = |name: &str| Some(required.iter().find(|(it, _)| *it == name)?.1.clone());
     let mut pairs = vec![
         ("database.hostname", Some(hostname)),
-        ("database.port", port.map(|port| port.to_string())),
+        ("database.port", port),
         ("database.user", Some(database.user.clone())),
         ("database.password", secret.map(str::to_owned)),
         ("database.dbname", Some(database.dbname.clone())),

@@ -42,6 +42,8 @@ pub(super) struct Plan {
     table: bool,
     publication: Option<String>,
     role: Option<String>,
+    /// The role only gets privileges.
+    is_reused: bool,
     sample: bool,
     /// The statement that creates the publication of a polled table.
     polled: Option<String>,
@@ -60,18 +62,22 @@ impl Plan {
         sample: bool,
         polled: Option<&Polled>,
     ) -> Self {
-        let role = rights.can_create_role.then(|| rights.role.clone());
+        let marking = polled.and_then(|polled| polled.privilege.clone());
+        let needs_grants = !rights.can_read || marking.is_some();
+        let role = (rights.can_create_role && needs_grants).then(|| rights.role.clone());
         // A role that owns nothing cannot publish the table by itself.
-        let for_polled = polled.is_some() && rights.can_publish;
-        let publication = !stream.published && (table.is_none() || role.is_some() || for_polled);
+        let for_role = rights.can_create_role || rights.is_reused || polled.is_some();
+        let publication =
+            !stream.published && (table.is_none() || (for_role && rights.can_publish));
         let schema = table.map_or(&rights.schema, |table| &table.schema);
         Self {
             table: table.is_none(),
             publication: publication.then(|| stream.publication.clone()),
             role,
+            is_reused: rights.is_reused,
             sample,
             polled: polled.map(|polled| polled.publication(&stream.publication)),
-            marking: polled.and_then(|polled| polled.privilege.clone()),
+            marking,
             schema: schema.clone(),
             outbox: table.map_or_else(|| qualified(schema, "outbox"), OutboxTable::qualified),
         }
@@ -99,12 +105,17 @@ impl Plan {
         self.role.as_deref()
     }
 
+    pub(super) fn sets_password(&self) -> bool {
+        self.role.is_some() && !self.is_reused
+    }
+
     /// In a few words.
     pub(super) fn summary(&self) -> String {
         let may = match &self.marking {
             Some(privilege) => format!("has SELECT and {privilege} on that table"),
             None => "may read that table and nothing else".to_owned(),
         };
+        let only = if self.is_reused { "privileges of " } else { "" };
         let parts = [
             self.table
                 .then(|| format!("table {}", self.outbox.replace('"', ""))),
@@ -113,7 +124,7 @@ impl Plan {
                 .map(|name| format!("publication {name}")),
             self.role
                 .as_ref()
-                .map(|role| format!("role {role} ({may})")),
+                .map(|role| format!("{only}role {role} ({may})")),
             self.sample
                 .then(|| "the sample's inbox and read model".to_owned()),
         ];
@@ -174,10 +185,10 @@ impl Plan {
         &self,
         session: &Session,
         user: &str,
-        password: &str,
+        password: Option<&str>,
     ) -> Result<(), Failure> {
         let mut sql = self.sql(user);
-        if let Some(role) = &self.role {
+        if let (Some(role), Some(password)) = (&self.role, password) {
             let verifier = literal(&scram_sha_256(password.as_bytes()));
             sql.push_str(&format!("ALTER ROLE {role} PASSWORD {verifier};"));
         }
@@ -198,6 +209,7 @@ mod tests {
             table: false,
             publication: Some("mine".to_owned()),
             role: Some("walpost_2".to_owned()),
+            is_reused: false,
             sample: false,
             polled: None,
             marking: None,

@@ -10,6 +10,7 @@ mod install;
 mod outbox;
 mod partitioner;
 mod polled;
+mod role;
 mod sample;
 mod server;
 mod survey;
@@ -117,6 +118,9 @@ pub(crate) async fn init_cut_over(
     let dialogue = &mut dialogue;
     request.must_be_complete(dialogue)?;
     let (session, login) = request.connect(dialogue).await?;
+    if let Some(problem) = session.wal_level_problem().await? {
+        return Err(problem.within("nothing was changed"));
+    }
     let (filter, database) = (cut_over.filter.as_deref(), &login.database.dbname);
     let outbox = outbox::find(&session, request, (relay, filter), database, dialogue).await?;
     let stream = survey::stream(&session, request, dialogue, &outbox).await?;
@@ -155,7 +159,16 @@ pub(crate) async fn init_cut_over(
             dialogue,
         )?;
     }
-    let rights = survey::rights(&session, table.as_ref(), &stream).await?;
+    let mut rights = survey::rights(&session, table.as_ref(), &stream).await?;
+    let login = role::choose(
+        &session,
+        &place,
+        table.as_ref(),
+        &mut rights,
+        login,
+        dialogue,
+    )
+    .await?;
     let plan = Plan::new(table.as_ref(), &stream, &rights, request.sample, polled);
     let login = install(&session, request, dialogue, &plan, login).await;
     let login = login.map_err(|failure| cut_over.explain(failure))?;
@@ -318,12 +331,12 @@ async fn install(
     if !agreed {
         return Ok(login);
     }
-    let password = Uuid::new_v4().simple().to_string();
-    plan.run(session, &user, &password).await?;
+    let password = (plan.sets_password()).then(|| Uuid::new_v4().simple().to_string());
+    plan.run(session, &user, password.as_deref()).await?;
     dialogue.tell(format!("installed {summary}"));
-    if plan.role().is_none() {
+    let Some(password) = password else {
         return Ok(login);
-    }
+    };
     let mut login = login;
     login.database.user = user;
     login.database.password = Some(Secret::new(password));

@@ -20,8 +20,12 @@ pub(super) struct Rights {
     pub(super) can_create_role: bool,
     /// It can create a publication for the outbox.
     pub(super) can_publish: bool,
-    /// What a new role for the connector may be called: whose password nobody here knows, is taken.
+    /// The connector's role: an unused name, unless an existing role is chosen.
     pub(super) role: String,
+    /// That role exists and keeps its password.
+    pub(super) is_reused: bool,
+    /// That role is reused, and can already read the outbox.
+    pub(super) can_read: bool,
     /// Where new tables go.
     pub(super) schema: String,
 }
@@ -70,6 +74,8 @@ pub(super) async fn rights(
             && row.get(0) == Some("t")
             && can_grant_replication(session, &role).await?,
         role,
+        is_reused: false,
+        can_read: false,
         schema: row.get(2).unwrap_or_default().to_owned(),
     })
 }

@@ -3,6 +3,7 @@
 mod check;
 mod cli;
 pub(crate) mod init;
+mod init_again;
 mod init_cut_over;
 mod init_polled;
 mod init_watermill;
