@@ -4,8 +4,7 @@ use super::dialogue::Dialogue;
 use super::files::Pairs;
 use super::polled::Polled;
 use super::server::Login;
-use super::{InitRequest, KAFKA};
-use crate::admin::check::probe;
+use super::{InitRequest, Probe, probe_kafka};
 use crate::config::internal::Connector;
 use crate::config::{LoadRequest, load_unwritten};
 use crate::dry_run::relay::{Comparison, Likeness, MarkerDoubt, RelaySample};
@@ -24,13 +23,14 @@ pub(crate) struct CutOverOptions {
     accept_differences: bool,
 }
 
-/// `pairs` are those of the new file, without a password. Fails if they are invalid.
+/// `pairs` are those of the new file, without a password. Fails if they are invalid. Also returns whether
+/// Kafka responds.
 pub(super) async fn sample(
     request: &InitRequest,
     pairs: Pairs,
     login: &Login,
     polled: &Polled,
-) -> Result<RelaySample, Failure> {
+) -> Result<(RelaySample, Probe), Failure> {
     let files = LoadRequest {
         worker_file: request.worker.clone(),
         connector_files: Vec::new(),
@@ -44,15 +44,15 @@ pub(super) async fn sample(
     let [Connector::Source(source)] = &loaded.config.connectors[..] else {
         return Err(Failure::internal("the new file defines no source"));
     };
-    let answer = tokio::time::timeout(KAFKA, probe(worker, source)).await;
-    if let Err(failure) = answer.unwrap_or_else(|_| Err(Failure::retriable("timed out"))) {
-        return Ok(RelaySample::unavailable(format!(
-            "Kafka is unreachable ({failure})"
-        )));
+    let probe = probe_kafka(worker, source).await;
+    if let Err(failure) = &probe {
+        let reason = format!("Kafka is unreachable ({failure})");
+        return Ok((RelaySample::unavailable(reason), probe));
     }
     let mut source = (**source).clone();
     source.database.clone_from(&login.database);
-    Ok(RelaySample::read(&source, &polled.rows, &polled.topics).await)
+    let sample = RelaySample::read(&source, &polled.rows, &polled.topics).await;
+    Ok((sample, probe))
 }
 
 impl CutOverOptions {

@@ -31,8 +31,8 @@ use self::survey::Stream;
 use super::shell::program;
 use crate::admin::check::{check_source, probe};
 use crate::check_result::{Checks, Outcome, Subject};
-use crate::config::internal::{Connector, load};
-use crate::config::{LoadRequest, Secret};
+use crate::config::internal::{Connector, SourceConnector, load};
+use crate::config::{LoadRequest, Secret, Worker};
 use crate::error::{Class, Failure};
 use crate::postgres::Session;
 use crate::shell::quoted;
@@ -135,6 +135,7 @@ pub(crate) async fn init_cut_over(
     let kafka = request.kafka(dialogue)?;
     let place = request.place(&name, dialogue)?;
     let (mut chosen, mut explanation) = (relay.partitioner(), Vec::new());
+    let mut probed = None;
     if let Some(polled) = polled {
         let mut pairs = kafka.clone();
         pairs.push(("name".to_owned(), name.clone()));
@@ -146,7 +147,8 @@ pub(crate) async fn init_cut_over(
             Some(polled),
             None,
         ));
-        let sample = cut_over::sample(request, pairs, &login, polled).await?;
+        let (sample, probe) = cut_over::sample(request, pairs, &login, polled).await?;
+        probed = Some(probe);
         if !polled.table.columns.aggregate_id.is_empty() {
             (chosen, explanation) = partitioner::choose(&sample.keys, chosen);
             if polled.topics.is_empty() && chosen.is_none() {
@@ -224,7 +226,7 @@ pub(crate) async fn init_cut_over(
     if request.sample {
         sample::write(&place, &name, kafka, &login, secret, &table)?;
     }
-    let code = try_out(request, &place.connector, dialogue).await;
+    let code = try_out(request, &place.connector, probed, dialogue).await;
     answer(&next(request, &place, &table, polled))?;
     Ok(code)
 }
@@ -344,9 +346,22 @@ async fn install(
     Ok(login)
 }
 
+/// Whether a broker responds.
+type Probe = Result<String, Failure>;
+
+async fn probe_kafka(worker: &Worker, source: &SourceConnector) -> Probe {
+    let answer = tokio::time::timeout(KAFKA, probe(worker, source)).await;
+    answer.unwrap_or_else(|_| Err(Failure::retriable("timed out")))
+}
+
 /// Lets `check` look at the file, and tells what is still to be done. Kafka may be out of reach from here:
 /// that is told, and no fault of the file.
-async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 {
+async fn try_out(
+    request: &InitRequest,
+    file: &Path,
+    mut probed: Option<Probe>,
+    dialogue: &Dialogue,
+) -> u8 {
     let config = match load(&request.files(file)) {
         Ok(loaded) => loaded.config,
         Err(problems) => {
@@ -361,8 +376,10 @@ async fn try_out(request: &InitRequest, file: &Path, dialogue: &Dialogue) -> u8 
         let Connector::Source(source) = connector else {
             continue;
         };
-        let answer = tokio::time::timeout(KAFKA, probe(&config.worker, source)).await;
-        let kafka = answer.unwrap_or_else(|_| Err(Failure::retriable("timed out")));
+        let kafka = match probed.take() {
+            Some(probe) => probe,
+            None => probe_kafka(&config.worker, source).await,
+        };
         let is_unreachable = matches!(&kafka, Err(failure) if failure.class() == Class::Retriable);
         if is_unreachable && let Err(failure) = &kafka {
             dialogue.tell(format!(
