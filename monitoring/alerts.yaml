@@ -108,13 +108,24 @@ groups:
           runbook_url: docs/alerts.md#walposteventsdropped
 
       - alert: WalpostDeadLetters
+        # While the count is unknown, the last one holds for 2 h, and new records alert for 15 min.
         expr: |
-          increase(walpost_dead_letters_total[15m]) > 0
-            or walpost_dead_letters_total unless walpost_dead_letters_total offset 15m
+          (max by (connector) (walpost_pending_dead_letters)
+            or last_over_time(max by (connector) (walpost_pending_dead_letters)[2h:1m])) > 0
+          or (increase(walpost_dead_letters_total[15m]) > 0
+            or walpost_dead_letters_total unless walpost_dead_letters_total offset 15m)
+            unless on (connector) walpost_pending_dead_letters
         labels: { severity: warning }
         annotations:
-          summary: Events of {{ $labels.connector }} went to the dead-letter topic ({{ $labels.cause }})
+          summary: Events of {{ $labels.connector }} went to the dead-letter topic ({{ or $labels.cause "pending" }})
           runbook_url: docs/alerts.md#walpostdeadletters
+
+      - alert: WalpostDeadLettersLost
+        expr: max by (connector) (walpost_lost_dead_letters) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} pending dead-letter records of {{ $labels.connector }} were deleted"
+          runbook_url: docs/alerts.md#walpostdeadletterslost
 
       - alert: WalpostEventsMissing
         expr: max by (connector) (walpost_missing_events) > 0

@@ -263,6 +263,34 @@ tests:
         eval_time: 50m
         exp_alerts: []
 
+  - name: dead letters alert until they are replayed, also across an outage, and lost ones are critical
+    interval: 1m
+    input_series:
+      - { series: 'walpost_pending_dead_letters{instance="a", connector="orders"}', values: "0x9 2x40 stale _x28 2x9 0x20" }
+      - { series: 'walpost_pending_dead_letters{instance="ended", connector="orders"}', values: "0x9 2x10 stale" }
+      - { series: 'walpost_dead_letters_total{instance="a", connector="orders", cause="poison"}', values: "_x10 2x74 3x25" }
+      - { series: 'walpost_lost_dead_letters{instance="a", connector="orders"}', values: "0x99 3x10" }
+    alert_rule_test:
+      - { alertname: WalpostDeadLetters, eval_time: 5m, exp_alerts: [] }
+      - alertname: WalpostDeadLetters
+        eval_time: 12m
+        exp_alerts: &pending
+          - exp_labels: { severity: warning, connector: orders }
+            exp_annotations:
+              summary: Events of orders went to the dead-letter topic (pending)
+              runbook_url: docs/alerts.md#walpostdeadletters
+      - { alertname: WalpostDeadLetters, eval_time: 45m, exp_alerts: *pending }
+      - { alertname: WalpostDeadLetters, eval_time: 70m, exp_alerts: *pending }
+      - { alertname: WalpostDeadLetters, eval_time: 92m, exp_alerts: [] }
+      - { alertname: WalpostDeadLettersLost, eval_time: 92m, exp_alerts: [] }
+      - alertname: WalpostDeadLettersLost
+        eval_time: 102m
+        exp_alerts:
+          - exp_labels: { severity: critical, connector: orders }
+            exp_annotations:
+              summary: 3 pending dead-letter records of orders were deleted
+              runbook_url: docs/alerts.md#walpostdeadletterslost
+
   - name: a sink that stands, one that only meets repetitions, and an event that waits
     interval: 1m
     input_series:

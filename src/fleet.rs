@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
 
+use crate::admin::dlq::Monitor;
 pub use crate::compat::types::Assignment;
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, Definition};
@@ -231,6 +232,8 @@ struct Runner {
     members: Arc<Mutex<Vec<Member>>>,
     observability: Observability,
     telemetry: Telemetry,
+    /// Outlasts the connector's thread: records stay pending while it is stopped or has failed.
+    dlq_monitor: Option<Monitor>,
     /// The fleet's.
     stop: CancellationToken,
     paused: watch::Sender<bool>,
@@ -248,8 +251,10 @@ struct Running {
 
 impl Runner {
     fn new(fleet: &Fleet, assignment: ConnectorAssignment, paused: bool) -> Self {
+        let telemetry = assignment.report_to(&fleet.observability);
         let mut runner = Self {
-            telemetry: assignment.report_to(&fleet.observability),
+            dlq_monitor: assignment.monitor_dlq(&telemetry),
+            telemetry,
             assignment,
             members: Arc::clone(&fleet.members),
             observability: fleet.observability.clone(),
@@ -308,6 +313,7 @@ impl Runner {
             }
             Ask::Restart => {
                 self.end().await;
+                self.telemetry.acknowledge_lost_dead_letters();
                 if !stopped {
                     self.start();
                 }
@@ -316,6 +322,7 @@ impl Runner {
                 self.end().await;
                 self.observability.forget(&self.telemetry);
                 self.telemetry = assignment.report_to(&self.observability);
+                self.dlq_monitor = assignment.monitor_dlq(&self.telemetry);
                 self.assignment = *assignment;
                 if !stopped {
                     self.start();
@@ -419,6 +426,11 @@ impl ConnectorAssignment {
             Connector::Sink(sink) => sink::about(sink),
             Connector::Reconciliation(reconciliation) => schedule::about(reconciliation),
         })
+    }
+
+    fn monitor_dlq(&self, telemetry: &Telemetry) -> Option<Monitor> {
+        let _span = info_span!("connector", name = self.connector.name()).entered();
+        Monitor::start(&self.worker, &self.connector, &self.definition, telemetry)
     }
 
     /// Runs the connector to its end, on this thread and a runtime of its own, so that one which naps

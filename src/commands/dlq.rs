@@ -28,7 +28,7 @@ pub(crate) async fn list_letters(
         ListFormat::Text => print(&line(entry)),
         ListFormat::Json => print(&format!("{}\n", entry.summary())),
     };
-    log_foreign(Queue::of(config)?.read(filter, all, visit).await?);
+    log_foreign(Queue::of(config)?.read(&filter.into(), all, visit).await?);
     Ok(())
 }
 
@@ -46,7 +46,7 @@ pub(crate) async fn show_letters(
         shown = true;
         print(&format!("{:#}\n", entry.details()?))
     };
-    log_foreign(Queue::of(config)?.read(filter, true, visit).await?);
+    log_foreign(Queue::of(config)?.read(&filter.into(), true, visit).await?);
     shown.then_some(()).ok_or_else(none)
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn replay_letters(
     filter: &LetterFilter,
     by: &str,
 ) -> Result<String, Failure> {
-    let settled = Queue::of(config)?.replay(filter, by).await?;
+    let settled = Queue::of(config)?.replay(&filter.into(), by).await?;
     Ok(format!("{settled}\n"))
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn discard_letters(
     filter: &LetterFilter,
     by: &str,
 ) -> Result<String, Failure> {
-    let settled = Queue::of(config)?.discard(filter, by).await?;
+    let settled = Queue::of(config)?.discard(&filter.into(), by).await?;
     Ok(format!("{settled}\n"))
 }
 

@@ -7,6 +7,7 @@ use rdkafka::Message as _;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::BorrowedMessage;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
 
 use super::audit::{Action, Audit};
@@ -15,11 +16,12 @@ use crate::config::{DeadLetters, KafkaProperties};
 use crate::error::Failure;
 use crate::kafka::{
     Creation, EndOffsets, Follower, IfMissing, Inspector, RequestError, Role, Settings, Tailer,
-    TopicSpec, describe, read_topic,
+    TopicReader, TopicSpec, describe, read_topic,
 };
 
 /// How long a topic just created may take to appear.
 const CREATION: Duration = Duration::from_secs(10);
+const AUDIT_LOOKUP: Duration = Duration::from_secs(1);
 /// Connect's default for the dead-letter topic.
 const REPLICAS: i32 = 3;
 /// Room for what was too large elsewhere: about what a broker takes in one request.
@@ -28,6 +30,11 @@ const MAX_MESSAGE_BYTES: &str = "104857600";
 const GROUP: &str = "walpost-dead-letters";
 const LETTERS: &str = "dead-letter topic";
 const AUDIT: &str = "audit topic";
+
+/// What to do about pending records that Kafka no longer has.
+pub(crate) const LOSS_REMEDY: &str = "Their events were not delivered, and later events of their \
+    aggregates can overtake them. Find the event ids in earlier warnings, resend the events from the \
+    outbox, keep retention.ms=-1 on the topic, and restart the connector";
 
 /// The dead-letter topic and its audit topic, as one connector sees them.
 #[derive(Debug, Clone)]
@@ -89,7 +96,33 @@ impl Log {
     /// # Errors
     /// `Config` or `Retriable`, naming topic and right or property.
     pub async fn create(&self, audited: bool) -> Result<(), Failure> {
+        self.warn_if_deleted().await?;
         self.ensure_both(audited, Creation::Create).await
+    }
+
+    /// The audit topic is created second, so on its own it shows that the dead-letter topic was deleted.
+    /// Nothing else shows that to a process that did not run at the time.
+    pub(crate) async fn warn_if_deleted(&self) -> Result<(), Failure> {
+        if self.exists().await? {
+            return Ok(());
+        }
+        let (admin, audit) = (
+            Inspector::open(&self.properties)?,
+            self.topics.audit_topic(),
+        );
+        // Delivery may have no ACL for the audit topic, and must not wait for one.
+        let found = timeout(AUDIT_LOOKUP, admin.partition_count(&audit, Duration::ZERO));
+        if let Ok(Ok(Some(_))) = found.await {
+            tracing::warn!(
+                topic = self.topics.topic,
+                "the {LETTERS} was deleted, so any pending records are lost. {LOSS_REMEDY}"
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) fn reader(&self) -> Result<TopicReader, Failure> {
+        TopicReader::open(&self.properties, &self.client_id())
     }
 
     /// Fails where [`Log::create`] would, and creates nothing.
@@ -211,16 +244,22 @@ impl Log {
         &self,
         take: impl FnMut(FoundLetter) + Send + 'static,
     ) -> Result<News, Failure> {
-        let connector = self.connector.clone();
-        let decode = move |record: &BorrowedMessage<'_>| {
-            let letter = Letter::decode(record.payload().unwrap_or_default());
-            let letter = letter.map_err(|_| Unlike::Letter)?;
-            match letter.connector == connector {
-                true => Ok((letter.id(), letter)),
-                false => Err(Unlike::Connector),
-            }
-        };
+        let log = self.clone();
+        let decode = move |record: &BorrowedMessage<'_>| log.decode(record);
         self.read_as(decode, take).await
+    }
+
+    /// Parses a record of a source's dead-letter topic.
+    pub(crate) fn decode(
+        &self,
+        record: &BorrowedMessage<'_>,
+    ) -> Result<(LetterId, Letter), Unlike> {
+        let letter = Letter::decode(record.payload().unwrap_or_default());
+        let letter = letter.map_err(|_| Unlike::Letter)?;
+        match letter.connector == self.connector {
+            true => Ok((letter.id(), letter)),
+            false => Err(Unlike::Connector),
+        }
     }
 
     /// The same for letters of another form.
@@ -317,7 +356,7 @@ impl Log {
             .map_err(|error| Failure::internal(format!("read {AUDIT}")).caused_by(error))?
     }
 
-    fn audit(&self, value: Option<&[u8]>) -> Option<Audit> {
+    pub(crate) fn audit(&self, value: Option<&[u8]>) -> Option<Audit> {
         Audit::decode(value.unwrap_or_default())
             .ok()
             .filter(|audit| audit.connector == self.connector)

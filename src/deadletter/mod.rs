@@ -10,12 +10,15 @@
 
 mod audit;
 mod json;
+mod ledger;
 mod letter;
 mod log;
 mod waiting;
 
 pub use audit::{Action, Audit};
 pub use json::Unreadable;
+pub(crate) use ledger::Ledger;
 pub use letter::{Body, Cause, ErrorStage, Kept, Letter, LetterId, RowOperation};
+pub(crate) use log::LOSS_REMEDY;
 pub use log::{FoundLetter, Log, News, Tail, Unlike};
 pub use waiting::{Admission, Full, Waiting};

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use crate::admin::dlq::LetterFilter;
+use crate::admin::dlq::{LetterFilter, Selection};
 use crate::config::Properties;
 use crate::herder::{PartitionOffset, Refusal, Target};
 
@@ -94,7 +94,7 @@ pub fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
             }
             _ => {
                 return Err(invalid(
-                    "the body may have the lists \"events\" and \"aggregates\", and the time \"until\"",
+                    "the body may have the lists \"events\" and \"aggregates\", and the time \"until\"; or \"record\"",
                 ));
             }
         };
@@ -109,6 +109,18 @@ pub fn letters(bytes: &[u8]) -> Result<LetterFilter, Refusal> {
         ));
     }
     Ok(filter)
+}
+
+/// As [`letters`], or `record` alone, which names one record of the list.
+pub(crate) fn selection(bytes: &[u8]) -> Result<Selection, Refusal> {
+    let mut body = object(bytes).unwrap_or_default();
+    match body.remove("record") {
+        None => letters(bytes).map(Selection::Matching),
+        Some(Value::String(record)) if body.is_empty() => Ok(Selection::Record(record)),
+        Some(_) => Err(invalid(
+            "\"record\" must be a string from the list of dead letters, and the only member",
+        )),
+    }
 }
 
 /// The millisecond after a time, so that what has this time is before it.
@@ -301,7 +313,7 @@ mod tests {
         #[test]
         fn any_bytes_are_read_or_refused(bytes: Vec<u8>, json in "[\\[{}\\]\":,a1 ]*") {
             for bytes in [&bytes[..], json.as_bytes()] {
-                let _ = (creation(bytes), config(None, bytes), changes(bytes), offsets(bytes), level(bytes));
+                let _ = (creation(bytes), config(None, bytes), changes(bytes), offsets(bytes), level(bytes), selection(bytes));
             }
         }
     }

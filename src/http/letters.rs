@@ -48,12 +48,12 @@ async fn settle(
     user: Option<Extension<LoggedIn>>,
     body: &Body,
 ) -> Result<Response, Refusal> {
-    let filter = bodies::letters(&body.0)?;
+    let filter = bodies::selection(&body.0)?;
     let by = match user {
         Some(Extension(LoggedIn(user))) => format!("http, user {user}"),
         None => "http".to_owned(),
     };
-    let (code, message) = match herder.settle_letters(name, action, filter, by).await? {
+    let (code, message) = match herder.settle(name, action, filter, by).await? {
         Some(done) => (StatusCode::OK, done),
         None => (
             StatusCode::ACCEPTED,

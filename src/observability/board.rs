@@ -129,6 +129,7 @@ pub(super) struct Board {
     /// A record has waited unusually long for a schema id.
     pub(super) waits_for_registry: bool,
     blocked: Option<Blocked>,
+    pub(super) dead_letter_count: super::reports::DeadLetterCount,
     /// Outbox tables that the file has under a former name.
     pub(super) renamed_tables: usize,
     pub(super) synchronous_standby: bool,
@@ -181,6 +182,7 @@ impl Board {
             troubles: BTreeMap::new(),
             waits_for_registry: false,
             blocked: None,
+            dead_letter_count: Default::default(),
             renamed_tables: 0,
             synchronous_standby: false,
             reconciled: None,

@@ -97,6 +97,7 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
     }
     let board = reporter.board();
     series.state(&board);
+    series.dead_letters(&board);
     if reporter.about.slot.is_none() {
         return series.sink(reporter, &board, now);
     }
@@ -477,6 +478,22 @@ impl Series<'_> {
             "Whether an error keeps delivered rows from being marked as sent",
             None,
             Some(u64::from(marking.error.is_some())),
+        );
+    }
+
+    fn dead_letters(&mut self, board: &Board) {
+        let count = &board.dead_letter_count;
+        self.gauge(
+            "walpost_pending_dead_letters",
+            "Dead-letter records that are neither replayed nor discarded; absent while unknown",
+            None,
+            count.pending,
+        );
+        self.gauge(
+            "walpost_lost_dead_letters",
+            "Pending dead-letter records that Kafka has deleted since the connector was restarted",
+            None,
+            (count.pending.is_some() || count.lost > 0).then_some(count.lost),
         );
     }
 

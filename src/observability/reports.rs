@@ -203,3 +203,14 @@ pub struct SnapshotView {
     /// Rows a second, over the whole snapshot.
     pub rows_per_second: f64,
 }
+
+/// The records of the dead-letter topic that need an operator.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DeadLetterCount {
+    /// `None` while it is unknown.
+    pub(crate) pending: Option<u64>,
+    /// Pending records that Kafka has deleted, until an operator restarts the connector.
+    pub(crate) lost: u64,
+    /// Why `pending` is unknown.
+    pub(crate) error: Option<String>,
+}

@@ -198,6 +198,9 @@ struct DeadLetterStatus {
     written: BTreeMap<&'static str, u64>,
     blocked_aggregates: Option<usize>,
     blocking_letters: Option<usize>,
+    pending: Option<u64>,
+    pending_error: Option<String>,
+    lost: u64,
 }
 
 /// The last comparison.
@@ -284,6 +287,9 @@ impl ConnectorStatus {
                 written: reporter.dead_letters().clone(),
                 blocked_aggregates: board.blocked_now().map(|blocked| blocked.aggregates),
                 blocking_letters: board.blocked_now().map(|blocked| blocked.letters),
+                pending: board.dead_letter_count.pending,
+                pending_error: board.dead_letter_count.error.clone(),
+                lost: board.dead_letter_count.lost,
             },
             reconciliation: board.reconciled.as_ref().map(|last| ReconciliationStatus {
                 findings: last.findings.iter().copied().collect(),

@@ -204,6 +204,22 @@ impl Telemetry {
         *self.reporter.dead_letters().entry(cause).or_default() += 1;
     }
 
+    /// The number of pending dead-letter records, or why it is unknown.
+    pub(crate) fn dead_letters_pending(&self, pending: Result<usize, &crate::error::Failure>) {
+        let count = &mut self.reporter.board().dead_letter_count;
+        count.pending = pending.ok().map(|records| records as u64);
+        count.error = pending.err().map(ToString::to_string);
+    }
+
+    /// Kafka has deleted this many pending dead-letter records.
+    pub(crate) fn dead_letters_lost(&self, records: usize) {
+        self.reporter.board().dead_letter_count.lost += records as u64;
+    }
+
+    pub(crate) fn acknowledge_lost_dead_letters(&self) {
+        self.reporter.board().dead_letter_count.lost = 0;
+    }
+
     /// Dead letters hold back the later events of so many aggregates.
     pub fn blocked(&self, aggregates: usize, letters: usize) {
         self.reporter.board().blocked(aggregates, letters);

@@ -5,8 +5,10 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::{Duration, Instant};
 
 use rdkafka::message::{BorrowedMessage, Headers as _, Message, OwnedMessage};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::dlq_writer::{DlqWriter, LetterContent, Origin, RejectedEvent};
@@ -17,12 +19,15 @@ use super::read_model::ReadModel;
 use super::store::{self, OffsetChanges};
 use crate::config::DeadLetters;
 use crate::config::internal::SinkConnector;
-use crate::deadletter::{Action, Audit, FoundLetter, LetterId, Log, Unlike};
+use crate::deadletter::{Action, Audit, FoundLetter, Ledger, LetterId, Log, Unlike};
 use crate::error::{Class, Failure};
+use crate::kafka::Offsets;
 use crate::postgres::{Transactional, is_refusal};
 
 /// Records per transaction and per wait for Kafka. After a crash the inbox discards those applied already.
 const BATCH_RECORDS: usize = 200;
+/// How often a running process looks for replayed events in the inbox.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A dead letter: the record that could not be applied, and why.
 #[derive(Debug)]
@@ -84,11 +89,15 @@ pub(crate) async fn letters(
     log: &Log,
     wanted: impl Fn(&FoundLetter<SinkLetter>) -> bool + Clone + Send + 'static,
 ) -> Result<Vec<FoundLetter<SinkLetter>>, Failure> {
-    let replays = log.audits(Action::Replayed).await?;
-    let mut lost = lost_replays(sink, replays).await.unwrap_or_else(|failure| {
-        warn!("replayed records were not compared with the inbox: {failure}");
-        HashSet::new()
-    });
+    // The first replay counts: a later one may have found that inbox row, which cleanup deletes by its age.
+    let replays = log.audits(Action::Replayed).await?.into_iter().rev();
+    let replays = replays.filter_map(|audit| Some((audit.event_id?, audit.time_ms)));
+    let mut lost = lost_replays(sink, &replays.collect())
+        .await
+        .unwrap_or_else(|failure| {
+            warn!("replayed records were not compared with the inbox: {failure}");
+            HashSet::new()
+        });
     let (sender, found) = std::sync::mpsc::channel();
     let (connector, is_wanted, lost_ids) = (sink.name.clone(), wanted.clone(), lost.clone());
     let decode = move |record: &BorrowedMessage<'_>| decode(record, &connector);
@@ -119,31 +128,76 @@ pub(crate) async fn letters(
     Ok(letters)
 }
 
-/// The ids of replayed events that the inbox lacks, although cleanup cannot have deleted them.
+/// Counts the replayed records that are pending again, such as after a restore of the database.
+#[derive(Default)]
+pub(crate) struct LostReplays {
+    events: HashSet<String>,
+    compared_at: Option<Instant>,
+    /// The topics' offsets at the time of `count`.
+    offsets: Offsets,
+    count: usize,
+}
+
+impl LostReplays {
+    /// `ledger` and `replays` hold the topics up to `offsets`. Reads them again only while events are lost.
+    pub(crate) async fn count(
+        &mut self,
+        sink: &SinkConnector,
+        log: &Log,
+        (ledger, offsets, replays): (&Ledger, &Offsets, &HashMap<String, i64>),
+    ) -> Result<usize, Failure> {
+        let is_stale = !self.events.is_empty() && self.offsets != *offsets;
+        if !is_stale && (self.compared_at).is_some_and(|at| at.elapsed() < COMPARE_INTERVAL) {
+            return Ok(self.count);
+        }
+        let events = match timeout(COMPARE_INTERVAL, lost_replays(sink, replays)).await {
+            Ok(Ok(events)) => events,
+            // An outage of the database does not hide what Kafka shows.
+            _ if self.compared_at.is_some() => self.events.clone(),
+            Ok(Err(failure)) => return Err(failure),
+            Err(_) => return Err(Failure::retriable("read the inbox: timed out")),
+        };
+        if events.is_empty() {
+            self.count = 0;
+        } else if is_stale || events != self.events {
+            let lost = events.clone();
+            let is_lost = move |found: &FoundLetter<SinkLetter>| {
+                let event = found.letter.get("event.id");
+                found.settled.is_none() && event.is_some_and(|id| lost.contains(id))
+            };
+            let mut found = letters(sink, log, is_lost).await?;
+            found.retain(|one| !ledger.is_pending(one.id, one.partition, one.offset));
+            (self.count, self.offsets) = (found.len(), offsets.clone());
+        }
+        (self.events, self.compared_at) = (events, Some(Instant::now()));
+        Ok(self.count)
+    }
+}
+
+/// The ids of replayed events that the inbox lacks, although cleanup cannot have deleted them. `times` has
+/// the time of each event's first replay.
 async fn lost_replays(
     sink: &SinkConnector,
-    replays: Vec<Audit>,
+    times: &HashMap<String, i64>,
 ) -> Result<HashSet<String>, Failure> {
-    if replays.is_empty() {
+    if times.is_empty() {
         return Ok(HashSet::new());
     }
-    // The first replay counts: a later one may have found that inbox row, which cleanup deletes by its age.
-    let replays = replays.into_iter().rev();
-    let times: HashMap<String, i64> = replays
-        .filter_map(|audit| Some((audit.event_id?, audit.time_ms)))
-        .collect();
     let db = Transactional::connect(&sink.database, "dlq").await?;
     let received = inbox::received(&db, sink, times.keys().map(String::as_str).collect()).await?;
     let cleaned_before_ms = store::cleaned_before_us(&db, sink).await? / 1000;
     let lost = times
-        .into_iter()
-        .filter(|(id, time_ms)| *time_ms > cleaned_before_ms && !received.contains_key(id));
-    Ok(lost.map(|(id, _)| id).collect())
+        .iter()
+        .filter(|&(id, time_ms)| *time_ms > cleaned_before_ms && !received.contains_key(id));
+    Ok(lost.map(|(id, _)| id.clone()).collect())
 }
 
 /// Parses a record of the dead-letter topic. Fails if it is not a dead-letter record of
 /// `connector`.
-fn decode(record: &BorrowedMessage<'_>, connector: &str) -> Result<(LetterId, SinkLetter), Unlike> {
+pub(crate) fn decode(
+    record: &BorrowedMessage<'_>,
+    connector: &str,
+) -> Result<(LetterId, SinkLetter), Unlike> {
     let headers = record
         .headers()
         .into_iter()

@@ -56,7 +56,7 @@ use crate::observability::{About, Direction, State, Telemetry};
 pub(crate) use applied::{AppliedOffsets, is_sink_commit};
 pub(crate) use check::{check, check_topics};
 use credentials::SinkCredentials;
-pub(crate) use dlq::{SinkLetter, discard, letters, replay};
+pub(crate) use dlq::{LostReplays, SinkLetter, decode as decode_letter, discard, letters, replay};
 use lag_monitor::LagMonitor;
 use late_commits::LateCommits;
 pub(crate) use locate::{SinkState, locate};

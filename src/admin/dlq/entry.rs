@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use rdkafka::Message;
 use serde_json::{Value, json};
 
-use crate::deadletter::{Action, FoundLetter};
+use crate::deadletter::{Action, FoundLetter, LetterId};
 use crate::error::Failure;
 use crate::sink::SinkLetter;
 
@@ -16,12 +16,51 @@ pub(crate) enum Entry<'a> {
     Sink(&'a FoundLetter<SinkLetter>),
 }
 
-impl Entry<'_> {
+impl<'a> Entry<'a> {
+    /// Shared by all copies of an event.
+    pub(super) fn id(self) -> LetterId {
+        match self {
+            Entry::Source(found) => found.id,
+            Entry::Sink(found) => found.id,
+        }
+    }
+
+    /// Identifies exactly this record. A recreated topic reuses offsets, so the id is a part of it.
+    pub(super) fn record(self) -> String {
+        let (partition, offset) = match self {
+            Entry::Source(found) => (found.partition, found.offset),
+            Entry::Sink(found) => (found.partition, found.offset),
+        };
+        format!("{partition}-{offset}-{}", self.id())
+    }
+
+    pub(super) fn event_id(self) -> Option<&'a str> {
+        match self {
+            Entry::Source(found) => found.letter.event_id.as_deref(),
+            Entry::Sink(found) => found.letter.get("event.id"),
+        }
+    }
+
+    pub(super) fn aggregate(self) -> Option<&'a [u8]> {
+        match self {
+            Entry::Source(found) => found.letter.aggregate.as_deref(),
+            Entry::Sink(found) => found.letter.aggregate(),
+        }
+    }
+
+    /// When the event was dead-lettered, in milliseconds since the Unix epoch.
+    pub(super) fn time_ms(self) -> i64 {
+        match self {
+            Entry::Source(found) => found.time_ms.unwrap_or_default(),
+            Entry::Sink(found) => found.letter.time_ms(),
+        }
+    }
+
     /// Everything but the payload.
     pub(crate) fn summary(self) -> Value {
         match self {
             Entry::Source(found @ FoundLetter { letter, .. }) => json!({
-                "time": rfc3339(found.time_ms.unwrap_or_default()),
+                "time": rfc3339(self.time_ms()),
                 "state": found.settled.map_or("waiting", Action::label),
                 "cause": letter.cause.label(),
                 "event_id": letter.event_id,
@@ -34,7 +73,7 @@ impl Entry<'_> {
                 "offset": found.offset,
             }),
             Entry::Sink(found @ FoundLetter { letter, .. }) => json!({
-                "time": rfc3339(letter.time_ms()),
+                "time": rfc3339(self.time_ms()),
                 "state": found.settled.map_or("waiting", Action::label),
                 "cause": letter.get("cause"),
                 "event_id": letter.get("event.id"),

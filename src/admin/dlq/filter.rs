@@ -1,6 +1,6 @@
 //! Selects dead-letter records.
 
-use crate::deadletter::FoundLetter;
+use super::Entry;
 
 /// Which letters an action is about: those that every given condition takes.
 #[derive(Debug, Clone, Default)]
@@ -15,27 +15,32 @@ pub struct LetterFilter {
     pub until_ms: Option<i64>,
 }
 
-impl LetterFilter {
-    /// Whether it takes the letter.
-    pub(super) fn takes(&self, found: &FoundLetter) -> bool {
-        let letter = &found.letter;
-        let time = found.time_ms.unwrap_or_default();
-        self.matches(
-            letter.event_id.as_deref(),
-            letter.aggregate.as_deref(),
-            time,
-        )
-    }
+/// The records that a command or request is about.
+#[derive(Debug, Clone)]
+pub(crate) enum Selection {
+    Matching(LetterFilter),
+    /// The one with this [`Entry::record`].
+    Record(String),
+}
 
-    /// Whether it takes the letter of this event and aggregate that was written at `time`.
-    pub(super) fn matches(&self, event: Option<&str>, aggregate: Option<&[u8]>, time: i64) -> bool {
-        (self.events.is_empty() || self.events.iter().any(|id| Some(&**id) == event))
-            && (self.aggregates.is_empty()
-                || self
-                    .aggregates
-                    .iter()
-                    .any(|id| Some(id.as_bytes()) == aggregate))
-            && self.since_ms.is_none_or(|since| time >= since)
-            && self.until_ms.is_none_or(|until| time < until)
+impl From<&LetterFilter> for Selection {
+    fn from(filter: &LetterFilter) -> Self {
+        Selection::Matching(filter.clone())
+    }
+}
+
+impl Selection {
+    pub(super) fn takes(&self, entry: Entry<'_>) -> bool {
+        let filter = match self {
+            Selection::Matching(filter) => filter,
+            Selection::Record(record) => return *record == entry.record(),
+        };
+        let allows = |ids: &[String], id: Option<&[u8]>| {
+            ids.is_empty() || ids.iter().any(|one| Some(one.as_bytes()) == id)
+        };
+        allows(&filter.events, entry.event_id().map(str::as_bytes))
+            && allows(&filter.aggregates, entry.aggregate())
+            && filter.since_ms.is_none_or(|since| entry.time_ms() >= since)
+            && filter.until_ms.is_none_or(|until| entry.time_ms() < until)
     }
 }

@@ -2,19 +2,23 @@
 
 mod entry;
 mod filter;
+mod monitor;
 mod repeats;
 mod replay;
 mod sink;
 mod source;
 
+use std::collections::HashSet;
 use std::fmt;
 
 pub(crate) use entry::Entry;
 pub use filter::LetterFilter;
+pub(crate) use filter::Selection;
+pub(crate) use monitor::Monitor;
 
 use crate::config::DeadLetters;
 use crate::config::internal::{Config, Connector, SinkConnector};
-use crate::deadletter::Log;
+use crate::deadletter::{LetterId, Log};
 use crate::error::Failure;
 use crate::mark::mark_published;
 use crate::record::wall_clock_ms;
@@ -30,6 +34,14 @@ pub(crate) struct Queue<'c> {
 enum Owner<'c> {
     Source(Source<'c>),
     Sink(&'c SinkConnector, &'c DeadLetters),
+}
+
+/// Which pending record precedes another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Earlier {
+    None,
+    SameAggregate,
+    SameEvent,
 }
 
 /// The result of a replay or a discard.
@@ -48,17 +60,14 @@ impl<'c> Queue<'c> {
     pub(crate) fn of(config: &'c Config) -> Result<Self, Failure> {
         let connector = super::single(config)?;
         let name = connector.name();
-        let queue = match connector {
-            Connector::Source(source) => source.errors.dead_letters.as_ref().map(|topics| Self {
-                log: Log::new(name, topics, &source.delivery.producer),
-                owner: Owner::Source((&config.worker, source, topics)),
-            }),
-            Connector::Sink(sink) => sink.errors.dead_letters.as_ref().map(|topics| Self {
-                log: Log::new(name, topics, &sink.producer),
-                owner: Owner::Sink(sink, topics),
-            }),
-            Connector::Reconciliation(_) => None,
-        };
+        let queue = log_of(connector).and_then(|(log, topics)| {
+            let owner = match connector {
+                Connector::Source(source) => Owner::Source((&config.worker, source, topics)),
+                Connector::Sink(sink) => Owner::Sink(sink, topics),
+                Connector::Reconciliation(_) => return None,
+            };
+            Some(Self { owner, log })
+        });
         queue.ok_or_else(|| {
             Failure::config(format!(
                 "connector {name:?} has no dead-letter topic: set errors.deadletterqueue.topic.name"
@@ -70,7 +79,7 @@ impl<'c> Queue<'c> {
     /// Returns the number of records in the topic that walpost did not write.
     pub(crate) async fn read(
         &self,
-        filter: &LetterFilter,
+        filter: &Selection,
         all: bool,
         mut visit: impl FnMut(Entry<'_>) -> Result<(), Failure>,
     ) -> Result<u64, Failure> {
@@ -81,7 +90,7 @@ impl<'c> Queue<'c> {
             return Ok(0);
         }
         let reading = source::each(&self.log, async |found| {
-            match (all || found.settled.is_none()) && filter.takes(&found) {
+            match (all || found.settled.is_none()) && filter.takes(Entry::Source(&found)) {
                 true => visit(Entry::Source(&found)),
                 false => Ok(()),
             }
@@ -89,8 +98,56 @@ impl<'c> Queue<'c> {
         Ok(reading.await?.foreign)
     }
 
+    /// Visits every pending record in order, with its predecessors.
+    async fn read_pending(&self, mut visit: impl FnMut(Entry<'_>, Earlier)) -> Result<(), Failure> {
+        let mut ids: HashSet<LetterId> = HashSet::new();
+        let mut aggregates: HashSet<Vec<u8>> = HashSet::new();
+        let visit = |entry: Entry<'_>| {
+            let is_follower =
+                (entry.aggregate()).is_some_and(|key| !aggregates.insert(key.to_vec()));
+            let earlier = match (ids.insert(entry.id()), is_follower) {
+                (false, _) => Earlier::SameEvent,
+                (true, true) => Earlier::SameAggregate,
+                (true, false) => Earlier::None,
+            };
+            visit(entry, earlier);
+            Ok(())
+        };
+        let all = Selection::Matching(LetterFilter::default());
+        self.read(&all, false, visit).await.map(drop)
+    }
+
+    /// Fails if `filter` names one record, and that record is not pending or must wait for an earlier one.
+    async fn check_turn(&self, filter: &Selection, is_replay: bool) -> Result<(), Failure> {
+        if let Selection::Matching(_) = filter {
+            return Ok(());
+        }
+        let mut found = None;
+        let visit = |entry: Entry<'_>, earlier| {
+            if filter.takes(entry) {
+                found = Some(earlier);
+            }
+        };
+        self.read_pending(visit).await?;
+        Err(Failure::config(match found {
+            None => {
+                "this dead-letter record is not pending; it may have been replayed or discarded"
+            }
+            // An audit record names the event, and so would settle the earlier copy.
+            Some(Earlier::SameEvent) => {
+                "an earlier copy of this dead-letter record is pending; replay or discard that copy first"
+            }
+            Some(Earlier::SameAggregate) if is_replay => {
+                "an earlier dead-letter record with the same key is pending; to keep their order, \
+                 replay or discard that record first"
+            }
+            Some(_) => return Ok(()),
+        }))
+    }
+
     /// Publishes or applies the matching records. `by` names the user in the audit topic.
-    pub(crate) async fn replay(self, filter: &LetterFilter, by: &str) -> Result<Settled, Failure> {
+    pub(crate) async fn replay(self, filter: &Selection, by: &str) -> Result<Settled, Failure> {
+        self.check_turn(filter, true).await?;
         match self.owner {
             Owner::Source(source) => {
                 self.log.create(true).await?;
@@ -114,7 +171,8 @@ impl<'c> Queue<'c> {
     }
 
     /// Discards the matching records. `by` names the user in the audit topic.
-    pub(crate) async fn discard(self, filter: &LetterFilter, by: &str) -> Result<Settled, Failure> {
+    pub(crate) async fn discard(self, filter: &Selection, by: &str) -> Result<Settled, Failure> {
+        self.check_turn(filter, false).await?;
         Ok(Settled::Discarded(match self.owner {
             Owner::Source(source) => source::discard(source, &self.log, filter, by).await?,
             Owner::Sink(sink, topics) => {
@@ -126,6 +184,16 @@ impl<'c> Queue<'c> {
     }
 }
 
+fn log_of(connector: &Connector) -> Option<(Log, &DeadLetters)> {
+    let (errors, producer) = match connector {
+        Connector::Source(source) => (&source.errors, &source.delivery.producer),
+        Connector::Sink(sink) => (&sink.errors, &sink.producer),
+        Connector::Reconciliation(_) => return None,
+    };
+    let topics = errors.dead_letters.as_ref()?;
+    Some((Log::new(connector.name(), topics, producer), topics))
+}
+
 /// Passes the summary of each pending record to `take`, without the aggregate id, which is a key.
 ///
 /// # Errors
@@ -134,17 +202,20 @@ pub(crate) async fn waiting_letters(
     config: &Config,
     mut take: impl FnMut(serde_json::Value),
 ) -> Result<(), Failure> {
-    let visit = |entry: Entry<'_>| {
+    let visit = |entry: Entry<'_>, earlier: Earlier| {
         let mut summary = entry.summary();
         if let Some(summary) = summary.as_object_mut() {
             summary.shift_remove("aggregate");
         }
+        summary["record"] = entry.record().into();
+        summary["age_ms"] = wall_clock_ms()
+            .saturating_sub(entry.time_ms())
+            .max(0)
+            .into();
+        summary["blocked"] = (earlier != Earlier::None).into();
         take(summary);
-        Ok(())
     };
-    let queue = Queue::of(config)?;
-    queue.read(&LetterFilter::default(), false, visit).await?;
-    Ok(())
+    Queue::of(config)?.read_pending(visit).await
 }
 
 impl fmt::Display for Settled {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::repeats::Repeats;
 use super::source::{Auditor, Source, each};
-use super::{LetterFilter, Settled, letters, none};
+use super::{Entry, Selection, Settled, letters, none};
 use crate::admin::produce::{flush, send};
 use crate::config::internal::SourceConnector;
 use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
@@ -98,10 +98,15 @@ impl<'c> Replay<'c> {
         })
     }
 
-    pub(super) async fn run(mut self, filter: &LetterFilter) -> Result<Settled, Failure> {
-        let news = self.pass(|_, found| filter.takes(found)).await?;
+    pub(super) async fn run(mut self, filter: &Selection) -> Result<Settled, Failure> {
+        let news = self
+            .pass(|_, found| filter.takes(Entry::Source(found)))
+            .await?;
         let freed: HashSet<Vec<u8>> = self.freed.difference(&self.stuck).cloned().collect();
-        let stays = match self.by_aggregate && !freed.is_empty() && self.is_running().await? {
+        // A handover publishes later records too, and can pause the connector. Without it, the connector
+        // releases the aggregate once none of its records is pending.
+        let hands_over = self.by_aggregate && matches!(filter, Selection::Matching(_));
+        let stays = match hands_over && !freed.is_empty() && self.is_running().await? {
             true => self.hand_over(freed, news).await?,
             false => 0,
         };

@@ -1,6 +1,6 @@
 //! The dead-letter queue of a sink.
 
-use super::{LetterFilter, none};
+use super::{Entry, Selection, none};
 use crate::config::internal::SinkConnector;
 use crate::deadletter::{FoundLetter, Log};
 use crate::error::Failure;
@@ -12,15 +12,12 @@ pub(super) type Found = FoundLetter<SinkLetter>;
 pub(super) async fn find(
     sink: &SinkConnector,
     log: &Log,
-    filter: &LetterFilter,
+    filter: &Selection,
     all: bool,
 ) -> Result<Vec<Found>, Failure> {
     let filter = filter.clone();
-    let wanted = move |found: &Found| {
-        let letter = &found.letter;
-        (all || found.settled.is_none())
-            && filter.matches(letter.get("event.id"), letter.aggregate(), letter.time_ms())
-    };
+    let wanted =
+        move |found: &Found| (all || found.settled.is_none()) && filter.takes(Entry::Sink(found));
     sink::letters(sink, log, wanted).await
 }
 
@@ -28,7 +25,7 @@ pub(super) async fn find(
 pub(super) async fn pending(
     sink: &SinkConnector,
     log: &Log,
-    filter: &LetterFilter,
+    filter: &Selection,
 ) -> Result<Vec<Found>, Failure> {
     let found = find(sink, log, filter, false).await?;
     if found.is_empty() {

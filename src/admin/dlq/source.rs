@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 
-use super::LetterFilter;
+use super::{Entry, Selection};
 use crate::admin::produce;
 use crate::config::internal::SourceConnector;
 use crate::config::{DeadLetters, Worker};
@@ -95,14 +95,14 @@ pub(super) async fn each(
 pub(super) async fn discard(
     source: Source<'_>,
     log: &Log,
-    filter: &LetterFilter,
+    filter: &Selection,
     by: &str,
 ) -> Result<usize, Failure> {
     log.create(true).await?;
     let mut audits = Auditor::open(source, by).await?;
     let mut audited = Vec::new();
     each(log, async |found| {
-        if found.settled.is_none() && filter.takes(&found) {
+        if found.settled.is_none() && filter.takes(Entry::Source(&found)) {
             audited.push(audits.of(&found.letter, Action::Discarded));
         }
         Ok(())

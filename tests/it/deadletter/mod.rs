@@ -1,4 +1,5 @@
 //! Poison events and the dead-letter queue.
 
+mod pending;
 pub(crate) mod poison;
 mod queue;

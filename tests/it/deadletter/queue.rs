@@ -14,18 +14,18 @@ use crate::support::{Connector, Record, Scene, Tail, Walpost, Worker, consumer, 
 
 const ID: &str = "bad00000-0000-4000-8000-000000000bad";
 
-fn topic(scene: &Scene) -> String {
+pub(super) fn topic(scene: &Scene) -> String {
     format!("{}.dead", scene.name)
 }
 
-fn tolerant(scene: &Scene) -> Connector {
+pub(super) fn tolerant(scene: &Scene) -> Connector {
     scene
         .connector()
         .set("errors.tolerance", "all")
         .set("errors.deadletterqueue.topic.name", &topic(scene))
 }
 
-fn ordered(scene: &Scene) -> Connector {
+pub(super) fn ordered(scene: &Scene) -> Connector {
     tolerant(scene).set("errors.deadletterqueue.order", "aggregate")
 }
 
@@ -33,7 +33,7 @@ fn start(scene: &Scene, connector: &Connector) -> Walpost {
     start_with(&scene.worker(), connector)
 }
 
-fn start_with(worker: &Worker, connector: &Connector) -> Walpost {
+pub(super) fn start_with(worker: &Worker, connector: &Connector) -> Walpost {
     let mut walpost = Walpost::start(worker, &[connector]);
     walpost.wait_streaming();
     walpost.allow("goes to the dead-letter topic");
@@ -41,7 +41,7 @@ fn start_with(worker: &Worker, connector: &Connector) -> Walpost {
 }
 
 /// Inserts an event that no topic takes.
-fn poison(scene: &mut Scene, key: &str, n: i64) {
+pub(super) fn poison(scene: &mut Scene, key: &str, n: i64) {
     scene.sql(&format!(
         "insert into outbox (aggregatetype, aggregateid, payload)
          values ('not a topic', '{key}', '{{\"n\": {n}, \"secret\": \"{PAYLOAD_MARKER}\"}}')"
@@ -188,12 +188,12 @@ fn only_one_replays_at_a_time() {
 }
 
 /// Runs `walpost dlq` with the scene's files.
-fn dlq(scene: &Scene, connector: &Connector, words: &[&str]) -> Finished {
+pub(super) fn dlq(scene: &Scene, connector: &Connector, words: &[&str]) -> Finished {
     run_files(&[&["dlq"], words].concat(), &scene.worker(), &[connector])
 }
 
 /// The lines of `dlq list --format json`.
-fn listed(scene: &Scene, connector: &Connector, words: &[&str]) -> Vec<Value> {
+pub(super) fn listed(scene: &Scene, connector: &Connector, words: &[&str]) -> Vec<Value> {
     let words = [&["list", "--format", "json"], words].concat();
     let list = dlq(scene, connector, &words).expect(0);
     let line = |line: &str| serde_json::from_str(line).unwrap();

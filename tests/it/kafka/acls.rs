@@ -162,5 +162,24 @@ fn each_right_of_the_list_is_enough_and_its_absence_is_named() {
         } else {
             assert_eq!(walpost.get("/health/live").status, 200);
         }
+        if user == "no_dead_read" {
+            walpost.kill();
+            // Without ordering by aggregate, only the count of pending records needs the ACL.
+            let unordered = connector.set("errors.deadletterqueue.order", "none");
+            let mut walpost = Walpost::start(&worker(&scene, &authority, user), &[&unordered])
+                .allowing("goes to the dead-letter topic")
+                .allowing("active");
+            walpost.wait_streaming();
+            scene.sql("insert into outbox (aggregatetype, aggregateid) values (null, 'k')");
+            scene.follow(&[&topic]).at_least(1);
+            let count = wait::value("the count fails", wait::SOON, || {
+                let count = walpost.get("/status").json()["connectors"][0]["dead_letters"].clone();
+                let error = count["pending_error"].as_str()?;
+                error.contains("READ").then(|| count["pending"].clone())
+            });
+            assert!(count.is_null(), "{count}");
+            walpost.wait_ready();
+            walpost.stop();
+        }
     }
 }

@@ -1,0 +1,292 @@
+//! Counts a connector's pending dead-letter records, and notices when Kafka loses them.
+//!
+//! The count comes from the two topics alone, so it covers every task, process and command. They are read
+//! once, and then from the last offsets. Only a deletion makes the monitor read them again in full.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rdkafka::Message as _;
+use rdkafka::message::BorrowedMessage;
+use tokio::time::sleep;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::{info, warn};
+
+use crate::config::internal::{Connector, Definition};
+use crate::config::{DeadLetters, Worker};
+use crate::credentials::{CredentialSource, Credentials};
+use crate::deadletter::{Action, LOSS_REMEDY, Ledger, Log};
+use crate::error::{Class, Failure};
+use crate::kafka::{Offsets, ScanStart, ScannedPartition};
+use crate::observability::Telemetry;
+use crate::sink::{self, LostReplays};
+
+/// Short enough to keep the shared Kafka client, so that idle topics cost no new connection.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Reading new records takes a new client, so the interval doubles up to this while they keep arriving.
+const BUSY_INTERVAL: Duration = Duration::from_secs(8);
+/// Brokers log each denied request.
+const DENIED_INTERVAL: Duration = Duration::from_secs(30);
+const FULL_INTERVAL: Duration = Duration::from_secs(600);
+/// A broker may call an existing topic unknown for a moment.
+const CONFIRM_MISSING_AFTER: Duration = Duration::from_secs(5);
+/// Each takes about 60 bytes.
+const MAX_ENTRIES: usize = 1_000_000;
+
+/// Counts on its own thread until it is dropped.
+pub(crate) struct Monitor {
+    _stop_on_drop: [DropGuard; 2],
+}
+
+impl Monitor {
+    /// `None` if the connector has no dead-letter topic, or if the thread cannot start.
+    pub(crate) fn start(
+        worker: &Arc<Worker>,
+        connector: &Connector,
+        definition: &Definition,
+        telemetry: &Telemetry,
+    ) -> Option<Self> {
+        let (errors, credentials) = match connector {
+            Connector::Source(source) => (&source.errors, Credentials::of_source(worker, source)),
+            Connector::Sink(sink) => (&sink.errors, Credentials::of_sink(sink)),
+            Connector::Reconciliation(_) => return None,
+        };
+        let cancel = CancellationToken::new();
+        let counter = Counter {
+            topics: errors.dead_letters.clone()?,
+            worker: Arc::clone(worker),
+            connector: connector.clone(),
+            credentials: CredentialSource::new(definition.clone(), credentials),
+            telemetry: telemetry.clone(),
+            cancel: cancel.clone(),
+            seen: Seen::default(),
+        };
+        let thread = crate::background::spawn("dlq-monitor", async move || counter.run().await);
+        let thread = thread.map_err(|failure| telemetry.dead_letters_pending(Err(&failure)));
+        Some(Self {
+            _stop_on_drop: [thread.ok()?, cancel.drop_guard()],
+        })
+    }
+}
+
+struct Counter {
+    topics: DeadLetters,
+    worker: Arc<Worker>,
+    connector: Connector,
+    credentials: Arc<CredentialSource>,
+    telemetry: Telemetry,
+    /// Ends a scan, which blocks the thread.
+    cancel: CancellationToken,
+    seen: Seen,
+}
+
+/// What has been read of both topics.
+#[derive(Default)]
+struct Seen {
+    topic_ids: BTreeMap<String, u128>,
+    log_starts: Offsets,
+    next: Offsets,
+    ledger: Ledger,
+    /// When each of a sink's events was first replayed.
+    replays: HashMap<String, i64>,
+    lost_replays: LostReplays,
+}
+
+impl Counter {
+    async fn run(mut self) {
+        let (mut pause, mut has_failed) = (INTERVAL, false);
+        if let (Connector::Sink(_), Some(log)) = (self.connector.clone(), self.log()) {
+            // A source does this when it creates the topic. A sink creates it only for a poison event.
+            // The count reports a failure.
+            let _ = log.warn_if_deleted().await;
+        }
+        while let Some(log) = self.log() {
+            let before = self.seen.next.clone();
+            let count = self.count(&log).await;
+            self.telemetry.dead_letters_pending(count.as_ref().copied());
+            if let (Err(failure), false) = (&count, has_failed || self.cancel.is_cancelled()) {
+                info!("cannot count the pending dead-letter records: {failure}");
+            }
+            has_failed = count.is_err();
+            pause = match count {
+                _ if self.seen.is_full() => {
+                    self.seen = Seen::default();
+                    FULL_INTERVAL
+                }
+                Err(failure) if failure.is_about_rights() => DENIED_INTERVAL,
+                Err(failure) if failure.class() != Class::Retriable => BUSY_INTERVAL,
+                Ok(_) if !before.is_empty() && before != self.seen.next => {
+                    (pause * 2).min(BUSY_INTERVAL)
+                }
+                _ => INTERVAL / 2,
+            };
+            sleep(pause.max(INTERVAL)).await;
+        }
+    }
+
+    /// The topics, with the current credentials.
+    fn log(&mut self) -> Option<Log> {
+        let credentials = self.credentials.now();
+        match &mut self.connector {
+            Connector::Source(source) => credentials.apply_to_source(&mut self.worker, source),
+            Connector::Sink(sink) => credentials.apply_to_sink(sink),
+            Connector::Reconciliation(_) => {}
+        }
+        super::log_of(&self.connector).map(|(log, _)| log)
+    }
+
+    async fn count(&mut self, log: &Log) -> Result<usize, Failure> {
+        while !self.catch_up(log).await? {
+            self.seen = Seen::default();
+        }
+        let seen = &mut self.seen;
+        let mut count = seen.ledger.pending().len();
+        if let Connector::Sink(sink) = &self.connector {
+            let read = (&seen.ledger, &seen.next, &seen.replays);
+            count += seen.lost_replays.count(sink, log, read).await?;
+        }
+        Ok(count)
+    }
+
+    /// Reads the new records. Returns `false` if earlier ones are gone, and reports those that were pending.
+    async fn catch_up(&mut self, log: &Log) -> Result<bool, Failure> {
+        let (reader, seen) = (log.reader()?, &mut self.seen);
+        let topic = &self.topics.topic;
+        let both = [topic.clone(), self.topics.audit_topic()];
+        let mut ids = reader.topic_ids(&both)?;
+        if seen.topic_ids.keys().any(|name| !ids.contains_key(name)) {
+            sleep(CONFIRM_MISSING_AFTER).await;
+            ids = reader.topic_ids(&both)?;
+        }
+        ids.retain(|name, id| seen.topic_ids.entry(name.clone()).or_insert(*id) == id);
+        let intact: Vec<String> = ids.into_keys().collect();
+        let (start, cancel) = (
+            ScanStart::Offsets(seen.next.clone()),
+            self.cancel.child_token(),
+        );
+        let scanned = reader.scan(&intact, &start, &cancel, |record| {
+            seen.read(record, record.topic() == topic, log, &self.connector);
+            if seen.is_full() {
+                cancel.cancel();
+            }
+        });
+        if seen.is_full() {
+            return Err(Failure::config(format!(
+                "dead-letter topic {topic:?} has more than {MAX_ENTRIES} records; replay or discard \
+                 them, and delete old records from it and its audit topic with kafka-delete-records"
+            )));
+        }
+        let scanned = scanned?;
+        let is_scanned = |name: &String| scanned.iter().any(|one| one.topic == *name);
+        if let Some(name) = intact.iter().find(|name| !is_scanned(name)) {
+            return Err(Failure::retriable(format!(
+                "topic {name:?} has disappeared"
+            )));
+        }
+        let lost = seen.lost(topic, &scanned);
+        if lost > 0 {
+            warn!(
+                topic,
+                "{lost} pending dead-letter {} lost: the topic was deleted, or retention or a \
+                 truncation removed records. {LOSS_REMEDY}",
+                if lost == 1 {
+                    "record is"
+                } else {
+                    "records are"
+                }
+            );
+            self.telemetry.dead_letters_lost(lost);
+        }
+        Ok(seen.advance(scanned) && lost == 0 && intact.len() == seen.topic_ids.len())
+    }
+}
+
+impl Seen {
+    fn read(&mut self, record: &BorrowedMessage<'_>, is_letter: bool, log: &Log, of: &Connector) {
+        let (partition, offset) = (record.partition(), record.offset());
+        // A scan that fails continues from here.
+        (self.next).insert((record.topic().to_owned(), partition), offset + 1);
+        let is_sink = matches!(of, Connector::Sink(_));
+        if is_letter {
+            let id = match is_sink {
+                true => sink::decode_letter(record, of.name()).map(|(id, _)| id),
+                false => log.decode(record).map(|(id, _)| id),
+            };
+            if let Ok(id) = id {
+                self.ledger.add(id, partition, offset);
+            }
+        } else if let Some(audit) = log.audit(record.payload())
+            && let Some(id) = audit.letter.filter(|_| audit.action.settles())
+        {
+            self.ledger.settle(id);
+            if let (true, Action::Replayed, Some(event)) = (is_sink, audit.action, audit.event_id) {
+                self.replays.entry(event).or_insert(audit.time_ms);
+            }
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.ledger.size() + self.replays.len() > MAX_ENTRIES
+    }
+
+    /// The number of pending records that the dead-letter topic no longer has.
+    fn lost(&self, topic: &str, scanned: &[ScannedPartition]) -> usize {
+        let partitions = scanned.iter().filter(|one| one.topic == topic);
+        let retained: HashMap<_, _> = partitions
+            .map(|one| (one.partition, one.log_start..one.end))
+            .collect();
+        let is_lost = |(partition, offset): &(i32, i64)| {
+            (retained.get(partition)).is_none_or(|offsets| !offsets.contains(offset))
+        };
+        self.ledger.pending().filter(is_lost).count()
+    }
+
+    /// Moves to the end of a scan. Returns whether every partition has only grown.
+    fn advance(&mut self, scanned: Vec<ScannedPartition>) -> bool {
+        let mut has_only_grown = true;
+        for one in scanned {
+            let partition = (one.topic, one.partition);
+            let start = self.log_starts.insert(partition.clone(), one.log_start);
+            let next = self.next.insert(partition, one.end);
+            has_only_grown &= start.is_none_or(|start| start == one.log_start);
+            has_only_grown &= next.is_none_or(|next| next <= one.end);
+        }
+        has_only_grown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::deadletter::LetterId;
+
+    fn scanned(topic: &str, log_start: i64, end: i64) -> Vec<ScannedPartition> {
+        vec![ScannedPartition {
+            topic: topic.to_owned(),
+            partition: 0,
+            log_start,
+            from: 0,
+            end,
+        }]
+    }
+
+    #[test]
+    fn a_pending_record_is_lost_outside_the_retained_offsets() {
+        for (topic, log_start, end, lost, has_only_grown) in [
+            ("dlq", 0, 9, 0, true),
+            ("dlq", 3, 5, 0, false),
+            ("dlq", 4, 5, 1, false),
+            ("dlq", 0, 3, 2, false),
+            ("dlq.audit", 0, 5, 2, true),
+        ] {
+            let mut seen = Seen::default();
+            seen.ledger.add(LetterId::of(&["a"]), 0, 3);
+            seen.ledger.add(LetterId::of(&["b"]), 0, 4);
+            assert!(seen.advance(scanned("dlq", 0, 5)));
+            let now = scanned(topic, log_start, end);
+            assert_eq!(seen.lost("dlq", &now), lost, "{now:?}");
+            assert_eq!(seen.advance(now), has_only_grown, "{log_start}..{end}");
+        }
+    }
+}

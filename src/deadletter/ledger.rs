@@ -1,0 +1,79 @@
+//! The pending records of a dead-letter topic, updated one record at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::letter::LetterId;
+
+/// Matches dead-letter records with their audit records, in whichever order the two arrive. As in
+/// [`Log::read`](super::Log::read), an audit record settles the earliest copy of its event.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    /// With partition and offset.
+    pending: BTreeSet<(LetterId, i32, i64)>,
+    /// Replays and discards whose dead-letter record has not been read.
+    unmatched: BTreeMap<LetterId, u32>,
+}
+
+impl Ledger {
+    pub(crate) fn add(&mut self, id: LetterId, partition: i32, offset: i64) {
+        match self.unmatched.remove(&id) {
+            None => drop(self.pending.insert((id, partition, offset))),
+            Some(1) => {}
+            Some(count) => drop(self.unmatched.insert(id, count - 1)),
+        }
+    }
+
+    pub(crate) fn settle(&mut self, id: LetterId) {
+        let mut copies = self.pending.range((id, 0, 0)..=(id, i32::MAX, i64::MAX));
+        match copies.next().copied() {
+            Some(earliest) => drop(self.pending.remove(&earliest)),
+            None => *self.unmatched.entry(id).or_default() += 1,
+        }
+    }
+
+    pub(crate) fn is_pending(&self, id: LetterId, partition: i32, offset: i64) -> bool {
+        self.pending.contains(&(id, partition, offset))
+    }
+
+    /// The partition and offset of each pending record.
+    pub(crate) fn pending(&self) -> impl ExactSizeIterator<Item = (i32, i64)> {
+        let records = self.pending.iter();
+        records.map(|&(_, partition, offset)| (partition, offset))
+    }
+
+    /// The number of entries in memory.
+    pub(crate) fn size(&self) -> usize {
+        self.pending.len() + self.unmatched.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A lower-case letter is a dead-letter record, and its capital is a replay or discard.
+    #[test]
+    fn an_audit_record_settles_the_earliest_copy_in_any_order() {
+        for (records, pending, size) in [
+            ("ab", vec![0, 1], 2),
+            ("abA", vec![1], 1),
+            ("Aab", vec![2], 1),
+            ("aaA", vec![1], 1),
+            ("AAaaa", vec![4], 1),
+            ("aAAb", vec![3], 2),
+            ("aBAb", vec![], 0),
+        ] {
+            let mut ledger = Ledger::default();
+            for (offset, record) in (0..).zip(records.chars()) {
+                let id = LetterId::of(&[&record.to_lowercase().to_string()]);
+                match record.is_lowercase() {
+                    true => ledger.add(id, 0, offset),
+                    false => ledger.settle(id),
+                }
+            }
+            let mut found: Vec<i64> = ledger.pending().map(|(_, offset)| offset).collect();
+            found.sort_unstable();
+            assert_eq!((found, ledger.size()), (pending, size), "{records}");
+        }
+    }
+}

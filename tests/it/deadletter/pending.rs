@@ -1,0 +1,227 @@
+//! The count of pending records, their loss, and actions on one record.
+
+use serde_json::{Value, json};
+
+use super::queue::{dlq, listed, ordered, poison, start_with, tolerant, topic};
+use crate::sink::{self, EFFECT, Writer, expect_effects};
+use crate::support::consumer::numbers;
+use crate::support::kafka::Options;
+use crate::support::{Kafka, Postgres, Scene, Walpost, http, wait};
+
+fn status(walpost: &mut Walpost) -> Value {
+    walpost.get("/status").json()["connectors"][0]["dead_letters"].clone()
+}
+
+#[track_caller]
+fn wait_pending(walpost: &mut Walpost, count: u32) {
+    wait::until(&format!("{count} records are pending"), wait::SOON, || {
+        let gauge = walpost.metrics().get("walpost_pending_dead_letters", &[]);
+        gauge == Some(count.into()) && status(walpost)["pending"] == count
+    });
+}
+
+fn path(walpost: &mut Walpost) -> String {
+    let status = walpost.get("/status").json();
+    let name = status["connectors"][0]["name"].as_str().unwrap();
+    format!("/connectors/{name}/dead-letters")
+}
+
+/// The REST API's list, once it has `count` records.
+fn records(walpost: &mut Walpost, count: usize) -> Vec<Value> {
+    let path = path(walpost);
+    wait::value("the records are listed", wait::SOON, || {
+        let list = walpost.get(&path).json()["letters"].as_array().cloned();
+        list.filter(|list| list.len() == count)
+    })
+}
+
+#[track_caller]
+fn post(walpost: &mut Walpost, action: &str, body: &Value, (code, text): (u16, &str)) {
+    let path = format!("{}/{action}", path(walpost));
+    let json = [("content-type", "application/json")];
+    let answer = http::send(walpost.port(), "POST", &path, &json, &body.to_string()).unwrap();
+    assert!(
+        answer.status == code && answer.body.contains(text),
+        "{} {}",
+        answer.status,
+        answer.body
+    );
+}
+
+fn only(record: &Value) -> Value {
+    json!({"record": record["record"]})
+}
+
+#[test]
+fn one_record_is_discarded_and_its_followers_are_replayed_in_order() {
+    let mut scene = Scene::new("pending");
+    // Event ids need not be unique.
+    scene.sql(
+        "alter table outbox drop constraint outbox_pkey,
+         alter id set default '00000000-0000-4000-8000-000000000001'",
+    );
+    let mut walpost = start_with(&scene.worker_for(true), &ordered(&scene));
+    poison(&mut scene, "planted-key", 1);
+    scene.events("order", "planted-key", 2, 3);
+    let list = records(&mut walpost, 3);
+    let blocked: Vec<_> = list.iter().map(|one| one["blocked"].clone()).collect();
+    assert_eq!(blocked, [false, true, true]);
+    assert!(list[0]["age_ms"].as_u64().unwrap() < 600_000);
+    let [first, second, third] = [0, 1, 2].map(|index| only(&list[index]));
+    let mixed = json!({"record": list[0]["record"], "events": ["1"]});
+    for (action, body, answer) in [
+        ("discard", &mixed, (400, "the only member")),
+        ("discard", &json!({"record": null}), (400, "a string")),
+        ("replay", &first, (400, "not a valid topic name")),
+        ("discard", &first, (200, "discarded 1 dead letter")),
+        ("discard", &first, (400, "not pending")),
+        (
+            "replay",
+            &third,
+            (400, "replay or discard that record first"),
+        ),
+        ("replay", &second, (200, "replayed 1 dead letter")),
+    ] {
+        post(&mut walpost, action, body, answer);
+    }
+    wait_pending(&mut walpost, 1);
+    post(&mut walpost, "replay", &third, (200, "replayed 1"));
+    walpost.wait_log("released an aggregate");
+    scene.event("planted-key", 4);
+    assert_eq!(numbers(scene.tail("order").exactly(3)), [2, 3, 4]);
+    walpost.stop();
+}
+
+#[test]
+#[ignore = "extended"]
+fn the_count_survives_a_restart_and_reports_deleted_records_as_lost() {
+    let mut scene = Scene::new("pending");
+    let connector = tolerant(&scene);
+    let mut walpost = start_with(&scene.worker(), &connector);
+    wait_pending(&mut walpost, 0);
+    for (key, n) in ["a", "b", "c", "d", "e"].into_iter().zip(1..) {
+        poison(&mut scene, key, n);
+    }
+    wait_pending(&mut walpost, 5);
+    walpost.stop();
+    let mut walpost = walpost.again().allowing("are lost").allowing("is lost");
+    wait_pending(&mut walpost, 5);
+    let direct = path(&mut walpost).replace("dead-letters", "");
+    let port = walpost.port();
+    let direct = |method, verb: &str| http::send(port, method, &format!("{direct}{verb}"), &[], "");
+    direct("PUT", "pause").unwrap();
+    dlq(&scene, &connector, &["discard", "--aggregate", "a"]).expect(0);
+    wait_pending(&mut walpost, 4);
+
+    // The first of the two was discarded, and so is no loss.
+    scene.kafka.delete_records(&topic(&scene), 0, 2);
+    walpost.wait_complaint(&["1 pending dead-letter record is lost", "resend"]);
+    wait_pending(&mut walpost, 3);
+    assert_eq!(listed(&scene, &connector, &[]).len(), 3);
+    scene.kafka.delete_topic(&topic(&scene));
+    walpost.allow(&topic(&scene));
+    walpost.wait_complaint(&["3 pending dead-letter records are lost"]);
+    wait_pending(&mut walpost, 0);
+    assert_eq!(status(&mut walpost)["lost"], 4);
+    assert_eq!(walpost.metrics().sum("walpost_lost_dead_letters", &[]), 4.0);
+    direct("POST", "restart").unwrap();
+    wait::until("a restart resets it", wait::SOON, || {
+        status(&mut walpost)["lost"] == 0
+    });
+    walpost.stop();
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_topic_that_is_deleted_or_recreated_under_blocked_aggregates_is_reported() {
+    let mut scene = Scene::new("pending");
+    let name = topic(&scene);
+    let mut walpost = start_with(&scene.worker(), &ordered(&scene)).allowing(&name);
+    poison(&mut scene, "a", 1);
+    scene.event("a", 2);
+    wait_pending(&mut walpost, 2);
+    scene.kafka.delete_topic(&name);
+    scene.kafka.ensure_topic(&name, 1);
+    walpost.wait_complaint(&["2 pending dead-letter records are lost"]);
+    wait_pending(&mut walpost, 0);
+    walpost.stop();
+    scene.kafka.delete_topic(&name);
+    let mut walpost = walpost.again().allowing(&name);
+    walpost.wait_complaint(&["was deleted, so any pending records are lost"]);
+    walpost.stop();
+}
+
+#[test]
+#[ignore = "extended"]
+fn the_count_is_unknown_while_kafka_is_unreachable() {
+    let kafka = Kafka::start(&Options::default());
+    let mut scene = Scene::on("pending", Postgres::shared(), kafka);
+    let mut walpost = start_with(&scene.worker(), &tolerant(&scene)).allowing("");
+    poison(&mut scene, "a", 1);
+    wait_pending(&mut walpost, 1);
+    scene.kafka.freeze();
+    wait::until("it is unknown", wait::SOON, || {
+        status(&mut walpost)["pending_error"].is_string()
+    });
+    assert_eq!(status(&mut walpost)["pending"], Value::Null);
+    assert!(!walpost.metrics().text().contains("walpost_pending_dead"));
+    scene.kafka.thaw();
+    wait_pending(&mut walpost, 1);
+    assert_eq!(status(&mut walpost)["lost"], 0);
+    walpost.stop();
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_sink_counts_its_records_and_settles_them_one_by_one() {
+    let mut scene = sink::scene("pending");
+    scene.sql("alter table effect add constraint closed check (false)");
+    let writer = Writer::new(&scene, 2);
+    for version in 1..=3 {
+        writer.send(&format!("A{version}"), "A", version, r#"{"status": "OK"}"#);
+    }
+    writer.flush();
+    let connector = sink::sink(&scene, EFFECT)
+        .set("tasks.max", "2")
+        .set("errors.tolerance", "all")
+        .set("errors.deadletterqueue.topic.name", &scene.topic("dlq"));
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("goes to the dead");
+    wait_pending(&mut walpost, 3);
+    scene.sql("alter table effect drop constraint closed");
+    let list = records(&mut walpost, 3);
+    let [first, second, third] = [0, 1, 2].map(|index| only(&list[index]));
+    post(&mut walpost, "replay", &second, (400, "same key"));
+    post(&mut walpost, "discard", &first, (200, "discarded 1"));
+    post(&mut walpost, "replay", &second, (200, "replayed 1"));
+    expect_effects(&mut scene, 1);
+    wait_pending(&mut walpost, 1);
+    assert_eq!(only(&records(&mut walpost, 1)[0]), third);
+
+    // As after a restore from before the replay.
+    scene.sql("delete from inbox where event_id = 'A2'");
+    wait_pending(&mut walpost, 2);
+    assert_eq!(listed(&scene, &connector, &[]).len(), 2);
+    dlq(&scene, &connector, &["discard", "--all"]).expect(0);
+    wait_pending(&mut walpost, 0);
+
+    // A crash before the offsets are stored leaves two copies of a record.
+    let writer = Writer::to(&scene, "dlq");
+    let headers = [("__walpost.errors.connector", connector.name.as_bytes())];
+    (0..2).for_each(|_| writer.raw(&headers, |record| record));
+    wait_pending(&mut walpost, 2);
+    let copies = records(&mut walpost, 2);
+    post(
+        &mut walpost,
+        "discard",
+        &only(&copies[1]),
+        (400, "earlier copy"),
+    );
+    post(
+        &mut walpost,
+        "discard",
+        &only(&copies[0]),
+        (200, "discarded 1"),
+    );
+    assert_eq!(only(&records(&mut walpost, 1)[0]), only(&copies[1]));
+    walpost.stop();
+}
