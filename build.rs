@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The files that the binary is built from.
-const INPUTS: [&str; 5] = ["build.rs", "Cargo.lock", "Cargo.toml", "sql", "src"];
+const INPUTS: [&str; 6] = ["build.rs", "Cargo.lock", "Cargo.toml", "docs", "sql", "src"];
 
 fn main() -> io::Result<()> {
     let mut cargo = io::stdout();

@@ -98,18 +98,29 @@ impl Browser {
         })
     }
 
-    /// Clicks what `selector` takes first, as a mouse would: it has to be seen.
+    /// The WebDriver path of the first element that `selector` takes.
     #[track_caller]
-    pub(crate) fn click(&self, selector: &str) {
+    fn element(&self, selector: &str) -> String {
         let wanted = json!({ "using": "css selector", "value": selector });
         let found = self.command("element", &wanted);
         let id = found
             .as_object()
             .and_then(|found| found.values().next()?.as_str());
-        self.command(
-            &format!("element/{}/click", id.expect("an element")),
-            &json!({}),
-        );
+        format!("element/{}", id.expect("an element"))
+    }
+
+    /// Clicks as a mouse would, so the element must be visible.
+    #[track_caller]
+    pub(crate) fn click(&self, selector: &str) {
+        self.command(&format!("{}/click", self.element(selector)), &json!({}));
+    }
+
+    /// Replaces the text of an input by typing.
+    #[track_caller]
+    pub(crate) fn fill(&self, selector: &str, text: &str) {
+        let element = self.element(selector);
+        self.command(&format!("{element}/clear"), &json!({}));
+        self.command(&format!("{element}/value"), &json!({ "text": text }));
     }
 
     /// The window's size, and whether its user likes it dark.

@@ -1,91 +1,138 @@
-//! The last hour of a connector's lag, as the path of a small SVG. Pure.
+//! A connector's history as charts. The SVG stretches to any width, so the template sets the labels as HTML.
 
 use super::figures::Figures;
-use super::words::{count, duration};
 use crate::observability::Direction;
 
-/// The picture's size in its own units; a value is two units wide.
-pub(super) const WIDTH: usize = 240;
-pub(super) const HEIGHT: usize = 32;
+/// The SVG's `viewBox` is a square of this size.
+const SIZE: f64 = 100.0;
 
-/// Room for the line's own width.
-const MARGIN: f64 = 1.5;
+/// The time axis grows with the history.
+const SPANS_MINUTES: [u32; 4] = [10, 20, 30, 60];
 
-/// Lag below this is none: the line stays at the bottom, instead of blowing up what nobody notices.
-const SECONDS_MIN: f64 = 10.0;
-const RECORDS_MIN: f64 = 100.0;
+/// The units of an axis with their factors, and the lowest top of the axis, which keeps noise flat.
+struct Scale(&'static [(&'static str, f64)], f64);
 
-/// What the template draws.
+const COUNTS: &[(&str, f64)] = &[("", 1.0), ("k", 1e3), ("M", 1e6)];
+const RATE: Scale = Scale(COUNTS, 1.0);
+const RECORDS: Scale = Scale(COUNTS, 100.0);
+const SECONDS: Scale = Scale(&[(" s", 1.0), (" min", 60.0), (" h", 3600.0)], 2.0);
+const BYTES: Scale = Scale(&[(" kB", 1e3), (" MB", 1e6), (" GB", 1e9)], 1e5);
+
 #[derive(Debug)]
 pub(super) struct Chart {
-    /// The line, with a gap where nothing is known.
+    pub(super) title: &'static str,
+    pub(super) unit: &'static str,
+    /// Has a gap where nothing is known.
     pub(super) line: String,
-    /// The same, closed to the bottom.
     pub(super) area: String,
-    /// The highest value.
-    pub(super) peak: String,
+    /// From the top to 0.
+    pub(super) ticks: [String; 3],
+    pub(super) minutes: u32,
+    /// `None` without any value.
+    pub(super) peak: Option<String>,
 }
 
 impl Chart {
-    /// None for what has no lag, and before anything is known.
-    pub(super) fn of(figures: &Figures) -> Option<Self> {
-        let history = &figures.history;
-        let (values, least) = match (&history.lag_records, figures.direction) {
-            (_, Direction::Reconciliation) => return None,
-            (Some(records), _) => (records, RECORDS_MIN),
-            (None, _) => (&history.lag_seconds, SECONDS_MIN),
-        };
-        let peak = values.iter().flatten().copied().reduce(f64::max)?;
-        let (line, area) = paths(values, peak.max(least));
-        Some(Self {
+    pub(super) fn all(figures: &Figures) -> Vec<Self> {
+        if figures.direction == Direction::Reconciliation {
+            return Vec::new();
+        }
+        let (history, step) = (&figures.history, figures.history.seconds_per_value);
+        let rates = history.events.iter().map(|events| Some((*events)? / step));
+        let mut rates: Vec<_> = rates.collect();
+        // The newest interval is incomplete, and would always look like a drop.
+        if let Some(Some(newest)) = rates.last_mut() {
+            *newest = newest.max(figures.events_per_second);
+        }
+        let throughput = Self::new(("Throughput", "events per second"), &rates, step, &RATE);
+        let retained = (history.retained_bytes.as_ref())
+            .map(|bytes| Self::new(("Retained WAL", "held by the slot"), bytes, step, &BYTES));
+        [throughput, Self::lag(figures)]
+            .into_iter()
+            .chain(retained)
+            .collect()
+    }
+
+    pub(super) fn lag(figures: &Figures) -> Self {
+        let (history, step) = (&figures.history, figures.history.seconds_per_value);
+        match &history.lag_records {
+            Some(records) => Self::new(("Lag", "records to apply"), records, step, &RECORDS),
+            None => Self::new(
+                ("Lag", "commit to Kafka"),
+                &history.lag_seconds,
+                step,
+                &SECONDS,
+            ),
+        }
+    }
+
+    /// `values` are `step` seconds apart, the newest last.
+    #[allow(clippy::cast_precision_loss, reason = "at most 120 values")]
+    fn new(
+        (title, unit): (&'static str, &'static str),
+        values: &[Option<f64>],
+        step: f64,
+        scale: &Scale,
+    ) -> Self {
+        let covers = |minutes: &u32| f64::from(minutes * 60) >= values.len() as f64 * step;
+        let minutes = SPANS_MINUTES.into_iter().find(covers).unwrap_or(60);
+        let peak = values.iter().flatten().copied().reduce(f64::max);
+        let top = scale.top(peak.unwrap_or_default());
+        let width = SIZE * step / f64::from(minutes * 60);
+        let (mut line, mut area) = (String::new(), String::new());
+        let mut x = SIZE - values.len() as f64 * width;
+        for run in values.chunk_by(|one, next| one.is_some() == next.is_some()) {
+            let heights = run.iter().flatten().map(|value| SIZE - value / top * SIZE);
+            let (heights, end): (Vec<_>, _) = (heights.collect(), x + run.len() as f64 * width);
+            if let Some(first) = heights.first() {
+                let mut path = format!("M{x:.1} {first:.1}");
+                for (index, y) in heights.iter().enumerate() {
+                    path += &format!("L{:.1} {y:.1}", x + (index as f64 + 0.5) * width);
+                }
+                line += &format!("{path}H{end:.1}");
+                area += &format!("{path}H{end:.1}V{SIZE}H{x:.1}Z");
+            }
+            x = end;
+        }
+        Self {
+            title,
+            unit,
             line,
             area,
-            peak: match &history.lag_records {
-                #[allow(
-                    clippy::cast_possible_truncation,
-                    clippy::cast_sign_loss,
-                    reason = "a number of records"
-                )]
-                Some(_) => count(peak as u64),
-                None => duration(peak),
-            },
-        })
+            ticks: [
+                scale.label(top, top),
+                scale.label(top / 2.0, top),
+                "0".to_owned(),
+            ],
+            minutes,
+            peak: peak.map(|peak| scale.label(peak, peak)),
+        }
     }
 }
 
-/// The newest value stands at the right edge, whenever the first one was.
-#[allow(clippy::cast_precision_loss, reason = "at most 120 values")]
-fn paths(values: &[Option<f64>], top: f64) -> (String, String) {
-    let (mut line, mut area) = (String::new(), String::new());
-    let bottom = HEIGHT as f64;
-    let x = |index: usize| WIDTH as f64 - (values.len() - index) as f64 * 2.0;
-    for (from, run) in runs(values) {
-        let (begin, end) = (x(from), x(from + run.len()));
-        line += &format!("M{begin:.0} ");
-        area += &format!("M{begin:.0} {bottom:.0}");
-        for (index, value) in run.iter().enumerate() {
-            let y = bottom - MARGIN - value / top * (bottom - 2.0 * MARGIN);
-            let before = if index == 0 { "" } else { "V" };
-            line += &format!("{before}{y:.1}H{:.0}", x(from + index + 1));
-            area += &format!("V{y:.1}H{:.0}", x(from + index + 1));
-        }
-        area += &format!("V{bottom:.0}Z");
-        debug_assert!(end > begin);
+impl Scale {
+    fn unit(&self, value: f64) -> (&'static str, f64) {
+        let fitting = self.0.iter().rfind(|(_, factor)| value >= 2.0 * factor);
+        *fitting.unwrap_or(&self.0[0])
     }
-    (line, area)
-}
 
-/// Values that follow one another without a gap, and where each such run begins.
-fn runs(values: &[Option<f64>]) -> Vec<(usize, Vec<f64>)> {
-    let mut runs: Vec<(usize, Vec<f64>)> = Vec::new();
-    for (index, value) in values.iter().enumerate() {
-        let Some(value) = value else { continue };
-        match runs.last_mut() {
-            Some((from, run)) if *from + run.len() == index => run.push(*value),
-            _ => runs.push((index, vec![*value])),
-        }
+    /// The lowest round value that is at least `peak`, and whose half is round too.
+    fn top(&self, peak: f64) -> f64 {
+        let peak = peak.max(self.1);
+        let (_, factor) = self.unit(peak);
+        let magnitude = factor * 10_f64.powf((peak / factor).log10().floor());
+        let tops = [1.0, 2.0, 3.0, 4.0, 6.0, 8.0].map(|digit| digit * magnitude);
+        tops.into_iter()
+            .find(|top| *top >= peak)
+            .unwrap_or(10.0 * magnitude)
     }
-    runs
+
+    /// `value` in the unit that suits `largest`.
+    fn label(&self, value: f64, largest: f64) -> String {
+        let (unit, factor) = self.unit(largest);
+        let precision = if value / factor < 10.0 { 10.0 } else { 1.0 };
+        format!("{}{unit}", (value / factor * precision).round() / precision)
+    }
 }
 
 #[cfg(test)]
@@ -94,8 +141,34 @@ mod tests {
 
     #[test]
     fn the_newest_value_is_at_the_right_and_gaps_stay_open() {
-        let (line, area) = paths(&[Some(0.0), None, Some(10.0), Some(5.0)], 10.0);
-        assert_eq!(line, "M232 30.5H234M236 1.5H238V16.0H240");
-        assert_eq!(area, "M232 32V30.5H234V32ZM236 32V1.5H238V16.0H240V32Z");
+        let values = [Some(0.0), None, Some(10.0), Some(5.0)];
+        let chart = Chart::new(("", ""), &values, 30.0, &SECONDS);
+        let runs = [
+            "M80.0 100.0L82.5 100.0H85.0",
+            "M90.0 0.0L92.5 0.0L97.5 50.0H100.0",
+        ];
+        assert_eq!((chart.line, chart.minutes), (runs.concat(), 10));
+        assert_eq!(
+            chart.area,
+            format!("{}V100H80.0Z{}V100H90.0Z", runs[0], runs[1])
+        );
+        let empty = Chart::new(("", ""), &[None; 120], 30.0, &SECONDS);
+        assert_eq!((&*empty.line, empty.peak, empty.minutes), ("", None, 60));
+    }
+
+    #[test]
+    fn axes_end_at_a_round_value_in_a_suitable_unit() {
+        for (scale, peak, expected) in [
+            (&RATE, 0.0, "1, 0.5, 0; 0"),
+            (&RATE, 2440.0, "3k, 1.5k, 0; 2.4k"),
+            (&SECONDS, 0.31, "2 s, 1 s, 0; 0.3 s"),
+            (&SECONDS, 95.0, "100 s, 50 s, 0; 95 s"),
+            (&SECONDS, 1000.0, "20 min, 10 min, 0; 17 min"),
+            (&BYTES, 5.2e9, "6 GB, 3 GB, 0; 5.2 GB"),
+        ] {
+            let chart = Chart::new(("", ""), &[Some(peak)], 30.0, scale);
+            let labels = format!("{}; {}", chart.ticks.join(", "), chart.peak.unwrap());
+            assert_eq!(labels, expected);
+        }
     }
 }

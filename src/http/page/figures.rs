@@ -35,6 +35,21 @@ pub(super) struct Figures {
     pub(super) verification: Option<Verification>,
     pub(super) marking: Option<Marking>,
     pub(super) history: History,
+    pub(super) offsets: String,
+    pub(super) topics: BTreeMap<String, Topic>,
+    pub(super) last_error: Option<LastError>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Topic {
+    pub(super) events: u64,
+    pub(super) bytes: u64,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct LastError {
+    pub(super) error: Option<String>,
+    pub(super) seconds_ago: f64,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -88,6 +103,7 @@ pub(super) struct Snapshot {
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct DeadLetters {
     pub(super) topic: Option<String>,
+    pub(super) pending: Option<u64>,
     pub(super) written: BTreeMap<String, u64>,
     pub(super) blocked_aggregates: Option<u64>,
     pub(super) blocking_letters: Option<u64>,
@@ -101,6 +117,9 @@ pub(super) struct Reconciliation {
 
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct History {
+    pub(super) seconds_per_value: f64,
+    pub(super) events: Vec<Option<f64>>,
+    pub(super) retained_bytes: Option<Vec<Option<f64>>>,
     pub(super) lag_seconds: Vec<Option<f64>>,
     pub(super) lag_records: Option<Vec<Option<f64>>>,
 }

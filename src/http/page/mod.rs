@@ -7,8 +7,12 @@
 
 mod actions;
 mod chart;
+mod connector;
 mod figures;
+mod letters;
 mod notes;
+mod runbooks;
+mod search;
 mod verdict;
 mod view;
 mod words;
@@ -20,16 +24,15 @@ use askama::Template;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Extension, Router};
-use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::access::MayWrite;
-use super::connect::{Of, encoded};
-use super::error;
+use super::connect::Of;
 use super::peers::{PeerError, Peers};
-use crate::herder::{Herder, Kind, Refusal, Status, WaitingLetters};
+use super::{error, not_found};
+use crate::herder::{Herder, Refusal, Status};
 use figures::Figures;
 use verdict::Verdict;
 use view::{Row, Seen};
@@ -38,13 +41,19 @@ use view::{Row, Seen};
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+/// The root of the pages below `page/connectors/` and `page/docs/`.
+const TWO_UP: &str = "../../";
+
 /// What Java's own client accepts when nobody tells it what to: no wish for a page.
 const JAVA: &str = "text/html, image/gif, image/jpeg, *";
 
 pub(super) fn routes() -> Router<Herder> {
     Router::new()
         .route("/page/fleet", get(fleet))
-        .route("/page/connectors/{name}/dead-letters", get(letters))
+        .route("/page/connectors/{name}", get(connector::page))
+        .route("/page/connectors/{name}/dead-letters", get(letters::list))
+        .route("/page/connectors/{name}/search", post(search::find))
+        .route("/page/docs/{file}", get(runbook))
         .route(
             "/page/style.css",
             get(async || file("text/css", include_str!("style.css"))),
@@ -69,8 +78,9 @@ pub(super) async fn whole(
     peers: Peers,
     headers: &HeaderMap,
 ) -> Response {
-    shown(&Page {
-        fleet: Fleet::see(herder, may, peers, headers).await,
+    html(&Page {
+        root: "",
+        fleet: Fleet::see(herder, "", statuses(herder), may, peers, headers).await,
     })
 }
 
@@ -81,20 +91,14 @@ async fn fleet(
     Extension(peers): Extension<Peers>,
     headers: HeaderMap,
 ) -> Response {
-    shown(&Fleet::see(&herder, may, peers, &headers).await)
+    html(&Fleet::see(&herder, "", statuses(&herder), may, peers, &headers).await)
 }
 
-/// The dead letters of a connector that wait, and what to do with them.
-async fn letters(
-    State(herder): State<Herder>,
-    Extension(MayWrite(may_write)): Extension<MayWrite>,
-    Of(name): Of<String>,
-) -> Response {
-    let found = herder.letters(&name).await;
-    let kind = herder
-        .status(&name)
-        .map_or(Kind::Unknown, |status| status.kind);
-    shown(&Letters::new(name, kind, may_write, found))
+async fn runbook(Of(file): Of<String>) -> Response {
+    match runbooks::render(&file) {
+        Some((title, content)) => html(&Text::new(title, content)),
+        None => not_found().await,
+    }
 }
 
 fn file(kind: &'static str, content: &'static str) -> Response {
@@ -106,7 +110,7 @@ fn file(kind: &'static str, content: &'static str) -> Response {
     (headers, content).into_response()
 }
 
-fn shown(part: &impl Template) -> Response {
+fn html(part: &impl Template) -> Response {
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
@@ -124,30 +128,60 @@ fn shown(part: &impl Template) -> Response {
 #[derive(Template)]
 #[template(path = "page.html", config = "src/http/page/askama.toml")]
 struct Page {
+    /// The way from a page to the overview. Links are relative, so that they work below a path prefix.
+    root: &'static str,
     fleet: Fleet,
 }
 
-/// All connectors, the worst first.
+/// A runbook or an error.
 #[derive(Template)]
-#[template(path = "fleet.html", config = "src/http/page/askama.toml")]
-struct Fleet {
-    verdict: Verdict,
-    rows: Vec<Row>,
+#[template(path = "text.html", config = "src/http/page/askama.toml")]
+struct Text {
+    root: &'static str,
+    title: &'static str,
+    html: String,
+}
+
+impl Text {
+    fn new(title: &'static str, html: String) -> Self {
+        let root = TWO_UP;
+        Self { root, title, html }
+    }
+}
+
+#[derive(Template)]
+#[template(path = "footer.html", config = "src/http/page/askama.toml")]
+struct Footer {
+    root: &'static str,
     may_write: bool,
     worker: String,
     version: &'static str,
     time: String,
 }
 
+/// All connectors, the worst first.
+#[derive(Template)]
+#[template(path = "fleet.html", config = "src/http/page/askama.toml")]
+struct Fleet {
+    root: &'static str,
+    verdict: Verdict,
+    rows: Vec<Row>,
+    seen: Vec<Seen>,
+    may_write: bool,
+    footer: Footer,
+}
+
 impl Fleet {
     async fn see(
         herder: &Herder,
+        root: &'static str,
+        statuses: Result<Vec<Status>, Refusal>,
         MayWrite(may_write): MayWrite,
         peers: Peers,
         headers: &HeaderMap,
     ) -> Self {
         let login = headers.get(header::AUTHORIZATION).cloned();
-        let (verdict, rows) = match statuses(herder) {
+        let (verdict, rows, seen) = match statuses {
             Ok(statuses) => {
                 let (seen, away) =
                     tokio::join!(see(herder, statuses, &peers, login), herder.kafka_away());
@@ -160,18 +194,28 @@ impl Fleet {
                     }
                     None => verdict,
                 };
-                (verdict, rows)
+                (verdict, rows, seen)
             }
-            Err(refusal) => (Verdict::starting(&refusal.to_string()), Vec::new()),
+            Err(refusal) => (
+                Verdict::starting(&refusal.to_string()),
+                Vec::new(),
+                Vec::new(),
+            ),
         };
         let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         Self {
+            root,
             verdict,
             rows,
+            seen,
             may_write,
-            worker: herder.worker_id().to_owned(),
-            version: env!("CARGO_PKG_VERSION"),
-            time: time.replace('T', " ").replace('Z', " UTC"),
+            footer: Footer {
+                root,
+                may_write,
+                worker: herder.worker_id().to_owned(),
+                version: env!("CARGO_PKG_VERSION"),
+                time: time.replace('T', " ").replace('Z', " UTC"),
+            },
         }
     }
 }
@@ -238,83 +282,6 @@ fn of(told: &Told, worker: &str, name: &str) -> Result<Figures, String> {
     found
         .cloned()
         .ok_or_else(|| format!("Its worker {worker} does not report this connector."))
-}
-
-/// What waits in a dead-letter topic.
-#[derive(Template)]
-#[template(path = "letters.html", config = "src/http/page/askama.toml")]
-struct Letters {
-    name: String,
-    path: String,
-    may_write: bool,
-    said: String,
-    failed: bool,
-    letters: Vec<Letter>,
-    /// What an action is about: not what has come since.
-    seen: String,
-    replay: &'static str,
-}
-
-struct Letter {
-    title: String,
-    reason: String,
-}
-
-impl Letters {
-    fn new(
-        name: String,
-        kind: Kind,
-        may_write: bool,
-        found: Result<WaitingLetters, Refusal>,
-    ) -> Self {
-        let failed = found.is_err();
-        let until = found.as_ref().ok().map(|found| &found.until);
-        let seen = json!({ "until": until }).to_string();
-        let (said, letters) = match found {
-            Err(refusal) => (words::sentence(&refusal.to_string()), Vec::new()),
-            Ok(found) if found.waiting == 0 => ("No pending records.".to_owned(), Vec::new()),
-            Ok(found) => {
-                let letters: Vec<_> = found.letters.iter().map(Letter::from).collect();
-                let waiting = words::many(found.waiting as u64, "dead letter");
-                let said = match found.waiting > letters.len() {
-                    true => format!("Pending: {waiting}; showing the oldest {}.", letters.len()),
-                    false => format!("Pending: {waiting}."),
-                };
-                (said, letters)
-            }
-        };
-        Self {
-            path: format!("connectors/{}/dead-letters", encoded(&name)),
-            name,
-            may_write,
-            said,
-            failed,
-            letters,
-            seen,
-            replay: match kind {
-                Kind::Sink => "The events are applied now. The inbox prevents duplicates.",
-                _ => {
-                    "The events are published now, using the current configuration. Consumers \
-                     may see them after newer events. Blocked aggregates are released."
-                }
-            },
-        }
-    }
-}
-
-impl From<&Value> for Letter {
-    fn from(summary: &Value) -> Self {
-        let text = |name: &str| summary[name].as_str().unwrap_or("–");
-        Self {
-            title: format!(
-                "{} · event {} · {}",
-                text("time"),
-                text("event_id"),
-                text("cause")
-            ),
-            reason: text("reason").to_owned(),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -56,6 +56,18 @@ pub(super) struct Note {
     pub(super) remedy: String,
 }
 
+impl Note {
+    pub(super) fn runbook(&self) -> &str {
+        let mut words = self
+            .remedy
+            .split(' ')
+            .map(|word| word.trim_end_matches('.'));
+        words
+            .find(|word| super::runbooks::is_served(word))
+            .unwrap_or("docs/troubleshooting.md")
+    }
+}
+
 /// All that is to be said of it, from what it says itself or, without that, what the cluster knows.
 pub(super) fn notes(seen: &Seen) -> Vec<Note> {
     let figures = match &seen.figures {

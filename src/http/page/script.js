@@ -1,19 +1,26 @@
-// Keeps the page live, and says what a button does before it does it.
+// Keeps the page live, runs searches, and asks for confirmation before an action.
 "use strict";
 
 const EVERY = 2000;
 const byId = (id) => document.getElementById(id);
+const main = document.querySelector("main");
+// Paths are relative to the overview, which a proxy may serve below a prefix.
+const root = new URL("..", document.currentScript.src);
+const request = (path, options) => fetch(new URL(path, root), {
+    cache: "no-store", headers: { "Content-Type": "application/json" }, signal: AbortSignal.timeout(12000), ...options,
+});
 
-/** Makes `from` look like `to` and leaves alone what is the same: focus, selection, what a reader is at. */
+/** Makes `from` look like `to`. Keeps focus, selection, open folds and the content of `data-keep` elements. */
 function turn(from, to) {
     if (from.nodeName !== to.nodeName) return from.replaceWith(to);
     if (from.nodeType !== Node.ELEMENT_NODE) {
         if (from.data !== to.data) from.data = to.data;
         return;
     }
+    if (from.nodeName === "DETAILS") to.open = from.open;
     for (const { name } of [...from.attributes]) if (!to.hasAttribute(name)) from.removeAttribute(name);
     for (const { name, value } of to.attributes) if (from.getAttribute(name) !== value) from.setAttribute(name, value);
-    turnChildren(from, to);
+    if (!to.hasAttribute("data-keep")) turnChildren(from, to);
 }
 
 /** Children with an id keep their element wherever they go. */
@@ -36,25 +43,34 @@ function turnChildren(from, to) {
     }
 }
 
-async function part(path) {
-    const answer = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(8000) });
-    if (!answer.ok) throw new Error(answer.statusText);
+function patch(element, fresh) {
+    const focused = document.activeElement;
+    turnChildren(element, fresh);
+    if (focused !== document.activeElement && focused.isConnected) focused.focus({ preventScroll: true });
+}
+
+const isHtml = (answer) => answer.headers.get("Content-Type")?.startsWith("text/html");
+const messageOf = async (answer) => (await answer.json().catch(() => ({}))).message;
+
+/** The HTML of an answer. The page of a deleted connector is a 404 that is shown too. */
+async function part(answer) {
     const template = document.createElement("template");
-    template.innerHTML = await answer.text();
-    return template.content;
+    if (isHtml(answer)) template.innerHTML = await answer.text();
+    if (answer.ok || template.content.querySelector("main#text")) return template.content;
+    throw new Error(await messageOf(answer) || `HTTP ${answer.status}`);
 }
 
 async function refresh() {
     let old = false;
     try {
-        const fresh = await part("page/fleet");
-        const focused = document.activeElement;
-        turnChildren(byId("fleet"), fresh);
-        if (focused !== document.activeElement && focused.isConnected) focused.focus();
-        document.title = `${document.querySelector("h1").textContent} – walpost`;
+        const fresh = await part(await request(main.dataset.live));
+        const title = fresh.querySelector("title")?.textContent;
+        patch(main, fresh.querySelector("main") ?? fresh);
+        document.title = title ?? `${document.querySelector("h1").textContent} – walpost`;
+        loadLetters();
     } catch {
         old = true;
-        byId("old-time").textContent = byId("time").textContent;
+        byId("old-time").textContent = byId("time")?.textContent ?? "unknown";
     }
     byId("old").hidden = !old;
     document.body.classList.toggle("old", old);
@@ -63,6 +79,38 @@ async function refresh() {
 async function live() {
     if (!document.hidden) await refresh();
     setTimeout(live, EVERY);
+}
+
+/** Listing reads the whole topic, so it happens when the count changes, after an action, and once a minute. */
+const listed = { version: null, busy: false };
+async function loadLetters() {
+    const list = byId("letters-part");
+    const version = `${list?.dataset.pending} ${Math.floor(performance.now() / 60000)}`;
+    if (!list || listed.busy || version === listed.version) return;
+    Object.assign(listed, { version, busy: true });
+    try {
+        patch(list, await part(await request(list.dataset.list)));
+    } catch (error) {
+        list.textContent = error.message;
+        listed.version = null;
+    }
+    listed.busy = false;
+}
+
+/** The id or key travels in the body, because URLs end up in logs. 202 means that the search continues. */
+async function search(form) {
+    if (form.ariaBusy) return;
+    const body = JSON.stringify({ [byId("find-by").value]: byId("find-text").value.trim() });
+    form.ariaBusy = "true";
+    byId("found").textContent = "Searching the outbox and Kafka …";
+    try {
+        let answer;
+        do answer = await request(form.dataset.search, { method: "POST", body }); while (answer.status === 202);
+        byId("found").replaceChildren(await part(answer));
+    } catch (error) {
+        byId("found").textContent = `The search failed: ${error.message}`;
+    }
+    form.ariaBusy = null;
 }
 
 function say(text) {
@@ -85,40 +133,31 @@ function ask(button) {
         confirm.disabled = true;
         byId("ask-error").textContent = "";
         try {
-            const headers = { "Content-Type": "application/json" };
-            const answer = await fetch(path, { method, headers, body });
-            const text = await answer.text();
-            const message = text.startsWith("{") ? JSON.parse(text).message : "";
-            if (!answer.ok) throw new Error(message || answer.statusText);
-            byId("letters").close();
+            const answer = await request(path, { method, body });
+            const message = await messageOf(answer);
+            if (!answer.ok) throw new Error(message || `HTTP ${answer.status}`);
             byId("ask").close();
             say(message || `${label} ${of}: done`);
-            refresh();
         } catch (error) {
             byId("ask-error").textContent = error.message;
             confirm.disabled = false;
         }
+        listed.version = null;
+        refresh();
     };
     byId("ask").showModal();
-}
-
-async function showLetters(button) {
-    byId("letters-title").textContent = `Dead letters of ${button.dataset.of}`;
-    byId("letters-part").textContent = "Reading the topic …";
-    byId("letters").showModal();
-    try {
-        byId("letters-part").replaceChildren(await part(button.dataset.letters));
-    } catch (error) {
-        byId("letters-part").textContent = error.message;
-    }
 }
 
 document.addEventListener("click", ({ target }) => {
     const button = target.closest("button");
     if (button?.dataset.path) ask(button);
-    else if (button?.dataset.letters) showLetters(button);
     else if (button?.dataset.close !== undefined) button.closest("dialog").close();
+});
+document.addEventListener("submit", (event) => {
+    event.preventDefault();
+    search(event.target);
 });
 document.addEventListener("visibilitychange", () => { if (!document.hidden) refresh(); });
 document.body.classList.add("live");
+loadLetters();
 setTimeout(live, EVERY);

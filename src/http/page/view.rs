@@ -42,8 +42,9 @@ pub(super) struct Row {
     pub(super) figures: Vec<Figure>,
     pub(super) chart: Option<Chart>,
     pub(super) actions: Vec<Action>,
-    /// Where its dead letters are shown, if it has a topic for them.
-    pub(super) letters: Option<String>,
+    /// Its page, relative to the overview.
+    pub(super) path: String,
+    pub(super) has_letters: bool,
 }
 
 impl Row {
@@ -61,21 +62,12 @@ impl Row {
             about: about(seen),
             notes,
             figures: seen.figures.as_ref().map(figures).unwrap_or_default(),
-            chart: seen.figures.as_ref().ok().and_then(Chart::of),
+            chart: seen.figures.as_ref().ok().map(Chart::lag),
             actions: actions(seen),
-            letters: letters(seen),
+            path: format!("page/connectors/{}", encoded(&seen.status.name)),
+            has_letters: (seen.figures.as_ref()).is_ok_and(|it| it.dead_letters.topic.is_some()),
         }
     }
-}
-
-fn letters(seen: &Seen) -> Option<String> {
-    let topic = seen.figures.as_ref().ok()?.dead_letters.topic.as_ref();
-    topic.map(|_| {
-        format!(
-            "page/connectors/{}/dead-letters",
-            encoded(&seen.status.name)
-        )
-    })
 }
 
 /// One word for it.

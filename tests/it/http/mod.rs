@@ -2,6 +2,7 @@
 
 mod clients;
 mod page;
+mod page_connector;
 mod peers;
 mod probes;
 pub(crate) mod rest;

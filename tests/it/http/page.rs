@@ -21,14 +21,29 @@ fn address(walpost: &mut Walpost) -> String {
 
 /// Neither the script, nor the page's policy, nor whoever cannot see it has anything to say against it.
 #[track_caller]
-fn expect_sound(browser: &Browser) {
+pub(super) fn expect_sound(browser: &Browser) {
     assert_eq!(browser.complaints(), [""; 0]);
     assert_eq!(browser.barriers(), [""; 0]);
     no_secret(&browser.text("body"));
 }
 
+/// Checks the page at desktop and phone width, light and dark. `SCREENSHOTS` names a directory for pictures.
+#[track_caller]
+pub(super) fn inspect(browser: &Browser, name: &str) {
+    for (device, size, dark) in [("phone", (390, 844), true), ("desktop", (1280, 900), false)] {
+        browser.look(size, dark);
+        if let Some(directory) = std::env::var_os("SCREENSHOTS") {
+            let path = Path::new(&directory).join(format!("{name}-{device}.png"));
+            std::fs::write(path, browser.picture()).unwrap();
+        }
+        let width = browser.run("return document.documentElement.scrollWidth");
+        assert_eq!(width, size.0, "{name} scrolls sideways");
+        expect_sound(browser);
+    }
+}
+
 /// The button with this label, in the row of this connector or in the dialog that asks.
-fn press(browser: &Browser, label: &str) {
+pub(super) fn press(browser: &Browser, label: &str) {
     let find = format!(
         "for (const button of document.querySelectorAll('button')) {{
              button.removeAttribute('data-test');
@@ -80,7 +95,7 @@ fn figures_move_and_an_outage_of_kafka_is_told_within_seconds() {
     browser.wait_text("h1", "All is well", wait::SOON);
 }
 
-/// What a fleet looks like on a night of that sort. `SCREENSHOTS` names a folder for pictures of it.
+/// What a fleet looks like on a night of that sort.
 #[test]
 #[ignore = "extended: needs Chromium"]
 fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
@@ -97,14 +112,7 @@ fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
     browser.wait_text("#connector-orders", "Dead letters\n1", wait::SOON);
     browser.wait_text("#connector-orders-check", "MISSING_EVENT 1", wait::SOON);
     browser.wait_text("#connector-order-view .figures", "now", wait::SOON);
-    if let Some(folder) = std::env::var_os("SCREENSHOTS") {
-        take_pictures(&browser, &scene, Path::new(&folder));
-    }
-    for dark in [false, true] {
-        browser.look((390, 844), dark);
-        expect_sound(&browser);
-    }
-    browser.look((1280, 900), false);
+    inspect(&browser, "overview");
 
     // An action says what it does, does nothing when it is not confirmed, and then does it.
     let state = |walpost: &mut Walpost| {
@@ -140,7 +148,7 @@ fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
 }
 
 /// One that works, one that an error stopped, one that is behind, a read model and a comparison.
-fn fleet(scene: &mut Scene) -> [Connector; 5] {
+pub(super) fn fleet(scene: &mut Scene) -> [Connector; 5] {
     scene.sql(&file("inbox.sql"));
     scene.sql(VIEW);
     scene.sql(&format!(
@@ -205,24 +213,6 @@ fn fleet(scene: &mut Scene) -> [Connector; 5] {
         view,
         check,
     ]
-}
-
-/// For docs/, and for whoever changes the look.
-fn take_pictures(browser: &Browser, scene: &Scene, folder: &Path) {
-    let load = Load::start(scene, 2);
-    std::thread::sleep(Duration::from_secs(45));
-    for (name, size) in [("wide", (1280, 900)), ("narrow", (390, 844))] {
-        for (scheme, dark) in [("light", false), ("dark", true)] {
-            browser.look(size, dark);
-            std::thread::sleep(Duration::from_secs(3));
-            std::fs::write(
-                folder.join(format!("page-{name}-{scheme}.png")),
-                browser.picture(),
-            )
-            .unwrap();
-        }
-    }
-    load.finish();
 }
 
 #[test]
