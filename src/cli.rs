@@ -38,6 +38,13 @@ Exit codes:
   3  differences found
   5  a database or Kafka is unreachable";
 
+const STATUS_CODES: &str = "\
+Exit codes:
+  0  all is well
+  2  the URL or the credentials are wrong
+  3  a connector has failed, is stalled, waiting or paused, or needs attention
+  5  walpost is unreachable";
+
 const EXAMPLES: &str = "\
 Examples:
   walpost init                                    generate a connector file
@@ -46,6 +53,7 @@ Examples:
   walpost preview orders.json                     print the records of ten rows
   walpost shadow --for 10m orders.json            compare with the live connector
   walpost run -w worker.properties orders.json    run it
+  walpost status                                  show whether it needs attention
   walpost offsets show orders.json                show the stored offset
   walpost verify orders.json                      check that recent rows are in Kafka
   walpost dlq list orders.json                    list dead-letter records
@@ -148,6 +156,16 @@ pub(crate) enum Command {
     /// and a remedy for each problem.
     #[command(after_help = EXIT_CODES)]
     Check(Files),
+    /// Show whether a running walpost needs attention, with a line for each connector.
+    #[command(after_help = STATUS_CODES)]
+    Status {
+        /// Its listener. With authentication, use http://user:password@host:8083.
+        #[arg(default_value = "http://localhost:8083")]
+        url: String,
+        /// Output format.
+        #[arg(long, default_value = "text")]
+        format: LetterFormat,
+    },
     /// Validate the configuration without connecting.
     ///
     /// Reports all problems at once. Placeholders are resolved, so the files and variables that they

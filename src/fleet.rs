@@ -313,7 +313,7 @@ impl Runner {
             }
             Ask::Restart => {
                 self.end().await;
-                self.telemetry.acknowledge_lost_dead_letters();
+                self.telemetry.acknowledge_losses();
                 if !stopped {
                     self.start();
                 }

@@ -96,6 +96,10 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             })?);
             answer(&redact(&text)).map(|()| code)
         }),
+        Command::Status { url, format } => {
+            let (text, code) = block_on(commands::status::status(&url, format.into()))?;
+            answer(&text).map(|()| code)
+        }
         Command::Offsets { action } => match action {
             Offsets::Show(file) => with(load(&file.request())?, |loaded| {
                 answer(&block_on(commands::offsets::show_offset(&loaded.config))?)

@@ -7,6 +7,7 @@ pub(crate) mod locate;
 pub(crate) mod offsets;
 pub(crate) mod reconcile;
 mod shell;
+pub(crate) mod status;
 mod verdict;
 
 pub use crate::admin::Finding;

@@ -53,6 +53,13 @@ impl Herder {
         }
         self.brokers.looking().away.clone()
     }
+
+    /// The result of [`Herder::kafka_away`] while a viewer keeps it current.
+    pub(crate) fn last_kafka_away(&self) -> Option<Away> {
+        let looking = self.brokers.looking();
+        let is_current = looking.last.is_some_and(|at| at.elapsed() < 5 * PATIENCE);
+        looking.away.clone().filter(|_| is_current)
+    }
 }
 
 impl Looking {

@@ -13,20 +13,25 @@ mod peers;
 mod probe;
 mod tls;
 mod users;
+mod verdict;
 mod worker;
 
-use axum::extract::{Request, State};
+use std::time::Duration;
+
+use axum::extract::{RawQuery, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router, middleware};
+use axum::{Extension, Json, Router, middleware};
 
 pub use listeners::Listeners;
 pub use probe::probe;
 
 use crate::config::{Login, Writers};
-use crate::herder::Herder;
+use crate::herder::{Away, Herder};
 use crate::observability::{Format, Health, Observability, Status};
+use peers::Peers;
+use verdict::Verdict;
 
 fn router(herder: Herder, writers: Writers, login: Option<Login>) -> Router {
     let observability = herder.observability().clone();
@@ -35,8 +40,8 @@ fn router(herder: Herder, writers: Writers, login: Option<Login>) -> Router {
         .route("/livez", get(live))
         .route("/health/ready", get(ready))
         .route("/readyz", get(ready))
-        .route("/status", get(status))
         .with_state(observability)
+        .route("/status", get(status).with_state(herder.clone()))
         .route("/metrics", get(metrics).with_state(herder.clone()));
     let routes = pages
         .merge(connect::routes(herder, writers))
@@ -79,18 +84,63 @@ async fn metrics(State(herder): State<Herder>, headers: HeaderMap) -> Response {
 }
 
 async fn live(State(observability): State<Observability>) -> Response {
-    verdict(Health::live(&observability))
+    health(Health::live(&observability))
 }
 
 async fn ready(State(observability): State<Observability>) -> Response {
-    verdict(Health::ready(&observability))
+    health(Health::ready(&observability))
 }
 
-async fn status(State(observability): State<Observability>) -> Response {
-    Json(Status::new(&observability)).into_response()
+/// This process's connectors, and the verdict on those of all workers.
+async fn status(
+    State(herder): State<Herder>,
+    Extension(peers): Extension<Peers>,
+    RawQuery(query): RawQuery,
+    headers: HeaderMap,
+) -> Response {
+    #[derive(serde::Serialize)]
+    struct WithVerdict {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        verdict: Option<Verdict>,
+        #[serde(flatten)]
+        status: Status,
+    }
+    let has = |parameter: &str| {
+        query
+            .iter()
+            .any(|it| it.split('&').any(|it| it == parameter))
+    };
+    let verdict = match verdict::statuses(&herder) {
+        // Another worker asks, so asking the others would never end.
+        _ if has("scope=worker") => None,
+        Ok(statuses) => {
+            // Pollers must not cost a Kafka connection, or wait for one.
+            let away = match has("probe=kafka") {
+                true => probe_kafka(&herder).await,
+                false => herder.last_kafka_away(),
+            };
+            let login = headers.get(header::AUTHORIZATION).cloned();
+            let seen = verdict::see(&herder, statuses, &peers, login).await;
+            Some(Verdict::new(Ok(&seen), away))
+        }
+        Err(refusal) => Some(Verdict::new(Err(&refusal), None)),
+    };
+    let status = Status::new(herder.observability());
+    Json(WithVerdict { verdict, status }).into_response()
 }
 
-fn verdict(health: Health) -> Response {
+/// Asks until a broker responds, or the silence counts as an outage.
+async fn probe_kafka(herder: &Herder) -> Option<Away> {
+    loop {
+        let away = herder.kafka_away().await?;
+        if away.since.elapsed().as_secs_f64() >= verdict::NOTICEABLE {
+            return Some(away);
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+fn health(health: Health) -> Response {
     let code = if health.is_good() {
         StatusCode::OK
     } else {

@@ -80,7 +80,7 @@ impl Peers {
             Some(tls) => ("https", tls.peer_client(options)?),
             None => ("http", (HttpClient::new(options)?, false)),
         };
-        let mut request = Request::get(format!("{scheme}://{address}/status"));
+        let mut request = Request::get(format!("{scheme}://{address}/status?scope=worker"));
         if let Some(authorization) = authorization.filter(|_| verified) {
             request = request.header(header::AUTHORIZATION, authorization);
         }

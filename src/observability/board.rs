@@ -464,6 +464,7 @@ impl Board {
         let behind = Behind {
             seconds: lag.seconds,
             amount: lag.bytes.or(records),
+            retained_bytes: self.fresh_sample(now).and_then(|it| it.retained_bytes),
         };
         self.history.remember(total, behind, now);
     }

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::clock::{Now, seconds};
 use super::marking::MarkProgress;
+use super::recent::Recent;
 use super::reports::State;
 use super::status::Role;
 use crate::redact::redact;
@@ -21,6 +22,7 @@ pub(super) struct Comparisons {
     verification: Option<Verification>,
     /// `None` until this process has begun to mark rows.
     pub(super) marking: Option<MarkProgress>,
+    pub(super) recent: Recent,
 }
 
 /// Since the process started.
@@ -70,6 +72,9 @@ impl Comparisons {
         published_rows: u64,
         removed_rows: u64,
     ) {
+        let text = format!("{cause}; rows published: {published_rows}");
+        self.recent
+            .add("recovery", &text, "docs/recovery.md#automatic-recovery");
         let recoveries = &mut self.recoveries;
         *recoveries.causes.entry(cause).or_default() += 1;
         recoveries.published_rows += published_rows;
@@ -97,12 +102,29 @@ impl Comparisons {
         if matches!(state, State::Standby { .. } | State::Stopped { .. }) {
             self.verification = None;
         }
+        match state {
+            State::Retrying { error, .. } => self.recent.add_error(None, error),
+            State::Stopped {
+                class,
+                error: Some(error),
+            } => self.recent.add_error(*class, error),
+            _ => {}
+        }
     }
 
     pub(super) fn verified(&mut self, missing: Result<u64, &str>, now: Now) {
         let Some(verification) = &mut self.verification else {
             return;
         };
+        let (text, runbook) = match missing {
+            Ok(0) => ("no event is missing".to_owned(), "docs/recovery.md#verify"),
+            Ok(events) => (
+                format!("missing events: {events}"),
+                "docs/alerts.md#walposteventsmissing",
+            ),
+            Err(error) => (error.to_owned(), "docs/alerts.md#walpostverificationfails"),
+        };
+        self.recent.add("verification", &text, runbook);
         verification.since = now.monotonic;
         verification.error = missing.err().map(|error| redact(error).into_owned());
         if let Ok(missing) = missing {

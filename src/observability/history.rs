@@ -20,6 +20,8 @@ pub(super) struct Behind {
     pub(super) seconds: Option<f64>,
     /// Bytes of a source, records of a sink.
     pub(super) amount: Option<u64>,
+    /// The WAL that a source's slot retains.
+    pub(super) retained_bytes: Option<u64>,
 }
 
 /// The worst of half a minute, and the events in it.
@@ -70,6 +72,7 @@ impl History {
         if let Some((_, point)) = self.points.back_mut() {
             point.events += total.saturating_sub(before);
             point.behind.amount = point.behind.amount.max(behind.amount);
+            point.behind.retained_bytes = point.behind.retained_bytes.max(behind.retained_bytes);
             let worst = [point.behind.seconds, behind.seconds].into_iter().flatten();
             point.behind.seconds = worst.reduce(f64::max);
         }
@@ -124,7 +127,7 @@ mod tests {
     fn behind(seconds: f64) -> Behind {
         Behind {
             seconds: Some(seconds),
-            amount: None,
+            ..Behind::default()
         }
     }
 

@@ -20,6 +20,7 @@ mod logging;
 mod marking;
 mod metrics;
 mod obstacles;
+mod recent;
 mod reports;
 mod stalls;
 mod status;
@@ -40,6 +41,7 @@ pub use loggers::{Logger, loggers, set_logger};
 pub use logging::{LogFormat, init_logging};
 pub(crate) use marking::MarkProgress;
 pub(crate) use metrics::render;
+pub(crate) use recent::Activity;
 pub use reports::{
     About, Awaited, Backlog, Direction, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
 };

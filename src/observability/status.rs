@@ -106,7 +106,9 @@ struct ConnectorStatus {
     dead_letters: DeadLetterStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     reconciliation: Option<ReconciliationStatus>,
+    skipped_events: u64,
     last_error: Option<ErrorStatus>,
+    recent: Vec<super::Activity>,
     history: HistoryStatus,
 }
 
@@ -227,6 +229,8 @@ struct HistoryStatus {
     lag_bytes: Option<Vec<Option<u64>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lag_records: Option<Vec<Option<u64>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retained_bytes: Option<Vec<Option<u64>>>,
 }
 
 impl Status {
@@ -252,6 +256,7 @@ impl ConnectorStatus {
         // Takes the board's lock itself, so before ours.
         let reasons = health::not_ready(reporter, now);
         let silence = health::not_live(reporter, now).into_iter().map(stuck);
+        let recent = reporter.comparisons().recent.list(now);
         let board = reporter.board();
         let state = board.current_state();
         let delivered = reporter.delivered.load(Relaxed);
@@ -300,6 +305,8 @@ impl ConnectorStatus {
                 error: last.text.clone(),
                 seconds_ago: now.since(last.at).as_secs_f64(),
             }),
+            skipped_events: reporter.skipped.load(Relaxed),
+            recent,
             history: HistoryStatus::new(reporter.about.direction, &board, now),
         }
     }
@@ -400,6 +407,10 @@ impl HistoryStatus {
                 .collect(),
             lag_bytes: (direction == Direction::Source).then(amounts),
             lag_records: (direction == Direction::Sink).then(amounts),
+            retained_bytes: (direction == Direction::Source).then(|| {
+                let retained = |point: &Option<Point>| point.as_ref()?.behind.retained_bytes;
+                points.iter().map(retained).collect()
+            }),
         }
     }
 }

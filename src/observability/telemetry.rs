@@ -180,6 +180,9 @@ impl Telemetry {
     /// `n` events were left out on purpose, for `reason` (a fixed word, never data).
     pub fn dropped(&self, reason: &'static str, n: u64) {
         *self.reporter.dropped().entry(reason).or_default() += n;
+        if reason == "poison" {
+            self.reporter.skipped.fetch_add(n, Ordering::Relaxed);
+        }
     }
 
     /// Counts changes of published tables that are not outbox tables. They are not events, and alerts
@@ -216,7 +219,10 @@ impl Telemetry {
         self.reporter.board().dead_letter_count.lost += records as u64;
     }
 
-    pub(crate) fn acknowledge_lost_dead_letters(&self) {
+    /// An operator has restarted the connector, so skipped events and lost dead-letter records no longer
+    /// need attention.
+    pub(crate) fn acknowledge_losses(&self) {
+        self.reporter.skipped.store(0, Ordering::Relaxed);
         self.reporter.board().dead_letter_count.lost = 0;
     }
 
@@ -343,6 +349,8 @@ pub(super) struct Reporter {
     replaced: Mutex<BTreeMap<&'static str, u64>>,
     dead_letters: Mutex<BTreeMap<&'static str, u64>>,
     pub(super) errors: [AtomicU64; Class::ALL.len()],
+    /// Poison events that were skipped since the last restart.
+    pub(super) skipped: AtomicU64,
     pub(super) retries: AtomicU64,
     pub(super) reconnects: AtomicU64,
     pub(super) unconfirmed: AtomicU64,
@@ -378,6 +386,7 @@ impl Reporter {
             dead_letters: Mutex::default(),
             errors: Default::default(),
             retries: AtomicU64::default(),
+            skipped: AtomicU64::default(),
             reconnects: AtomicU64::default(),
             unconfirmed: AtomicU64::default(),
             reorderings: AtomicU64::default(),

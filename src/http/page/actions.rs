@@ -1,6 +1,6 @@
 //! What whoever may change connectors can do with one, and what that does. Pure.
 
-use super::view::Seen;
+use super::Seen;
 use super::words::{bytes, duration};
 use crate::herder::State;
 use crate::http::connect::encoded;
@@ -109,5 +109,17 @@ fn restart(seen: &Seen) -> String {
         _ => "The connector finishes its current transaction and restarts from there. Nothing is \
               lost, and a standby may take over."
             .to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::verdict::tests::{seen, working};
+
+    #[test]
+    fn a_paused_connector_can_be_resumed() {
+        let paused = seen("orders", State::Paused, working(Direction::Source));
+        assert_eq!(actions(&paused)[0].label, "Resume");
     }
 }

@@ -206,33 +206,13 @@ fn topics(figures: &Figures) -> Pairs {
 }
 
 fn activity(figures: &Figures) -> Vec<Activity> {
-    let entry = |seconds, title: String, detail, runbook: &str| Activity {
-        ago: lasting(seconds),
-        title: sentence(&title),
-        detail,
-        runbook: runbook.to_owned(),
+    let entry = |one: &crate::observability::Activity| Activity {
+        ago: lasting(one.seconds_ago),
+        title: sentence(&one.kind).trim_end_matches('.').to_owned(),
+        detail: Some(one.text.clone()),
+        runbook: one.runbook.clone(),
     };
-    let error = (figures.last_error.iter()).map(|last| {
-        entry(
-            last.seconds_ago,
-            "error".to_owned(),
-            last.error.clone(),
-            "docs/troubleshooting.md",
-        )
-    });
-    let verified = figures.verification.iter().filter_map(|last| {
-        let title = format!(
-            "verification found {}",
-            many(last.missing_events?, "missing event")
-        );
-        Some(entry(
-            last.last_success_seconds_ago?,
-            title,
-            None,
-            "docs/recovery.md#verify",
-        ))
-    });
-    error.chain(verified).collect()
+    figures.recent.iter().map(entry).collect()
 }
 
 /// The REST API does not show the worker's properties, so they need write access here.

@@ -8,34 +8,27 @@
 mod actions;
 mod chart;
 mod connector;
-mod figures;
 mod letters;
-mod notes;
 mod runbooks;
 mod search;
-mod verdict;
 mod view;
-mod words;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use askama::Template;
 use axum::extract::State;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use tokio::task::JoinSet;
 
 use super::access::MayWrite;
 use super::connect::Of;
-use super::peers::{PeerError, Peers};
+use super::peers::Peers;
+use super::verdict::{Seen, Verdict, figures, notes, see, statuses, words};
 use super::{error, not_found};
 use crate::herder::{Herder, Refusal, Status};
-use figures::Figures;
-use verdict::Verdict;
-use view::{Row, Seen};
+use view::Row;
 
 /// Nothing from elsewhere, nothing written into the page, and no other page around it.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
@@ -181,27 +174,16 @@ impl Fleet {
         headers: &HeaderMap,
     ) -> Self {
         let login = headers.get(header::AUTHORIZATION).cloned();
-        let (verdict, rows, seen) = match statuses {
+        let (verdict, seen) = match statuses {
             Ok(statuses) => {
                 let (seen, away) =
                     tokio::join!(see(herder, statuses, &peers, login), herder.kafka_away());
-                let mut rows: Vec<_> = seen.iter().map(Row::new).collect();
-                rows.sort_by(|one, other| (one.level, &one.name).cmp(&(other.level, &other.name)));
-                let verdict = Verdict::new(&rows, &seen);
-                let verdict = match away {
-                    Some(away) => {
-                        verdict.without_kafka(away.since.elapsed().as_secs_f64(), away.cause)
-                    }
-                    None => verdict,
-                };
-                (verdict, rows, seen)
+                (Verdict::new(Ok(&seen), away), seen)
             }
-            Err(refusal) => (
-                Verdict::starting(&refusal.to_string()),
-                Vec::new(),
-                Vec::new(),
-            ),
+            Err(refusal) => (Verdict::new(Err(&refusal), None), Vec::new()),
         };
+        let mut rows: Vec<_> = seen.iter().map(Row::new).collect();
+        rows.sort_by(|one, other| (one.level, &one.name).cmp(&(other.level, &other.name)));
         let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         Self {
             root,
@@ -219,70 +201,3 @@ impl Fleet {
         }
     }
 }
-
-fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
-    let names = herder.names()?.into_iter();
-    // One that has only just come, or goes, is there the next time.
-    Ok(names.filter_map(|name| herder.status(&name).ok()).collect())
-}
-
-/// Adds to each what the process says that has it.
-async fn see(
-    herder: &Herder,
-    statuses: Vec<Status>,
-    peers: &Peers,
-    login: Option<HeaderValue>,
-) -> Vec<Seen> {
-    let own = figures::own(herder.observability());
-    let worker = |status: &Status| {
-        let task = status.tasks.first().map(|task| &task.standing);
-        task.unwrap_or(&status.connector).worker_id.clone()
-    };
-    let mut asked = JoinSet::new();
-    let mut told = BTreeMap::from([(herder.worker_id().to_owned(), Ok(own))]);
-    for worker in statuses.iter().map(worker).collect::<BTreeSet<_>>() {
-        if worker != herder.worker_id() {
-            asked.spawn(ask(peers.clone(), worker, login.clone()));
-        }
-    }
-    told.extend(asked.join_all().await);
-    let is_cluster = told.len() > 1;
-    statuses
-        .into_iter()
-        .map(|status| {
-            let worker = worker(&status);
-            Seen {
-                figures: of(&told, &worker, &status.name),
-                worker: is_cluster.then_some(worker),
-                status,
-            }
-        })
-        .collect()
-}
-
-type PeerFigures = Result<Vec<Figures>, PeerError>;
-type Told = BTreeMap<String, PeerFigures>;
-
-async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> (String, PeerFigures) {
-    let status = peers.status(&worker, login).await;
-    (
-        worker,
-        status.and_then(|body| figures::parse(&body).ok_or(PeerError::Unreachable)),
-    )
-}
-
-/// What `worker` says of connector `name`, or why that is not known.
-fn of(told: &Told, worker: &str, name: &str) -> Result<Figures, String> {
-    let all = told
-        .get(worker)
-        .unwrap_or(&Err(PeerError::Unreachable))
-        .as_ref();
-    let all = all.map_err(|error| format!("Its worker {worker} {error}."))?;
-    let found = all.iter().find(|figures| figures.name == name);
-    found
-        .cloned()
-        .ok_or_else(|| format!("Its worker {worker} does not report this connector."))
-}
-
-#[cfg(test)]
-mod tests;

@@ -25,11 +25,6 @@ fn markdown(target: &str) -> Option<&'static str> {
         .map(|(_, text)| *text)
 }
 
-/// Whether a path such as `docs/alerts.md#walpostlate` is served below `page/`.
-pub(super) fn is_served(path: &str) -> bool {
-    path.strip_prefix("docs/").and_then(markdown).is_some()
-}
-
 /// The title and the HTML of a file.
 pub(super) fn render(file: &str) -> Option<(&'static str, String)> {
     let text = markdown(file)?;
@@ -150,6 +145,6 @@ mod tests {
                 assert!(page.contains(&format!("id=\"{id}\"")), "{target} in {file}");
             }
         }
-        assert!(is_served("docs/alerts.md#walpostlate") && !is_served("docs/../Cargo.toml"));
+        assert!(render("../Cargo.toml").is_none());
     }
 }

@@ -3,23 +3,15 @@
 use super::actions::{Action, actions};
 use super::chart::Chart;
 use super::figures::{Figures, Recoveries, Verification};
-use super::notes::{Level, Note, notes};
+use super::notes::{Level, Note};
 use super::words::{bytes, count, duration, lasting, many, rate};
-use crate::herder::{Kind, State, Status};
+use crate::herder::Kind;
 use crate::http::connect::encoded;
+use crate::http::verdict::{ConnectorVerdict, Seen};
 use crate::observability::Direction;
 
 /// What is further away than a week says only that nothing is amiss.
 const FORESEEABLE: f64 = 7.0 * 86_400.0;
-
-/// A connector as the cluster knows it, and its figures; without them, why there are none.
-#[derive(Debug)]
-pub(super) struct Seen {
-    pub(super) status: Status,
-    pub(super) figures: Result<Figures, String>,
-    /// Where it runs, if that is not this process for sure.
-    pub(super) worker: Option<String>,
-}
 
 /// A number with its name, and what else there is to say of it.
 #[derive(Debug)]
@@ -49,37 +41,20 @@ pub(super) struct Row {
 
 impl Row {
     pub(super) fn new(seen: &Seen) -> Self {
-        let mut notes = notes(seen);
-        notes.sort_by_key(|note| note.level);
-        let off = matches!(seen.status.connector.state, State::Paused | State::Stopped);
-        let calm = if off { Level::Off } else { Level::Good };
-        let level = notes.iter().map(|note| note.level).min().unwrap_or(calm);
+        let verdict = ConnectorVerdict::new(seen);
         Self {
-            level,
+            level: verdict.level,
             id: format!("connector-{}", encoded(&seen.status.name)),
             name: seen.status.name.clone(),
-            state: state(seen, level),
+            state: verdict.state,
             about: about(seen),
-            notes,
+            notes: verdict.problems,
             figures: seen.figures.as_ref().map(figures).unwrap_or_default(),
             chart: seen.figures.as_ref().ok().map(Chart::lag),
             actions: actions(seen),
             path: format!("page/connectors/{}", encoded(&seen.status.name)),
             has_letters: (seen.figures.as_ref()).is_ok_and(|it| it.dead_letters.topic.is_some()),
         }
-    }
-}
-
-/// One word for it.
-fn state(seen: &Seen, level: Level) -> String {
-    let told = match &seen.figures {
-        Ok(figures) => figures.state.as_str(),
-        Err(_) => seen.status.connector.state.label(),
-    };
-    match level {
-        Level::Stopped => "failed".to_owned(),
-        Level::Stuck => "stalled".to_owned(),
-        _ => told.to_owned(),
     }
 }
 

@@ -50,7 +50,7 @@ fn credentials_are_not_forwarded_over_plain_http() {
         requests.try_recv().ok()
     });
     assert!(
-        request.starts_with("GET /status ") && !request.contains("dTpw"),
+        request.starts_with("GET /status?scope=worker ") && !request.contains("dTpw"),
         "{request}"
     );
 }

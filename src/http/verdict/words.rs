@@ -1,7 +1,7 @@
 //! Numbers as people read them. Pure.
 
 /// `0.2 s`, `42 s`, `90 min`, `20 h`, `5 d`: one unit, with two digits or so.
-pub(super) fn duration(seconds: f64) -> String {
+pub(crate) fn duration(seconds: f64) -> String {
     let whole = whole(seconds);
     match whole {
         _ if seconds < 0.05 => "0 s".to_owned(),
@@ -14,13 +14,13 @@ pub(super) fn duration(seconds: f64) -> String {
 }
 
 /// For how long something lasts, without fractions: it is read again every two seconds.
-pub(super) fn lasting(seconds: f64) -> String {
+pub(crate) fn lasting(seconds: f64) -> String {
     duration(seconds.max(0.0).floor()).replace(".0 s", " s")
 }
 
 /// `12 kB`, `1.2 GB`.
 #[allow(clippy::cast_precision_loss, reason = "two digits are shown")]
-pub(super) fn bytes(bytes: u64) -> String {
+pub(crate) fn bytes(bytes: u64) -> String {
     let mut value = bytes as f64;
     let mut units = ["kB", "MB", "GB", "TB", "PB"].into_iter();
     if bytes < 1000 {
@@ -38,7 +38,7 @@ pub(super) fn bytes(bytes: u64) -> String {
 }
 
 /// `1,234,567`.
-pub(super) fn count(count: u64) -> String {
+pub(crate) fn count(count: u64) -> String {
     let digits = count.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
@@ -51,13 +51,13 @@ pub(super) fn count(count: u64) -> String {
 }
 
 /// `1 event`, `2 events`.
-pub(super) fn many(number: u64, one: &str) -> String {
+pub(crate) fn many(number: u64, one: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{} {one}{plural}", count(number))
 }
 
 /// `0`, `0.4`, `1,204`.
-pub(super) fn rate(per_second: f64) -> String {
+pub(crate) fn rate(per_second: f64) -> String {
     match per_second {
         rate if rate < 0.05 => "0".to_owned(),
         rate if rate < 9.95 => format!("{rate:.1}"),
@@ -66,17 +66,15 @@ pub(super) fn rate(per_second: f64) -> String {
 }
 
 /// A sentence of words that the log has without capital and period.
-pub(super) fn sentence(words: &str) -> String {
-    let names = [
-        ("kafka", "Kafka"),
-        ("postgres", "Postgres"),
-        (" wal", " WAL"),
-    ];
-    let words = names
-        .iter()
-        .fold(words.to_owned(), |words, (name, proper)| {
-            words.replace(name, proper)
-        });
+pub(crate) fn sentence(words: &str) -> String {
+    // Whole words only, since a name may contain one of them.
+    let proper = |word: &str| match word.trim_end_matches([',', ';', ':']) {
+        "kafka" => word.replace("kafka", "Kafka"),
+        "postgres" => word.replace("postgres", "Postgres"),
+        "wal" => word.replace("wal", "WAL"),
+        _ => word.to_owned(),
+    };
+    let words = Vec::from_iter(words.split(' ').map(proper)).join(" ");
     let mut letters = words.chars();
     let first = letters.next().map(char::to_uppercase);
     let text: String = first.into_iter().flatten().chain(letters).collect();
@@ -120,6 +118,10 @@ mod tests {
     #[test]
     fn a_sentence_begins_and_ends_like_one() {
         assert_eq!(sentence("waiting for kafka"), "Waiting for Kafka.");
+        assert_eq!(
+            sentence("run walpost on my.kafka"),
+            "Run walpost on my.kafka."
+        );
         assert_eq!(sentence(""), "");
     }
 }

@@ -1,0 +1,157 @@
+//! The members of a connector in `/status` that the verdict and the web UI use. They may come from another
+//! worker, of an older version.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use crate::observability::{Activity, Direction, Observability, Status};
+
+#[derive(Debug, Deserialize)]
+struct Answer {
+    connectors: Vec<Figures>,
+}
+
+/// One connector. See `observability::status`, which writes it.
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Figures {
+    pub(crate) name: String,
+    pub(crate) direction: Direction,
+    pub(crate) role: String,
+    pub(crate) holder: Option<String>,
+    pub(crate) state: String,
+    pub(crate) obstacles: Vec<Obstacle>,
+    pub(crate) events_per_second: f64,
+    pub(crate) last_delivered_seconds_ago: Option<f64>,
+    pub(crate) lag: Option<BTreeMap<String, Lag>>,
+    pub(crate) slot: Option<Slot>,
+    pub(crate) snapshot: Option<Snapshot>,
+    pub(crate) lag_records: Option<BTreeMap<String, u64>>,
+    pub(crate) waiting_events: Option<u64>,
+    pub(crate) oldest_waiting_seconds: Option<f64>,
+    pub(crate) dead_letters: DeadLetters,
+    pub(crate) reconciliation: Option<Reconciliation>,
+    pub(crate) recoveries: Option<Recoveries>,
+    pub(crate) verification: Option<Verification>,
+    pub(crate) marking: Option<Marking>,
+    pub(crate) history: History,
+    pub(crate) offsets: String,
+    pub(crate) topics: BTreeMap<String, Topic>,
+    #[serde(default)]
+    pub(crate) recent: Vec<Activity>,
+    #[serde(default)]
+    pub(crate) skipped_events: u64,
+    /// Why it is not ready.
+    pub(crate) reasons: Vec<String>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Topic {
+    pub(crate) events: u64,
+    pub(crate) bytes: u64,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Marking {
+    pub(crate) lag_seconds: f64,
+    pub(crate) error: Option<String>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Recoveries {
+    pub(crate) causes: BTreeMap<String, u64>,
+    pub(crate) published_rows: u64,
+    pub(crate) removed_rows: u64,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Verification {
+    pub(crate) missing_events: Option<u64>,
+    pub(crate) error: Option<String>,
+    pub(crate) last_success_seconds_ago: Option<f64>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Obstacle {
+    pub(crate) what: String,
+    pub(crate) seconds: Option<f64>,
+    pub(crate) cause: Option<String>,
+    pub(crate) remedy: String,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+pub(crate) struct Lag {
+    pub(crate) bytes: Option<u64>,
+    pub(crate) seconds: Option<f64>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Slot {
+    pub(crate) wal_status: Option<String>,
+    pub(crate) retained_bytes: Option<u64>,
+    pub(crate) limit_bytes: Option<u64>,
+    pub(crate) seconds_to_limit: Option<f64>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Snapshot {
+    pub(crate) rows: u64,
+    pub(crate) estimated_rows: Option<u64>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct DeadLetters {
+    pub(crate) topic: Option<String>,
+    pub(crate) pending: Option<u64>,
+    pub(crate) pending_error: Option<String>,
+    #[serde(default)]
+    pub(crate) lost: u64,
+    pub(crate) written: BTreeMap<String, u64>,
+    pub(crate) blocked_aggregates: Option<u64>,
+    pub(crate) blocking_letters: Option<u64>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Reconciliation {
+    pub(crate) findings: BTreeMap<String, u64>,
+    pub(crate) seconds_ago: f64,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct History {
+    pub(crate) seconds_per_value: f64,
+    pub(crate) events: Vec<Option<f64>>,
+    pub(crate) retained_bytes: Option<Vec<Option<f64>>>,
+    pub(crate) lag_seconds: Vec<Option<f64>>,
+    pub(crate) lag_records: Option<Vec<Option<f64>>>,
+}
+
+impl Figures {
+    /// How far the connector is behind, where that is measured in time.
+    pub(crate) fn delivered(&self) -> Lag {
+        let lag = self.lag.as_ref().and_then(|lag| lag.get("delivered"));
+        lag.copied().unwrap_or_default()
+    }
+
+    /// Differences that the last comparison is sure of.
+    pub(crate) fn differences(&self) -> u64 {
+        let findings = self.reconciliation.iter().flat_map(|last| &last.findings);
+        findings
+            .filter(|(class, _)| *class != "IN_FLIGHT")
+            .map(|(_, count)| count)
+            .sum()
+    }
+}
+
+/// Of all connectors of this process.
+pub(crate) fn own(observability: &Observability) -> Vec<Figures> {
+    let said = serde_json::to_value(Status::new(observability));
+    let read = said.and_then(serde_json::from_value::<Answer>);
+    // What is written beside this file can be read here; a test sees to it.
+    read.map(|answer| answer.connectors).unwrap_or_default()
+}
+
+/// The connectors in another worker's `/status`.
+pub(crate) fn parse(status: &[u8]) -> Option<Vec<Figures>> {
+    Some(serde_json::from_slice::<Answer>(status).ok()?.connectors)
+}

@@ -1,0 +1,83 @@
+//! A connector's latest errors, recoveries and verifications.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+
+use super::clock::Now;
+use crate::error::Class;
+use crate::redact::redact;
+
+const MAX_ENTRIES: usize = 20;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Activity {
+    /// `error`, `recovery` or `verification`.
+    pub(crate) kind: String,
+    pub(crate) text: String,
+    pub(crate) runbook: String,
+    pub(crate) seconds_ago: f64,
+}
+
+/// The newest first.
+#[derive(Debug, Default)]
+pub(super) struct Recent(VecDeque<(Instant, Activity)>);
+
+impl Recent {
+    /// Replaces an equal entry, so that retries and periodic results do not displace the others.
+    pub(super) fn add(&mut self, kind: &str, text: &str, runbook: &str) {
+        let activity = Activity {
+            kind: kind.to_owned(),
+            text: redact(text).into_owned(),
+            runbook: runbook.to_owned(),
+            seconds_ago: 0.0,
+        };
+        if kind != "recovery" {
+            self.0.retain(|(_, other)| other.text != activity.text);
+        }
+        self.0.push_front((Instant::now(), activity));
+        self.0.truncate(MAX_ENTRIES);
+    }
+
+    pub(super) fn add_error(&mut self, class: Option<Class>, text: &str) {
+        let runbook = match class {
+            Some(Class::Poison) => "docs/troubleshooting.md#poison-events-exit-code-4",
+            Some(Class::Gap) => "docs/troubleshooting.md#gaps-exit-code-3",
+            _ => "docs/troubleshooting.md#symptoms",
+        };
+        self.add("error", text, runbook);
+    }
+
+    pub(super) fn list(&self, now: Now) -> Vec<Activity> {
+        let aged = |(at, activity): &(Instant, Activity)| Activity {
+            seconds_ago: now.since(*at).as_secs_f64(),
+            ..activity.clone()
+        };
+        self.0.iter().map(aged).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_errors_are_listed_once_and_the_list_is_bounded() {
+        let mut recent = Recent::default();
+        recent.add("recovery", "slot_missing", "docs/recovery.md");
+        for _ in 0..100 {
+            recent.add_error(None, "refused");
+        }
+        let texts = |recent: &Recent| -> Vec<String> {
+            let list = recent.list(Now::read()).into_iter();
+            list.map(|activity| activity.text).collect()
+        };
+        assert_eq!(texts(&recent), ["refused", "slot_missing"]);
+        for number in 0..100 {
+            recent.add_error(Some(Class::Poison), &number.to_string());
+        }
+        assert_eq!(texts(&recent).len(), MAX_ENTRIES);
+        assert_eq!(texts(&recent)[0], "99");
+    }
+}
