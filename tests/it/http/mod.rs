@@ -7,3 +7,4 @@ mod peers;
 mod probes;
 pub(crate) mod rest;
 mod transcript;
+mod verdict;

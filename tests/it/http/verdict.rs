@@ -1,0 +1,118 @@
+//! `walpost status`, `/status` and the web UI agree, and say "All is well" only if nothing waits for a person.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use crate::support::command::{Finished, run};
+use crate::support::kafka::Options;
+use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, http, ports, wait};
+
+/// Waits until `walpost status` prints `text`.
+fn status_with(url: &str, text: &str) -> Finished {
+    wait::value(text, wait::SOON, || {
+        Some(run(&["status", url])).filter(|status| status.stdout.contains(text))
+    })
+}
+
+fn insert_oversized(scene: &mut Scene) {
+    scene.sql(
+        "insert into outbox (aggregatetype, aggregateid, payload)
+         values ('order', 'k', to_jsonb(repeat('x', 3000000)))",
+    );
+}
+
+#[test]
+fn a_skipped_event_or_a_pause_is_not_well_until_an_operator_acts() {
+    let mut scene = Scene::new("verdict");
+    let connector = scene.connector().set("errors.tolerance", "all");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("skipping");
+    walpost.wait_ready();
+    let (port, name) = (walpost.port(), scene.name.clone());
+    let url = format!("127.0.0.1:{port}");
+    status_with(&url, "All is well. Everything is delivered.")
+        .expect(0)
+        .says(&[&format!("{name}  streaming  0 events/s, lag 0 s")]);
+
+    insert_oversized(&mut scene);
+    let headline = format!("{name} needs attention");
+    status_with(&url, "1 event skipped")
+        .expect(3)
+        .says(&[&headline, "Next step: The log names each event"]);
+    let printed = run(&["status", "--format", "json", &url]).expect(3);
+    let printed: Value = serde_json::from_str(&printed.stdout).unwrap();
+    assert_eq!(printed["level"], "attention");
+    assert_eq!(printed["headline"], headline.as_str());
+    let served = walpost.get("/status").json();
+    assert_eq!(served["verdict"]["summary"], printed["summary"]);
+    assert!(walpost.get("/page/fleet").body.contains(&headline));
+
+    let act = |method: &str, action: &str| {
+        let path = format!("/connectors/{name}/{action}");
+        assert!(http::send(port, method, &path, &[], "").unwrap().status < 300);
+    };
+    scene.event("k", 1);
+    scene.tail("order").at_least(1);
+    act("POST", "restart");
+    status_with(&url, "All is well").expect(0);
+    act("PUT", "pause");
+    status_with(&url, &format!("{name} is paused"))
+        .expect(3)
+        .says(&["its slot retains WAL"]);
+}
+
+#[test]
+fn status_needs_a_running_walpost_and_its_credentials() {
+    let closed = format!("http://127.0.0.1:{}", ports::free());
+    run(&["status", &closed])
+        .expect(5)
+        .says(&["reach a running walpost"]);
+
+    for (response, code, text) in [("200 OK", 2, "has no verdict"), ("502 No", 5, "HTTP 502")] {
+        let other = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = other.local_addr().unwrap().to_string();
+        std::thread::spawn(move || {
+            let (mut stream, _) = other.accept().unwrap();
+            assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
+            write!(
+                stream,
+                "HTTP/1.1 {response}\r\nContent-Length: 2\r\n\r\n{{}}"
+            )
+            .unwrap();
+        });
+        run(&["status", &address]).expect(code).says(&[text]);
+    }
+
+    let scene = Scene::new("verdict");
+    let users = cleanup::folder("users").join("users");
+    std::fs::write(&users, "u=planted@1\n").unwrap();
+    let worker = scene
+        .worker()
+        .set("rest.users.file", users.to_str().unwrap());
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]);
+    let url = |password: &str, port: u16| format!("http://u:{password}@127.0.0.1:{port}/");
+    let rejected = run(&["status", &url("planted-wrong", walpost.port())]).expect(2);
+    assert!(
+        !rejected
+            .says(&["authentication failed"])
+            .text()
+            .contains("planted")
+    );
+    status_with(&url("planted%401", walpost.port()), "All is well").expect(0);
+}
+
+#[test]
+#[ignore = "extended"]
+fn status_notices_a_kafka_outage_although_no_event_waits() {
+    let kafka = Kafka::start(&Options::default());
+    let scene = Scene::on("verdict", Postgres::shared(), Arc::clone(&kafka));
+    let mut walpost = scene.start().allowing("");
+    let url = format!("127.0.0.1:{}", walpost.port());
+    status_with(&url, "All is well").expect(0);
+    kafka.kill_node(0);
+    run(&["status", &url])
+        .expect(3)
+        .says(&["Kafka is unreachable"]);
+}
