@@ -180,7 +180,8 @@ impl Telemetry {
     /// `n` events were left out on purpose, for `reason` (a fixed word, never data).
     pub fn dropped(&self, reason: &'static str, n: u64) {
         *self.reporter.dropped().entry(reason).or_default() += n;
-        if reason == "poison" {
+        // The other reasons concern no event, or one that the configuration asks to drop.
+        if matches!(reason, "poison" | "not_routed") {
             self.reporter.skipped.fetch_add(n, Ordering::Relaxed);
         }
     }
@@ -349,7 +350,7 @@ pub(super) struct Reporter {
     replaced: Mutex<BTreeMap<&'static str, u64>>,
     dead_letters: Mutex<BTreeMap<&'static str, u64>>,
     pub(super) errors: [AtomicU64; Class::ALL.len()],
-    /// Poison events that were skipped since the last restart.
+    /// Events that were skipped since the last restart.
     pub(super) skipped: AtomicU64,
     pub(super) retries: AtomicU64,
     pub(super) reconnects: AtomicU64,

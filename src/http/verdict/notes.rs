@@ -203,7 +203,7 @@ fn losses(figures: &Figures) -> impl Iterator<Item = Note> {
     let skipped = (skipped > 0).then(|| {
         Note::new(
             &format!("{} skipped", many(skipped, "event")),
-            "The log names each event. Resend them if needed; a restart of the connector clears this.",
+            "The log has the cause. Resend the events if needed; a restart of the connector clears this.",
             "alerts.md#walposteventsdropped",
         )
     });
