@@ -11,6 +11,7 @@ use super::reports::{
     Awaited, Backlog, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
 };
 use super::telemetry::SAMPLE_INTERVAL;
+use super::unresolved::{Attempt, Unresolved};
 use crate::error::Class;
 use crate::lsn::Lsn;
 
@@ -125,6 +126,11 @@ pub(super) struct Board {
     queue: Queue,
     snapshot: Option<SnapshotView>,
     last_error: Option<LastError>,
+    pub(super) unresolved: Option<Unresolved>,
+    /// The topic that a source's next record waits for.
+    pub(super) awaited_topic: Option<String>,
+    /// The topics that a sink names and that do not exist.
+    pub(super) missing_topics: Vec<String>,
     troubles: BTreeMap<Trouble, String>,
     /// A record has waited unusually long for a schema id.
     pub(super) waits_for_registry: bool,
@@ -179,6 +185,9 @@ impl Board {
             queue: Queue::default(),
             snapshot: None,
             last_error: None,
+            unresolved: None,
+            awaited_topic: None,
+            missing_topics: Vec::new(),
             troubles: BTreeMap::new(),
             waits_for_registry: false,
             blocked: None,
@@ -205,6 +214,7 @@ impl Board {
             } => self.explain(*class, error, now),
             _ => {}
         }
+        self.carry_cause(&state, now);
         let has_failed = matches!(state, State::Starting | State::Retrying { .. })
             && match self.state {
                 State::Snapshotting => true,
@@ -221,9 +231,12 @@ impl Board {
             self.backlog = None; // nobody looks any more
             self.backlog_at = None;
             self.stalls.clear();
+            self.missing_topics.clear();
         }
         if state == State::Starting {
-            self.troubles.clear();
+            // The slot monitor outlasts attempts, and withdraws its own report.
+            self.troubles.retain(|with, _| *with == Trouble::Slot);
+            self.awaited_topic = None;
             self.waits_for_registry = false;
             self.blocked = None;
             self.awaited = Awaited::Postgres;
@@ -242,6 +255,24 @@ impl Board {
         self.storing.pause(now);
         self.state_since = now.monotonic;
         self.state = state;
+    }
+
+    /// Keeps the error of an attempt that was delivering. A failed start needs no record: it is resolved by a start.
+    fn carry_cause(&mut self, next: &State, now: Now) {
+        match (&self.state, next) {
+            (State::Streaming | State::Snapshotting, State::Retrying { error, .. }) => {
+                let earlier = self.unresolved.take();
+                self.unresolved = Some(Unresolved {
+                    error: error.clone(),
+                    since: earlier.map_or(now.monotonic, |earlier| earlier.since),
+                    at: now.monotonic,
+                    progress: self.progress,
+                    acknowledged: self.acknowledged,
+                });
+            }
+            (_, State::Stopped { .. } | State::Standby { .. }) => self.unresolved = None,
+            _ => {}
+        }
     }
 
     pub(super) fn awaits(&mut self, whom: Awaited) {
@@ -283,6 +314,9 @@ impl Board {
         let before = std::mem::replace(&mut self.acknowledged, done);
         // Where nothing is left, nothing has waited in vain either.
         self.delivery.observe(waits, done != before || !waits, now);
+        if done != before || !waits {
+            self.unresolved = None;
+        }
         self.backlog = backlog;
         self.backlog_at = Some(now.monotonic);
     }
@@ -351,6 +385,17 @@ impl Board {
         let waits = self.queue.waits_for_kafka || self.progress.undelivered_since_us.is_some();
         self.delivery
             .observe(waits, moved || acknowledged != last, now);
+        let attempt = Attempt {
+            age: self.state_age(now),
+            progress: &self.progress,
+            acknowledged,
+            has_moved: moved || acknowledged != last,
+            waits_for_kafka: waits,
+            server: self.sample.as_ref(),
+        };
+        if matches!(self.state, State::Streaming | State::Snapshotting) {
+            self.unresolved.take_if(|it| it.is_resolved_by(&attempt));
+        }
     }
 
     pub(super) fn server(&mut self, sample: Option<ServerHealth>, now: Now) {

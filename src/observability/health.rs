@@ -156,7 +156,11 @@ pub(crate) fn not_ready(reporter: &Reporter, now: Now) -> Vec<String> {
         State::Standby { .. } => {}
         State::Reconciling => {}
         State::Paused => reasons.extend(board.known_troubles().map(str::to_owned)),
-        State::Snapshotting | State::Streaming => stalls(&board, now, &mut reasons),
+        State::Snapshotting | State::Streaming => {
+            stalls(&board, now, &mut reasons);
+            let unresolved = board.unresolved.as_ref();
+            reasons.extend(unresolved.map(|it| format!("no progress since: {}", it.error)));
+        }
         State::Starting => {
             reasons.push(starting(reporter, &board));
             reasons.extend(board.known_troubles().map(str::to_owned));

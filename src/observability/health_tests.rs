@@ -125,8 +125,8 @@ fn a_new_attempt_does_not_make_a_stall_young() {
         reporter.board().progress(&at(1_000), 0, now);
         // What was read before is read again, and passes Kafka by.
         reporter.board().progress(&at(1_100), 0, now);
-        let stands = attempt >= 2;
-        assert_eq!(not_ready(&reporter, now).len(), usize::from(stands));
+        // First the last attempt's error, then also the stall.
+        assert_eq!(not_ready(&reporter, now).len(), attempt);
         reporter.board().queue(waiting(), 0, now);
         now = later(now, 16);
         reporter.board().state(retrying(3), now);
@@ -134,7 +134,7 @@ fn a_new_attempt_does_not_make_a_stall_young() {
     }
     reporter.board().state(State::Streaming, now);
     assert!(not_ready(&reporter, now)[0].contains("kafka"));
-    reporter.board().queue(waiting(), 1, now);
+    reporter.board().progress(&at(1_200), 1, now);
     assert!(not_ready(&reporter, now).is_empty(), "kafka has answered");
 }
 
@@ -310,18 +310,19 @@ fn attempts_that_repeat_the_same_records_are_no_progress() {
     for attempt in 0..3 {
         reporter.board().state(State::Snapshotting, now);
         reporter.board().queue(Queue::default(), attempt + 1, now);
-        assert_eq!(not_ready(&reporter, now).is_empty(), attempt < 2);
+        assert_eq!(not_ready(&reporter, now).len() as u64, attempt);
         now = later(now, 16);
         if attempt < 2 {
             reporter.board().state(retrying(0), now);
         }
     }
     assert!(not_ready(&reporter, now)[0].contains("2 attempts"));
+    reporter.board().queue(Queue::default(), 4, now);
     assert!(
         not_ready(&reporter, later(now, 9)).is_empty(),
         "it got further"
     );
-    reporter.board().progress(&at(1_000), 3, now);
+    reporter.board().progress(&at(1_000), 4, now);
     assert!(
         not_ready(&reporter, now).is_empty(),
         "the position advanced"
@@ -333,7 +334,9 @@ fn lost_connections_of_an_idle_source_with_heartbeats_are_no_retry_loop() {
     let (reporter, mut now) = reporter();
     for heartbeats in 1..=3 {
         reporter.board().state(retrying(0), now);
+        now = later(now, 1);
         reporter.board().state(State::Streaming, now);
+        reporter.board().server(sample(1_000, now), now);
         reporter.board().progress(&at(1_000), heartbeats - 1, now);
         reporter.board().queue(Queue::default(), heartbeats, now);
         assert_eq!(not_ready(&reporter, now), [""; 0]);
@@ -418,6 +421,60 @@ fn saying_the_same_state_again_does_not_make_a_stall_young() {
     reporter.board().progress(&progress, 0, now);
     reporter.board().state(State::Streaming, later(now, 20));
     assert!(!not_ready(&reporter, later(now, 31)).is_empty());
+}
+
+#[test]
+fn a_cause_stays_until_delivery_makes_progress_or_nothing_is_left() {
+    use crate::observability::obstacles::obstacles;
+    let failure = State::Retrying {
+        error: "produce to topic t: denied; grant WRITE".to_owned(),
+        attempt: 1,
+        next_in: Duration::ZERO,
+    };
+    // The attempt's age, position, acknowledgements, whether a record waits, and the server's position.
+    for (case, age, position, acks, waits, server, is_resolved) in [
+        ("only streaming", 1, 1_000, 0, false, None, false),
+        (
+            "not read again yet",
+            20,
+            1_000,
+            0,
+            false,
+            Some(2_000),
+            false,
+        ),
+        ("waiting again", 20, 1_000, 0, true, Some(1_000), false),
+        ("repeated records", 1, 1_000, 5, true, None, false),
+        ("a keepalive", 1, 1_100, 0, false, Some(2_000), false),
+        ("delivered", 1, 1_100, 1, true, Some(2_000), true),
+        ("a long transaction", 11, 1_000, 5, true, None, true),
+        ("nothing left", 1, 1_000, 0, false, Some(1_000), true),
+        ("idle, without a sample", 11, 1_000, 0, false, None, true),
+    ] {
+        let (reporter, start) = reporter();
+        let is_named = |now| {
+            let shown = format!("{:?}", obstacles(&reporter, &reporter.board(), now));
+            let is_named = shown.contains("topic t") && shown.contains("grant the permission");
+            assert_eq!(not_ready(&reporter, now).is_empty(), !is_named, "{case}");
+            is_named
+        };
+        reporter.board().state(State::Streaming, start);
+        reporter.board().server(sample(1_000, start), start);
+        reporter.board().progress(&at(1_000), 0, start);
+        for state in [failure.clone(), State::Starting, State::Streaming] {
+            reporter.board().state(state, start);
+            assert!(is_named(start), "{case}");
+        }
+        let now = later(start, age);
+        if let Some(server) = server {
+            reporter.board().server(sample(server, now), now);
+        }
+        if waits {
+            reporter.board().queue(waiting(), 0, now);
+        }
+        reporter.board().progress(&at(position), acks, now);
+        assert_eq!(is_named(now), !is_resolved, "{case}");
+    }
 }
 
 fn sample(position: u64, now: Now) -> Option<ServerHealth> {

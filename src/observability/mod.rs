@@ -25,6 +25,7 @@ mod reports;
 mod stalls;
 mod status;
 mod telemetry;
+mod unresolved;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

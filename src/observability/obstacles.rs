@@ -9,6 +9,7 @@ use super::board::{Board, REGISTRY_WAIT};
 use super::clock::Now;
 use super::reports::{Awaited, State, Trouble};
 use super::telemetry::Reporter;
+use super::unresolved::SETTLED;
 use crate::error::Class;
 
 /// Shorter waits are part of the work.
@@ -28,6 +29,26 @@ const OF_ANSWERS: &str = "nothing is lost: records stay in kafka; check the brok
                           bootstrap.servers, the database and the network";
 const OF_ATTEMPT: &str =
     "nothing is lost: the connector retries until the reported problem is fixed";
+
+const OF_TOPIC: &str = "create the topic, or set topic.creation.default.partitions and \
+                        topic.creation.default.replication.factor; delivery then resumes automatically";
+const OF_LOOKUP: &str = "if the topic does not exist, create it or set topic.creation.*; otherwise \
+                         check the brokers in bootstrap.servers";
+const OF_SINK_TOPIC: &str = "create the topic, or correct its name in the topics property; a source may also create it with its first event";
+
+/// Remedies that replace the general one, by a phrase of the cause.
+const SPECIFIC: [(&str, &str); 3] = [
+    ("create the topic, set topic.creation", OF_TOPIC),
+    (
+        "; grant ",
+        "grant the permission that the error names; delivery then resumes automatically",
+    ),
+    (
+        "advertised.listeners",
+        "start the broker if it is down; otherwise set its advertised.listeners to an address that \
+         this host can reach, or check the network and bootstrap.servers",
+    ),
+];
 
 /// Something without which a connector does not go on, or soon will not.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -50,6 +71,13 @@ impl Obstacle {
             cause: cause.map(str::to_owned),
             remedy,
         }
+    }
+
+    /// For an obstacle that the connector retries by itself.
+    fn retried(what: &str, lasted: Duration, cause: Option<&str>, general: &'static str) -> Self {
+        let mut specific = SPECIFIC.iter();
+        let specific = specific.find(|(phrase, _)| cause.is_some_and(|it| it.contains(phrase)));
+        Self::new(what, lasted, cause, specific.map_or(general, |it| it.1))
     }
 }
 
@@ -79,16 +107,31 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
         }
         State::Retrying { error, .. } => {
             let lasted = board.interrupted_for(now).max(board.undelivered_for(now));
-            found.push(Obstacle::new(
-                "interrupted",
-                lasted,
-                Some(error),
-                OF_ATTEMPT,
+            let unresolved = board.unresolved.as_ref().map(|it| it.age(now));
+            found.push(interrupted(
+                lasted.max(unresolved.unwrap_or_default()),
+                error,
             ));
         }
-        State::Starting => found.extend(starting(reporter, board, now)),
+        State::Starting => {
+            let is_new = board.unresolved.is_none() || board.state_age(now) > SETTLED;
+            found.extend(starting(reporter, board, now).filter(|_| is_new));
+            found.extend(unresolved(board, now));
+        }
         State::Snapshotting | State::Streaming if reporter.about.slot.is_none() => {
-            found.extend(unapplied(board, now));
+            found.extend(unapplied(board, now).or_else(|| unresolved(board, now)));
+            found.extend(
+                board
+                    .missing_topics
+                    .iter()
+                    .take(super::stalls::SHOWN)
+                    .map(|topic| Obstacle {
+                        what: "a topic is missing".to_owned(),
+                        seconds: None,
+                        cause: Some(format!("topic {topic:?} does not exist")),
+                        remedy: OF_SINK_TOPIC,
+                    }),
+            );
             found.extend(board.stalls.iter().take(super::stalls::SHOWN).map(|stall| {
                 Obstacle::new(
                     &stall.subject(),
@@ -98,11 +141,23 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
                 )
             }));
         }
-        State::Snapshotting | State::Streaming => found.extend(waits(reporter, board, now)),
+        State::Snapshotting | State::Streaming => {
+            found.extend(waits(reporter, board, now));
+            found.extend(unresolved(board, now));
+        }
         State::Paused => {}
     }
     found.extend(troubles(board, now));
     found
+}
+
+fn interrupted(lasted: Duration, error: &str) -> Obstacle {
+    Obstacle::retried("interrupted", lasted, Some(error), OF_ATTEMPT)
+}
+
+fn unresolved(board: &Board, now: Now) -> Option<Obstacle> {
+    let unresolved = board.unresolved.as_ref()?;
+    Some(interrupted(unresolved.age(now), &unresolved.error))
 }
 
 /// What helps one that an error has stopped.
@@ -137,7 +192,7 @@ fn starting(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
         Awaited::Offsets => ("starting, waiting for the stored offset", OF_OFFSETS),
     };
     let cause = board.last_error().and_then(|last| last.text.as_deref());
-    (lasted >= NOTICEABLE).then(|| Obstacle::new(what, lasted, cause, remedy))
+    (lasted >= NOTICEABLE).then(|| Obstacle::retried(what, lasted, cause, remedy))
 }
 
 fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
@@ -145,7 +200,8 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
     let recent = board
         .last_error()
         .filter(|last| now.since(last.at) <= lasted);
-    let cause = recent.and_then(|last| last.text.as_deref());
+    let unresolved = board.unresolved.as_ref().map(|it| it.error.as_str());
+    let cause = recent.and_then(|last| last.text.as_deref()).or(unresolved);
     let (what, remedy) = match board.backlog_now() {
         Some(_) => ("records are pending, and none is being applied", OF_SINK),
         None => (
@@ -153,7 +209,7 @@ fn unapplied(board: &Board, now: Now) -> Option<Obstacle> {
             OF_ANSWERS,
         ),
     };
-    (lasted >= NOTICEABLE).then(|| Obstacle::new(what, lasted, cause, remedy))
+    (lasted >= NOTICEABLE).then(|| Obstacle::retried(what, lasted, cause, remedy))
 }
 
 /// The first thing that a source waits for; the others follow from it.
@@ -167,15 +223,22 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
         ));
     }
     let kafka = board.trouble_with(Trouble::Kafka).map(without_time);
+    // Without an error of its own, a young attempt most likely waits for what ended the last one.
+    if kafka.is_none() && board.unresolved.is_some() && board.state_age(now) <= SETTLED {
+        return None;
+    }
+    let lookup = (board.awaited_topic.as_ref())
+        .map(|topic| format!("topic {topic:?} has not been found yet"));
+    let delivery = match (kafka, lookup.as_deref()) {
+        (None, Some(lookup)) => ("waiting for a topic", Some(lookup), OF_LOOKUP),
+        _ => ("waiting for kafka", kafka, OF_KAFKA),
+    };
     let stored = match reporter.about.offsets.starts_with("topic") {
         true => ("waiting for kafka to store the offset", kafka, OF_KAFKA),
         false => ("waiting for the offset to be stored", None, OF_OFFSETS),
     };
     let candidates = [
-        (
-            board.undelivered_for(now),
-            ("waiting for kafka", kafka, OF_KAFKA),
-        ),
+        (board.undelivered_for(now), delivery),
         (board.unstored_for(now), stored),
         (
             board.starved_for(now),
@@ -190,7 +253,7 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
         .into_iter()
         .filter(|(lasted, _)| *lasted >= NOTICEABLE);
     let (lasted, (what, cause, remedy)) = lasting.next()?;
-    Some(Obstacle::new(what, lasted, cause, remedy))
+    Some(Obstacle::retried(what, lasted, cause, remedy))
 }
 
 /// It says for how long, too, which is shown already.

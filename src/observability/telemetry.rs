@@ -125,6 +125,14 @@ impl Telemetry {
         self.reporter.board().stalls = stalls;
     }
 
+    pub(crate) fn missing_topics(&self, topics: Vec<String>) {
+        self.reporter.board().missing_topics = topics;
+    }
+
+    pub(crate) fn awaits_topic(&self, topic: Option<&str>) {
+        self.reporter.board().awaited_topic = topic.map(str::to_owned);
+    }
+
     /// Events have reached their end just now: so many for each time at which they began.
     pub fn arrived(&self, events: impl Iterator<Item = (i64, u64)>) {
         let now_us = self.reporter.board().server_clock_us(Now::read());

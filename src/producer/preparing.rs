@@ -71,6 +71,10 @@ impl Producer {
         Ok(())
     }
 
+    pub(crate) fn has_found(&self, topic: &str) -> bool {
+        self.topics.partitions(topic).is_some()
+    }
+
     /// Looks up the topic, once per producer. A missing topic is created according to
     /// `topic.creation.*`, or by the broker. Cancel-safe.
     ///

@@ -51,6 +51,8 @@ pub(super) struct Topics {
     /// Number of partitions, and when they were counted.
     partitions: BTreeMap<String, (i32, Instant)>,
     lookup_time: Duration,
+    /// When each unfinished lookup began. Its caller may cancel and repeat it, such as for a heartbeat.
+    unfinished: BTreeMap<String, Instant>,
     listing: Option<(Leaders, Instant)>,
     creation: Option<TopicCreation>,
     admin_properties: KafkaProperties,
@@ -70,6 +72,7 @@ impl Topics {
         Self {
             partitions: BTreeMap::new(),
             lookup_time: Duration::ZERO,
+            unfinished: BTreeMap::new(),
             listing: None,
             creation,
             admin_properties,
@@ -158,12 +161,16 @@ impl Topics {
         topic: &str,
         producer: &Client,
     ) -> Result<Vec<i32>, Failure> {
+        let began = self.unfinished.entry(topic.to_owned());
+        let waited = began.or_insert_with(Instant::now).elapsed();
         let timeout = match self.creation {
             Some(_) => Duration::ZERO,
-            None => CREATION_TIMEOUT,
+            None => CREATION_TIMEOUT.saturating_sub(waited),
         };
         let find = |timeout| find_topic(producer.client(), producer.errors(), topic, timeout);
-        let found = match find(timeout).await? {
+        let found = find(timeout).await;
+        self.unfinished.remove(topic);
+        let found = match found? {
             Some(leaders) => leaders,
             None => {
                 let Some(group) = self.creation_group(topic)? else {

@@ -85,6 +85,7 @@ impl LagMonitor {
         })
         .await?;
         let topics_exist = !owned.is_empty() || !access.partitions.is_empty();
+        self.context.telemetry.missing_topics(access.missing);
         let mut stalls = self.denied_stalls(access.denied);
         let mut records = BTreeMap::new();
         if let Some((read_at, stored)) = &stored {

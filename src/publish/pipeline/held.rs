@@ -116,6 +116,10 @@ impl Pipeline {
         self.held.is_some()
     }
 
+    pub(super) fn held_topic(&self) -> Option<&str> {
+        self.held.as_ref().map(|held| &*held.record.topic)
+    }
+
     /// Whether the last event that was read is held, so that no offset may include it.
     pub(super) fn is_holding_event(&self) -> bool {
         self.held.as_ref().is_some_and(|held| held.is_event)

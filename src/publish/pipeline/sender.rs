@@ -135,6 +135,12 @@ impl Sender {
         self.telemetry.trouble(Trouble::Kafka, kafka_error);
     }
 
+    /// Reports the topic of the held record, unless the producer has already found it.
+    pub(super) fn report_awaited_topic(&self, held: Option<&str>) {
+        let awaited = held.filter(|topic| !self.producer.has_found(topic));
+        self.telemetry.awaits_topic(awaited);
+    }
+
     /// Aborts the open Kafka transaction, so that none of it becomes visible. Logs and counts the possible
     /// duplicates and reorderings that the producer has detected.
     pub(in crate::publish) async fn abort(&mut self) {

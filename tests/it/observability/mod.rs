@@ -1,5 +1,6 @@
 //! Logs, metrics, readiness and traces.
 
+mod causes;
 mod logging;
 mod monitoring;
 mod operations;

@@ -1,0 +1,56 @@
+//! The error that interrupted delivery. It outlasts the next attempt's start, which proves nothing: a missing topic or
+//! ACL fails only when its event is read again.
+
+use std::time::{Duration, Instant};
+
+use super::clock::Now;
+use super::reports::{Progress, ServerHealth};
+
+/// An attempt of this age has passed the waits that precede a repeated error, such as for a topic's creation.
+pub(super) const SETTLED: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct Unresolved {
+    pub(super) error: String,
+    /// The first of the consecutive failures.
+    pub(super) since: Instant,
+    /// The last one.
+    pub(super) at: Instant,
+    /// The positions and the count of acknowledged records at the last failure.
+    pub(super) progress: Progress,
+    pub(super) acknowledged: u64,
+}
+
+/// What a source's current attempt has reported.
+pub(super) struct Attempt<'a> {
+    pub(super) age: Duration,
+    pub(super) progress: &'a Progress,
+    pub(super) acknowledged: u64,
+    /// This report brings an acknowledgement or a new position.
+    pub(super) has_moved: bool,
+    pub(super) waits_for_kafka: bool,
+    pub(super) server: Option<&'a ServerHealth>,
+}
+
+impl Unresolved {
+    pub(super) fn age(&self, now: Now) -> Duration {
+        now.since(self.since)
+    }
+
+    /// Whether the attempt has made progress, or has nothing left to deliver. Early acknowledgements alone prove
+    /// nothing, because each attempt repeats the records before the failing one.
+    pub(super) fn is_resolved_by(&self, attempt: &Attempt<'_>) -> bool {
+        let (progress, is_settled) = (attempt.progress, attempt.age > SETTLED);
+        let has_advanced =
+            progress.stored > self.progress.delivered && attempt.acknowledged > self.acknowledged;
+        let is_idle = !attempt.waits_for_kafka
+            && progress.unstored_since_us.is_none()
+            && progress.receiving_since_us.is_none();
+        // An older sample may predate the failing event.
+        let has_read_all = match attempt.server.filter(|server| server.at > self.at) {
+            Some(server) => progress.received >= Some(server.wal_position),
+            None => is_settled,
+        };
+        has_advanced || (is_idle && has_read_all) || (is_settled && attempt.has_moved)
+    }
+}

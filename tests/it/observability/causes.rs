@@ -1,0 +1,88 @@
+//! The status names the real cause of a stall, until it is resolved.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::sink::{self, EFFECT};
+use crate::support::command::run_files;
+use crate::support::kafka::Options;
+use crate::support::{Kafka, Postgres, Scene, Walpost, cleanup, ports, wait};
+
+/// The first connector's obstacles.
+fn obstacles(walpost: &mut Walpost) -> Vec<Value> {
+    let status = walpost.get("/status").json();
+    let obstacles = status["connectors"][0]["obstacles"].as_array();
+    obstacles.cloned().unwrap_or_default()
+}
+
+fn names(obstacle: &Value, cause: &str, remedy: &str) -> bool {
+    let has = |member: &str, text| obstacle[member].to_string().contains(text);
+    has("cause", cause) && has("remedy", remedy)
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_missing_topic_is_named_until_it_is_created() {
+    let kafka = Kafka::start(&Options {
+        properties: &[("auto.create.topics.enable", "false")],
+        ..Options::default()
+    });
+    let mut scene = Scene::on("missing", Postgres::shared(), kafka);
+    let topic = scene.topic("order");
+    let worker = scene.worker();
+    let mut source = Walpost::start(&worker, &[&scene.connector()]).allowing("");
+    source.wait_ready();
+    scene.event("k", 1);
+    let is_named = |walpost: &mut Walpost, remedy: &str| {
+        let found = obstacles(walpost);
+        !found.is_empty() && found.iter().all(|it| names(it, &topic, remedy))
+    };
+    wait::until("the first attempt names the topic", wait::SOON, || {
+        !obstacles(&mut source).is_empty()
+    });
+    assert!(is_named(&mut source, "topic.creation"));
+    source.wait_readiness(503);
+    wait::throughout("the cause stays", Duration::from_secs(15), || {
+        is_named(&mut source, "topic.creation") && source.get("/health/ready").status == 503
+    });
+
+    let view = sink::with("view", Postgres::shared(), scene.kafka.clone());
+    let reader = sink::sink(&view, EFFECT).set("topics", &topic);
+    let mut reader = Walpost::start(&view.worker(), &[&reader]).allowing("");
+    wait::until("the sink names the topic", wait::SOON, || {
+        is_named(&mut reader, "correct its name")
+    });
+
+    scene.kafka.create_topic(&topic, 1, &[]);
+    source.wait_ready();
+    wait::until("both are resolved", wait::SOON, || {
+        obstacles(&mut source).is_empty() && !is_named(&mut reader, "correct its name")
+    });
+}
+
+#[test]
+#[ignore = "extended"]
+fn an_unreachable_advertised_address_is_named() {
+    let (own, closed) = (ports::free(), ports::free());
+    let kafka = Kafka::start(&Options {
+        behind: Some((own, closed)),
+        ..Options::default()
+    });
+    let mut scene = Scene::on("advertised", Postgres::shared(), kafka);
+    let address = format!("advertises 127.0.0.1:{closed}");
+    let worker = (scene.worker()).set("bootstrap.servers", &format!("127.0.0.1:{own}"));
+    let checked = run_files(&["check"], &worker, &[&scene.connector()]);
+    let checked = checked.says(&[&address, "advertised.listeners"]);
+    assert!(!checked.text().contains("connected to a broker"));
+
+    scene.create_slot();
+    scene.event("k", 1);
+    let worker = worker.positions_in(&cleanup::folder("offsets").join("offsets"));
+    let mut walpost = Walpost::start(&worker, &[&scene.connector()]).allowing("");
+    walpost.wait_complaint(&[&address, "advertised.listeners"]);
+    wait::until("the status names the address", wait::SOON, || {
+        let found = obstacles(&mut walpost);
+        (found.iter()).any(|it| names(it, &address, "advertised.listeners"))
+    });
+}
