@@ -65,6 +65,12 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
         .map(|it| it.hold())
         .collect();
     checks.add(Subject::Kafka, probe(worker, source).await);
+    if !checks.has_failed(Subject::Kafka)
+        && let Ok(inspector) = Inspector::open(&source.delivery.producer)
+        && let Ok(Some(warning)) = inspector.check_brokers().await
+    {
+        checks.warn(Subject::Kafka, warning);
+    }
     let found = check_startup(worker, source, checks).await;
     let Some((session, source, facts)) = found.filter(|_| !checks.has_failed(Subject::Postgres))
     else {
@@ -311,7 +317,7 @@ pub(crate) async fn probe(worker: &Worker, connector: &SourceConnector) -> Resul
     let options = publish::producer_options(worker, connector, BatchSize::default());
     RecordLimits::new(&options)?;
     let inspector = Inspector::open(&connector.delivery.producer)?;
-    inspector.wait_for_broker().await?;
+    inspector.check_brokers().await?;
     Ok("connected to a broker".to_owned())
 }
 

@@ -172,7 +172,7 @@ impl ClientContext for LoggingContext {
         self.rebootstrap.on_error(code_of(&error));
         self.was_refused
             .store(is_refusal(reason), Ordering::Relaxed);
-        record_client_error(&self.errors, &error, reason);
+        record_client_error(&self.errors, &error, &self.rebootstrap.explain(reason));
     }
 }
 

@@ -4,6 +4,7 @@
 //! forwards librdkafka's logs and errors. Defaults for the event producer belong in
 //! [`crate::producer`]. No message may contain a secret.
 
+mod advertised;
 mod compacted_topic;
 mod consumer;
 mod context;

@@ -98,6 +98,11 @@ impl Rebootstrap {
         servers.and_then(|it| it.to_str().ok()).unwrap_or_default()
     }
 
+    /// The text of a client error, with a hint if it concerns an advertised address.
+    pub(crate) fn explain<'a>(&self, reason: &'a str) -> std::borrow::Cow<'a, str> {
+        super::advertised::explain(reason, self.servers())
+    }
+
     /// Call with each error that the client reports, to detect that all brokers are down.
     pub(crate) fn on_error(&self, code: Code) {
         if code == Code::AllBrokersDown {

@@ -126,7 +126,7 @@ impl ClientContext for Reports {
         // `GaplessGuarantee` follows a broker's rejection, which the record's delivery report
         // describes better.
         if !matches!(code, Code::Fatal | Code::GaplessGuarantee) {
-            kafka::record_client_error(&self.errors, &error, reason);
+            kafka::record_client_error(&self.errors, &error, &self.rebootstrap.explain(reason));
         }
         // `ClusterAuthorizationFailed` is the response to InitProducerId, which librdkafka would
         // retry forever without failing any record.

@@ -14,7 +14,8 @@ use super::{Inspector, RequestError, TopicPartition};
 use crate::error::{Class, Failure};
 use crate::foreign::{TopicDescription, describe_topics, describe_topics_with_acls};
 use crate::kafka::{
-    ClientErrors, RebootstrapContext, code_of, describe, rebootstrap_if_lost, unreachable,
+    ClientErrors, RebootstrapContext, advertised, code_of, describe, rebootstrap_if_lost,
+    unreachable,
 };
 
 /// The topic to name in a metadata request whose topic does not matter.
@@ -117,11 +118,23 @@ impl Inspector {
         Ok(names.into_iter().collect())
     }
 
-    /// Waits until some broker responds.
-    pub(crate) async fn wait_for_broker(&self) -> Result<(), Failure> {
+    /// Waits until some broker responds, and tries the addresses that the cluster advertises. Fails if
+    /// all are unreachable, and returns a warning if some are.
+    pub(crate) async fn check_brokers(&self) -> Result<Option<String>, Failure> {
         let inspector = self.within(BROKER_TIMEOUT);
-        let response = inspector.detached(|it| it.metadata(Some(ANY_TOPIC)).map(drop));
-        (response.await).map_err(|error| error.failure("connect to Kafka"))
+        let response = inspector.detached(|it| {
+            let metadata = it.metadata(Some(ANY_TOPIC))?;
+            let untried = advertised::untried(&metadata, bootstrap_servers(it.client()));
+            Ok((advertised::unreachable(&untried), metadata.brokers().len()))
+        });
+        let (unreachable, brokers) =
+            (response.await).map_err(|error| error.failure("connect to Kafka"))?;
+        let hint = advertised::hint(&unreachable.join(", "));
+        match unreachable.len() {
+            0 => Ok(None),
+            count if count < brokers => Ok(Some(format!("a broker is unreachable; {hint}"))),
+            _ => Err(Failure::retriable(format!("connect to Kafka: {hint}"))),
+        }
     }
 
     /// Checks with one try that some broker responds, and otherwise returns the reason.
@@ -162,6 +175,7 @@ pub(super) fn fetch_metadata<C: RebootstrapContext>(
     let metadata = client.fetch_metadata(topic, timeout);
     let metadata = metadata.map_err(|error| code_of(&error))?;
     unreachable::record_response(bootstrap_servers(client));
+    advertised::record_response(&metadata, bootstrap_servers(client));
     Ok(metadata)
 }
 

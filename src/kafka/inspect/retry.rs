@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use crate::error::{Class, Failure};
-use crate::kafka::{ClientErrors, classify, failed_with, read_failure, unreachable};
+use crate::kafka::{ClientErrors, advertised, classify, failed_with, read_failure, unreachable};
 
 /// How long a connector waits for a broker before its attempt fails.
 pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,8 +90,13 @@ impl<'a> Retry<'a> {
             return Ok((self.began.elapsed() / 4).clamp(MIN_PAUSE, MAX_PAUSE));
         }
         let mut detail = self.errors.message_suffix();
-        if code == Code::BrokerTransportFailure {
-            detail.insert_str(0, NO_BROKER);
+        let is_silence = matches!(code, Code::BrokerTransportFailure | Code::OperationTimedOut);
+        if is_silence && !detail.contains(advertised::SETTING) {
+            match advertised::timeout_hint(self.servers) {
+                Some(hint) => detail = format!("{detail} ({hint})"),
+                None if code == Code::BrokerTransportFailure => detail.insert_str(0, NO_BROKER),
+                None => {}
+            }
         }
         Err(RequestError { code, detail })
     }
