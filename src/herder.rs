@@ -279,8 +279,16 @@ impl Herder {
         match &self.kept {
             Kept::Files(_) => Err(Refusal::of_files()),
             Kept::Topics(topics) => {
+                let definition = self.definition_of(name)?;
                 let (cluster, name) = (topics.cluster()?.clone(), name.to_owned());
-                written(async move { cluster.delete(&name).await }).await
+                written(async move {
+                    let deleted = cluster.delete(&name).await;
+                    if deleted.is_ok() {
+                        slots::warn_if_slot_remains(definition);
+                    }
+                    deleted
+                })
+                .await
             }
         }
     }

@@ -3,8 +3,11 @@
 use std::collections::HashSet;
 
 use super::Herder;
-use crate::config::internal::{Connector, Database};
+use super::letters::resolved;
+use super::offsets::apart_from;
+use crate::config::internal::{Connector, Database, Definition};
 use crate::config::{Host, Problem, Properties};
+use crate::postgres::Session;
 
 impl Herder {
     /// The problem with `config` if another connector, running or not, has its slot.
@@ -35,6 +38,37 @@ impl Herder {
         }
         None
     }
+}
+
+/// Warns of the slot of a deleted source. It asks in the background, so the response does not wait for the database.
+pub(super) fn warn_if_slot_remains(deleted: Definition) {
+    tokio::spawn(apart_from(move || async move {
+        let config = resolved(&deleted).await?;
+        let source = match config.connectors.first() {
+            Some(Connector::Source(source)) if !source.slot.drop_on_stop => source,
+            _ => return Ok(()),
+        };
+        let slot = &source.slot.name;
+        let found = async {
+            Session::open(&source.database, "check")
+                .await?
+                .slot(slot)
+                .await
+        };
+        let remains = match found.await {
+            Ok(None) => return Ok(()),
+            Ok(Some(_)) => "remains".to_owned(),
+            Err(failure) => format!("probably remains ({failure})"),
+        };
+        tracing::warn!(
+            connector = source.name,
+            slot,
+            "the connector is deleted, but its replication slot {remains} and retains WAL until the \
+             disk is full; unless a connector will resume from it, run: \
+             SELECT pg_drop_replication_slot('{slot}')"
+        );
+        Ok(())
+    }));
 }
 
 /// Names are not resolved, since one load balancer often fronts many servers. A server under two

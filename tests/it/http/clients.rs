@@ -11,7 +11,7 @@ use crate::support::{Scene, Walpost, services, wait};
 
 /// A distributed worker without connectors, whose topics are read.
 fn worker(scene: &Scene) -> Walpost {
-    let mut walpost = Walpost::start(&distributed(scene), &[]);
+    let mut walpost = Walpost::start(&distributed(scene), &[]).allowing("the connector is deleted");
     wait::until("the topics are read", wait::SOON, || {
         walpost.get("/connectors").status == 200
     });

@@ -211,7 +211,10 @@ fn a_distributed_worker_takes_changes_and_gives_up_connectors() {
     scene.event("k", 2);
     tail.exactly(2);
 
+    walpost.allow("the connector is deleted");
     assert_eq!(send(&mut walpost, "DELETE", &path, "").status, 204);
+    let statement = format!("SELECT pg_drop_replication_slot('{name}')");
+    walpost.wait_complaint(&["slot remains", "disk is full", &statement]);
     assert_eq!(walpost.get(&path).status, 404);
     let slot =
         format!("select active_pid::bigint from pg_replication_slots where slot_name = '{name}'");
