@@ -50,6 +50,8 @@ fn from_init_to_an_event_a_poison_event_and_a_recovery() {
     let mut walpost = publish.start_with_own_file(3, &outbox);
     publish.run(4, &outbox);
     publish.run(5, &outbox);
+    publish.replace("' status", format!("' status 127.0.0.1:{}", walpost.port()));
+    publish.run(6, &outbox);
 
     let mut poison = open("Handle a poison event");
     poison.share_directory(&publish);
