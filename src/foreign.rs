@@ -26,7 +26,7 @@ use rdkafka::client::Client;
 use rdkafka::types::RDKafkaRespErr;
 
 pub(crate) use admin::{
-    ConfigEntries, NewTopic, Resource, create_topic, delete_group, describe_configs,
+    ANY_TOPIC, ConfigEntries, NewTopic, Resource, create_topic, delete_group, describe_configs,
 };
 pub(crate) use headers::with_utf8_header_names;
 pub(crate) use leader_epoch::leader_epoch;

@@ -4,12 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString, c_char};
 use std::ptr::null_mut;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rdkafka::ClientContext;
 use rdkafka::bindings as c;
 use rdkafka::client::Client;
 use rdkafka::error::RDKafkaErrorCode as Code;
+
+/// The topic to name in a metadata request whose topic does not matter.
+pub(crate) const ANY_TOPIC: &str = "__consumer_offsets";
+
+/// In place of a broker id: librdkafka routes the request, to the controller unless it is about a group.
+const CONTROLLER: i32 = -1;
+
+/// How long [`is_connected`] lets librdkafka connect, and the longest pause between two such calls.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(5);
+const MAX_PROBE_PAUSE: Duration = Duration::from_millis(250);
 
 /// A topic to create; -1 selects the broker default.
 pub(crate) struct NewTopic {
@@ -30,13 +40,51 @@ pub(crate) enum Resource {
 /// The values of settings, by name.
 pub(crate) type ConfigEntries = BTreeMap<String, String>;
 
-/// Asks `broker`, or else the request's default one. Blocks for at most `timeout`. `send` starts the
-/// request with the options and the queue that it gets, and `read` copies from its successful result.
-/// Their pointers are valid only during the call.
+/// Returns `wanted` once it is connected, or else any connected broker. Every request goes there, because
+/// librdkafka reconnects without any backoff while an admin request waits for its broker.
+pub(super) fn connect<C: ClientContext>(
+    client: &Client<C>,
+    wanted: Option<i32>,
+    timeout: Duration,
+) -> Result<Connected, Code> {
+    let began = Instant::now();
+    if let Some(broker) = wanted.filter(|id| *id != CONTROLLER && is_connected(client, *id)) {
+        return Ok(Connected(broker));
+    }
+    // This waits with backoff, and finds a new controller. A bootstrap server has the id -1.
+    let metadata = client.fetch_metadata(Some(ANY_TOPIC), timeout);
+    let metadata = metadata.map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))?;
+    let broker = wanted.unwrap_or(metadata.orig_broker_id());
+    while !is_connected(client, broker) {
+        if began.elapsed() > timeout {
+            return Err(Code::OperationTimedOut);
+        }
+        std::thread::sleep((began.elapsed() / 2).min(MAX_PROBE_PAUSE));
+    }
+    Ok(Connected(broker))
+}
+
+/// The id of a broker that [`connect`] has returned.
+pub(super) struct Connected(i32);
+
+/// Starts to connect otherwise. librdkafka rejects an empty DescribeConfigs without sending it, but only
+/// once it has the connection.
+#[expect(unsafe_code, reason = "librdkafka has no call for a broker's state")]
+fn is_connected<C: ClientContext>(client: &Client<C>, broker: i32) -> bool {
+    // SAFETY: see `request`. No element of the empty list is read.
+    let send = |options: *mut _, queue| unsafe {
+        c::rd_kafka_DescribeConfigs(client.native_ptr(), null_mut(), 0, options, queue);
+    };
+    request(client, Connected(broker), PROBE_TIMEOUT, send, |_| Ok(()))
+        != Err(Code::OperationTimedOut)
+}
+
+/// Blocks for at most `timeout`. `send` starts the request with the options and the queue that it gets,
+/// and `read` copies from its successful result. Their pointers are valid only during the call.
 #[expect(unsafe_code, reason = "rdkafka does not offer the call")]
 pub(super) fn request<C: ClientContext, T>(
     client: &Client<C>,
-    broker: Option<i32>,
+    Connected(broker): Connected,
     timeout: Duration,
     send: impl FnOnce(*mut c::rd_kafka_AdminOptions_t, *mut c::rd_kafka_queue_t),
     read: impl FnOnce(*mut c::rd_kafka_event_t) -> Result<T, Code>,
@@ -51,7 +99,7 @@ pub(super) fn request<C: ClientContext, T>(
         let options = c::rd_kafka_AdminOptions_new(client.native_ptr(), any);
         c::rd_kafka_AdminOptions_set_request_timeout(options, timeout, null_mut(), 0);
         c::rd_kafka_AdminOptions_set_operation_timeout(options, timeout, null_mut(), 0);
-        if let Some(broker) = broker {
+        if broker != CONTROLLER {
             c::rd_kafka_AdminOptions_set_broker(options, broker, null_mut(), 0);
         }
         send(options, queue);
@@ -78,6 +126,7 @@ pub(crate) fn create_topic<C: ClientContext>(
     topic: &NewTopic,
     timeout: Duration,
 ) -> Result<(Code, String), Code> {
+    let broker = connect(client, Some(CONTROLLER), timeout)?;
     let mut buffer: [c_char; 256] = [0; 256];
     let (size, error) = (buffer.len(), buffer.as_mut_ptr());
     // SAFETY: see `request`. librdkafka copies the strings and the topic, and terminates what it writes
@@ -97,7 +146,7 @@ pub(crate) fn create_topic<C: ClientContext>(
             c::rd_kafka_CreateTopics(client.native_ptr(), &raw mut new, 1, options, queue);
             c::rd_kafka_NewTopic_destroy(new);
         };
-        request(client, None, timeout, send, |event| {
+        request(client, broker, timeout, send, |event| {
             let result = c::rd_kafka_event_CreateTopics_result(event);
             let topics = items(|count| c::rd_kafka_CreateTopics_result_topics(result, count));
             let topic = *topics.first().ok_or(Code::Fail)?;
@@ -117,6 +166,7 @@ pub(crate) fn describe_configs<C: ClientContext>(
     broker: Option<i32>,
     timeout: Duration,
 ) -> Result<BTreeMap<String, ConfigEntries>, Code> {
+    let broker = connect(client, broker, timeout)?;
     let kind = match kind {
         Resource::Topic => c::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC,
         Resource::Broker => c::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_BROKER,
@@ -158,6 +208,7 @@ pub(crate) fn delete_group<C: ClientContext>(
     timeout: Duration,
 ) -> Result<(), Code> {
     let group = CString::new(group).map_err(|_| Code::InvalidGroupId)?;
+    let broker = connect(client, Some(CONTROLLER), timeout)?;
     // SAFETY: see `request`. librdkafka copies the name and the group. The event is the result of
     // DeleteGroups, and a null error means no error.
     unsafe {
@@ -166,7 +217,7 @@ pub(crate) fn delete_group<C: ClientContext>(
             c::rd_kafka_DeleteGroups(client.native_ptr(), &raw mut group, 1, options, queue);
             c::rd_kafka_DeleteGroup_destroy(group);
         };
-        request(client, None, timeout, send, |event| {
+        request(client, broker, timeout, send, |event| {
             let result = c::rd_kafka_event_DeleteGroups_result(event);
             let groups = items(|count| c::rd_kafka_DeleteGroups_result_groups(result, count));
             let error = c::rd_kafka_group_result_error(*groups.first().ok_or(Code::Fail)?);

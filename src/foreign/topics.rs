@@ -8,7 +8,7 @@ use rdkafka::bindings as rd;
 use rdkafka::client::Client;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::admin::request;
+use super::admin::{connect, request};
 
 /// A topic's metadata.
 pub(crate) struct TopicDescription {
@@ -31,8 +31,8 @@ impl TopicDescription {
     }
 }
 
-/// Describes topics, which must be distinct, in the given order. Asks `broker`, or else the controller.
-/// Blocks for at most `timeout`.
+/// Describes topics, which must be distinct, in the given order. Asks `broker`, or else a connected one.
+/// `timeout` applies to the connection, and again to the response.
 ///
 /// A response that omits a topic proves nothing about it, and fails as stale metadata does, with
 /// `LeaderNotAvailable`.
@@ -67,6 +67,7 @@ fn describe<'t, C: ClientContext>(
         .map(CString::new)
         .collect::<Result<_, _>>()
         .map_err(|_| Code::InvalidTopic)?;
+    let broker = connect(client, broker, timeout)?;
     let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
     // SAFETY: see `request`. librdkafka copies the names. The event is the result of DescribeTopics.
     unsafe {

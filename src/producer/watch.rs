@@ -23,7 +23,7 @@ use super::client::Client;
 use super::partitioner::Placement;
 use super::queued::QueuedRecord;
 use crate::foreign::{TopicDescription, describe_topics};
-use crate::kafka::{ping, rebootstrap_if_lost, spawn_detached};
+use crate::kafka::spawn_detached;
 
 /// A record starts a lookup if its topic's metadata is this old, and waits for it if twice as old.
 const INTERVAL: Duration = Duration::from_millis(125);
@@ -209,8 +209,7 @@ impl TopicWatch {
         if names.is_empty() {
             return;
         }
-        // The last choice, `None`, lets librdkafka pick a broker, because all known leaders may be
-        // gone.
+        // The last choice, `None`, is any connected broker, because all known leaders may be gone.
         let brokers: Vec<i32> = brokers.filter(|id| *id >= 0).collect();
         let broker = brokers
             .get(self.broker_index % (brokers.len() + 1))
@@ -219,13 +218,9 @@ impl TopicWatch {
             0 => FIRST_TIMEOUT,
             _ => TIMEOUT,
         };
-        let (client, is_failing) = (Arc::clone(client.client()), self.failures > 0);
+        let client = Arc::clone(client.client());
         self.lookup_began = now;
         self.lookup = Some(spawn_detached(move || {
-            // While an admin request waits for its broker, librdkafka reconnects without any backoff.
-            if is_failing || rebootstrap_if_lost(client.client()) {
-                ping(client.client())?;
-            }
             let names = names.iter().map(|name| &**name);
             describe_topics(client.client(), names, broker, timeout)
         }));

@@ -19,17 +19,15 @@ impl Inspector {
         let topic = topic.map_err(|_| Code::InvalidConfig)?;
         let inspector = self.within(BROKER_TIMEOUT);
         let verdict = inspector.detached(move |it| {
-            it.ask_connected(
-                |_, timeout| match create_topic(it.client(), &topic, timeout) {
-                    Ok((code @ (Code::RequestTimedOut | Code::NotController), _)) => Err(code),
-                    Err(Code::UnsupportedFeature) | Ok((Code::UnsupportedVersion, _))
-                        if creation == Creation::ValidateOnly =>
-                    {
-                        Ok((Code::NoError, String::new()))
-                    }
-                    verdict => verdict,
-                },
-            )
+            it.ask(|timeout| match create_topic(it.client(), &topic, timeout) {
+                Ok((code @ (Code::RequestTimedOut | Code::NotController), _)) => Err(code),
+                Err(Code::UnsupportedFeature) | Ok((Code::UnsupportedVersion, _))
+                    if creation == Creation::ValidateOnly =>
+                {
+                    Ok((Code::NoError, String::new()))
+                }
+                verdict => verdict,
+            })
         });
         match verdict.await? {
             (Code::NoError | Code::TopicAlreadyExists, _) => Ok(()),
@@ -69,13 +67,11 @@ impl Inspector {
     pub(crate) async fn delete_group(&self, group: &str) -> Result<(), Failure> {
         let (inspector, name) = (self.within(BROKER_TIMEOUT), group.to_owned());
         let is_deleted = inspector.detached(move |it| {
-            it.ask_connected(
-                |_, timeout| match delete_group(it.client(), &name, timeout) {
-                    Ok(()) | Err(Code::GroupIdNotFound) => Ok(true),
-                    Err(Code::NonEmptyGroup) => Ok(false),
-                    Err(code) => Err(code),
-                },
-            )
+            it.ask(|timeout| match delete_group(it.client(), &name, timeout) {
+                Ok(()) | Err(Code::GroupIdNotFound) => Ok(true),
+                Err(Code::NonEmptyGroup) => Ok(false),
+                Err(code) => Err(code),
+            })
         });
         let attempt = format!("delete consumer group {group:?} (needs DELETE on it)");
         match is_deleted.await.map_err(|error| error.failure(&attempt))? {

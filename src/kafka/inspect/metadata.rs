@@ -12,14 +12,11 @@ use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
 use super::retry::{BROKER_TIMEOUT, REQUEST_TIMEOUT, ask_producer};
 use super::{Inspector, RequestError, TopicPartition};
 use crate::error::{Class, Failure};
-use crate::foreign::{TopicDescription, describe_topics, describe_topics_with_acls};
+use crate::foreign::{ANY_TOPIC, TopicDescription, describe_topics, describe_topics_with_acls};
 use crate::kafka::{
     ClientErrors, RebootstrapContext, advertised, code_of, describe, rebootstrap_if_lost,
     unreachable,
 };
-
-/// The topic to name in a metadata request whose topic does not matter.
-pub(in crate::kafka) const ANY_TOPIC: &str = "__consumer_offsets";
 
 /// The leader of each partition, by topic.
 pub(crate) type Leaders = BTreeMap<String, Vec<i32>>;
@@ -80,11 +77,11 @@ impl Inspector {
         if topics.is_empty() {
             return Ok(Vec::new());
         }
-        self.ask_connected(|broker, timeout| {
+        self.ask(|timeout| {
             let (client, names) = (self.client(), topics.iter().copied());
             let described = match with_acls {
-                true => describe_topics_with_acls(client, names, broker, timeout)?,
-                false => describe_topics(client, names, broker, timeout)?,
+                true => describe_topics_with_acls(client, names, None, timeout)?,
+                false => describe_topics(client, names, None, timeout)?,
             };
             let is_new = |topic: &TopicDescription| match topic.error {
                 Code::NoError => topic.leaders.is_empty(),

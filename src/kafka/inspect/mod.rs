@@ -23,7 +23,7 @@ use rdkafka::consumer::Consumer as _;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::sync::oneshot;
 
-pub(super) use metadata::ANY_TOPIC;
+pub(super) use crate::foreign::ANY_TOPIC;
 pub(crate) use metadata::{
     Leaders, find_topic, leaders_of, list_topics, partitions_of, ping, wait_for_broker,
 };
@@ -166,20 +166,6 @@ impl Inspector {
             }
             timeout = timeout.clamp(REQUEST_TIMEOUT, MAX_REQUEST_TIMEOUT);
         }
-    }
-
-    /// Retries an admin request, which also gets a connected broker unless that is a bootstrap server.
-    /// While such a request waits for a connection, librdkafka reconnects without any backoff. The
-    /// metadata request before it does back off, and also finds a new controller.
-    fn ask_connected<T>(
-        &self,
-        mut request: impl FnMut(Option<i32>, Duration) -> Result<T, Code>,
-    ) -> Result<T, RequestError> {
-        self.ask(|timeout| {
-            let response = metadata::fetch_metadata(self.client(), Some(ANY_TOPIC), timeout)?;
-            let broker = response.orig_broker_id();
-            request((broker >= 0).then_some(broker), timeout)
-        })
     }
 
     /// Serves the client's events, which would otherwise accumulate, and rebootstraps it if

@@ -103,7 +103,7 @@ impl Inspector {
         topics: &[impl AsRef<str> + Sync],
     ) -> Result<Vec<TopicSettings>, RequestError> {
         let names = BTreeSet::from_iter(topics.iter().map(|topic| topic.as_ref().to_owned()));
-        let found = self.detached(move |it| it.configs(Resource::Topic, &names));
+        let found = self.detached(move |it| it.configs(Resource::Topic, &names, None));
         let found = found.await?;
         let entries = topics.iter().map(|topic| found.get(topic.as_ref()));
         let settings = entries.map(|entries| entries.map(TopicSettings::parse));
@@ -117,7 +117,8 @@ impl Inspector {
             let first = metadata.brokers().first().ok_or(Code::AllBrokersDown)?;
             let connected = Some(metadata.orig_broker_id()).filter(|id| *id >= 0);
             let broker = connected.unwrap_or(first.id());
-            it.configs(Resource::Broker, &[broker.to_string()].into())
+            // A broker describes only itself.
+            it.configs(Resource::Broker, &[broker.to_string()].into(), Some(broker))
         });
         let entries = found.await?.into_values().next().unwrap_or_default();
         Ok(BrokerSettings {
@@ -132,18 +133,17 @@ impl Inspector {
         &self,
         kind: Resource,
         names: &BTreeSet<String>,
+        broker: Option<i32>,
     ) -> Result<BTreeMap<String, ConfigEntries>, RequestError> {
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
-        self.ask_connected(|connected, timeout| {
-            // A broker describes only itself.
-            let broker = connected.filter(|_| matches!(kind, Resource::Topic));
-            match describe_configs(self.client(), kind, names, broker, timeout) {
+        self.ask(
+            |timeout| match describe_configs(self.client(), kind, names, broker, timeout) {
                 Err(Code::UnsupportedFeature | Code::UnsupportedVersion) => Ok(BTreeMap::new()),
                 response => response,
-            }
-        })
+            },
+        )
     }
 }
 
