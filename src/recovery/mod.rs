@@ -74,9 +74,20 @@ pub(crate) async fn outbox_tables(
     session: &Session,
     connector: &SourceConnector,
 ) -> Result<Vec<ComparedTable>, Failure> {
+    routed_tables(session, connector, true).await
+}
+
+/// See [`Session::compared_tables`].
+async fn routed_tables(
+    session: &Session,
+    connector: &SourceConnector,
+    with_row_filters: bool,
+) -> Result<Vec<ComparedTable>, Failure> {
     let router =
         |schema: &str, table: &str| Some(router_of(connector, schema, table).ok()?.options);
-    session.compared_tables(connector, router).await
+    session
+        .compared_tables(connector, router, with_row_filters)
+        .await
 }
 
 impl Comparison {

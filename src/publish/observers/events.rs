@@ -43,7 +43,7 @@ impl EventObserver {
         }
         if is_streaming {
             // New rows of a late table must not overtake its earlier ones.
-            (self.late_tables.find_before_rows_of(session, relation.oid)).await?;
+            self.late_tables.find(session).await?;
             self.late_tables.restart_if_found()?;
         }
         Ok(())

@@ -143,38 +143,6 @@ impl Session {
         self.run("request a WAL flush", &sql).await
     }
 
-    /// The transactions that published `table`, any table of its inheritance tree, or a schema of theirs.
-    /// Unlike `pg_partition_tree`, this locks no table.
-    pub(super) async fn membership_xids(
-        &self,
-        publication: &str,
-        table: u32,
-        version: u32,
-    ) -> Result<Vec<u32>, Failure> {
-        const ATTEMPT: &str = "read the publication's members";
-        let schemas = match version / 10_000 >= SCHEMAS_SINCE {
-            true => {
-                " UNION ALL SELECT s.xmin, pnpubid FROM pg_publication_namespace s \
-                 WHERE pnnspid IN (SELECT relnamespace FROM pg_class c JOIN tree ON c.oid = relid)"
-            }
-            false => "",
-        };
-        let sql = format!(
-            "SET LOCAL jit = off; WITH RECURSIVE ancestors (relid) AS (SELECT {table}::oid UNION \
-             SELECT inhparent FROM ancestors JOIN pg_inherits ON inhrelid = relid), \
-             tree (relid) AS (SELECT relid FROM ancestors UNION \
-             SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = relid) \
-             SELECT m.writer FROM (SELECT r.xmin, prpubid FROM pg_publication_rel r \
-             WHERE prrelid IN (SELECT relid FROM tree){schemas}) m (writer, publication) \
-             JOIN pg_publication p ON p.oid = m.publication WHERE p.pubname = {}",
-            literal(publication)
-        );
-        let rows = self.rows(ATTEMPT, &sql).await?;
-        (rows.iter())
-            .map(|row| number(ATTEMPT, row.get(0).unwrap_or_default()))
-            .collect()
-    }
-
     /// Changes when a table or schema is added to the publication, or removed from it.
     pub(crate) async fn publication_checksum(
         &self,

@@ -22,7 +22,7 @@ use crate::offset::{Horizon, HorizonTracker, LateJoin, Sample, Scope};
 use crate::postgres::Session;
 use crate::publish::Context;
 use crate::record::wall_clock_ms;
-use crate::recovery::outbox_tables;
+use crate::recovery::routed_tables;
 use crate::source::{ComparedTable, LateTable};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,29 +45,10 @@ impl LateTables {
         }
     }
 
-    /// Adds them to the horizon.
+    /// Adds them to the horizon. The stream awaits this, so it must not wait behind a migration.
     pub(crate) async fn find(&self, session: &Session) -> Result<(), Failure> {
         let members = session.publication_checksum(&self.connector.publication.name, self.version);
         self.find_if_changed(session, members.await?).await
-    }
-
-    /// As [`LateTables::find`], but only if `table` may be one of them. The search waits for a lock on any
-    /// outbox with a row filter, and the rows of other tables can leave it to the next sample.
-    pub(crate) async fn find_before_rows_of(
-        &self,
-        session: &Session,
-        table: u32,
-    ) -> Result<(), Failure> {
-        let publication = &self.connector.publication.name;
-        let members = session.publication_checksum(publication, self.version);
-        let members = members.await?;
-        if let Some(newest) = self.sample_before_change(members) {
-            let added_by = session.membership_xids(publication, table, self.version);
-            if !added_by.await?.iter().any(|xid| is_after(*xid, newest)) {
-                return Ok(());
-            }
-        }
-        self.find_if_changed(session, members).await
     }
 
     /// The newest sample, if the publication had other `members` then.
@@ -95,7 +76,8 @@ impl LateTables {
             self.horizon.update(|horizon| horizon.members = members);
             return Ok(());
         };
-        let is_new = |xid: u32| is_after(xid, newest);
+        // Whether the transaction may have ended after the sample.
+        let is_new = |xid: u32| xid.wrapping_sub(newest.xmin as u32) < 1 << 30;
         let mut added = Vec::new();
         for table in session.late_tables(&self.connector).await? {
             // A sample between the two transaction ids proves that they are not one transaction.
@@ -105,7 +87,7 @@ impl LateTables {
                 added.push(table);
             }
         }
-        let tables = outbox_tables(session, &self.connector).await?;
+        let tables = routed_tables(session, &self.connector, false).await?;
         self.horizon.update(|horizon| {
             for table in tables {
                 note_membership(horizon, table, &added);
@@ -114,11 +96,6 @@ impl LateTables {
         });
         Ok(())
     }
-}
-
-/// Whether the transaction may have ended after `sample`.
-fn is_after(xid: u32, sample: Sample) -> bool {
-    xid.wrapping_sub(sample.xmin as u32) < 1 << 30
 }
 
 /// Records that `table` is among the `added` ones, and holds its horizon while it misses events.

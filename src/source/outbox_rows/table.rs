@@ -58,15 +58,18 @@ pub(crate) struct TableActivity {
 }
 
 impl Session {
-    /// The connector's outbox tables. `router_of` finds a table's router by schema and name.
+    /// The connector's outbox tables. `router_of` finds a table's router by schema and name. Row filters wait
+    /// for a lock on their table; without them, the tables must not be used to read rows.
     pub(crate) async fn compared_tables<'c>(
         &self,
         connector: &SourceConnector,
         router_of: impl Fn(&str, &str) -> Option<&'c Router>,
+        with_row_filters: bool,
     ) -> Result<Vec<ComparedTable>, Failure> {
         let publication = self.publication_of(connector).await?;
         let (_, tables) = self.own_tables(&connector.tables).await?;
-        let row_filters = self.row_filters(&publication, &tables).await?;
+        let filtered: &[Table] = if with_row_filters { &tables } else { &[] };
+        let row_filters = self.row_filters(&publication, filtered).await?;
         let (roots, children): (Vec<_>, Vec<_>) = tables
             .into_iter()
             .partition(|table| table.listed_parent.is_none());
