@@ -36,10 +36,27 @@ macro_rules! convert {
 
 /// Both directions for a struct. After the fields that are moved come those that are converted, and
 /// the newer ones, each with a function that takes it from the released value and one that puts it
-/// there. A private field that is not listed does not compile.
+/// there. The last ones, each with its default, form a struct that travels in the [`Definition`]. A
+/// private field that is not listed does not compile.
 macro_rules! convert_struct {
     ($name:ident: $($same:ident),* $(; converted: $($nested:ident),*)?
-        $(; newer: $($newer:ident($take:expr, $put:expr)),*)?) => {
+        $(; newer: $($newer:ident($take:expr, $put:expr)),*)?
+        $(; carried in $options:ident: $($carried:ident: $kind:ty = $default:expr),*)?) => {
+        $(
+            #[derive(Clone)]
+            pub(super) struct $options { $($carried: $kind),* }
+
+            impl $options {
+                fn of(value: &internal::$name) -> Self {
+                    Self { $($carried: Clone::clone(&value.$carried)),* }
+                }
+
+                fn restore(self, value: &mut internal::$name) {
+                    $(value.$carried = self.$carried;)*
+                }
+            }
+        )?
+
         impl Convert for $name {
             type Other = internal::$name;
 
@@ -47,6 +64,7 @@ macro_rules! convert_struct {
             fn convert(mut self) -> internal::$name {
                 internal::$name {
                     $($($newer: $take(&mut self),)*)?
+                    $($($carried: $default,)*)?
                     $($($nested: self.$nested.convert(),)*)?
                     $($same: self.$same),*
                 }
@@ -58,7 +76,7 @@ macro_rules! convert_struct {
 
             #[allow(unused_mut, clippy::let_and_return, reason = "only newer fields need them")]
             fn convert(self) -> $name {
-                let Self { $($($newer,)*)? $($($nested,)*)? $($same),* } = self;
+                let Self { $($($carried: _,)*)? $($($newer,)*)? $($($nested,)*)? $($same),* } = self;
                 let mut released = $name { $($($nested: $nested.convert(),)*)? $($same),* };
                 $($($put(&mut released, $newer);)*)?
                 released
@@ -127,7 +145,7 @@ convert_struct! { SourceConnector:
     wal_sender_timeout, confirm_to_slot, offset_mismatch, own_offset_topic, delivery, errors,
     provenance;
     converted: database, routing;
-    newer: recovery(no_recovery, in_definition), streaming(default_streaming, in_definition)
+    carried in SourceOptions: recovery: RecoveryOptions = no_recovery(), streaming: bool = true
 }
 convert_struct! { Routing:
     insert_events, update_events, truncate_events, delete_events, transaction_topic,
@@ -202,20 +220,7 @@ fn take_headers_column(router: &mut Router) -> Option<String> {
     members.last().map(|placement| placement.column)
 }
 
-/// The newer fields of a source. A released source without its definition has their defaults.
-#[derive(Clone)]
-pub(super) struct SourceOptions {
-    recovery: RecoveryOptions,
-    streaming: bool,
-}
-
-fn in_definition<T>(_: &mut SourceConnector, _: T) {}
-
-fn default_streaming(_: &mut SourceConnector) -> bool {
-    true
-}
-
-fn no_recovery(_: &mut SourceConnector) -> RecoveryOptions {
+fn no_recovery() -> RecoveryOptions {
     RecoveryOptions {
         recovers_gaps: false,
         verify_interval: None,
@@ -233,11 +238,7 @@ impl Definition {
             let internal::Connector::Source(source) = connector else {
                 return None;
             };
-            let options = SourceOptions {
-                recovery: source.recovery.clone(),
-                streaming: source.streaming,
-            };
-            Some((source.origin.clone(), options))
+            Some((source.origin.clone(), SourceOptions::of(source)))
         });
         let sources = sources.collect();
         Self { written, sources }
@@ -249,8 +250,7 @@ impl Definition {
         if let internal::Connector::Source(source) = &mut connector
             && let Some(options) = self.sources.get(&source.origin).cloned()
         {
-            let source = Arc::make_mut(source);
-            (source.recovery, source.streaming) = (options.recovery, options.streaming);
+            options.restore(Arc::make_mut(source));
         }
         connector
     }
