@@ -1,4 +1,5 @@
-//! The released methods that belong to, take or return one of the [types](super::types).
+//! The released methods that belong to, take or return one of the [types](super::types), or that have
+//! another name inside the crate.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,6 +17,7 @@ use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{OffsetStore, OwnTables, Policy};
 use crate::outbox::Outbox;
 use crate::postgres::Session;
+use crate::producer::Producer;
 use crate::source::{Inventory, Preflight, PublicationReport, Replication, SnapshotReader};
 
 impl Definition {
@@ -209,7 +211,29 @@ impl Outbox {
     }
 }
 
+impl Producer {
+    /// From now on, reads every topic's limits and checks records against them.
+    pub fn be_wary(&mut self) {
+        self.precheck_records();
+    }
+
+    /// Whether the open Postgres transaction has reached `transaction.max.records`.
+    pub fn is_cut(&self) -> bool {
+        self.must_split_transaction()
+    }
+
+    /// Whether the uncommitted records include a complete Postgres transaction.
+    pub fn has_whole(&self) -> bool {
+        self.has_complete_transaction()
+    }
+}
+
 impl OffsetStore {
+    /// Whether the tracked outbox tables or the horizon have changes that are not stored yet.
+    pub fn owes_tables(&self) -> bool {
+        self.has_unstored_metadata()
+    }
+
     /// Opens the configured store, and creates the offsets topic if it is missing.
     pub async fn open(worker: &Worker, connector: &SourceConnector) -> Result<Self, Failure> {
         Self::open_or_create(worker, &connector.convert()).await

@@ -91,7 +91,7 @@ impl RecordChecks {
         // Without a group walpost creates no topic, and forbids the broker to.
         options.delivery.topic_creation = Some(TopicCreation { groups: Vec::new() });
         let mut producer = Producer::open(&options)?;
-        producer.be_wary();
+        producer.precheck_records();
         Ok(Self {
             producer,
             prepared: HashSet::new(),

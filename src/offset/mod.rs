@@ -169,7 +169,7 @@ impl OffsetStore {
 
     /// Whether the outbox tables tracked since [`OffsetStore::recall`], or the horizon, have changes
     /// that are not stored yet.
-    pub fn owes_tables(&self) -> bool {
+    pub(crate) fn has_unstored_metadata(&self) -> bool {
         self.metadata.ownership.is_owed() || self.metadata.horizon.has_unstored_changes()
     }
 

@@ -36,14 +36,14 @@ impl Producer {
 
     /// Whether the open Postgres transaction has reached `transaction.max.records`, so that it must
     /// be committed in parts.
-    pub fn is_cut(&self) -> bool {
+    pub(crate) fn must_split_transaction(&self) -> bool {
         self.transactions
             .as_ref()
             .is_some_and(Transactions::must_split)
     }
 
     /// Whether the uncommitted records include a complete Postgres transaction.
-    pub fn has_whole(&self) -> bool {
+    pub(crate) fn has_complete_transaction(&self) -> bool {
         self.transactions
             .as_ref()
             .is_some_and(Transactions::has_complete)

@@ -20,7 +20,7 @@ pub(crate) enum Lateness {
 impl Producer {
     /// From now on, reads every topic's limits and checks records against them. Call this after a
     /// rejection, so that the next such record is detected without a restart.
-    pub fn be_wary(&mut self) {
+    pub(crate) fn precheck_records(&mut self) {
         self.topics.rules.check_all_topics();
     }
 

@@ -81,11 +81,11 @@ async fn nothing_enters_while_a_commit_is_under_way_or_the_limit_is_reached() {
     }
     producer.source_committed();
     for n in 5..=9 {
-        assert!(!producer.is_cut() && producer.has_room());
+        assert!(!producer.must_split_transaction() && producer.has_room());
         enqueue(&mut producer, n).unwrap();
     }
     assert!(
-        producer.is_cut() && !producer.has_room(),
+        producer.must_split_transaction() && !producer.has_room(),
         "five in one transaction"
     );
     producer.seal(None);

@@ -353,7 +353,7 @@ impl<'c> Attempt<'c> {
         let replication = self.connect_replication(&ready.server).await?;
         let options = self.start_options(at, Some(behind), ready.foreign);
         let mut source = replication.start(options).await?;
-        ready.pipeline.sender.producer.be_wary();
+        ready.pipeline.sender.producer.precheck_records();
         ready
             .pipeline
             .verify_next_event(&mut source, &ready.session)
@@ -397,7 +397,7 @@ impl<'c> Attempt<'c> {
         let options = self.start_options(at, partial, ready.foreign);
         if partial.is_some() {
             // The next event may be the one that ended the last stream.
-            ready.pipeline.sender.producer.be_wary();
+            ready.pipeline.sender.producer.precheck_records();
         }
         let expected = ready
             .slot_confirmed

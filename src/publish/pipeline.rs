@@ -127,7 +127,7 @@ impl Pipeline {
         observer: EventObserver,
     ) -> Self {
         if learned.plan.precheck_records {
-            producer.be_wary();
+            producer.precheck_records();
         }
         Self {
             outbox: Outbox::for_run(&context.connector, &context.run_id).with_marking(),

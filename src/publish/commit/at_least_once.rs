@@ -59,7 +59,9 @@ impl AtLeastOnce {
                 store.store(delivered, partial).await.map(Some)
             }));
         }
-        let (at, partial) = position.stored.filter(|_| self.store.owes_tables())?;
+        let (at, partial) = position
+            .stored
+            .filter(|_| self.store.has_unstored_metadata())?;
         let store = Arc::clone(&self.store);
         Some(Box::pin(async move {
             store.store_tables(at, partial).await.map(|()| None)
@@ -111,6 +113,6 @@ impl Committer for AtLeastOnce {
 
     fn is_flushed(&self, _position: &Position, producer: Option<&Producer>) -> bool {
         let is_written = self.waiting.is_none() && self.in_progress.is_none();
-        is_written && !self.store.owes_tables() && producer.is_none_or(Producer::is_idle)
+        is_written && !self.store.has_unstored_metadata() && producer.is_none_or(Producer::is_idle)
     }
 }

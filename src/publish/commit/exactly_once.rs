@@ -45,7 +45,8 @@ impl ExactlyOnce {
 
     /// Whether there is a newer offset or a change of the outbox tables to store.
     fn has_unstored_offset(&self, position: &Position) -> bool {
-        position.lsn() > position.stored.map(|(at, _)| at.lsn()) || self.store.owes_tables()
+        position.lsn() > position.stored.map(|(at, _)| at.lsn())
+            || self.store.has_unstored_metadata()
     }
 }
 
@@ -118,7 +119,7 @@ impl Committer for ExactlyOnce {
         if producer.is_committing() || !producer.is_sound() {
             return None;
         }
-        if producer.is_cut() || position.is_commit_forced {
+        if producer.must_split_transaction() || position.is_commit_forced {
             return Some(Instant::now());
         }
         if is_mid_transaction(position, producer) {
@@ -164,7 +165,9 @@ impl Committer for ExactlyOnce {
     ) -> Result<Option<PositionRecord>, Failure> {
         match (position.reached, position.unfinished.read_but_last) {
             (Some(at), Some(behind))
-                if position.unfinished.is_open && producer.is_sound() && !producer.has_whole() =>
+                if position.unfinished.is_open
+                    && producer.is_sound()
+                    && !producer.has_complete_transaction() =>
             {
                 let committed = position.stored.filter(|(stored, _)| *stored == at);
                 let partial = committed.and_then(|(_, partial)| partial);
@@ -175,7 +178,9 @@ impl Committer for ExactlyOnce {
     }
 
     fn uncommitted(&self, producer: &Producer) -> Option<Aborted> {
-        let until = self.last_complete.filter(|_| producer.has_whole())?;
+        let until = self
+            .last_complete
+            .filter(|_| producer.has_complete_transaction())?;
         let by_kafka = !producer.is_sound();
         Some(Aborted { until, by_kafka })
     }

@@ -133,7 +133,7 @@ impl Pipeline {
         events: &mut impl EventSource,
     ) -> Result<(), Failure> {
         self.update_metrics();
-        if !self.sender.producer.has_whole() {
+        if !self.sender.producer.has_complete_transaction() {
             return events.with_keepalive(self.enqueue_held()).await;
         }
         let can_commit = self.sender.producer.has_only_complete();
