@@ -5,18 +5,11 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::database::ComparedDatabase;
-use super::row_security::policies_hide_nothing;
 use super::verdict::KeySides;
 use crate::config::internal::Reconciliation;
 use crate::config::{Query, Statement};
 use crate::error::Failure;
-
-/// For each outbox that the open transaction reads, also through views: the table in which `sql/cleanup.sql`
-/// records its cutoff, and whether any version of that file is installed.
-const CLEANUP_TABLES: &str = "SELECT DISTINCT to_regclass(relnamespace::regnamespace || '.walpost_cleanup'), \
-    EXISTS (SELECT FROM pg_proc WHERE proname = 'outbox_delete_older_than' AND pronamespace = relnamespace) \
-    FROM pg_locks JOIN pg_class ON oid = relation \
-    WHERE pid = pg_backend_pid() AND relname = 'outbox' AND has_schema_privilege(relnamespace, 'USAGE')";
+use crate::source::catalog::locked::{CLEANUP_TABLES, policies_hide_nothing};
 
 /// An event carries the start time of its transaction, and its business row often a later time from another
 /// clock. Rows just after the cutoff therefore count as before it: 1 % of the retention, at most 5 minutes.

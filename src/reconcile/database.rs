@@ -5,12 +5,12 @@ use std::collections::HashMap;
 use tokio_postgres::{Row, SimpleQueryRow};
 
 use super::key_type::KeyType;
-use super::row_security::policies_hide_nothing;
 use super::verdict::VersionedState;
 use crate::config::internal::Database;
 use crate::config::{Parameter, Query, Statement};
 use crate::error::Failure;
 use crate::postgres::{BACKEND, BlockingWatch, Prepared, Rows, Session};
+use crate::source::catalog::locked::policies_hide_nothing;
 
 /// Nothing is older.
 pub(super) const BEGINNING: &str = "-infinity";

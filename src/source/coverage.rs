@@ -10,7 +10,6 @@
 
 use tracing::info;
 
-use super::catalog::{SCHEMAS_SINCE, oid_array};
 use crate::error::Failure;
 use crate::postgres::{Session, is_refusal, sqlstate};
 
@@ -79,35 +78,6 @@ impl Coverage {
 }
 
 impl Session {
-    /// A value that changes with every table, schema and publication, and with the columns of `tables`.
-    /// It costs the server far less than a [`Coverage`].
-    pub(crate) async fn catalog_version(
-        &self,
-        tables: impl Iterator<Item = u32>,
-    ) -> Result<String, Failure> {
-        let tables = oid_array(tables);
-        let columns = format!("pg_attribute WHERE attrelid = ANY ({tables}) AND attnum > 0");
-        let mut catalogs = vec![
-            "pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't'",
-            "pg_namespace",
-            "pg_inherits",
-            "pg_publication",
-            "pg_publication_rel",
-            &columns,
-        ];
-        if self.version().await? / 10_000 >= SCHEMAS_SINCE {
-            catalogs.push("pg_publication_namespace");
-        }
-        // DDL writes a new row version with a new `xmin`, or deletes one.
-        let sum = |rows: &&str| {
-            format!("(SELECT count(*) || ':' || sum(hashtext(xmin::text)) FROM {rows})")
-        };
-        let sums: Vec<String> = catalogs.iter().map(sum).collect();
-        let sql = format!("SET LOCAL jit = off; SELECT ARRAY[{}]", sums.join(", "));
-        let row = self.row("look for changes in the catalog", &sql).await?;
-        Ok(row.get(0).unwrap_or_default().to_owned())
-    }
-
     /// Runs the changes of `coverage`, and returns the statements that succeeded. Once there is a slot,
     /// a rejected or blocked statement becomes a problem of its table, and the other tables continue.
     ///

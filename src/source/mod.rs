@@ -7,7 +7,6 @@ pub(crate) mod catalog;
 mod coverage;
 mod holder;
 mod identity;
-mod late_tables;
 mod lock;
 mod outbox_rows;
 mod outboxes;
@@ -32,10 +31,9 @@ mod temporary;
 mod tests;
 mod transaction;
 
-pub(crate) use catalog::SCHEMAS_SINCE;
+pub(crate) use catalog::{LateTable, SCHEMAS_SINCE};
 pub(crate) use coverage::Coverage;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
-pub(crate) use late_tables::LateTable;
 pub use lock::SetupLock;
 pub(crate) use outbox_rows::{
     CleanupSigns, ComparedTable, Condition, FoundRow, OutboxReader, RowColumns, RowDetails,

@@ -9,7 +9,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::catalog::{Publication, Table, oid_array, with_descendants};
+use super::catalog::changes::rewritten;
+use super::catalog::{Publication, Table};
 use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
 use crate::config::internal::{Database, SourceConnector};
@@ -224,11 +225,7 @@ impl SnapshotReader {
     /// Fails if the table, a partition or a child has got a new file since the snapshot was taken. After
     /// `ALTER TABLE` has rewritten a table, it looks empty to an older snapshot.
     async fn verify_not_rewritten(&mut self, oid: u32) -> Result<(), Failure> {
-        // The query sees `pg_class` as of the snapshot, and the function as it is now.
-        let sql = format!(
-            "SELECT 1 FROM pg_class WHERE oid IN ({}) AND relfilenode <> pg_relation_filenode(oid)",
-            with_descendants(&oid_array([oid]))
-        );
+        let sql = rewritten(oid);
         let attempt = self.attempt();
         match self.query(&attempt, &sql).await?.is_empty() {
             true => Ok(()),

@@ -2,9 +2,12 @@
 //!
 //! Reading the model takes no lock on a user's table, so it never waits behind a migration. That rules
 //! out `pg_publication_tables`, `pg_partition_tree`, and `pg_get_expr` with a table; what they return is
-//! derived here. The one exception is [`Session::row_filters`].
+//! derived here. The exceptions are [`Session::row_filters`] and [`Session::may_have_missed_rows`].
 
+pub(super) mod changes;
 mod facts;
+mod late_tables;
+pub(crate) mod locked;
 mod publication;
 mod table;
 #[cfg(test)]
@@ -16,6 +19,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::Failure;
 use crate::postgres::{Session, literal};
+pub(crate) use late_tables::LateTable;
 pub(crate) use publication::{Member, Publication, SCHEMAS_SINCE};
 pub(crate) use table::{Column, Table, TableName};
 
@@ -55,7 +59,7 @@ const COLUMNS: &str = "ARRAY(SELECT to_json(a) FROM (SELECT attname AS name, att
 
 /// An SQL expression: whether the policies of the table `c` let our role read every row. `pg_get_expr`
 /// prints a constant without the table.
-pub(crate) const POLICIES_ALLOW_ALL: &str = "(SELECT bool_or(polpermissive AND allows) \
+const POLICIES_ALLOW_ALL: &str = "(SELECT bool_or(polpermissive AND allows) \
     AND bool_and(polpermissive OR allows) FROM (SELECT polpermissive, \
     CASE WHEN polqual::text NOT LIKE '{CONST %' THEN false ELSE pg_get_expr(polqual, 0) = 'true' END AS allows \
     FROM pg_policy WHERE polrelid = c.oid AND polcmd IN ('r', '*') AND EXISTS (SELECT FROM unnest(polroles) r \

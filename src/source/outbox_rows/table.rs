@@ -10,7 +10,7 @@ use crate::config::RecoveryOptions;
 use crate::config::internal::{Router, SourceConnector};
 use crate::error::Failure;
 use crate::postgres::{Session, identifier, literal, number, qualified};
-use crate::source::catalog::{Publication, Table, TableName};
+use crate::source::catalog::{Publication, Table, TableName, changes};
 use crate::source::replication::first;
 use crate::source::row::Relation;
 use crate::source::snapshot::reject_row_security;
@@ -371,13 +371,7 @@ impl OutboxReader {
         members: Option<&[u32]>,
     ) -> Result<TableActivity, Failure> {
         let all: Vec<u32> = table.members.keys().copied().collect();
-        let sql = format!(
-            "SELECT bool_or(pg_stat_get_tuples_deleted(tableoid) > 0) OR pg_is_in_recovery(), \
-             bool_or(pg_stat_get_tuples_updated(tableoid) > 0) OR pg_is_in_recovery(), \
-             (array_agg(xid::text ORDER BY age(xid)) FILTER (WHERE is_replaced))[1] \
-             FROM (SELECT oid, xmin, relfilenode <> oid FROM pg_class) c (tableoid, xid, is_replaced) WHERE {}",
-            in_tables(members.unwrap_or(&all))
-        );
+        let sql = changes::activity(members.unwrap_or(&all));
         let rows = self.snapshot.query("read table statistics", &sql).await?;
         let xid = first(&rows, 2).and_then(|text| text.parse().ok());
         Ok(TableActivity {

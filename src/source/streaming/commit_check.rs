@@ -19,8 +19,9 @@ use tokio::time::{Instant, sleep};
 
 use super::Fallback;
 use crate::error::Failure;
-use crate::postgres::{Session, literal};
-use crate::source::{SCHEMAS_SINCE, StartOptions, synchronous};
+use crate::postgres::Session;
+use crate::source::catalog::changes::is_unchanged;
+use crate::source::{StartOptions, synchronous};
 
 /// A commit is streamed before it is visible, for as long as it waits for a synchronous standby.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -53,7 +54,7 @@ impl CommitCheck {
             with_epoch(&self.xid.to_string()),
             array(&self.subxids),
             with_epoch("xid"),
-            self.has_unchanged_catalog(options, version),
+            is_unchanged(&self.tables, self.has_rollback, options, version),
             synchronous::MATCHES
         );
         let deadline = Instant::now() + VISIBILITY_TIMEOUT;
@@ -71,57 +72,7 @@ impl CommitCheck {
         }
         Ok(Some(Fallback::UncheckedCommit))
     }
-
-    /// Until this commit is confirmed, the slot's `catalog_xmin` precedes every transaction that
-    /// overlapped it. No row that describes an outbox, or anything that it depends on, may be newer.
-    ///
-    /// A deleted row has no id, and shows as a table that is missing or not published. A partition
-    /// that was attached and dropped leaves nothing at all. The query locks no table.
-    fn has_unchanged_catalog(&self, options: &StartOptions, version: u32) -> String {
-        let schemas = match version / 10_000 >= SCHEMAS_SINCE {
-            true => "SELECT xmin, pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid",
-            false => "SELECT xmin, oid FROM pg_namespace WHERE false",
-        };
-        let known = options.ownership.all();
-        format!(
-            "SELECT (WITH RECURSIVE tables (id) AS (SELECT unnest({tables}::oid[])), \
-             members (writer, id) AS ({schemas} \
-               UNION ALL SELECT xmin, prrelid FROM pg_publication_rel WHERE prpubid = p.oid), \
-             objects (id) AS (TABLE tables UNION SELECT id FROM members UNION SELECT unnest(ARRAY( \
-               SELECT refobjid FROM pg_depend \
-                 WHERE classid IN ('pg_class'::regclass, 'pg_type'::regclass) AND objid = id \
-               UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = id \
-               UNION ALL SELECT typrelid FROM pg_type WHERE oid = id)) FROM objects) \
-             SELECT NOT EXISTS (SELECT FROM (SELECT p.xmin UNION ALL SELECT writer FROM members {writers} \
-               ) writers (xid) WHERE age(xid) BETWEEN 0 AND age(catalog_xmin)) \
-             AND NOT EXISTS (SELECT FROM tables LEFT JOIN pg_class t ON t.oid = id WHERE t.oid IS NULL \
-               OR relkind = 'r' AND NOT puballtables AND NOT EXISTS (SELECT FROM pg_class c, members m \
-                 WHERE c.oid = ANY (t.oid || ARRAY(SELECT pg_partition_ancestors(t.oid)::oid)) \
-                 AND m.id IN (c.oid, c.relnamespace))) \
-             AND NOT ({has_rollback} AND 'p' IN (SELECT relkind FROM pg_class WHERE oid = ANY (ids))) \
-             FROM (SELECT ARRAY(TABLE objects)) o (ids)) \
-             FROM pg_publication p, pg_replication_slots \
-             WHERE pubname = {publication} AND slot_name = {slot} AND catalog_xmin IS NOT NULL",
-            tables = array(self.tables.iter().chain(known.keys())),
-            writers = (CATALOGS
-                .map(|rows| format!("UNION ALL SELECT xmin FROM {rows} = ANY (ids)")))
-            .join(" "),
-            has_rollback = self.has_rollback,
-            publication = literal(&options.publication),
-            slot = literal(&options.slot)
-        )
-    }
 }
-
-/// The rows that describe a table, type or schema.
-const CATALOGS: [&str; 6] = [
-    "pg_class WHERE oid",
-    "pg_attribute WHERE attrelid",
-    "pg_inherits WHERE inhrelid",
-    "pg_type WHERE oid",
-    "pg_enum WHERE enumtypid",
-    "pg_namespace WHERE oid",
-];
 
 /// The 64-bit transaction id that is nearest to the snapshot's xmax, in SQL.
 fn with_epoch(xid: &str) -> String {

@@ -2,7 +2,7 @@
 
 use crate::error::Failure;
 use crate::kafka::murmur2;
-use crate::postgres::{Session, literal};
+use crate::postgres::Session;
 use crate::source::OutboxTable;
 
 const ROW_FILTERS_SINCE: u32 = 150_000;
@@ -53,21 +53,21 @@ impl Filter {
         session: &Session,
         table: &OutboxTable,
     ) -> Result<Option<String>, Failure> {
-        let table = table.qualified();
-        let sql = format!(
-            "SELECT pubname, pg_get_expr(prqual, prrelid) FROM pg_publication p \
-             JOIN pg_publication_rel ON prpubid = p.oid WHERE prrelid = {}::regclass \
-             AND pubinsert AND NOT pubupdate AND NOT pubdelete AND prattrs IS NULL ORDER BY 1",
-            literal(&table)
-        );
-        for row in session
-            .rows("look for the table's publication", &sql)
-            .await?
-        {
-            if let Some(condition) = row.get(1)
-                && plan(session, &table, condition).await? == self.plan
+        let Some(table) = session.table_named(&table.label()).await? else {
+            return Ok(None);
+        };
+        let mut publications = session.publications(None).await?;
+        publications.retain(|it| {
+            let member = it.tables.get(&table.oid);
+            it.inserts && !it.needs_identity && member.is_some_and(|it| it.column_list.is_none())
+        });
+        publications.sort_by(|a, b| a.name.cmp(&b.name));
+        for publication in publications {
+            let filters = session.row_filters(&publication, std::slice::from_ref(&table));
+            if let Some(condition) = filters.await?.get(&table.oid)
+                && plan(session, &table.qualified(), condition).await? == self.plan
             {
-                return Ok(row.get(0).map(str::to_owned));
+                return Ok(Some(publication.name));
             }
         }
         Ok(None)

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 use serde::Deserialize;
 
-use super::catalog::{Member, Publication, Table, oid_array, with_descendants};
+use super::{Member, Publication, Table, oid_array, with_descendants};
 use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::postgres::{Session, is_refusal, literal};

@@ -1,0 +1,113 @@
+//! Queries for changes that the model cannot show. They read the `xmin` of catalog rows, or the files and
+//! statistics of tables.
+
+use super::{SCHEMAS_SINCE, oid_array, with_descendants};
+use crate::error::Failure;
+use crate::postgres::{Session, literal};
+use crate::source::StartOptions;
+
+impl Session {
+    /// A value that changes with every table, schema and publication, and with the columns of `tables`.
+    /// It costs the server far less than a [`Coverage`](crate::source::Coverage).
+    pub(crate) async fn catalog_version(
+        &self,
+        tables: impl Iterator<Item = u32>,
+    ) -> Result<String, Failure> {
+        let tables = oid_array(tables);
+        let columns = format!("pg_attribute WHERE attrelid = ANY ({tables}) AND attnum > 0");
+        let mut catalogs = vec![
+            "pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't'",
+            "pg_namespace",
+            "pg_inherits",
+            "pg_publication",
+            "pg_publication_rel",
+            &columns,
+        ];
+        if self.version().await? / 10_000 >= SCHEMAS_SINCE {
+            catalogs.push("pg_publication_namespace");
+        }
+        // DDL writes a new row version with a new `xmin`, or deletes one.
+        let sum = |rows: &&str| {
+            format!("(SELECT count(*) || ':' || sum(hashtext(xmin::text)) FROM {rows})")
+        };
+        let sums: Vec<String> = catalogs.iter().map(sum).collect();
+        let sql = format!("SET LOCAL jit = off; SELECT ARRAY[{}]", sums.join(", "));
+        let row = self.row("look for changes in the catalog", &sql).await?;
+        Ok(row.get(0).unwrap_or_default().to_owned())
+    }
+}
+
+/// A query for whether the catalog of `tables` is unchanged.
+///
+/// Until a streamed commit is confirmed, the slot's `catalog_xmin` precedes every transaction that
+/// overlapped it. No row that describes an outbox, or anything that it depends on, may be newer.
+///
+/// A deleted row has no id, and shows as a table that is missing or not published. A partition
+/// that was attached and dropped leaves nothing at all. The query locks no table.
+pub(in crate::source) fn is_unchanged(
+    tables: &[u32],
+    has_rollback: bool,
+    options: &StartOptions,
+    version: u32,
+) -> String {
+    let schemas = match version / 10_000 >= SCHEMAS_SINCE {
+        true => "SELECT xmin, pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid",
+        false => "SELECT xmin, oid FROM pg_namespace WHERE false",
+    };
+    let known = options.ownership.all();
+    format!(
+        "SELECT (WITH RECURSIVE tables (id) AS (SELECT unnest({tables})), \
+         members (writer, id) AS ({schemas} \
+           UNION ALL SELECT xmin, prrelid FROM pg_publication_rel WHERE prpubid = p.oid), \
+         objects (id) AS (TABLE tables UNION SELECT id FROM members UNION SELECT unnest(ARRAY( \
+           SELECT refobjid FROM pg_depend \
+             WHERE classid IN ('pg_class'::regclass, 'pg_type'::regclass) AND objid = id \
+           UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = id \
+           UNION ALL SELECT typrelid FROM pg_type WHERE oid = id)) FROM objects) \
+         SELECT NOT EXISTS (SELECT FROM (SELECT p.xmin UNION ALL SELECT writer FROM members {writers} \
+           ) writers (xid) WHERE age(xid) BETWEEN 0 AND age(catalog_xmin)) \
+         AND NOT EXISTS (SELECT FROM tables LEFT JOIN pg_class t ON t.oid = id WHERE t.oid IS NULL \
+           OR relkind = 'r' AND NOT puballtables AND NOT EXISTS (SELECT FROM pg_class c, members m \
+             WHERE c.oid = ANY (t.oid || ARRAY(SELECT pg_partition_ancestors(t.oid)::oid)) \
+             AND m.id IN (c.oid, c.relnamespace))) \
+         AND NOT ({has_rollback} AND 'p' IN (SELECT relkind FROM pg_class WHERE oid = ANY (ids))) \
+         FROM (SELECT ARRAY(TABLE objects)) o (ids)) \
+         FROM pg_publication p, pg_replication_slots \
+         WHERE pubname = {publication} AND slot_name = {slot} AND catalog_xmin IS NOT NULL",
+        tables = oid_array(tables.iter().chain(known.keys()).copied()),
+        writers = (CATALOGS.map(|rows| format!("UNION ALL SELECT xmin FROM {rows} = ANY (ids)")))
+            .join(" "),
+        publication = literal(&options.publication),
+        slot = literal(&options.slot)
+    )
+}
+
+/// The rows that describe a table, type or schema.
+const CATALOGS: [&str; 6] = [
+    "pg_class WHERE oid",
+    "pg_attribute WHERE attrelid",
+    "pg_inherits WHERE inhrelid",
+    "pg_type WHERE oid",
+    "pg_enum WHERE enumtypid",
+    "pg_namespace WHERE oid",
+];
+
+/// A query with a row if the table, a partition or a child has a newer file than the snapshot shows. It
+/// sees `pg_class` as of the snapshot, and the function as it is now.
+pub(in crate::source) fn rewritten(oid: u32) -> String {
+    format!(
+        "SELECT 1 FROM pg_class WHERE oid IN ({}) AND relfilenode <> pg_relation_filenode(oid)",
+        with_descendants(&oid_array([oid]))
+    )
+}
+
+/// A query for the fields of a [`TableActivity`](crate::source::TableActivity).
+pub(in crate::source) fn activity(tables: &[u32]) -> String {
+    format!(
+        "SELECT bool_or(pg_stat_get_tuples_deleted(oid) > 0) OR pg_is_in_recovery(), \
+         bool_or(pg_stat_get_tuples_updated(oid) > 0) OR pg_is_in_recovery(), \
+         (array_agg(xmin::text ORDER BY age(xmin)) FILTER (WHERE relfilenode <> oid))[1] \
+         FROM pg_class WHERE oid = ANY ({})",
+        oid_array(tables.iter().copied())
+    )
+}
