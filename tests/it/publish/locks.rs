@@ -60,3 +60,29 @@ fn a_lock_on_an_idle_partition_does_not_delay_delivery() {
     );
     delivers_while_locked(scene, "outbox", "outbox_1");
 }
+
+#[test]
+#[ignore = "extended"]
+fn a_lock_on_an_outbox_with_a_row_filter_does_not_delay_a_late_table() {
+    let mut scene = private_scene();
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "create publication {name} for table outbox where (aggregateid <> '') with (publish = 'insert')"
+    ));
+    let connector = scene
+        .connector()
+        .set("table.include.list", "public.outbox.*")
+        .set("publication.autocreate.mode", "disabled");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("outbox_late");
+    walpost.wait_streaming();
+    scene.sql("create table outbox_late (like outbox including all)");
+
+    let mut migration = scene.connect();
+    migration.batch_execute("begin; lock table outbox").unwrap();
+    scene.sql(&format!("alter publication {name} add table outbox_late"));
+    scene.sql(
+        "insert into outbox_late (aggregatetype, aggregateid, payload) values ('order', 'k', '{}')",
+    );
+    scene.tail("order").within(1, Duration::from_secs(20));
+    migration.batch_execute("rollback").unwrap();
+}
