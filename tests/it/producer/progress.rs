@@ -198,18 +198,16 @@ fn resuming_after_a_non_transactional_message_skips_no_transaction() {
 #[test]
 #[ignore = "extended"]
 fn a_stalled_attempt_starts_over_with_new_clients() {
-    const INIT_PRODUCER_ID: i16 = 22;
     const NOT_LEADER_OR_FOLLOWER: i16 = 6;
     let mut scene = Scene::new("progress");
     let (connector, topic) = (streaming(&mut scene), scene.topic("order"));
     scene.kafka.create_topic(&topic, 1, &[]);
-    let (gateway, mut producers) = (Gateway::to(&scene.kafka), 0);
-    gateway.set(move |request| {
-        producers += u32::from(request.api() == INIT_PRODUCER_ID);
-        match request.api() == PRODUCE && request.contains(&topic) && producers < 2 {
-            true => Action::Reject(topic.clone(), NOT_LEADER_OR_FOLLOWER),
-            false => Action::Forward,
+    let (gateway, mut first) = (Gateway::to(&scene.kafka), None);
+    gateway.set(move |request| match request.producer_to(&topic) {
+        Some(id) if first.get_or_insert_with(|| id.to_vec()).as_slice() == id => {
+            Action::Reject(topic.clone(), NOT_LEADER_OR_FOLLOWER)
         }
+        _ => Action::Forward,
     });
     let worker = scene
         .worker()

@@ -250,10 +250,12 @@ fn a_quota_does_not_let_events_expire_in_the_queue() {
     // Almost late when they are read, so that the wait in the queue decides.
     scene.sql("select pg_sleep(9)");
     let mut walpost = walpost.again().allowing("");
-    let mut readable = BTreeSet::new();
+    let (mut readable, mut last_read_ms) = (BTreeSet::new(), now_ms());
     wait::until("all arrive within the retention", 3 * wait::SOON, || {
-        let records = tail.drain(Duration::from_millis(100)).into_iter();
-        let young = records.filter(|record| now_ms() - record.timestamp.unwrap() < 24_000);
+        // A record may arrive just in time, so the delay of this reader must not add to its age.
+        let absent_ms = std::mem::replace(&mut last_read_ms, now_ms());
+        let records = tail.drain_to_end().into_iter();
+        let young = records.filter(|record| absent_ms - record.timestamp.unwrap() < 24_000);
         readable.extend(young.map(|record| record.key));
         readable.len() == 90
     });

@@ -128,6 +128,18 @@ impl Gateway {
 impl Request {
     /// Topic and partition of a Produce request. librdkafka sends one partition per request.
     pub(crate) fn produces_to(&self) -> Option<(&str, i32)> {
+        self.produced()
+            .map(|(topic, partition, _)| (topic, partition))
+    }
+
+    /// The producer id in the record batch of a Produce request for `topic`.
+    pub(crate) fn producer_to(&self, topic: &str) -> Option<&[u8]> {
+        const PRODUCER_ID: std::ops::Range<usize> = 43..51;
+        let (_, _, batch) = self.produced().filter(|(name, ..)| *name == topic)?;
+        Some(&batch[PRODUCER_ID])
+    }
+
+    fn produced(&self) -> Option<(&str, i32, &[u8])> {
         if self.api() != PRODUCE {
             return None;
         }
@@ -141,6 +153,7 @@ impl Request {
         assert_eq!(reader.length(), 1, "topics of a Produce request");
         let topic = reader.string();
         assert_eq!(reader.length(), 1, "partitions of a Produce request");
-        Some((topic, reader.i32()))
+        let (partition, size) = (reader.i32(), reader.length());
+        Some((topic, partition, reader.take(size)))
     }
 }
