@@ -273,7 +273,11 @@ fn suggest(settings: &Settings, name: &str, scope_of: ScopeOf) -> Option<String>
         let named = family.properties.iter().filter(|it| !it.name.contains('<'));
         known.extend(named.map(|it| (format!("{prefix}{}", it.name), it.status == Status::Works)));
     }
-    let is_known = |name: &str| scope_of(settings, name).find(name).is_some();
+    // A template also matches names that the file cannot use, such as a source's consumer settings.
+    let is_known = |name: &str| {
+        let property = scope_of(settings, name).find(name);
+        property.is_some_and(|it| !it.name.contains('<'))
+    };
     // Only a source has the names of Debezium 1.x.
     let is_legacy =
         |name: &str| legacy::names().any(|it| it == name) && is_known("table.include.list");

@@ -34,7 +34,7 @@ fn suggestions_for_a_source() {
         database.username>database.user postgres.user>database.user connection.username>database.user
         database.name>database.dbname database.db>database.dbname dbname>database.dbname
         database.pass>database.password database.passwd>database.password password>database.password
-        database.hostnmae>database.hostname databse.prot>database.port database.ssl.mode>database.sslmode
+        database.hostnmae>database.hostname databse.prot>database.port database.db.name>database.dbname
         DATABASE_HOSTNAME>database.hostname Slot.Name>slot.name slot_name>slot.name slotName>slot.name
         slot>slot.name slot.drop_on_stop>slot.drop.on.stop publication>publication.name
         bootstrap.server>bootstrap.servers kafka.bootstrap.servers>bootstrap.servers
