@@ -55,6 +55,7 @@ pub(super) async fn list(
         failed: error.is_some(),
         summary: error.unwrap_or_else(|| match pending {
             0 => "No pending records.".to_owned(),
+            1 => "1 pending.".to_owned(),
             _ if pending > listed => {
                 format!("{} pending; these are the oldest {listed}.", count(pending))
             }

@@ -18,9 +18,10 @@ function turn(from, to) {
         return;
     }
     if (from.nodeName === "DETAILS") to.open = from.open;
-    for (const { name } of [...from.attributes]) if (!to.hasAttribute(name)) from.removeAttribute(name);
     for (const { name, value } of to.attributes) if (from.getAttribute(name) !== value) from.setAttribute(name, value);
-    if (!to.hasAttribute("data-keep")) turnChildren(from, to);
+    if (to.hasAttribute("data-keep")) return;
+    for (const { name } of [...from.attributes]) if (!to.hasAttribute(name)) from.removeAttribute(name);
+    turnChildren(from, to);
 }
 
 /** Children with an id keep their element wherever they go. */

@@ -138,12 +138,8 @@ fn figures(figures: &Figures) -> Vec<Figure> {
         ));
     }
     if figures.dead_letters.topic.is_some() {
-        let written = figures.dead_letters.written.values().sum();
-        shown.push(figure(
-            "Dead letters",
-            count(written),
-            "since start".to_owned(),
-        ));
+        let pending = figures.dead_letters.pending.map_or_else(unknown, count);
+        shown.push(figure("Dead letters", pending, "pending".to_owned()));
     }
     shown.extend(figures.verification.as_ref().map(missing_events));
     let recoveries = figures.recoveries.as_ref();

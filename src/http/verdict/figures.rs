@@ -106,7 +106,6 @@ pub(crate) struct DeadLetters {
     pub(crate) pending_error: Option<String>,
     #[serde(default)]
     pub(crate) lost: u64,
-    pub(crate) written: BTreeMap<String, u64>,
     pub(crate) blocked_aggregates: Option<u64>,
     pub(crate) blocking_letters: Option<u64>,
 }
