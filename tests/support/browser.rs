@@ -98,29 +98,44 @@ impl Browser {
         })
     }
 
-    /// The WebDriver path of the first element that `selector` takes.
+    /// The first element that `selector` takes.
     #[track_caller]
-    fn element(&self, selector: &str) -> String {
-        let wanted = json!({ "using": "css selector", "value": selector });
-        let found = self.command("element", &wanted);
-        let id = found
+    fn find(&self, selector: &str) -> Value {
+        self.command(
+            "element",
+            &json!({ "using": "css selector", "value": selector }),
+        )
+    }
+
+    #[track_caller]
+    fn act(&self, element: &Value, action: &str, body: &Value) {
+        let id = element
             .as_object()
-            .and_then(|found| found.values().next()?.as_str());
-        format!("element/{}", id.expect("an element"))
+            .and_then(|it| it.values().next()?.as_str());
+        self.command(
+            &format!("element/{}/{action}", id.expect("an element")),
+            body,
+        );
     }
 
     /// Clicks as a mouse would, so the element must be visible.
     #[track_caller]
     pub(crate) fn click(&self, selector: &str) {
-        self.command(&format!("{}/click", self.element(selector)), &json!({}));
+        self.click_element(&self.find(selector));
+    }
+
+    /// Clicks an element that [`Browser::run`] has returned.
+    #[track_caller]
+    pub(crate) fn click_element(&self, element: &Value) {
+        self.act(element, "click", &json!({}));
     }
 
     /// Replaces the text of an input by typing.
     #[track_caller]
     pub(crate) fn fill(&self, selector: &str, text: &str) {
-        let element = self.element(selector);
-        self.command(&format!("{element}/clear"), &json!({}));
-        self.command(&format!("{element}/value"), &json!({ "text": text }));
+        let element = self.find(selector);
+        self.act(&element, "clear", &json!({}));
+        self.act(&element, "value", &json!({ "text": text }));
     }
 
     /// The window's size, and whether its user likes it dark.

@@ -45,18 +45,14 @@ pub(super) fn inspect(browser: &Browser, name: &str) {
 /// The button with this label, in the row of this connector or in the dialog that asks.
 pub(super) fn press(browser: &Browser, label: &str) {
     let find = format!(
-        "for (const button of document.querySelectorAll('button')) {{
-             button.removeAttribute('data-test');
-             if (button.textContent === '{label}' && button.checkVisibility() && !button.disabled
-                 && (!document.querySelector('dialog[open]') || button.closest('dialog[open]')))
-                 button.dataset.test = '';
-         }}
-         return document.querySelectorAll('[data-test]').length > 0"
+        "const scope = document.querySelector('dialog[open]') ?? document;
+         return [...scope.querySelectorAll('button')].find((button) =>
+             button.textContent === '{label}' && button.checkVisibility() && !button.disabled)"
     );
-    wait::until(&format!("a button {label:?}"), wait::SOON, || {
-        browser.run(&find) == true
+    let button = wait::value(&format!("a button {label:?}"), wait::SOON, || {
+        Some(browser.run(&find)).filter(Value::is_object)
     });
-    browser.click("[data-test]");
+    browser.click_element(&button);
 }
 
 #[test]
@@ -105,10 +101,11 @@ fn a_fleet_shows_the_worst_first_and_what_can_be_done() {
     let mut walpost =
         Walpost::start(&scene.worker(), &fleet.iter().collect::<Vec<_>>()).allowing("");
     browser.open(&address(&mut walpost));
+    // Until its topic exists, the sink is stalled too.
+    scene.event("k", 1);
     browser.wait_text("h1", "billing was stopped by an error", wait::SOON);
     let first = browser.wait_text(".connector", "table.include.list", wait::SOON);
     assert!(first.starts_with("billing"), "{first}");
-    scene.event("k", 1);
     browser.wait_text("#connector-orders", "Dead letters\n1", wait::SOON);
     browser.wait_text("#connector-orders-check", "MISSING_EVENT 1", wait::SOON);
     browser.wait_text("#connector-order-view .figures", "now", wait::SOON);
