@@ -59,6 +59,8 @@ fn block(text: &str) -> String {
                 .collect();
             format!("<pre>{}</pre>", lines.join("\n"))
         }
+        // A paragraph or table within a step.
+        "" => block(&Vec::from_iter(text.lines().map(str::trim_start)).join("\n")),
         "#" | "##" | "###" | "####" => {
             let id = content.to_lowercase().replace(' ', "-");
             let id = id.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "");
