@@ -5,7 +5,7 @@ use super::connector::{is_reconciliation, is_sink};
 use super::converters::CONVERTERS;
 use super::files::Pairs;
 use super::problem::Findings;
-use super::properties::{Status, WORKER, families};
+use super::properties::{KAFKA, LIBRDKAFKA, Status, WORKER, families};
 use super::settings::{Setting, Settings};
 use super::validated::Transform;
 use super::written::{MASK, hides};
@@ -97,6 +97,9 @@ fn defaults(mut set: Settings, inherits: impl Fn(&str) -> bool) -> Vec<(&'static
     let mut groups = Vec::new();
     for family in families() {
         let mut pairs = Pairs::new();
+        let is_workers = [&WORKER, &KAFKA, &LIBRDKAFKA]
+            .into_iter()
+            .any(|it| std::ptr::eq(it, family));
         let working = (family.properties.iter())
             .filter(|it| it.status == Status::Works && !it.default.is_empty())
             .filter(|it| !it.name.contains('<'));
@@ -109,8 +112,7 @@ fn defaults(mut set: Settings, inherits: impl Fn(&str) -> bool) -> Vec<(&'static
                 let first = scope.iter().find(|it| it.find(property.name).is_some());
                 let applies = found == *prefix
                     && first.is_some_and(|first| std::ptr::eq(*first, family))
-                    && (inherits(&name)
-                        || !belongs_to_worker(&name) && !std::ptr::eq(family, &WORKER));
+                    && (!is_workers || inherits(&name));
                 if applies && set.get(&name).is_none() {
                     pairs.push((name, property.default.to_owned()));
                 }
