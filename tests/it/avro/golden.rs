@@ -137,11 +137,13 @@ fn records_and_schemas_match_debezium() {
             "{} is not recorded",
             case.name
         );
-        let (scene, connector) = case.prepare();
+        let (mut scene, connector) = case.prepare();
+        let sentinel = scene.position();
         let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("");
         let mut tail = Tail::new(&scene.kafka.bootstrap(), &[&case.topic()]);
         wait::until(&case.name, LONG, || {
-            !walpost.is_running() || tail.now().len() >= case.rows.len()
+            !walpost.is_running()
+                || (tail.now().len() >= case.rows.len() && scene.confirmed() >= Some(sentinel))
         });
         let found = case.read(&scene);
         let code = (!walpost.is_running()).then(|| walpost.wait_exit(LONG).code().unwrap());

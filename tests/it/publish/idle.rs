@@ -72,6 +72,17 @@ fn a_frozen_kafka_holds_the_slot_before_the_waiting_row() {
             lag("received") < lag("confirmed")
         },
     );
+    // The sentinel: a status update that follows all these commits.
+    let now = scene.number("select (extract(epoch from clock_timestamp()) * 1e6)::bigint");
+    let replied = format!(
+        "select max(extract(epoch from reply_time) * 1e6)::bigint from pg_stat_replication
+         join pg_replication_slots on active_pid = pid where slot_name = '{}'",
+        scene.name
+    );
+    wait::until("a status update", wait::SOON, || {
+        scene.number(&replied) > now
+    });
+    assert!(scene.confirmed().unwrap() < end);
     walpost.kill();
     scene.kafka.thaw();
     let mut walpost = walpost.again();

@@ -1,7 +1,5 @@
 //! `apply.versions`: events take effect in the order of their versions.
 
-use std::time::Duration;
-
 use crate::sink::{EFFECT, Writer, scene, sink};
 use crate::support::{Scene, Walpost, consumer, wait};
 
@@ -108,8 +106,7 @@ fn a_snapshot_passes_over_older_ones() {
     writer.flush();
     let connector = sink(&scene, EFFECT).set("apply.versions", "snapshot");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
-    expect(&mut scene, "A", &[2, 5, 7]);
-    std::thread::sleep(Duration::from_millis(100));
+    // Version 7 is the last record, so it is the sentinel for the older ones.
     expect(&mut scene, "A", &[2, 5, 7]);
     walpost.stop();
 }
