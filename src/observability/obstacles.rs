@@ -230,7 +230,7 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     let lookup = (board.awaited_topic.as_ref())
         .map(|topic| format!("topic {topic:?} has not been found yet"));
     let delivery = match (kafka, lookup.as_deref()) {
-        (None, Some(lookup)) => ("waiting for a topic", Some(lookup), OF_LOOKUP),
+        (None, Some(lookup)) => ("waiting for kafka", Some(lookup), OF_LOOKUP),
         _ => ("waiting for kafka", kafka, OF_KAFKA),
     };
     let stored = match reporter.about.offsets.starts_with("topic") {

@@ -32,16 +32,23 @@ fn a_missing_topic_is_named_until_it_is_created() {
     let topic = scene.topic("order");
     let worker = scene.worker();
     let mut source = Walpost::start(&worker, &[&scene.connector()]).allowing("");
-    source.wait_ready();
+    // A slow start is an obstacle too.
+    scene.kafka.create_topic(&scene.topic("other"), 1, &[]);
+    source.wait_streaming();
+    scene.events("other", "k", 1, 1);
+    scene.tail("other").at_least(1);
+    wait::until("all is well", wait::SOON, || {
+        obstacles(&mut source).is_empty()
+    });
     scene.event("k", 1);
     let is_named = |walpost: &mut Walpost, remedy: &str| {
         let found = obstacles(walpost);
         !found.is_empty() && found.iter().all(|it| names(it, &topic, remedy))
     };
-    wait::until("the first attempt names the topic", wait::SOON, || {
-        !obstacles(&mut source).is_empty()
+    let first = wait::value("the first attempt has an obstacle", wait::SOON, || {
+        obstacles(&mut source).into_iter().next()
     });
-    assert!(is_named(&mut source, "topic.creation"));
+    assert!(names(&first, &topic, "topic.creation"), "{first}");
     source.wait_readiness(503);
     wait::throughout("the cause stays", Duration::from_secs(15), || {
         is_named(&mut source, "topic.creation") && source.get("/health/ready").status == 503
