@@ -240,7 +240,10 @@ impl Pipeline {
     pub(in crate::publish) fn update_metrics(&mut self) {
         let (waits, error) = (self.waits_for_kafka(), self.kafka_error());
         self.sender.update_metrics(waits, error);
-        self.sender.report_awaited_topic(self.held_topic());
+        // A failed lookup releases its record, and its topic must stay named until the error is reported.
+        if waits {
+            self.sender.report_awaited_topic(self.held_topic());
+        }
     }
 
     /// The Kafka client's last error, while something waits for Kafka. Otherwise the error may be
