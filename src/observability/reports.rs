@@ -213,4 +213,14 @@ pub(crate) struct DeadLetterCount {
     pub(crate) lost: u64,
     /// Why `pending` is unknown.
     pub(crate) error: Option<String>,
+    /// When this process last dead-lettered an event.
+    pub(crate) written_at: Option<Instant>,
+}
+
+impl DeadLetterCount {
+    /// Whether there is no result yet, or it may lack the latest record. Counts are up to 8 s apart.
+    pub(super) fn is_outdated(&self, now: super::clock::Now) -> bool {
+        let is_recent = |at| now.since(at) < Duration::from_secs(10);
+        self.error.is_none() && (self.pending.is_none() || self.written_at.is_some_and(is_recent))
+    }
 }

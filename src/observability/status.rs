@@ -202,6 +202,7 @@ struct DeadLetterStatus {
     blocking_letters: Option<usize>,
     pending: Option<u64>,
     pending_error: Option<String>,
+    counting: bool,
     lost: u64,
 }
 
@@ -294,6 +295,8 @@ impl ConnectorStatus {
                 blocking_letters: board.blocked_now().map(|blocked| blocked.letters),
                 pending: board.dead_letter_count.pending,
                 pending_error: board.dead_letter_count.error.clone(),
+                counting: reporter.about.dead_letters.is_some()
+                    && board.dead_letter_count.is_outdated(now),
                 lost: board.dead_letter_count.lost,
             },
             reconciliation: board.reconciled.as_ref().map(|last| ReconciliationStatus {

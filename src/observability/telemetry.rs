@@ -214,6 +214,7 @@ impl Telemetry {
     /// An event went to the dead-letter topic, for `cause` (a fixed word, never data).
     pub fn dead_letter(&self, cause: &'static str) {
         *self.reporter.dead_letters().entry(cause).or_default() += 1;
+        self.reporter.board().dead_letter_count.written_at = Some(Instant::now());
     }
 
     /// The number of pending dead-letter records, or why it is unknown.

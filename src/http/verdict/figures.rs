@@ -105,6 +105,8 @@ pub(crate) struct DeadLetters {
     pub(crate) pending: Option<u64>,
     pub(crate) pending_error: Option<String>,
     #[serde(default)]
+    pub(crate) counting: bool,
+    #[serde(default)]
     pub(crate) lost: u64,
     pub(crate) blocked_aggregates: Option<u64>,
     pub(crate) blocking_letters: Option<u64>,

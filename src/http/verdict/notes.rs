@@ -221,7 +221,11 @@ fn pending_dead_letters(letters: &DeadLetters) -> Option<Note> {
     const RUNBOOK: &str = "alerts.md#walpostdeadletters";
     // The connector knows its blocking records before they are counted.
     let pending = letters.pending.max(letters.blocking_letters).unwrap_or(0);
-    if pending == 0 {
+    if pending == 0 && letters.counting {
+        return Some(
+            Note::new("Counting dead letters", "Wait a moment.", RUNBOOK).at(Level::Waiting),
+        );
+    } else if pending == 0 {
         let cause = letters.pending_error.as_ref()?;
         let remedy =
             "Records may be pending. “walpost dlq list” needs the same access to the topic.";

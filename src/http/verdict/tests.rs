@@ -216,3 +216,21 @@ fn every_runbook_is_a_heading_of_the_manual() {
         assert!(headings.any(is_target), "{file}.md#{anchor}");
     }
 }
+
+#[test]
+fn all_is_not_well_before_the_latest_dead_letter_can_have_been_counted() {
+    let observability = Observability::new();
+    let telemetry = observability.connector(About {
+        dead_letters: Some("dlq".to_owned()),
+        ..about("orders", Direction::Source)
+    });
+    telemetry.state(Doing::Streaming);
+    let now = || level(&own(&observability)[0]);
+    assert_eq!(now(), Level::Waiting);
+    telemetry.dead_letters_pending(Ok(0));
+    assert_eq!(now(), Level::Good);
+    telemetry.dead_letter("poison");
+    assert_eq!(now(), Level::Waiting);
+    telemetry.dead_letters_pending(Ok(1));
+    assert_eq!(now(), Level::Look);
+}
