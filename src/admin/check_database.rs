@@ -97,30 +97,34 @@ async fn cleanup(
         Ok(signs) => signs,
         Err(failure) => return Some(Outcome::NotChecked(failure.to_string())),
     };
-    let fits_kit = state.name.1 == "outbox" && state.column("created_at").is_some();
+    let is_polled = marking.is_some() || connector.recovery.unsent_condition.is_some();
+    let has_kit_columns = ["created_at", "aggregateid"].map(|it| state.column(it).is_some());
+    // The kit deletes by age alone, so it would also delete unsent rows.
+    let fits_kit = state.name.1 == "outbox" && has_kit_columns == [true; 2] && !is_polled;
     let has_partitions = state.partitioned || state.has_children;
     match is_cleaned(&signs, has_partitions, fits_kit) {
         Some(true) => return None,
-        None => return not_checked("too young to show a cleanup; make sure that one is scheduled"),
+        None => return not_checked("no cleanup has run yet; make sure that one is scheduled"),
         Some(false) => {}
     }
-    let remedy = match (fits_kit, state.partitioned) {
-        (true, false) => {
+    let remedy = match (fits_kit, is_polled, signs.oldest_days) {
+        (true, ..) => {
             "install sql/cleanup.sql, and schedule CALL outbox_delete_older_than(interval '3 days')"
         }
-        (true, true) => {
-            "install sql/cleanup.sql, and schedule SELECT \
-             outbox_drop_partitions_older_than(interval '3 days')"
+        (_, true, _) => "schedule a job that deletes only rows that are marked as sent",
+        (.., Some(_)) => "schedule a job that deletes old rows or drops old partitions",
+        (.., None) => {
+            "add the column created_at timestamptz NOT NULL DEFAULT now(), and schedule a job that \
+             deletes old rows"
         }
-        (false, true) => "schedule a job that drops old partitions",
-        (false, false) => "schedule a job that deletes old rows",
     };
     let age = (signs.oldest_days.filter(|days| *days >= OLD_DAYS))
         .map_or_else(String::new, |days| {
             format!(", which has rows from {days:.0} days ago")
         });
     Some(Outcome::Warning(format!(
-        "nothing seems to clean table {label}{age}, and walpost does not delete published rows; {remedy}"
+        "nothing seems to clean table {label}{age}, and walpost does not delete published rows; \
+         once the connector has delivered the existing rows, {remedy}"
     )))
 }
 
@@ -131,12 +135,16 @@ fn is_cleaned(signs: &CleanupSigns, has_partitions: bool, fits_kit: bool) -> Opt
     let has_deletes = signs.deleted > 0.0;
     // A few deletes by hand are no cleanup.
     let has_many_deletes = has_deletes && signs.deleted * 100.0 >= signs.inserted;
-    match (is_old, signs.ran_days_ago) {
+    match (is_old, signs.last_run) {
         _ if !signs.has_rows => Some(true),
-        (Some(true), Some(days)) => Some(days <= MONTH_DAYS + 1.0),
+        // Rows can be older than the cutoff by the span of a partition.
+        (Some(true), Some((days_ago, cutoff_days))) => Some(
+            days_ago <= MONTH_DAYS + 1.0
+                && signs.oldest_days <= Some(cutoff_days + MONTH_DAYS + 1.0),
+        ),
         (Some(true), None) => Some(has_many_deletes),
-        _ if has_deletes || signs.is_installed => Some(true),
-        _ if has_partitions => None,
+        _ if has_deletes || signs.last_run.is_some() => Some(true),
+        _ if signs.is_installed || has_partitions => None,
         (Some(false), _) if !fits_kit => None,
         _ => Some(false),
     }
@@ -155,9 +163,9 @@ mod tests {
             inserted: 1000.0,
             ..CleanupSigns::default()
         };
-        let installed = |oldest_days, ran_days_ago| CleanupSigns {
+        let installed = |oldest_days, last_run| CleanupSigns {
             is_installed: true,
-            ran_days_ago,
+            last_run,
             ..rows(Some(oldest_days), 0.0)
         };
         // The signs, whether the table has partitions, whether it fits the kit, and the result.
@@ -172,10 +180,17 @@ mod tests {
             (rows(Some(90.0), 100.0), false, false, Some(true)),
             (rows(None, 0.0), false, false, Some(false)),
             (rows(None, 1.0), false, false, Some(true)),
-            (installed(0.1, None), false, true, Some(true)),
+            (installed(0.1, None), false, true, None),
+            (installed(0.1, Some((0.0, 3.0))), false, true, Some(true)),
             (installed(8.0, None), false, true, Some(false)),
-            (installed(90.0, Some(1.0)), true, true, Some(true)),
-            (installed(90.0, Some(60.0)), false, true, Some(false)),
+            (installed(90.0, Some((1.0, 61.0))), true, true, Some(true)),
+            (installed(90.0, Some((1.0, 4.0))), true, true, Some(false)),
+            (
+                installed(90.0, Some((60.0, 90.0))),
+                false,
+                true,
+                Some(false),
+            ),
         ] {
             let found = is_cleaned(&signs, has_partitions, fits_kit);
             assert_eq!(found, expected, "{signs:?} {has_partitions} {fits_kit}");

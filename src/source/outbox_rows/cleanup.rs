@@ -15,8 +15,8 @@ pub(crate) struct CleanupSigns {
     pub(crate) inserted: f64,
     /// `sql/cleanup.sql` is installed in the table's schema.
     pub(crate) is_installed: bool,
-    /// How long ago it has last recorded a cutoff.
-    pub(crate) ran_days_ago: Option<f64>,
+    /// How many days ago it has last recorded a cutoff, and the age of that cutoff.
+    pub(crate) last_run: Option<(f64, f64)>,
 }
 
 impl Session {
@@ -52,15 +52,17 @@ impl Session {
             // The kit cleans only this table. A job that drops partitions may record its cutoff too.
             is_installed: row.get(4).is_some()
                 && (table.state.name.1 == "outbox" || table.state.partitioned),
-            ran_days_ago: None,
+            last_run: None,
         };
         if signs.is_installed {
             let sql = format!(
-                "{LIMIT}; SELECT {} FROM {cutoffs}",
-                days("max(recorded_at)")
+                "{LIMIT}; SELECT {}, {} FROM {cutoffs}",
+                days("max(recorded_at)"),
+                days("max(cutoff)")
             );
             let row = self.row(&attempt, &sql).await?;
-            signs.ran_days_ago = row.get(0).and_then(|text| text.parse().ok());
+            let value = |index: usize| row.get(index).and_then(|text| text.parse().ok());
+            signs.last_run = value(0).zip(value(1));
         }
         Ok(signs)
     }

@@ -113,8 +113,19 @@ fn each_warning_about_the_database_ends_with_its_remedy() {
 
     outbox.insert(1..=3);
     warns(&outbox, "cleanup", &["public.outbox", "sql/cleanup.sql"]);
+    outbox
+        .scene
+        .sql("update outbox set created_at = created_at - interval '10 days' where version = 1");
+    outbox
+        .scene
+        .sql("alter table outbox add sent_at timestamptz");
+    outbox = outbox.set("mark.unsent.condition", "sent_at IS NULL");
+    warns(&outbox, "cleanup", &["only rows that are marked as sent"]);
+    outbox.connector = outbox.connector.without("mark.unsent.condition");
+    outbox.scene.sql("update outbox set created_at = now()");
     outbox.scene.sql(&scene::file("cleanup.sql"));
-    is_silent(&outbox, "cleanup");
+    let report = outbox.run(&["check"]).expect(0);
+    report.says(&["cleanup: not checked", "no cleanup has run yet"]);
     outbox
         .scene
         .sql("update outbox set created_at = now() - interval '20 days' where version = 1");
