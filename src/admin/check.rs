@@ -109,6 +109,9 @@ fn backlog_outcome(backlog: &Backlog, source: &SourceConnector) -> Outcome {
         None if backlog.has_new_schema => {
             Outcome::NotChecked("events whose Avro schema is not registered yet".to_owned())
         }
+        None if backlog.has_unknown_limit => {
+            Outcome::NotChecked("the sizes of events whose topic does not exist yet".to_owned())
+        }
         None if backlog.is_complete => {
             Outcome::Passed(format!("{events} to deliver, none is poison"))
         }

@@ -31,6 +31,8 @@ pub(crate) struct Backlog {
     pub(crate) is_complete: bool,
     /// Some events have an Avro schema that only `run` would register.
     pub(crate) has_new_schema: bool,
+    /// Some events need a missing topic whose size limit is unknown.
+    pub(crate) has_unknown_limit: bool,
     /// The first one. Nothing is read behind it, unless the connector tolerates it.
     pub(crate) poison: Option<PoisonEvent>,
     pub(crate) topics: BTreeSet<String>,
@@ -71,6 +73,9 @@ impl Backlog {
             leaders: inspector.topics().await?,
             inspector,
             tolerates: connector.errors.tolerate,
+            sets_topic_limit: (connector.delivery.topic_creation.iter())
+                .flat_map(|creation| &creation.groups)
+                .any(|group| group.settings.contains_key("max.message.bytes")),
             wanted,
             found: Self {
                 is_snapshot,
@@ -120,6 +125,8 @@ struct Scan {
     inspector: Inspector,
     leaders: Leaders,
     tolerates: bool,
+    /// `topic.creation.*` overrides the broker's size limit.
+    sets_topic_limit: bool,
     wanted: BTreeSet<String>,
     found: Backlog,
 }
@@ -215,12 +222,26 @@ impl Scan {
         Ok(())
     }
 
-    /// Why the producer or the broker would reject the record. A missing topic has no limits yet.
+    /// Why the producer or the broker would reject the record.
     async fn rejection(&mut self, record: &Record<'_>) -> Option<String> {
         let partitions = self.leaders.get(&*record.topic).map(Vec::len);
-        if self.found.topics.insert(record.topic.to_string()) && partitions.is_some() {
-            self.limits.look_up(record, &self.inspector).await;
+        if self.found.topics.insert(record.topic.to_string()) {
+            match partitions {
+                Some(_) => self.limits.look_up(record, &self.inspector).await,
+                None => self.assume_default_limit(&record.topic).await,
+            }
         }
         self.limits.rejection(record, partitions)
+    }
+
+    async fn assume_default_limit(&mut self, topic: &str) {
+        let settings = self.inspector.broker_settings().await.unwrap_or_default();
+        match settings
+            .message_max_bytes
+            .filter(|_| !self.sets_topic_limit)
+        {
+            Some(bytes) => self.limits.assume_limit(topic, bytes),
+            None => self.found.has_unknown_limit = true,
+        }
     }
 }

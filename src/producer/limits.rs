@@ -28,6 +28,11 @@ impl RecordLimits {
         self.rules.look_up(record, inspector).await;
     }
 
+    /// Sets the `max.message.bytes` that a missing topic will have.
+    pub(crate) fn assume_limit(&mut self, topic: &str, bytes: usize) {
+        self.rules.assume_limit(topic, bytes);
+    }
+
     /// Why the record would be rejected, if that is certain. `partitions` is its topic's count.
     pub(crate) fn rejection(
         &self,

@@ -98,6 +98,16 @@ impl Rules {
         rules.batch_bytes
     }
 
+    /// Sets the `max.message.bytes` that a missing topic will have.
+    pub(super) fn assume_limit(&mut self, topic: &str, bytes: usize) {
+        let rules = TopicRules {
+            batch_bytes: Some(bytes),
+            ..TopicRules::default()
+        };
+        self.topics
+            .insert(topic.to_owned(), (rules, Instant::now()));
+    }
+
     /// Why Kafka would reject `record`, if that is certain.
     pub(super) fn violation(&self, record: &Record<'_>) -> Option<String> {
         if self.topics.is_empty() {

@@ -83,6 +83,8 @@ impl TopicSettings {
 pub(crate) struct BrokerSettings {
     pub(crate) auto_create_topics: Option<bool>,
     pub(crate) log_retention_ms: Option<u128>,
+    /// The default of a topic's `max.message.bytes`.
+    pub(crate) message_max_bytes: Option<usize>,
     pub(crate) socket_request_max_bytes: Option<usize>,
     pub(crate) transaction_max_timeout_ms: Option<u128>,
 }
@@ -124,6 +126,7 @@ impl Inspector {
         Ok(BrokerSettings {
             auto_create_topics: value(&entries, "auto.create.topics.enable"),
             log_retention_ms: value(&entries, "log.retention.ms"),
+            message_max_bytes: value(&entries, "message.max.bytes"),
             socket_request_max_bytes: value(&entries, "socket.request.max.bytes"),
             transaction_max_timeout_ms: value(&entries, "transaction.max.timeout.ms"),
         })

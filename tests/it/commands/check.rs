@@ -53,6 +53,15 @@ fn a_poison_event_is_named_until_it_is_no_obstacle_also_without_its_row() {
         insert(&mut outbox, 1, "no topic", 0);
         warns(&outbox, "events", &[&id(1), "delete the row"]);
         outbox.scene.sql("delete from outbox");
+        insert(&mut outbox, 1, "new", 2_000_000);
+        warns(&outbox, "events", &[&id(1), "max.message.bytes"]);
+        let created = (outbox.connector.clone())
+            .set("topic.creation.default.partitions", "1")
+            .set("topic.creation.default.replication.factor", "1")
+            .set("topic.creation.default.max.message.bytes", "3000000");
+        run_files(&["check"], &outbox.worker, &[&created])
+            .says(&["events: not checked: the sizes"]);
+        outbox.scene.sql("delete from outbox");
         is_silent(&outbox, "events");
 
         outbox.deliver(1..=1);
