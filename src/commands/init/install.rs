@@ -113,6 +113,7 @@ impl Plan {
     pub(super) fn summary(&self) -> String {
         let may = match &self.marking {
             Some(privilege) => format!("has SELECT and {privilege} on that table"),
+            None if self.is_reused => "may also read that table".to_owned(),
             None => "may read that table and nothing else".to_owned(),
         };
         let only = if self.is_reused { "privileges of " } else { "" };
