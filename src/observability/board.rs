@@ -129,8 +129,8 @@ pub(super) struct Board {
     pub(super) unresolved: Option<Unresolved>,
     /// The topic that a source's next record waits for.
     pub(super) awaited_topic: Option<String>,
-    /// The topics that a sink names and that do not exist.
-    pub(super) missing_topics: Vec<String>,
+    /// What a sink's subscription lacks.
+    pub(super) missing_topics: Option<String>,
     troubles: BTreeMap<Trouble, String>,
     /// A record has waited unusually long for a schema id.
     pub(super) waits_for_registry: bool,
@@ -187,7 +187,7 @@ impl Board {
             last_error: None,
             unresolved: None,
             awaited_topic: None,
-            missing_topics: Vec::new(),
+            missing_topics: None,
             troubles: BTreeMap::new(),
             waits_for_registry: false,
             blocked: None,
@@ -231,7 +231,7 @@ impl Board {
             self.backlog = None; // nobody looks any more
             self.backlog_at = None;
             self.stalls.clear();
-            self.missing_topics.clear();
+            self.missing_topics = None;
         }
         if state == State::Starting {
             // The slot monitor outlasts attempts, and withdraws its own report.

@@ -34,7 +34,7 @@ const OF_TOPIC: &str = "create the topic, or set topic.creation.default.partitio
                         topic.creation.default.replication.factor; delivery then resumes automatically";
 const OF_LOOKUP: &str = "if the topic does not exist, create it or set topic.creation.*; otherwise \
                          check the brokers in bootstrap.servers";
-const OF_SINK_TOPIC: &str = "create the topic, or correct its name in the topics property; a source may also create it with its first event";
+const OF_SINK_TOPIC: &str = "create the topic, or correct its name in topics or topics.regex; a source may also create it with its first event";
 
 /// Remedies that replace the general one, by a phrase of the cause.
 const SPECIFIC: [(&str, &str); 3] = [
@@ -120,18 +120,12 @@ pub(super) fn obstacles(reporter: &Reporter, board: &Board, now: Now) -> Vec<Obs
         }
         State::Snapshotting | State::Streaming if reporter.about.slot.is_none() => {
             found.extend(unapplied(board, now).or_else(|| unresolved(board, now)));
-            found.extend(
-                board
-                    .missing_topics
-                    .iter()
-                    .take(super::stalls::SHOWN)
-                    .map(|topic| Obstacle {
-                        what: "a topic is missing".to_owned(),
-                        seconds: None,
-                        cause: Some(format!("topic {topic:?} does not exist")),
-                        remedy: OF_SINK_TOPIC,
-                    }),
-            );
+            found.extend(board.missing_topics.iter().map(|cause| Obstacle {
+                what: "a topic is missing".to_owned(),
+                seconds: None,
+                cause: Some(cause.clone()),
+                remedy: OF_SINK_TOPIC,
+            }));
             found.extend(board.stalls.iter().take(super::stalls::SHOWN).map(|stall| {
                 Obstacle::new(
                     &stall.subject(),

@@ -125,8 +125,8 @@ impl Telemetry {
         self.reporter.board().stalls = stalls;
     }
 
-    pub(crate) fn missing_topics(&self, topics: Vec<String>) {
-        self.reporter.board().missing_topics = topics;
+    pub(crate) fn missing_topics(&self, cause: Option<String>) {
+        self.reporter.board().missing_topics = cause;
     }
 
     pub(crate) fn awaits_topic(&self, topic: Option<&str>) {

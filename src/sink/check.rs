@@ -57,7 +57,7 @@ pub(crate) async fn check_topics(
 }
 
 /// A warning unless the existing `partitions` cover the subscription.
-fn missing_topics(topics: &Topics, partitions: &[(String, i32)]) -> Option<String> {
+pub(super) fn missing_topics(topics: &Topics, partitions: &[(String, i32)]) -> Option<String> {
     match topics {
         Topics::Named(names) => {
             let mut missing = names.clone();

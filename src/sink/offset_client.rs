@@ -31,8 +31,6 @@ pub(super) struct TopicAccess {
     pub(super) partitions: Vec<TopicPartition>,
     /// Topics without the `Read` or `Describe` ACL.
     pub(super) denied: Vec<String>,
-    /// Topics that the `topics` property names and that do not exist.
-    pub(super) missing: Vec<String>,
 }
 
 impl OffsetClient {
@@ -108,7 +106,6 @@ impl OffsetClient {
         let mut access = TopicAccess {
             partitions: Vec::new(),
             denied: Vec::new(),
-            missing: Vec::new(),
         };
         let names = names.iter().map(String::as_str).collect();
         let described = self.inspector.describe_topics(&names, true);
@@ -120,9 +117,6 @@ impl OffsetClient {
             match topic.error {
                 Code::TopicAuthorizationFailed => access.denied.push(topic.name),
                 Code::NoError if topic.is_read_denied => access.denied.push(topic.name),
-                Code::UnknownTopicOrPartition if matches!(sink.topics, Topics::Named(_)) => {
-                    access.missing.push(topic.name);
-                }
                 Code::NoError | Code::UnknownTopicOrPartition => {}
                 code => return Err(failed_with(DESCRIBE, code)),
             }

@@ -61,6 +61,13 @@ fn a_missing_topic_is_named_until_it_is_created() {
         is_named(&mut reader, "correct its name")
     });
 
+    let other = sink::with("pattern", Postgres::shared(), scene.kafka.clone());
+    let pattern = (sink::sink(&other, EFFECT).without("topics")).set("topics.regex", "typo.*");
+    let mut pattern = Walpost::start(&other.worker(), &[&pattern]).allowing("");
+    wait::until("the sink names its pattern", wait::SOON, || {
+        (obstacles(&mut pattern).iter()).any(|it| names(it, "topics.regex", "correct its name"))
+    });
+
     scene.kafka.create_topic(&topic, 1, &[]);
     source.wait_ready();
     wait::until("both are resolved", wait::SOON, || {
