@@ -219,8 +219,8 @@ fn losses(figures: &Figures) -> impl Iterator<Item = Note> {
 
 fn pending_dead_letters(letters: &DeadLetters) -> Option<Note> {
     const RUNBOOK: &str = "alerts.md#walpostdeadletters";
-    // The connector knows its blocking records before they are counted.
-    let pending = letters.pending.max(letters.blocking_letters).unwrap_or(0);
+    // Without a count, the connector still knows its blocking records.
+    let pending = letters.pending.or(letters.blocking_letters).unwrap_or(0);
     if pending == 0 && letters.counting {
         return Some(
             Note::new("Counting dead letters", "Wait a moment.", RUNBOOK).at(Level::Waiting),
