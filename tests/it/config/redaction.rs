@@ -182,9 +182,11 @@ impl Cluster {
         let files = write_files(&worker, &[]);
         let mut walpost = Walpost::start_files(files, &[("WALPOST_LOG", "debug")]).allowing("");
         walpost.wait_ready();
+        let directory = cleanup::folder("secrets");
+        std::fs::write(directory.join("password"), postgres::PASSWORD).unwrap();
         Self {
             walpost,
-            directory: cleanup::folder("secrets"),
+            directory,
             secrets: 0,
         }
     }
@@ -198,7 +200,6 @@ impl Cluster {
 
     fn put(&mut self, path: &str, connector: &Connector) -> http::Answer {
         // A client with write access gets the configuration back as it is written.
-        std::fs::write(self.directory.join("password"), postgres::PASSWORD).unwrap();
         let password = format!("${{dir:{}:password}}", self.directory.display());
         let connector = match connector.get("database.password") {
             postgres::PASSWORD => connector.clone().set("database.password", &password),
