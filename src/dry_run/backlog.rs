@@ -140,12 +140,21 @@ impl Scan {
         let at = ResumePoint::slot_start(Lsn::MIN);
         let mut reader = SnapshotReader::start(&database, connector, None, at).await?;
         reader.yield_to_locks(&self.router.session).await?;
+        reader.ignores_rewrites = true;
+        // Routing a table costs a catalog query, which an empty one does not need.
+        let mut table = None;
         while reader.ask().await? {
             if self.has_stopped() || self.found.events >= MAX_SNAPSHOT_ROWS {
                 return Ok(());
             }
             match reader.next_event()? {
-                Some(event) => self.route(event).await?,
+                Some(Event::Relation(relation)) => table = Some(relation),
+                Some(row) => {
+                    if let Some(relation) = table.take() {
+                        self.route(Event::Relation(relation)).await?;
+                    }
+                    self.route(row).await?;
+                }
                 None => reader.fill().await?,
             }
         }

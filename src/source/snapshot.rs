@@ -36,6 +36,8 @@ pub struct SnapshotReader {
     unchecked: Option<u32>,
     /// See [`SnapshotReader::yield_to_locks`].
     releases_locks: bool,
+    /// Set for a sample, which may miss the rows of a table that is rewritten meanwhile.
+    pub(crate) ignores_rewrites: bool,
     blocking_watch: BlockingWatch,
 }
 
@@ -135,6 +137,7 @@ impl SnapshotReader {
             progress: SnapshotProgress::default(),
             unchecked: None,
             releases_locks: false,
+            ignores_rewrites: false,
             blocking_watch: BlockingWatch::start(db, first(&backend, 0).unwrap_or_default()),
         })
     }
@@ -215,7 +218,7 @@ impl SnapshotReader {
         // added since the check, and other tables that an overridden statement reads.
         let row_security = table.row_security;
         let sql = format!("SET LOCAL row_security = {row_security}; {sql}");
-        self.unchecked = Some(table.oid);
+        self.unchecked = Some(table.oid).filter(|_| !self.ignores_rewrites);
         self.state = State::Asked(Box::new(table));
         let sent = self.connection.send_query(&sql).await;
         sent.map(|()| true)
