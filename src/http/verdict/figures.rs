@@ -128,6 +128,28 @@ pub(crate) struct History {
 }
 
 impl Figures {
+    /// Adds the same connector's figures from another worker. A sink runs in every worker, and a source
+    /// may have skipped events before it became a standby.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.skipped_events += other.skipped_events;
+        self.dead_letters.lost = self.dead_letters.lost.max(other.dead_letters.lost);
+        if self.direction != Direction::Sink {
+            return;
+        }
+        self.events_per_second += other.events_per_second;
+        self.reasons.extend_from_slice(&other.reasons);
+        for obstacle in &other.obstacles {
+            let is_same = |own: &Obstacle| own.what == obstacle.what && own.cause == obstacle.cause;
+            if !self.obstacles.iter().any(is_same) {
+                self.obstacles.push(obstacle.clone());
+            }
+        }
+        for (topic, lag) in other.lag_records.iter().flatten() {
+            let lags = self.lag_records.get_or_insert_default();
+            *lags.entry(topic.clone()).or_default() += lag;
+        }
+    }
+
     /// How far the connector is behind, where that is measured in time.
     pub(crate) fn delivered(&self) -> Lag {
         let lag = self.lag.as_ref().and_then(|lag| lag.get("delivered"));

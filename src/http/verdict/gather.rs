@@ -38,7 +38,9 @@ pub(crate) async fn see(
     };
     let mut asked = JoinSet::new();
     let mut told = BTreeMap::from([(herder.worker_id().to_owned(), Ok(own))]);
-    for worker in statuses.iter().map(worker).collect::<BTreeSet<_>>() {
+    let tasks = statuses.iter().flat_map(|status| &status.tasks);
+    let of_tasks = tasks.map(|task| task.standing.worker_id.clone());
+    for worker in BTreeSet::from_iter(statuses.iter().map(worker).chain(of_tasks)) {
         if worker != herder.worker_id() {
             asked.spawn(ask(peers.clone(), worker, login.clone()));
         }
@@ -69,7 +71,7 @@ async fn ask(peers: Peers, worker: String, login: Option<HeaderValue>) -> (Strin
     )
 }
 
-/// What `worker` says of connector `name`, or why that is not known.
+/// The figures of connector `name` from `worker`, with what other workers add, or why they are unknown.
 fn of(told: &Told, worker: &str, name: &str) -> Result<Figures, String> {
     let all = told
         .get(worker)
@@ -77,7 +79,12 @@ fn of(told: &Told, worker: &str, name: &str) -> Result<Figures, String> {
         .as_ref();
     let all = all.map_err(|error| format!("Its worker {worker} {error}."))?;
     let found = all.iter().find(|figures| figures.name == name);
-    found
-        .cloned()
-        .ok_or_else(|| format!("Its worker {worker} does not report this connector."))
+    let missing = || format!("Its worker {worker} does not report this connector.");
+    let mut figures = found.cloned().ok_or_else(missing)?;
+    let others = told.iter().filter(|(other, _)| *other != worker);
+    let others = others.flat_map(|(_, all)| all.iter().flatten());
+    for other in others.filter(|other| other.name == name) {
+        figures.merge(other);
+    }
+    Ok(figures)
 }

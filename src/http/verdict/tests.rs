@@ -234,3 +234,24 @@ fn all_is_not_well_before_the_latest_dead_letter_can_have_been_counted() {
     telemetry.dead_letters_pending(Ok(1));
     assert_eq!(now(), Level::Look);
 }
+
+#[test]
+fn a_sink_has_the_problems_of_all_its_workers() {
+    let merged = |change: fn(&mut Figures)| {
+        let (mut own, mut other) = (working(Direction::Sink), working(Direction::Sink));
+        change(&mut other);
+        own.merge(&other);
+        level(&own)
+    };
+    assert_eq!(merged(|_| {}), Level::Good);
+    assert_eq!(merged(|it| it.skipped_events = 1), Level::Look);
+    let stall = |it: &mut Figures| {
+        it.obstacles.push(Obstacle {
+            what: "a partition is stalled".to_owned(),
+            seconds: Some(31.0),
+            cause: None,
+            remedy: String::new(),
+        });
+    };
+    assert_eq!(merged(stall), Level::Stuck);
+}
