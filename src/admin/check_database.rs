@@ -28,9 +28,17 @@ pub(super) async fn check_database(
 ) -> Result<(), Failure> {
     let settings = session.row("read the server's settings", SETTINGS).await?;
     if settings.get(0) == Some("-1") && connector.snapshot.mode != SnapshotMode::InitialOnly {
-        let text = "max_slot_wal_keep_size is -1, so the slot of a stopped connector retains WAL until \
-            the disk is full; set it to a size that the disk can spare, such as ALTER SYSTEM SET \
-            max_slot_wal_keep_size = '50GB', and run SELECT pg_reload_conf()";
+        let how = match session.service().await {
+            Some(service) => format!("50GB, in the settings of {}", service.name),
+            None => {
+                "ALTER SYSTEM SET max_slot_wal_keep_size = '50GB', and run SELECT pg_reload_conf()"
+                    .to_owned()
+            }
+        };
+        let text = format!(
+            "max_slot_wal_keep_size is -1, so the slot of a stopped connector retains WAL until the \
+             disk is full; set it to a size that the disk can spare, such as {how}"
+        );
         checks.warn(Subject::WalRetention, text);
     }
     let is_standby = settings.get(1) == Some("t");
