@@ -132,7 +132,10 @@ impl Connect {
         let url = format!("{}/connectors/{name}/{action}", self.address);
         wait::until(&format!("{name}: {action}"), LONG, || {
             self.assert_runs();
-            agent.put(&url).send_empty().is_ok()
+            // A starting worker serves the status topic before it has read the config topic, and
+            // answers 404 in between.
+            let answer = agent.put(&url).send_empty();
+            answer.is_ok_and(|answer| answer.status().is_success())
         });
     }
 
