@@ -40,7 +40,8 @@ impl Session {
 /// A query for whether the catalog of `tables` is unchanged.
 ///
 /// Until a streamed commit is confirmed, the slot's `catalog_xmin` precedes every transaction that
-/// overlapped it. No row that describes an outbox, or anything that it depends on, may be newer.
+/// overlapped it. No row that describes an outbox, or anything that it depends on, may be newer. Any
+/// published table may be an outbox that walpost does not know yet, also one of a published schema.
 ///
 /// A deleted row has no id, and shows as a table that is missing or not published. A partition
 /// that was attached and dropped leaves nothing at all. The query locks no table.
@@ -59,7 +60,10 @@ pub(in crate::source) fn is_unchanged(
         "SELECT (WITH RECURSIVE tables (id) AS (SELECT unnest({tables})), \
          members (writer, id) AS ({schemas} \
            UNION ALL SELECT xmin, prrelid FROM pg_publication_rel WHERE prpubid = p.oid), \
-         objects (id) AS (TABLE tables UNION SELECT id FROM members UNION SELECT unnest(ARRAY( \
+         objects (id) AS (TABLE tables UNION SELECT id FROM members \
+           UNION SELECT c.oid FROM members JOIN pg_class c ON relnamespace = id \
+             WHERE relkind IN ('r', 'p') \
+           UNION SELECT unnest(ARRAY( \
            SELECT refobjid FROM pg_depend \
              WHERE classid IN ('pg_class'::regclass, 'pg_type'::regclass) AND objid = id \
            UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = id \

@@ -1,6 +1,7 @@
 //! Streamed transactions that overlap a change of the catalog, their own or another's.
 
 use super::{BULK, CHANGED, Streamed, assert_fallbacks, events, server};
+use crate::support::cleanup::{Signal, signal};
 use crate::support::{Kafka, Postgres, Scene, wait};
 
 const SPARE_COLUMN: &str = "alter table outbox add spare jsonb";
@@ -73,6 +74,41 @@ fn a_change_that_was_undone_again_loses_no_event() {
     ] {
         assert_delivered_despite(stopped_after(PARTITIONED), ATTACH, undo, true);
     }
+}
+
+#[test]
+fn a_table_that_another_transaction_moves_into_a_published_schema_loses_no_event() {
+    let server = Postgres::at_least(17, &[("logical_decoding_work_mem", "64kB")]);
+    let mut scene = Scene::on("streaming", server, Kafka::shared());
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "create schema staging; alter table outbox set schema staging;
+         create table outbox_old (like staging.outbox including all);
+         create publication {name} for tables in schema public"
+    ));
+    let mut it = Streamed::on(scene, false)
+        .set("publication.autocreate.mode", "disabled")
+        .set("table.include.list", "public.outbox.*");
+    let mut walpost = it.spawn().allowing("");
+    walpost.wait_streaming();
+    it.catch_up();
+
+    // A restart would find the table. A stopped walsender decodes the transaction afterwards too.
+    let active =
+        format!("select active_pid::bigint from pg_replication_slots where slot_name = '{name}'");
+    let walsender = u32::try_from(it.scene.number(&active).unwrap()).unwrap();
+    signal(walsender, Signal::STOP);
+    let mut writer = it.scene.connect();
+    let begin = "begin; savepoint s; insert into other (note) values ('')";
+    writer.batch_execute(begin).unwrap();
+    it.scene.sql("alter table staging.outbox set schema public");
+    let rest = format!("{BULK} rollback to s; {} commit", events(1..=1));
+    writer.batch_execute(&rest).unwrap();
+    signal(walsender, Signal::CONT);
+
+    it.assert_published([1]);
+    assert_fallbacks(&walpost, &[CHANGED]);
+    walpost.stop();
 }
 
 #[test]
