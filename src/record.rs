@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use smallvec::SmallVec;
+use tokio::time::Instant;
 
 use crate::event_id::decode_event_id;
 use crate::lsn::Lsn;
@@ -98,6 +99,23 @@ impl TableIndex {
     pub const POSITION: Self = Self(u8::MAX);
     /// No table: a logical message, or a record that walpost generates.
     pub(crate) const NONE: Self = Self(u8::MAX - 1);
+}
+
+/// One reading of both clocks. Reading them costs as much as routing a row, so consecutive records
+/// share a reading. It must not be kept across an `await`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Now {
+    pub(crate) instant: Instant,
+    pub(crate) wall_ms: i64,
+}
+
+impl Now {
+    pub(crate) fn read() -> Self {
+        Self {
+            instant: Instant::now(),
+            wall_ms: wall_clock_ms(),
+        }
+    }
 }
 
 /// Milliseconds since the epoch by this machine's clock; 0 before 1970.

@@ -24,7 +24,7 @@ use super::transaction::PositionRecord;
 use crate::error::{Failure, Restart};
 use crate::foreign::PausedPartition;
 use crate::kafka::{self, ClientErrors, PolledProducer, Settings};
-use crate::record::{Origin, Record};
+use crate::record::{Now, Origin, Record};
 
 /// How long a batch may wait to fill. At 1,000 records/s this adds less than a millisecond to the
 /// median latency and halves the tail. Under load, batches fill while earlier ones are in flight,
@@ -116,11 +116,12 @@ impl Client {
         record: &Record<'_>,
         origin: Origin,
         opaque: usize,
+        now: Now,
     ) -> QueuedRecord {
         if let Some(spans) = &self.reports().spans {
             spans.begin(record, origin, opaque);
         }
-        QueuedRecord::new(record, opaque)
+        QueuedRecord::new(record, opaque, now.instant)
     }
 
     /// Passes one record to librdkafka; never blocks. Returns `false` if it was rejected, which

@@ -59,7 +59,7 @@ use crate::config::{Delivery, KafkaProperties};
 use crate::error::Failure;
 use crate::kafka::{self, Role, Settings};
 use crate::lsn::ResumePoint;
-use crate::record::{Origin, Record};
+use crate::record::{Now, Origin, Record};
 
 /// Proof that Kafka has acknowledged every record up to a resume point. Only this module creates
 /// one.
@@ -205,23 +205,37 @@ impl Producer {
     /// `Poison` if the record itself cannot be sent; the producer remains usable. `Internal` if the
     /// topic was not prepared. After any other class the producer is unusable.
     pub fn enqueue(&mut self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
+        self.enqueue_at(record, origin, Now::read())
+    }
+
+    /// [`Producer::enqueue`] with the caller's reading of the clock.
+    pub(crate) fn enqueue_at(
+        &mut self,
+        record: &Record<'_>,
+        origin: Origin,
+        now: Now,
+    ) -> Result<(), Failure> {
         #[cfg(feature = "sabotage")]
         if let Some(records) = crate::sabotage::instead_of(record, origin) {
             return records
                 .iter()
-                .try_for_each(|(record, origin)| self.validate_and_queue(record, *origin));
+                .try_for_each(|(record, origin)| self.validate_and_queue(record, *origin, now));
         }
-        self.validate_and_queue(record, origin)
+        self.validate_and_queue(record, origin, now)
     }
 
-    fn validate_and_queue(&mut self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
+    fn validate_and_queue(
+        &mut self,
+        record: &Record<'_>,
+        origin: Origin,
+        now: Now,
+    ) -> Result<(), Failure> {
         self.judge(record, origin)?;
         if let Some(transactions) = &mut self.transactions {
             transactions.begin(&self.client)?;
         }
-        let mut copy =
-            self.client
-                .copy_for_queue(record, origin, self.tracker.assign_opaque(origin));
+        let opaque = self.tracker.assign_opaque(origin);
+        let mut copy = self.client.copy_for_queue(record, origin, opaque, now);
         copy.alone = self.suspects.take(record);
         let size = copy.size;
         let queued = self.dispatcher.push(record, copy);
@@ -254,7 +268,7 @@ impl Producer {
     pub fn seal(&mut self, end: Option<ResumePoint>) {
         #[cfg(feature = "sabotage")]
         if let Some((record, origin)) = crate::sabotage::held() {
-            let _late = self.validate_and_queue(&record, origin);
+            let _late = self.validate_and_queue(&record, origin, Now::read());
         }
         self.tracker
             .seal(end.filter(|_| self.transactions.is_none()));

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use super::Producer;
 use super::rules::Rules;
 use crate::error::Failure;
-use crate::record::{Origin, Record, wall_clock_ms};
+use crate::record::{Now, Origin, Record};
 
 /// The result of [`Producer::renew_if_late`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -33,12 +35,17 @@ impl Producer {
     /// Whether [`Producer::prepare_for`] must be called before this record: it names a partition
     /// that its topic did not have at the last lookup, or the topic may reject or expire it.
     pub fn is_unsure(&mut self, record: &Record<'_>) -> bool {
+        self.needs_lookup(record, Now::read())
+    }
+
+    /// [`Producer::is_unsure`] with the caller's reading of the clock.
+    pub(crate) fn needs_lookup(&mut self, record: &Record<'_>, now: Now) -> bool {
         let explicit = record.partition;
         explicit.is_some_and(|partition| {
             self.topics
                 .evict_if_partition_unknown(&record.topic, partition)
         }) || self.topics.needs_rules_lookup(record)
-            || self.topics.retention.needs_lookup(record)
+            || self.topics.retention.needs_lookup(record, now)
     }
 
     /// Calls [`Producer::prepare`] for the record's topic, and looks up the partitions, retention
@@ -56,7 +63,7 @@ impl Producer {
         }) {
             self.prepare(&record.topic).await?;
         }
-        if self.topics.retention.needs_lookup(record) {
+        if self.topics.retention.needs_lookup(record, Now::read()) {
             let retention = self.topics.look_up_retention(&record.topic);
             self.dispatcher.keep_sending_during(retention).await?;
         }
@@ -95,15 +102,16 @@ impl Producer {
         &self,
         record: &mut Record<'_>,
         committed_us: Option<i64>,
+        now: Now,
     ) -> Lateness {
         let is_commit_time = record.timestamp_ms == committed_us.map(|us| us / 1000);
-        if !self.topics.retention.is_late(record, is_commit_time) {
+        if !self.topics.retention.is_late(record, is_commit_time, now) {
             return Lateness::Timely;
         }
         if !is_commit_time {
             return Lateness::ByColumn;
         }
-        record.timestamp_ms = Some(wall_clock_ms());
+        record.timestamp_ms = Some(now.wall_ms);
         Lateness::Renewed
     }
 
@@ -112,7 +120,7 @@ impl Producer {
     pub(super) async fn check_delayed_records(&mut self) -> Result<(), Failure> {
         while let Some((topic, &waited)) = self.dispatcher.delayed.first_key_value() {
             let topic = Arc::clone(topic);
-            if !self.topics.retention.is_cached(&topic) {
+            if !self.topics.retention.is_cached(&topic, Instant::now()) {
                 let retention = self.topics.look_up_retention(&topic);
                 self.dispatcher.keep_sending_during(retention).await?;
             }

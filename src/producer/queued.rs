@@ -24,7 +24,7 @@ pub(super) struct QueuedRecord {
 
 impl QueuedRecord {
     /// Copies a record that is within the client's size limit, which is at most 1 GB.
-    pub(super) fn new(record: &Record<'_>, opaque: usize) -> Self {
+    pub(super) fn new(record: &Record<'_>, opaque: usize, queued_at: Instant) -> Self {
         let (size, headers) = (record.size(), record.headers.len());
         let mut fields = Vec::with_capacity(size + 2 * (1 + headers) * size_of::<u32>());
         let mut put = |field: Option<&[u8]>| {
@@ -42,7 +42,7 @@ impl QueuedRecord {
             fields: fields.into_boxed_slice(),
             headers: headers as u32,
             timestamp_ms: record.timestamp_ms,
-            queued_at: Instant::now(),
+            queued_at,
             size,
             opaque,
             alone: false,
@@ -102,7 +102,7 @@ mod tests {
                     headers: headers.iter().map(header).collect(),
                     timestamp_ms: None,
                 };
-                let queued = QueuedRecord::new(&record, 0);
+                let queued = QueuedRecord::new(&record, 0, Instant::now());
                 let parts = queued.parts();
                 assert_eq!((parts.0, parts.1), (key, value));
                 let copied = parts.2.iter().flat_map(|headers| headers.iter());

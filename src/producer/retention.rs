@@ -8,12 +8,13 @@
 //! acknowledgement end the attempt instead, and are sent again, within a window like that of a
 //! transaction.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use crate::kafka::{Inspector, TopicSettings};
-use crate::record::{FastMap, Record, wall_clock_ms};
+use crate::record::{FastMap, Now, Record};
 
 /// A record of up to this age is never late, so the normal case needs no lookup.
 pub(super) const TIMELY_MS: i64 = 2_000;
@@ -44,13 +45,13 @@ pub(super) struct Retention {
 
 impl Retention {
     /// Whether [`Retention::look_up`] has to come before [`Retention::is_late`].
-    pub(super) fn needs_lookup(&self, record: &Record<'_>) -> bool {
-        age_ms(record) > TIMELY_MS && !self.is_cached(&record.topic)
+    pub(super) fn needs_lookup(&self, record: &Record<'_>, now: Now) -> bool {
+        age_ms(record, now) > TIMELY_MS && !self.is_cached(&record.topic, now.instant)
     }
 
-    pub(super) fn is_cached(&self, topic: &str) -> bool {
+    pub(super) fn is_cached(&self, topic: &str, now: Instant) -> bool {
         let entry = self.limits.get(topic);
-        entry.is_some_and(|(_, at)| at.elapsed() < CACHE_TTL)
+        entry.is_some_and(|(_, at)| now < *at + CACHE_TTL)
     }
 
     /// Reads the limit of `topic`, and in the same request those of `others` that are not cached: a
@@ -62,10 +63,11 @@ impl Retention {
         admin: Inspector,
     ) {
         self.finish_lookup().await;
-        if self.is_cached(topic) {
+        let now = Instant::now();
+        if self.is_cached(topic, now) {
             return;
         }
-        let others = others.filter(|other| *other != topic && !self.is_cached(other));
+        let others = others.filter(|other| *other != topic && !self.is_cached(other, now));
         let topics = std::iter::once(topic).chain(others).take(TOPICS_PER_LOOKUP);
         let topics: Vec<String> = topics.map(str::to_owned).collect();
         self.lookup = Some(tokio::spawn(read_limits(topics, admin)));
@@ -87,9 +89,9 @@ impl Retention {
 
     /// Whether the record is older than half of the age that its topic allows. `assume_default`
     /// applies [`UNKNOWN_LIMIT_MS`] to a topic whose limit is unknown.
-    pub(super) fn is_late(&self, record: &Record<'_>, assume_default: bool) -> bool {
+    pub(super) fn is_late(&self, record: &Record<'_>, assume_default: bool, now: Now) -> bool {
         let limit = self.limit(&record.topic, assume_default);
-        limit.is_some_and(|limit| age_ms(record) > limit)
+        limit.is_some_and(|limit| age_ms(record, now) > limit)
     }
 
     /// How long a record that was not late when it was enqueued can wait without expiring.
@@ -112,8 +114,8 @@ async fn read_limits(topics: Vec<String>, admin: Inspector) -> Vec<(String, Limi
     topics.into_iter().map(with_limit).collect()
 }
 
-fn age_ms(record: &Record<'_>) -> i64 {
-    let age = |timestamp: i64| wall_clock_ms().saturating_sub(timestamp);
+fn age_ms(record: &Record<'_>, now: Now) -> i64 {
+    let age = |timestamp: i64| now.wall_ms.saturating_sub(timestamp);
     record.timestamp_ms.map_or(0, age)
 }
 

@@ -9,7 +9,7 @@ mod sender;
 mod table_names;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tracing::info;
 
@@ -31,7 +31,7 @@ use crate::lsn::ResumePoint;
 use crate::offset::OffsetStore;
 use crate::outbox::{Conversion, Item, Outbox, Pending};
 use crate::producer::Producer;
-use crate::record::{Origin, Record, wall_clock_ms};
+use crate::record::{Now, Origin, Record, wall_clock_ms};
 use crate::registry::Resolver;
 use crate::source::Unfinished;
 use crate::source::row::{Change, Event, Operation, Relation};
@@ -73,7 +73,7 @@ enum Lookup {
 /// server closes a connection that sends no status updates.
 const TIME_SLICE: Duration = Duration::from_millis(50);
 
-/// Events between two reads of the clock, each of which costs a tenth of a row.
+/// The number of events that share one [`Now`].
 const EVENTS_PER_CLOCK_CHECK: u32 = 64;
 
 /// Where a batch ends.
@@ -157,20 +157,23 @@ impl Pipeline {
         if self.held.is_some() {
             return Ok(Some(Lookup::Topic));
         }
-        let now_ms = wall_clock_ms();
-        let began = Instant::now();
+        let mut now = Now::read();
+        let slice_end = now.instant + TIME_SLICE;
         let mut events_moved = 0_u32;
         while self.sender.producer.has_room() && !self.position.is_commit_forced {
             events_moved += 1;
-            if events_moved.is_multiple_of(EVENTS_PER_CLOCK_CHECK) && began.elapsed() > TIME_SLICE {
-                return Ok(None);
+            if events_moved.is_multiple_of(EVENTS_PER_CLOCK_CHECK) {
+                now = Now::read();
+                if now.instant > slice_end {
+                    return Ok(None);
+                }
             }
             let Some(event) = events.next_event()? else {
                 return Ok(None);
             };
             self.outbox.count(&event);
             let item = match event {
-                Event::Boundary(boundary) if self.hold_boundary(boundary, now_ms)? => {
+                Event::Boundary(boundary) if self.hold_boundary(boundary, now.wall_ms)? => {
                     return Ok(Some(Lookup::Topic));
                 }
                 Event::Boundary(_) | Event::Skipped(_) => continue,
@@ -194,7 +197,7 @@ impl Pipeline {
                 }
                 Event::Message(message) => Item::Message(message),
             };
-            if self.process_event(&item, now_ms)? {
+            if self.process_event(&item, now)? {
                 return Ok(Some(Lookup::Topic));
             }
         }
@@ -202,10 +205,10 @@ impl Pipeline {
     }
 
     /// Enqueues, drops, dead-letters or holds one event. Returns whether it is held.
-    fn process_event(&mut self, item: &Item<'_>, now_ms: i64) -> Result<bool, Failure> {
+    fn process_event(&mut self, item: &Item<'_>, now: Now) -> Result<bool, Failure> {
         self.observer.on_event(item);
         let origin = self.tables.origin(item);
-        let is_enqueued = match self.route_and_enqueue(item, origin, now_ms)? {
+        let is_enqueued = match self.route_and_enqueue(item, origin, now)? {
             EventOutcome::Dropped => return Ok(false),
             EventOutcome::Hold(record, pending) => {
                 self.hold(item, record, pending, origin);
@@ -214,7 +217,13 @@ impl Pipeline {
             EventOutcome::Enqueued => true,
             EventOutcome::Unpublishable(why) => {
                 let (outbox, sender) = (&self.outbox, &mut self.sender);
-                (self.poison).dead_letter_or_skip(outbox, sender, (item, origin), why, now_ms)?;
+                (self.poison).dead_letter_or_skip(
+                    outbox,
+                    sender,
+                    (item, origin),
+                    why,
+                    now.wall_ms,
+                )?;
                 false
             }
         };
@@ -226,10 +235,10 @@ impl Pipeline {
         &mut self,
         item: &Item<'_>,
         origin: Origin,
-        now_ms: i64,
+        now: Now,
     ) -> Result<EventOutcome, Failure> {
         let is_blocked = self.poison.is_aggregate_blocked(&self.outbox, item);
-        let (mut record, pending) = match self.outbox.convert(item, now_ms) {
+        let (mut record, pending) = match self.outbox.convert(item, now.wall_ms) {
             Ok(Conversion::Record(record, pending)) => (record, pending),
             Ok(Conversion::Dropped(dropped)) => {
                 self.drop_reporter.dropped(item, dropped);
@@ -251,14 +260,14 @@ impl Pipeline {
                 false => Err(Failure::poison(reason.clone())),
             };
         }
-        self.sender.renew_if_late(&mut record, origin);
+        self.sender.renew_if_late(&mut record, origin, now);
         let topic = pending
             .is_none()
-            .then(|| self.sender.prepared_topic(&record));
+            .then(|| self.sender.prepared_topic(&record, now));
         let Some(topic) = topic.flatten() else {
             return Ok(EventOutcome::Hold(record.into_owned(), pending));
         };
-        match self.sender.enqueue(topic, &record, origin) {
+        match self.sender.enqueue(topic, &record, origin, now) {
             Ok(()) => Ok(EventOutcome::Enqueued),
             Err(failure) if self.poison.tolerates(&failure) => Ok(EventOutcome::Unpublishable(
                 Unpublishable::RejectedByProducer(failure),

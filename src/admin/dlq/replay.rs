@@ -21,7 +21,7 @@ use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, Row
 use crate::error::Failure;
 use crate::outbox::{Item, Outbox, Outcome};
 use crate::postgres::Session;
-use crate::record::wall_clock_ms;
+use crate::record::{Now, wall_clock_ms};
 use crate::registry::Resolver;
 use crate::source::row::{Change, LogicalMessage, Operation, Relation};
 
@@ -229,7 +229,7 @@ impl<'c> Replay<'c> {
                 let committed_us = letter.commit.map(|commit| commit.time_us);
                 self.audits
                     .producer
-                    .renew_if_late(&mut record, committed_us);
+                    .renew_if_late(&mut record, committed_us, Now::read());
                 if let Err(failure) =
                     send(&mut self.audits.producer, &record, Some(letter.lsn)).await
                 {

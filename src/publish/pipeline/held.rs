@@ -9,7 +9,7 @@ use crate::error::Failure;
 use crate::lsn::ResumePoint;
 use crate::outbox::{Conversion, Item, Pending};
 use crate::publish::dead_letters::Unpublishable;
-use crate::record::{Origin, Record};
+use crate::record::{Now, Origin, Record};
 use crate::source::row::Boundary;
 
 /// A longer wait for the schema registry makes the connector unready.
@@ -201,7 +201,7 @@ impl Pipeline {
         };
         let (sender, origin) = (&mut self.sender, held.origin);
         let outcome = match prepared {
-            Ok(topic) => sender.enqueue(topic, &held.record, origin),
+            Ok(topic) => sender.enqueue(topic, &held.record, origin, Now::read()),
             Err(failure) => Err(failure.at(origin).of_event(held.record.event_id())),
         };
         let is_enqueued = outcome.is_ok();

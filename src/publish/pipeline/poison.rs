@@ -15,7 +15,7 @@ use crate::outbox::{Item, Outbox};
 use crate::publish::context::Context;
 use crate::publish::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
 use crate::publish::retry::{RejectedEvent, RetryPlan};
-use crate::record::{Origin, Record, TableIndex};
+use crate::record::{Now, Origin, Record, TableIndex};
 use crate::source::row::Operation;
 
 /// What an attempt does about poison events.
@@ -182,7 +182,7 @@ fn enqueue_internal(
 ) -> Result<(), Failure> {
     let topic = sender.find_topic(&record.topic);
     let topic = topic.ok_or_else(|| Failure::internal("a dead letter without a topic for it"))?;
-    sender.enqueue(topic, record, origin)
+    sender.enqueue(topic, record, origin, Now::read())
 }
 
 pub(super) fn report_skipped(telemetry: &Telemetry, why: &impl std::fmt::Display) {

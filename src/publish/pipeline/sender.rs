@@ -7,7 +7,7 @@ use crate::error::Failure;
 use crate::observability::{Queue, Telemetry, Trouble};
 use crate::producer::Producer;
 use crate::publish::counters::DeliveryCounters;
-use crate::record::{Origin, Record};
+use crate::record::{Now, Origin, Record};
 
 /// A topic that the producer has looked up.
 #[derive(Clone, Copy)]
@@ -40,16 +40,21 @@ impl Sender {
         topic: PreparedTopic,
         record: &Record<'_>,
         origin: Origin,
+        now: Now,
     ) -> Result<(), Failure> {
-        self.producer.enqueue(record, origin)?;
+        self.producer.enqueue_at(record, origin, now)?;
         self.counters.count(topic.0, record);
         Ok(())
     }
 
     /// The record's topic, unless the record needs [`Sender::prepare`].
-    pub(super) fn prepared_topic(&mut self, record: &Record<'_>) -> Option<PreparedTopic> {
+    pub(super) fn prepared_topic(
+        &mut self,
+        record: &Record<'_>,
+        now: Now,
+    ) -> Option<PreparedTopic> {
         let topic = self.find_topic(&record.topic)?;
-        (!self.producer.is_unsure(record)).then_some(topic)
+        (!self.producer.needs_lookup(record, now)).then_some(topic)
     }
 
     /// Looks up or creates the record's topic, and renews a timestamp that would expire there. Cancel-safe.
@@ -59,7 +64,7 @@ impl Sender {
         origin: Origin,
     ) -> Result<PreparedTopic, Failure> {
         self.producer.prepare_for(record).await?;
-        self.renew_if_late(record, origin);
+        self.renew_if_late(record, origin, Now::read());
         Ok(self.add_topic(&record.topic))
     }
 
@@ -81,8 +86,10 @@ impl Sender {
         )
     }
 
-    pub(super) fn renew_if_late(&mut self, record: &mut Record<'_>, origin: Origin) {
-        let lateness = self.producer.renew_if_late(record, origin.committed_us);
+    pub(super) fn renew_if_late(&mut self, record: &mut Record<'_>, origin: Origin, now: Now) {
+        let lateness = self
+            .producer
+            .renew_if_late(record, origin.committed_us, now);
         self.late.add(&record.topic, lateness);
     }
 
@@ -93,7 +100,7 @@ impl Sender {
         origin: Origin,
     ) -> Result<(), Failure> {
         let topic = self.prepare(record, origin).await?;
-        self.enqueue(topic, record, origin)?;
+        self.enqueue(topic, record, origin, Now::read())?;
         // The record is not delivered, so it must not count.
         (self.counters, self.late) = Default::default();
         self.producer.abort_when_acknowledged().await
