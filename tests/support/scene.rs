@@ -205,6 +205,15 @@ impl Scene {
         row.and_then(|row| row.get(0))
     }
 
+    /// The pid of the walsender that holds the scene's slot.
+    pub(crate) fn walsender(&mut self) -> Option<u32> {
+        let slot = &self.name;
+        let sql = format!(
+            "select active_pid::bigint from pg_replication_slots where slot_name = '{slot}'"
+        );
+        self.number(&sql).map(|pid| pid.try_into().unwrap())
+    }
+
     /// Waits until this many sessions of the database wait for a lock.
     #[track_caller]
     pub(crate) fn wait_blocked(&self, sessions: i64) {

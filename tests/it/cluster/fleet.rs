@@ -75,16 +75,14 @@ fn one_is_paused_stopped_restarted_and_replaced_while_its_neighbour_streams() {
     handle.block_on(fleet.pause(&name)).unwrap();
     assert_eq!(fleet.state(&name), Some(RunState::Paused));
     both(&mut scene, false);
-    let slot =
-        format!("select active_pid::bigint from pg_replication_slots where slot_name = '{name}'");
-    assert!(scene.number(&slot).is_some(), "a paused one keeps its slot");
+    assert!(scene.walsender().is_some(), "a paused one keeps its slot");
     handle.block_on(fleet.resume(&name)).unwrap();
     assert_eq!(fleet.state(&name), Some(RunState::Running));
     both(&mut scene, true);
 
     handle.block_on(fleet.stop(&name)).unwrap();
     assert_eq!(fleet.state(&name), Some(RunState::Stopped));
-    assert_eq!(scene.number(&slot), None, "a stopped one has let go of it");
+    assert_eq!(scene.walsender(), None, "a stopped one has let go of it");
     both(&mut scene, false);
     // Somebody may stop it for good: a restart does not overrule that.
     handle.block_on(fleet.restart(&name)).unwrap();

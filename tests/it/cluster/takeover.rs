@@ -106,14 +106,6 @@ impl Topics {
     }
 }
 
-/// Who reads the scene's slot.
-fn holder(scene: &mut Scene) -> Option<i64> {
-    let name = scene.name.clone();
-    scene.number(&format!(
-        "select active_pid::bigint from pg_replication_slots where slot_name = '{name}'"
-    ))
-}
-
 #[test]
 #[ignore = "extended"]
 fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
@@ -147,7 +139,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     wait::until("the topic in use is named", wait::SOON, || {
         topics.said().contains_key(&used)
     });
-    let (held, untouched) = (holder(&mut scene), holder(&mut neighbour));
+    let (held, untouched) = (scene.walsender(), neighbour.walsender());
     assert!(held.is_some() && untouched.is_some());
 
     // The same again changes nothing; anything else starts this one anew, and repeats nothing.
@@ -158,7 +150,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
         .set("transforms.outbox.route.topic.replacement", &elsewhere);
     topics.put(&other);
     wait::until("it has the slot anew", wait::SOON, || {
-        holder(&mut scene).is_some_and(|holder| Some(holder) != held)
+        scene.walsender().is_some_and(|holder| Some(holder) != held)
     });
     scene.event("k", 2);
     let mut new = scene.tail("elsewhere.order");
@@ -167,7 +159,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
 
     topics.aim(&name, "PAUSED");
     topics.wait(&name, "PAUSED", Some("PAUSED"));
-    assert!(holder(&mut scene).is_some(), "a paused one keeps its slot");
+    assert!(scene.walsender().is_some(), "a paused one keeps its slot");
     scene.event("k", 3);
     // The neighbour's later event is the sentinel.
     neighbour.event("k", 2);
@@ -178,7 +170,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
         r#"{"state":"PAUSED","state.v2":"STOPPED"}"#,
     );
     topics.wait(&name, "STOPPED", None);
-    assert_eq!(holder(&mut scene), None, "a stopped one has let go of it");
+    assert_eq!(scene.walsender(), None, "a stopped one has let go of it");
     topics.aim(&name, "STARTED");
     topics.wait(&name, "RUNNING", Some("RUNNING"));
     new.exactly(2);
@@ -193,7 +185,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
     topics.wait(&name, "RUNNING", Some("RUNNING"));
 
     assert_eq!(
-        holder(&mut neighbour),
+        neighbour.walsender(),
         untouched,
         "the other one was not touched"
     );
@@ -204,7 +196,7 @@ fn connectors_come_change_and_go_by_the_records_of_a_cluster() {
             .keys()
             .any(|key| key.contains(&neighbour.name))
     });
-    assert_eq!(holder(&mut neighbour), None);
+    assert_eq!(neighbour.walsender(), None);
     assert!(
         !topics.said().contains_key("status-connector-file"),
         "it is left alone"
@@ -351,9 +343,9 @@ fn there_and_back(exactly_once: bool, kills: bool) {
     let states = after.run("expand=status");
     let states: Value = serde_json::from_str(&states).unwrap();
     assert_eq!(states[&name]["status"]["tasks"][0]["state"], "RUNNING");
-    assert_eq!(holder(&mut resting), None);
+    assert_eq!(resting.walsender(), None);
     wait::until("the paused one keeps its slot", wait::SOON, || {
-        holder(&mut waiting).is_some()
+        waiting.walsender().is_some()
     });
     waiting.event("k", 1);
     // What changes under the one is valid under the other.

@@ -301,14 +301,10 @@ fn a_missing_topic_is_named_and_the_connector_can_be_paused_and_restarted() {
     act("Pause", "paused");
     inspect(&browser, "paused");
     act("Resume", "streaming");
-    let holder = format!(
-        "select active_pid::bigint from pg_replication_slots where slot_name = '{}'",
-        scene.name
-    );
-    let before = scene.number(&holder);
+    let before = scene.walsender();
     act("Restart", "streaming");
     wait::until("a new connection has the slot", SOON, || {
-        scene.number(&holder).is_some_and(|pid| Some(pid) != before)
+        scene.walsender().is_some_and(|pid| Some(pid) != before)
     });
     expect_sound(&browser);
 }

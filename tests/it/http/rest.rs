@@ -216,10 +216,8 @@ fn a_distributed_worker_takes_changes_and_gives_up_connectors() {
     let statement = format!("SELECT pg_drop_replication_slot('{name}')");
     walpost.wait_complaint(&["slot remains", "disk is full", &statement]);
     assert_eq!(walpost.get(&path).status, 404);
-    let slot =
-        format!("select active_pid::bigint from pg_replication_slots where slot_name = '{name}'");
     wait::until("its slot is free", wait::SOON, || {
-        scene.number(&slot).is_none()
+        scene.walsender().is_none()
     });
 }
 

@@ -107,17 +107,14 @@ fn counting_as_a_synchronous_standby_is_reported() {
 #[ignore = "extended"]
 fn a_longer_wal_sender_timeout_survives_a_freeze() {
     let mut scene = Scene::new("freeze");
-    let name = scene.name.clone();
     let connector = scene
         .connector()
         .set("slot.wal.sender.timeout.ms", "600000");
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
     walpost.wait_streaming();
     walpost.signal(Signal::STOP);
-    let held =
-        format!("select active_pid::bigint from pg_replication_slots where slot_name = '{name}'");
     wait::throughout("the walsender stays", Duration::from_secs(17), || {
-        scene.number(&held).is_some()
+        scene.walsender().is_some()
     });
 }
 

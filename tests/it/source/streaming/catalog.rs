@@ -94,9 +94,7 @@ fn a_table_that_another_transaction_moves_into_a_published_schema_loses_no_event
     it.catch_up();
 
     // A restart would find the table. A stopped walsender decodes the transaction afterwards too.
-    let active =
-        format!("select active_pid::bigint from pg_replication_slots where slot_name = '{name}'");
-    let walsender = u32::try_from(it.scene.number(&active).unwrap()).unwrap();
+    let walsender = it.scene.walsender().unwrap();
     signal(walsender, Signal::STOP);
     let mut writer = it.scene.connect();
     let begin = "begin; savepoint s; insert into other (note) values ('')";
