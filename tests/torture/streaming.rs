@@ -14,8 +14,8 @@ const SAVEPOINT: Step = Step::Sql("savepoint streamed;");
 const ROLLBACK: Step = Step::Sql("rollback to streamed; release streamed;");
 const RELEASE: Step = Step::Sql("release streamed;");
 
-/// What a savepoint does before it is rolled back. The last three can cause a fallback to protocol
-/// version 1: a logical message, more than walpost buffers, and enough changes for a large spill file.
+/// What a savepoint does before it is rolled back. The last three are rare: a logical message, more
+/// than walpost buffers, and enough changes for a large spill file.
 const ROLLED_BACK: [&str; 6] = [
     "select n ghost from emit('a-0', 300, 100, true);",
     "savepoint nested; select n ghost from emit('b-1', 5, 10, true); release nested;",
@@ -67,9 +67,10 @@ fn transaction(rng: &mut fastrand::Rng) -> Work {
         match rng.u8(..40) {
             0 => steps.push(emit(1500, 6000)),
             1..4 => steps.push(Step::Sql(COMMITTED_DDL[rng.usize(..2)])),
-            4..20 => steps.extend([SAVEPOINT, emit(rng.u32(1..200), 100), BULK, RELEASE]),
+            4..30 => steps.extend([SAVEPOINT, emit(rng.u32(1..200), 100), BULK, RELEASE]),
+            // Rarer, because the fallback after a rollback usually lasts for the rest of the round.
             kind => {
-                let choices = if kind < 34 { 0..3 } else { 3..6 };
+                let choices = if kind < 36 { 0..3 } else { 3..6 };
                 let sql = Step::Sql(ROLLED_BACK[rng.usize(choices)]);
                 steps.extend([SAVEPOINT, sql, BULK, ROLLBACK]);
             }

@@ -43,11 +43,10 @@ impl Session {
 /// overlapped it. No row that describes an outbox, or anything that it depends on, may be newer. Any
 /// published table may be an outbox that walpost does not know yet, also one of a published schema.
 ///
-/// A deleted row has no id, and shows as a table that is missing or not published. A partition
-/// that was attached and dropped leaves nothing at all. The query locks no table.
+/// A deleted row has no id, and shows as a table that is missing or not published. The query
+/// locks no table.
 pub(in crate::source) fn is_unchanged(
     tables: &[u32],
-    has_rollback: bool,
     options: &StartOptions,
     version: u32,
 ) -> String {
@@ -74,7 +73,6 @@ pub(in crate::source) fn is_unchanged(
            OR relkind = 'r' AND NOT puballtables AND NOT EXISTS (SELECT FROM pg_class c, members m \
              WHERE c.oid = ANY (t.oid || ARRAY(SELECT pg_partition_ancestors(t.oid)::oid)) \
              AND m.id IN (c.oid, c.relnamespace))) \
-         AND NOT ({has_rollback} AND 'p' IN (SELECT relkind FROM pg_class WHERE oid = ANY (ids))) \
          FROM (SELECT ARRAY(TABLE objects)) o (ids)) \
          FROM pg_publication p, pg_replication_slots \
          WHERE pubname = {publication} AND slot_name = {slot} AND catalog_xmin IS NOT NULL",

@@ -2,6 +2,10 @@
 //!
 //! A transaction in which a logical message shares its LSN with a row is always read with version
 //! 1, because the order of the two depends on how the transaction was decoded.
+//!
+//! So is one that continues after a rollback to a savepoint. The server may end a block at the
+//! rolled-back rows, and then loses the catalog changes in the rest of that block. The catalog cannot
+//! prove that there were none: a table that was published and dropped leaves no row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,10 +34,10 @@ pub(crate) struct InProgress {
 struct Transaction {
     /// Changes and Relation messages of outbox tables.
     messages: Messages,
-    /// The index and table OID of each Relation message among them.
-    relations: Vec<(usize, u32)>,
-    /// The index of the first message of each transaction id.
-    first_message: FastMap<u32, usize>,
+    /// The OIDs of the tables that they describe.
+    tables: BTreeSet<u32>,
+    /// The transaction ids that wrote them.
+    writers: BTreeSet<u32>,
     /// The last Relation message of each other table. Their rows are only counted.
     other_tables: BTreeMap<u32, Vec<u8>>,
     other_tables_bytes: usize,
@@ -56,7 +60,6 @@ struct Messages {
 
 #[derive(Debug)]
 struct Entry {
-    xid: u32,
     lsn: u64,
     range: Range<usize>,
 }
@@ -88,7 +91,7 @@ impl InProgress {
             self.transactions.insert(xid, Transaction::default());
         }
         self.block = Some(xid);
-        Ok(())
+        self.current()?.require_no_rollback()
     }
 
     pub(crate) fn stop_block(&mut self) {
@@ -101,7 +104,7 @@ impl InProgress {
         let transaction = self.transactions.get(&self.block?)?;
         match transaction.other_tables.contains_key(&oid) {
             true => Some(false),
-            false => transaction.tables().any(|it| it == oid).then_some(true),
+            false => transaction.tables.contains(&oid).then_some(true),
         }
     }
 
@@ -115,9 +118,7 @@ impl InProgress {
             return Err(Fallback::NewOutboxTable);
         }
         self.push(0, message)?;
-        let transaction = self.current()?;
-        let index = transaction.messages.entries.len() - 1;
-        transaction.relations.push((index, oid));
+        self.current()?.tables.insert(oid);
         Ok(())
     }
 
@@ -169,15 +170,13 @@ impl InProgress {
         }
     }
 
-    /// Discards a transaction or subtransaction. The server also reports some that it never sent.
+    /// Discards a transaction, or notes the abort of its subtransaction. That needs no fallback yet,
+    /// since the transaction's own abort may follow. The server also reports some that it never sent.
     pub(crate) fn abort(&mut self, xid: u32, subxid: u32) {
-        let Some(mut transaction) = self.remove(xid) else {
-            return;
-        };
-        if subxid != xid {
-            transaction.roll_back(subxid);
-            self.bytes += transaction.size();
-            self.transactions.insert(xid, transaction);
+        if subxid == xid {
+            self.remove(xid);
+        } else if let Some(transaction) = self.transactions.get_mut(&xid) {
+            transaction.has_rollback = true;
         }
     }
 
@@ -187,19 +186,14 @@ impl InProgress {
         commit: StreamCommit,
     ) -> Result<(CommitCheck, Option<Replay>), Fallback> {
         let transaction = self.remove(commit.xid).ok_or(Fallback::UnexpectedMessage)?;
+        transaction.require_no_rollback()?;
         let is_empty =
             transaction.messages.entries.is_empty() && transaction.other_tables.is_empty();
-        let xids = transaction.first_message.keys().copied();
-        let mut tables: BTreeSet<u32> = transaction.tables().collect();
-        if transaction.has_rollback {
-            // An outbox may have been described under an old name.
-            tables.extend(transaction.other_tables.keys());
-        }
+        let xids = transaction.writers.iter().copied();
         let check = CommitCheck {
             xid: commit.xid,
             subxids: xids.filter(|xid| *xid != commit.xid).collect(),
-            tables: tables.into_iter().collect(),
-            has_rollback: transaction.has_rollback,
+            tables: transaction.tables.iter().copied().collect(),
         };
         Ok((check, (!is_empty).then(|| transaction.into_replay(commit))))
     }
@@ -226,12 +220,8 @@ impl InProgress {
     fn push(&mut self, lsn: u64, message: Streamed<'_>) -> Result<(), Fallback> {
         self.reserve(OVERHEAD + 1 + message.body.len())?;
         let transaction = self.current()?;
-        let index = transaction.messages.entries.len();
-        transaction
-            .first_message
-            .entry(message.xid)
-            .or_insert(index);
-        (transaction.messages).push(message.xid, lsn, &[&[message.tag], message.body]);
+        transaction.writers.insert(message.xid);
+        (transaction.messages).push(lsn, &[&[message.tag], message.body]);
         Ok(())
     }
 }
@@ -242,43 +232,25 @@ impl Transaction {
         OVERHEAD * (1 + entries.len()) + bytes.len() + self.other_tables_bytes
     }
 
-    fn tables(&self) -> impl Iterator<Item = u32> {
-        self.relations.iter().map(|(_, oid)| *oid)
-    }
-
-    /// Everything from a subtransaction's first message to its abort lies within the savepoint that
-    /// was rolled back. The server then describes each table again.
-    fn roll_back(&mut self, subxid: u32) {
-        self.has_rollback = true;
-        let Some(&first) = self.first_message.get(&subxid) else {
-            return;
-        };
-        let Messages { bytes, entries } = &mut self.messages;
-        bytes.truncate(entries[first].range.start);
-        for entry in entries.drain(first..) {
-            if self.first_message.get(&entry.xid) >= Some(&first) {
-                self.first_message.remove(&entry.xid);
-            }
+    fn require_no_rollback(&self) -> Result<(), Fallback> {
+        match self.has_rollback {
+            true => Err(Fallback::SavepointRollback),
+            false => Ok(()),
         }
-        let kept = self.relations.partition_point(|(index, _)| *index < first);
-        self.relations.truncate(kept);
-        // Only the length counts toward the limit.
-        bytes.shrink_to(2 * bytes.len());
-        entries.shrink_to(2 * entries.len());
     }
 
     /// The other tables are described before Begin, so that a fallback is still possible if one
     /// of them turns out to be an outbox table.
     fn into_replay(self, commit: StreamCommit) -> Replay {
-        let (xid, mut messages) = (commit.xid, self.messages);
+        let mut messages = self.messages;
         let changes = std::mem::take(&mut messages.entries);
         for relation in self.other_tables.values() {
-            messages.push(xid, 0, &[relation]);
+            messages.push(0, &[relation]);
         }
         let begin_lsn = self.first_lsn.unwrap_or(commit.commit_lsn);
-        messages.push(xid, begin_lsn, &[&commit.begin_message()]);
+        messages.push(begin_lsn, &[&commit.begin_message()]);
         messages.entries.extend(changes);
-        messages.push(xid, commit.end_lsn, &[&commit.commit_message()]);
+        messages.push(commit.end_lsn, &[&commit.commit_message()]);
         Replay {
             messages,
             next: 0,
@@ -288,13 +260,13 @@ impl Transaction {
 }
 
 impl Messages {
-    fn push(&mut self, xid: u32, lsn: u64, parts: &[&[u8]]) {
+    fn push(&mut self, lsn: u64, parts: &[&[u8]]) {
         let start = self.bytes.len();
         for part in parts {
             self.bytes.extend_from_slice(part);
         }
         let range = start..self.bytes.len();
-        self.entries.push(Entry { xid, lsn, range });
+        self.entries.push(Entry { lsn, range });
     }
 }
 

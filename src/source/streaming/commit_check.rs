@@ -9,9 +9,6 @@
 //! the walsender's caches without its own DDL, and a block that ends at a rolled-back subtransaction
 //! loses the DDL of others. Rows are then missing or wrong, and the stream does not show it. Each
 //! commit, even an empty one, therefore waits until it is visible, and checks the catalog.
-//!
-//! That check needs no state of walpost's. A partition that was attached and dropped is missed only
-//! after a rollback to a savepoint, so such a commit is never trusted with a partitioned outbox.
 
 use std::time::Duration;
 
@@ -35,8 +32,6 @@ pub(crate) struct CommitCheck {
     pub(super) subxids: Vec<u32>,
     /// The OIDs of the tables in its stream that may be outbox tables.
     pub(super) tables: Vec<u32>,
-    /// It has rolled back to a savepoint.
-    pub(super) has_rollback: bool,
 }
 
 impl CommitCheck {
@@ -54,7 +49,7 @@ impl CommitCheck {
             with_epoch(&self.xid.to_string()),
             array(&self.subxids),
             with_epoch("xid"),
-            is_unchanged(&self.tables, self.has_rollback, options, version),
+            is_unchanged(&self.tables, options, version),
             synchronous::MATCHES
         );
         let deadline = Instant::now() + VISIBILITY_TIMEOUT;

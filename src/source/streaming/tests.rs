@@ -51,48 +51,59 @@ fn a_transaction_whose_start_is_missing_or_repeated_needs_a_fallback() {
 #[test]
 fn the_limit_is_shared_and_every_end_releases_memory() {
     let (mut buffer, row) = (InProgress::default(), vec![0; MAX_BYTES / 2]);
-    for xid in [10, 20, 30] {
+    for xid in [10, 30] {
         buffer.start_block(xid, true).unwrap();
         insert(&mut buffer, xid + 1, &row).unwrap();
         match xid {
             10 => buffer.abort(xid, xid),
-            20 => buffer.abort(xid, xid + 1),
             _ => drop(buffer.commit(commit(xid)).unwrap()),
         }
     }
-    buffer.start_block(20, false).unwrap();
+    buffer.start_block(20, true).unwrap();
     insert(&mut buffer, 20, &row).unwrap();
     buffer.start_block(40, true).unwrap();
     assert_eq!(insert(&mut buffer, 40, &row), Err(Fallback::BufferFull));
 }
 
+#[test]
+fn only_a_transaction_that_continues_after_a_rollback_needs_a_fallback() {
+    let mut buffer = InProgress::default();
+    for xid in [10, 20] {
+        buffer.start_block(xid, true).unwrap();
+        buffer.stop_block();
+        buffer.abort(xid, xid + 1);
+    }
+    buffer.abort(10, 10);
+    buffer.start_block(30, true).unwrap();
+    assert!(buffer.commit(commit(30)).is_ok());
+    assert_eq!(
+        buffer.start_block(20, false),
+        Err(Fallback::SavepointRollback)
+    );
+}
+
 proptest! {
-    /// The steps are an insert, SAVEPOINT, RELEASE and ROLLBACK TO.
+    /// Each row is written by the transaction, which has id 1, or by a subtransaction.
     #[test]
-    fn the_replay_has_exactly_the_rows_that_were_not_rolled_back(steps in prop::collection::vec(0..4u8, 0..60)) {
+    fn the_replay_has_every_row_unless_a_savepoint_was_rolled_back(
+        writers in prop::collection::vec(1..6u32, 1..60),
+        rolled_back in prop::option::of(2..9u32),
+    ) {
         let mut buffer = InProgress::default();
         buffer.start_block(1, true).unwrap();
-        insert(&mut buffer, 1, &[255]).unwrap();
-        // Each open savepoint: its id, those of its released children, and the rows before it.
-        let mut savepoints = vec![(vec![1], 0)];
-        let mut rows = vec![vec![b'I', 255]];
-        for (n, step) in (2u8..).zip(steps) {
-            if step == 0 {
-                insert(&mut buffer, savepoints.last().unwrap().0[0], &[n]).unwrap();
-                rows.push(vec![b'I', n]);
-            } else if step == 1 {
-                savepoints.push((vec![u32::from(n)], rows.len()));
-            } else if savepoints.len() > 1 {
-                let (xids, before) = savepoints.pop().unwrap();
-                if step == 2 {
-                    savepoints.last_mut().unwrap().0.extend(xids);
-                } else {
-                    xids[1..].iter().chain(&xids[..1]).for_each(|xid| buffer.abort(1, *xid));
-                    rows.truncate(before);
-                }
-            }
+        let mut rows = Vec::new();
+        for (n, xid) in (0u8..).zip(&writers) {
+            insert(&mut buffer, *xid, &[n]).unwrap();
+            rows.push(vec![b'I', n]);
         }
-        let mut replay = buffer.commit(commit(1)).unwrap().1.unwrap();
+        if let Some(subxid) = rolled_back {
+            buffer.abort(1, subxid);
+            prop_assert_eq!(buffer.commit(commit(1)).err(), Some(Fallback::SavepointRollback));
+            return Ok(());
+        }
+        let (check, replay) = buffer.commit(commit(1)).unwrap();
+        prop_assert!(writers.iter().all(|xid| *xid == 1 || check.subxids.contains(xid)));
+        let mut replay = replay.unwrap();
         let mut messages = Vec::new();
         while let Some((_, range)) = replay.peek() {
             messages.push(replay.bytes(range).to_vec());

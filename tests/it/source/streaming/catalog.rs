@@ -1,6 +1,6 @@
 //! Streamed transactions that overlap a change of the catalog, their own or another's.
 
-use super::{BULK, CHANGED, Streamed, assert_fallbacks, events, server};
+use super::{BULK, CHANGED, ROLLED_BACK, Streamed, assert_fallbacks, events, server};
 use crate::support::cleanup::{Signal, signal};
 use crate::support::{Kafka, Postgres, Scene, wait};
 
@@ -46,7 +46,7 @@ fn assert_delivered_despite(mut it: Streamed, ddl: &str, undo: &str, ddl_is_olde
     let mut walpost = it.spawn().allowing("");
     walpost.wait_streaming();
     it.assert_published([1]);
-    assert_fallbacks(&walpost, &[CHANGED]);
+    assert_fallbacks(&walpost, &[ROLLED_BACK]);
     walpost.stop();
 }
 
@@ -78,6 +78,16 @@ fn a_change_that_was_undone_again_loses_no_event() {
 
 #[test]
 fn a_table_that_another_transaction_moves_into_a_published_schema_loses_no_event() {
+    assert_delivered_from_a_moved_table("");
+}
+
+/// The catalog keeps no trace of this table.
+#[test]
+fn a_table_that_is_published_and_dropped_before_the_commit_is_read_loses_no_event() {
+    assert_delivered_from_a_moved_table("drop table outbox");
+}
+
+fn assert_delivered_from_a_moved_table(after_commit: &str) {
     let server = Postgres::at_least(17, &[("logical_decoding_work_mem", "64kB")]);
     let mut scene = Scene::on("streaming", server, Kafka::shared());
     let name = scene.name.clone();
@@ -102,10 +112,11 @@ fn a_table_that_another_transaction_moves_into_a_published_schema_loses_no_event
     it.scene.sql("alter table staging.outbox set schema public");
     let rest = format!("{BULK} rollback to s; {} commit", events(1..=1));
     writer.batch_execute(&rest).unwrap();
+    it.scene.sql(after_commit);
     signal(walsender, Signal::CONT);
 
     it.assert_published([1]);
-    assert_fallbacks(&walpost, &[CHANGED]);
+    assert_fallbacks(&walpost, &[ROLLED_BACK]);
     walpost.stop();
 }
 
@@ -118,10 +129,7 @@ fn ddl_on_other_tables_causes_no_fallback() {
     ));
     it.scene
         .sql("create table unrelated (id serial); analyze outbox");
-    it.run(
-        &mut client,
-        &format!("rollback to s; {} commit", events(1..=1)),
-    );
+    it.run(&mut client, &format!("release s; {} commit", events(1..=1)));
     it.assert_published([1]);
     it.wait_statistic("stream_txns", 1);
     assert_fallbacks(&walpost, &[]);

@@ -13,6 +13,7 @@ use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, Worker, wait};
 
 const FALLBACK: &str = "reading a large transaction with protocol version 1";
 const CHANGED: &str = "has changed since it began";
+const ROLLED_BACK: &str = "rolled back to a savepoint";
 
 /// Several times `logical_decoding_work_mem`, in a table that is no outbox.
 const BULK: &str =

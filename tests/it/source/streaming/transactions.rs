@@ -1,6 +1,6 @@
 //! Transactions that are buffered until their commit.
 
-use super::{BULK, CHANGED, Streamed, assert_fallbacks, events};
+use super::{BULK, CHANGED, ROLLED_BACK, Streamed, assert_fallbacks, events};
 use crate::support::consumer;
 
 #[test]
@@ -48,6 +48,34 @@ fn interleaved_transactions_arrive_in_commit_order_without_what_was_rolled_back(
         );
         it.assert_published(1..=900);
         it.wait_statistic("stream_txns", 4);
+        assert_fallbacks(&walpost, &[ROLLED_BACK]);
+        walpost.stop();
+    }
+}
+
+#[test]
+fn released_savepoints_and_aborted_transactions_spill_nothing() {
+    for exactly_once in [false, true] {
+        let mut it = Streamed::new(exactly_once);
+        let mut walpost = it.start();
+        let in_savepoint = |n| format!("savepoint s; {} {BULK}", events(n..=n));
+        let mut last = it.begin(&in_savepoint(4));
+        let mut first = it.begin(&in_savepoint(2));
+        let mut aborted = it.begin(&(in_savepoint(-1) + &in_savepoint(-2)));
+        let mut empty = it.begin(BULK);
+        it.scene.sql(&events(1..=1));
+        // The server never reports a savepoint that it has not streamed.
+        let unsent = format!("savepoint u; {} rollback to u;", events(-3..=-3));
+        it.scene.sql(&format!("begin; {unsent} {BULK} commit"));
+        it.run(
+            &mut first,
+            &format!("release s; {} commit", in_savepoint(3)),
+        );
+        it.run(&mut aborted, "rollback");
+        it.run(&mut empty, "commit");
+        it.run(&mut last, &format!("{} commit", events(5..=900)));
+        it.assert_published(1..=900);
+        it.wait_statistic("stream_txns", 5);
         assert_eq!(it.statistic("spill_bytes"), 0);
         assert_fallbacks(&walpost, &[]);
         walpost.stop();
@@ -72,13 +100,13 @@ fn a_relation_message_applies_only_once_its_transaction_commits() {
         &mut client,
         &format!("begin; {} savepoint s; {breaking} {BULK}", events(4..=4)),
     );
+    it.wait_statistic("stream_txns", 3);
+    assert_fallbacks(&walpost, &[]);
     it.run(
         &mut client,
         &format!("rollback to s; {} commit", events(5..=5)),
     );
-    it.wait_statistic("stream_txns", 3);
-    assert_fallbacks(&walpost, &[]);
-    // Committed DDL does cause a fallback.
+    it.wait_streaming_again(&walpost, 1);
     it.scene
         .sql(&format!("begin; {reorder} {} {BULK} commit", events(6..=6)));
     it.scene.sql(&events(7..=7));
@@ -96,7 +124,7 @@ fn a_relation_message_applies_only_once_its_transaction_commits() {
             .iter()
             .all(|record| record.key_text() == "k")
     );
-    assert_fallbacks(&walpost, &[CHANGED]);
+    assert_fallbacks(&walpost, &[ROLLED_BACK, CHANGED]);
     walpost.stop();
 }
 
