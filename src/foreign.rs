@@ -4,7 +4,7 @@ mod admin;
 mod headers;
 mod leader_epoch;
 mod partial_chains;
-mod pause;
+mod produce;
 mod signature_digest;
 mod topics;
 
@@ -31,7 +31,7 @@ pub(crate) use admin::{
 pub(crate) use headers::with_utf8_header_names;
 pub(crate) use leader_epoch::leader_epoch;
 pub(crate) use partial_chains::allow_partial_chains;
-pub(crate) use pause::PausedPartition;
+pub(crate) use produce::{RawHeader, RawRecord, TopicHandle};
 pub(crate) use signature_digest::signature_digest;
 pub(crate) use topics::{TopicDescription, describe_topics, describe_topics_with_acls};
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::message::{OwnedMessage, Timestamp};
+use rdkafka::message::{Header, OwnedHeaders, OwnedMessage, Timestamp};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
 
 use super::Anomalies;
@@ -22,9 +22,9 @@ use super::reports::Reports;
 use super::spans::Spans;
 use super::transaction::PositionRecord;
 use crate::error::{Failure, Restart};
-use crate::foreign::PausedPartition;
+use crate::foreign::TopicHandle;
 use crate::kafka::{self, ClientErrors, PolledProducer, Settings};
-use crate::record::{Now, Origin, Record};
+use crate::record::{Origin, Record};
 
 /// How long a batch may wait to fill. At 1,000 records/s this adds less than a millisecond to the
 /// median latency and halves the tail. Under load, batches fill while earlier ones are in flight,
@@ -110,47 +110,30 @@ impl Client {
         })
     }
 
-    /// Copies a record for queuing, and starts its trace span.
-    pub(super) fn copy_for_queue(
-        &self,
-        record: &Record<'_>,
-        origin: Origin,
-        opaque: usize,
-        now: Now,
-    ) -> QueuedRecord {
+    /// Starts a record's trace span, which its delivery report ends.
+    pub(super) fn begin_span(&self, record: &Record<'_>, origin: Origin, opaque: usize) {
         if let Some(spans) = &self.reports().spans {
             spans.begin(record, origin, opaque);
         }
-        QueuedRecord::new(record, opaque, now.instant)
     }
 
-    /// Passes one record to librdkafka; never blocks. Returns `false` if it was rejected, which
-    /// fails the client.
-    pub(super) fn send(
+    /// A function that passes a record to librdkafka, given whether it is the last of its batch. It never
+    /// blocks, and returns `false` if the record was rejected, which fails the client.
+    pub(super) fn sender(
         &self,
-        (topic, partition): (&str, i32),
-        record: &QueuedRecord,
-        is_last: bool,
-    ) -> bool {
-        let opaque = record.opaque | if is_last { LAST } else { 0 };
-        let mut ours = BaseRecord::<[u8], [u8], usize>::with_opaque_to(topic, opaque);
-        ours.partition = Some(partition);
-        (ours.key, ours.payload, ours.headers) = record.parts();
-        ours.timestamp = record.timestamp_ms;
-        let Err((error, unsent)) = self.client().send(ours) else {
-            return true;
-        };
-        let (value, key) = (unsent.payload.map(Vec::from), unsent.key.map(Vec::from));
-        let (topic, time) = (topic.to_owned(), Timestamp::NotAvailable);
-        let message = OwnedMessage::new(value, key, topic, time, partition, 0, unsent.headers);
-        self.reports()
-            .record_rejection(kafka::code_of(&error), &message, opaque);
-        false
-    }
-
-    /// Builds no request for the partition until the result is dropped.
-    pub(super) fn pause(&self, topic: &str, partition: i32) -> PausedPartition<'_, Reports> {
-        PausedPartition::new(self.client().client(), topic, partition)
+        topic: &str,
+        partition: i32,
+    ) -> impl Fn(&QueuedRecord, bool) -> bool {
+        let handle = TopicHandle::new(self.client(), topic);
+        move |record, is_last| {
+            let opaque = record.tracking.opaque | if is_last { LAST } else { 0 };
+            let produced = handle.produce(partition, record.content(), opaque);
+            if let Err(code) = produced {
+                let message = unsent_message(topic, partition, record);
+                self.reports().record_rejection(code, &message, opaque);
+            }
+            produced.is_ok()
+        }
     }
 
     /// How many established connections it has lost.
@@ -324,4 +307,17 @@ impl Client {
         ))
         .restarting(Restart::SmallerBatches)
     }
+}
+
+/// A record as its delivery report would have shown it.
+fn unsent_message(topic: &str, partition: i32, record: &QueuedRecord) -> OwnedMessage {
+    let content = record.content();
+    let mut headers = OwnedHeaders::new();
+    for (name, value) in content.headers {
+        let key = &String::from_utf8_lossy(name);
+        headers = headers.insert(Header { key, value });
+    }
+    let (value, key) = (content.value.map(Vec::from), content.key.map(Vec::from));
+    let (topic, time) = (topic.to_owned(), Timestamp::NotAvailable);
+    OwnedMessage::new(value, key, topic, time, partition, 0, Some(headers))
 }

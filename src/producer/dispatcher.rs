@@ -22,7 +22,7 @@ use super::disconnects::DisconnectDiagnosis;
 use super::partitioner::{Partitioner, Placement};
 use super::pool::{MAX_CLIENTS, Pool};
 use super::queue::PartitionQueue;
-use super::queued::QueuedRecord;
+use super::queued::{QueuedRecord, RecordArena, Tracking};
 use super::stall::StallDetector;
 use super::watch::TopicWatch;
 use crate::error::Failure;
@@ -197,13 +197,17 @@ impl Dispatcher {
         }
     }
 
-    /// Queues the `copy` of `record`. Returns `None` if its topic or partition is unknown.
-    pub(super) fn push(&mut self, record: &Record<'_>, copy: QueuedRecord) -> Option<()> {
+    /// Queues a copy of `record`. Returns `None` if its topic or partition is unknown.
+    pub(super) fn push(&mut self, record: &Record<'_>, tracking: Tracking) -> Option<()> {
         let topic = self.topics.get_mut(record.topic.as_ref())?;
         let placement = topic.partitioner.placement(record);
-        if let Some((placement, copy)) = self.watch.pass_or_hold(topic.watched, (placement, copy)) {
+        if self.watch.admit(topic.watched, tracking.queued_at) {
             let index = topic.queue_index(placement)?;
+            let copy = self.queues[index].arena.copy(record, tracking);
             self.push_to(index, copy);
+        } else {
+            let copy = RecordArena::default().copy(record, tracking);
+            self.watch.hold(topic.watched, placement, copy);
         }
         Some(())
     }

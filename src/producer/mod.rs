@@ -49,6 +49,7 @@ use client::Client;
 use dispatcher::{Dispatcher, Urgency};
 pub(crate) use limits::RecordLimits;
 pub(crate) use preparing::Lateness;
+use queued::Tracking;
 use rules::Rules;
 use topics::Topics;
 use transaction::{CommitError, Transactions};
@@ -235,10 +236,15 @@ impl Producer {
             transactions.begin(&self.client)?;
         }
         let opaque = self.tracker.assign_opaque(origin);
-        let mut copy = self.client.copy_for_queue(record, origin, opaque, now);
-        copy.alone = self.suspects.take(record);
-        let size = copy.size;
-        let queued = self.dispatcher.push(record, copy);
+        self.client.begin_span(record, origin, opaque);
+        let size = record.size();
+        let tracking = Tracking {
+            queued_at: now.instant,
+            size,
+            opaque,
+            alone: self.suspects.take(record),
+        };
+        let queued = self.dispatcher.push(record, tracking);
         queued.ok_or_else(|| Failure::internal("enqueue a record for an unknown partition"))?;
         self.dispatcher.backlog.count(origin.committed_us);
         self.tracker.count_enqueued(size);

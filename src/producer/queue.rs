@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::client::Client;
-use super::queued::QueuedRecord;
+use super::queued::{QueuedRecord, RecordArena};
 use crate::record::wall_clock_ms;
 
 /// With this many records of a partition in flight, librdkafka sends no more of it, and busy-polls
@@ -24,9 +24,11 @@ const PIPELINED_RECORDS: usize = 5;
 /// The maximum size of a batch. librdkafka splits it into requests of `batch.size`.
 const BATCH_BYTES: usize = 3 << 20;
 
-/// Passing this many records to librdkafka may take longer than it waits to build their request. It
-/// would busy-poll for any that miss the request, so it gets them while their partition is paused.
-const PAUSE_FROM_RECORDS: usize = 300;
+/// librdkafka builds a request 1 ms after its first record, and busy-polls for any record that misses it.
+/// A batch therefore ends after this time. Pausing the partition instead would leak: each pause adds to a
+/// queue that only consumers empty, and walks all of that queue.
+const HANDOVER_TIME: Duration = Duration::from_micros(900);
+const RECORDS_PER_CLOCK_CHECK: usize = 128;
 
 /// A partition that has had waiting records for this long gets several requests at once, although
 /// librdkafka busy-polls until it has sent the last.
@@ -73,6 +75,7 @@ pub(super) struct PartitionQueue {
     /// Since when it has had waiting records.
     pub(super) since: Instant,
     waiting: VecDeque<QueuedRecord>,
+    pub(super) arena: RecordArena,
     in_flight: VecDeque<Batch>,
     /// The time of each client's last acknowledgement, by its index in the pool.
     acknowledged_at: Vec<Option<Instant>>,
@@ -94,6 +97,7 @@ impl PartitionQueue {
             is_scheduled: false,
             since: Instant::now(),
             waiting: VecDeque::new(),
+            arena: RecordArena::default(),
             in_flight: VecDeque::new(),
             acknowledged_at: Vec::new(),
             has_old_timestamp: false,
@@ -127,7 +131,7 @@ impl PartitionQueue {
             (None, _) => false,
             (Some(_), None) => true,
             (Some(next), Some(last)) => {
-                !next.alone
+                !next.tracking.alone
                     && !last.alone
                     && (flush || self.records_in_flight() < PIPELINED_RECORDS)
             }
@@ -172,36 +176,43 @@ impl PartitionQueue {
             queued_at: self
                 .waiting
                 .front()
-                .map_or(self.since, |first| first.queued_at),
+                .map_or(self.since, |first| first.tracking.queued_at),
             sent_at: Instant::now(),
         };
         let is_behind = self.since.elapsed() > BEHIND_AFTER;
-        let _paused = (!batch.alone && self.waiting.len() >= PAUSE_FROM_RECORDS)
-            .then(|| client.pause(&self.topic, self.partition));
+        let send = client.sender(&self.topic, self.partition);
         let one_request = self.has_old_timestamp && !transactional;
         let old_before_ms = wall_clock_ms() - OLD_TIMESTAMP_MS;
         while let Some(record) = self.waiting.pop_front() {
             self.has_old_timestamp = record.timestamp_ms.is_some_and(|ms| ms < old_before_ms);
-            batch.bytes += record.size;
+            batch.bytes += record.tracking.size;
             batch.records += 1;
-            batch.alone |= record.alone;
-            batch.largest = batch.largest.max((record.size, record.opaque));
+            batch.alone |= record.tracking.alone;
+            batch.largest = batch
+                .largest
+                .max((record.tracking.size, record.tracking.opaque));
             let fills_request = |next: &QueuedRecord| {
-                batch.bytes + next.size + (batch.records + 1) * RECORD_OVERHEAD > client.batch_bytes
+                batch.bytes + next.tracking.size + (batch.records + 1) * RECORD_OVERHEAD
+                    > client.batch_bytes
             };
             let ends_batch = |next: &QueuedRecord| {
-                next.alone || ((one_request || !is_behind) && fills_request(next))
+                next.tracking.alone || ((one_request || !is_behind) && fills_request(next))
             };
+            let is_out_of_time = !is_behind
+                && batch.records.is_multiple_of(RECORDS_PER_CLOCK_CHECK)
+                && batch.sent_at.elapsed() > HANDOVER_TIME;
             let is_last = batch.alone
+                || is_out_of_time
                 || batch.bytes >= BATCH_BYTES
                 || self.waiting.front().is_none_or(ends_batch);
-            if !client.send((&self.topic, self.partition), &record, is_last) || is_last {
+            if !send(&record, is_last) || is_last {
                 break;
             }
         }
         if self.waiting.is_empty() {
             // Otherwise every partition would keep the capacity of its largest backlog.
             self.waiting.shrink_to(16);
+            self.arena = RecordArena::default();
         }
         batch.alone |= one_request;
         self.in_flight.push_back(batch);

@@ -1,20 +1,23 @@
 //! A record that waits for a client.
 //!
-//! A backlog keeps tens of thousands of them, so key, value and headers share one allocation.
+//! A backlog keeps tens of thousands of them. Consecutive records of a partition share one allocation,
+//! so that sending them reads memory sequentially.
 
-use rdkafka::message::{Header, OwnedHeaders};
+use bytes::BytesMut;
 use tokio::time::Instant;
 
+use crate::foreign::{RawHeader, RawRecord};
 use crate::record::Record;
 
 /// The length of a null field.
 const NULL: u32 = u32::MAX;
 
-pub(super) struct QueuedRecord {
-    /// Key, value, and each header's name and value, each preceded by its length.
-    fields: Box<[u8]>,
-    headers: u32,
-    pub(super) timestamp_ms: Option<i64>,
+/// The largest allocation that records share.
+const CHUNK_BYTES: usize = 32 << 10;
+
+/// What the producer keeps about a record, besides its content.
+#[derive(Clone, Copy)]
+pub(super) struct Tracking {
     pub(super) queued_at: Instant,
     pub(super) size: usize,
     pub(super) opaque: usize,
@@ -22,15 +25,36 @@ pub(super) struct QueuedRecord {
     pub(super) alone: bool,
 }
 
-impl QueuedRecord {
+pub(super) struct QueuedRecord {
+    /// Key, value, and each header's name and value, each preceded by its length.
+    fields: BytesMut,
+    headers: u32,
+    pub(super) timestamp_ms: Option<i64>,
+    pub(super) tracking: Tracking,
+}
+
+/// Allocates records from chunks. A chunk is freed with its last record.
+#[derive(Default)]
+pub(super) struct RecordArena {
+    unused: BytesMut,
+    /// Chunks grow with the bytes copied so far, so that a quiet partition wastes no memory.
+    copied_bytes: usize,
+}
+
+impl RecordArena {
     /// Copies a record that is within the client's size limit, which is at most 1 GB.
-    pub(super) fn new(record: &Record<'_>, opaque: usize, queued_at: Instant) -> Self {
-        let (size, headers) = (record.size(), record.headers.len());
-        let mut fields = Vec::with_capacity(size + 2 * (1 + headers) * size_of::<u32>());
+    pub(super) fn copy(&mut self, record: &Record<'_>, tracking: Tracking) -> QueuedRecord {
+        let headers = record.headers.len();
+        let bytes = tracking.size + 2 * (1 + headers) * size_of::<u32>();
+        if self.unused.capacity() < bytes {
+            let records = self.copied_bytes.min(CHUNK_BYTES) / bytes;
+            self.unused = BytesMut::with_capacity(records.max(1) * bytes);
+        }
+        self.copied_bytes += bytes;
         let mut put = |field: Option<&[u8]>| {
             let length = field.map_or(NULL, |bytes| bytes.len() as u32);
-            fields.extend_from_slice(&length.to_ne_bytes());
-            fields.extend_from_slice(field.unwrap_or_default());
+            self.unused.extend_from_slice(&length.to_ne_bytes());
+            self.unused.extend_from_slice(field.unwrap_or_default());
         };
         put(record.key.as_deref());
         put(record.value.as_deref());
@@ -38,21 +62,19 @@ impl QueuedRecord {
             put(Some(header.name.as_bytes()));
             put(header.value.as_deref());
         }
-        Self {
-            fields: fields.into_boxed_slice(),
+        QueuedRecord {
+            fields: self.unused.split(),
             headers: headers as u32,
             timestamp_ms: record.timestamp_ms,
-            queued_at,
-            size,
-            opaque,
-            alone: false,
+            tracking,
         }
     }
+}
 
-    /// Key, value and headers.
-    pub(super) fn parts(&self) -> (Option<&[u8]>, Option<&[u8]>, Option<OwnedHeaders>) {
+impl QueuedRecord {
+    pub(super) fn content(&self) -> RawRecord<'_, impl ExactSizeIterator<Item = RawHeader<'_>>> {
         let mut rest = &*self.fields;
-        let mut take = || {
+        let mut take = move || {
             let (length, after) = rest.split_first_chunk()?;
             rest = after;
             match u32::from_ne_bytes(*length) {
@@ -60,28 +82,22 @@ impl QueuedRecord {
                 length => rest.split_off(..length as usize),
             }
         };
-        let (key, value) = (take(), take());
-        let headers = (self.headers > 0).then(|| {
-            let empty = OwnedHeaders::new_with_capacity(self.headers as usize);
-            (0..self.headers).fold(empty, |headers, _| {
-                headers.insert(Header {
-                    key: &String::from_utf8_lossy(take().unwrap_or_default()),
-                    value: take(),
-                })
-            })
-        });
-        (key, value, headers)
+        RawRecord {
+            key: take(),
+            value: take(),
+            headers: (0..self.headers).map(move |_| (take().unwrap_or_default(), take())),
+            timestamp_ms: self.timestamp_ms,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rdkafka::message::Headers as _;
-
     use super::*;
 
     #[test]
     fn null_empty_and_binary_fields_stay_distinct() {
+        let mut arena = RecordArena::default();
         let fields: [Option<&[u8]>; 3] = [None, Some(b""), Some(b"\xff\xff\xff\xff\0")];
         for (key, value) in fields
             .iter()
@@ -102,15 +118,19 @@ mod tests {
                     headers: headers.iter().map(header).collect(),
                     timestamp_ms: None,
                 };
-                let queued = QueuedRecord::new(&record, 0, Instant::now());
-                let parts = queued.parts();
-                assert_eq!((parts.0, parts.1), (key, value));
-                let copied = parts.2.iter().flat_map(|headers| headers.iter());
-                assert!(
-                    copied
-                        .map(|header| (header.key, header.value))
-                        .eq(headers.iter().copied())
-                );
+                let tracking = Tracking {
+                    queued_at: Instant::now(),
+                    size: record.size(),
+                    opaque: 0,
+                    alone: false,
+                };
+                let queued = arena.copy(&record, tracking);
+                let copy = queued.content();
+                assert_eq!((copy.key, copy.value), (key, value));
+                let expected = headers
+                    .iter()
+                    .map(|(name, value)| (name.as_bytes(), *value));
+                assert!(copy.headers.eq(expected));
             }
         }
     }

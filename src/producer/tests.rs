@@ -120,6 +120,26 @@ async fn a_sealed_batch_is_delivered() {
 }
 
 #[tokio::test]
+async fn a_record_that_the_client_rejects_at_once_fails_the_producer() {
+    let mock = cluster(1);
+    let (long_name, large) = ("t".repeat(600), vec![0; 6000]);
+    for (topic, value) in [("a\0b", &[][..]), (&long_name, &[]), (TOPIC, &large)] {
+        let mut producer = prepared(&mock, &[("max.request.size", "5000")]).await;
+        let record = record("k", "event-7", value);
+        let tracking = Tracking {
+            queued_at: Instant::now(),
+            size: record.size(),
+            opaque: producer.tracker.assign_opaque(origin(10)),
+            alone: false,
+        };
+        let copy = queued::RecordArena::default().copy(&record, tracking);
+        assert!(!producer.client.sender(topic, 0)(&copy, true));
+        let failure = next(&mut producer).await.unwrap_err().to_string();
+        assert!(failure.contains("event-7"), "{failure}");
+    }
+}
+
+#[tokio::test]
 async fn a_refused_record_is_named_after_the_positions_before_it() {
     for (answer, class, word) in [
         (

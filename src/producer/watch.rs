@@ -123,29 +123,29 @@ impl TopicWatch {
         self.topics.len() - 1
     }
 
-    /// Returns the record if its topic's metadata is fresh enough to choose a partition. Otherwise
-    /// keeps it, and a later [`LookupResult`] returns it.
-    pub(super) fn pass_or_hold(
-        &mut self,
-        index: usize,
-        record: (Placement, QueuedRecord),
-    ) -> Option<(Placement, QueuedRecord)> {
-        let (topic, now) = (&mut self.topics[index], record.1.queued_at);
+    /// Whether the topic's metadata is fresh enough to choose a record's partition. If not, a lookup is
+    /// scheduled, and the record belongs in [`TopicWatch::hold`].
+    pub(super) fn admit(&mut self, index: usize, now: Instant) -> bool {
+        let topic = &mut self.topics[index];
         topic.is_used = true;
         let due_at = self.due_at.get_or_insert(now + SLOW_INTERVAL);
         if topic.waiting.is_empty() {
             match topic.verified_at.map(|at| now - at) {
                 // A busy topic does not pause for a slow response.
-                Some(age) if age < self.interval || topic.is_in_lookup => return Some(record),
+                Some(age) if age < self.interval || topic.is_in_lookup => return true,
                 Some(age) if age < 2 * self.interval => {
                     *due_at = (self.lookup_began + self.interval).min(*due_at);
-                    return Some(record);
+                    return true;
                 }
                 _ => *due_at = now,
             }
         }
-        topic.waiting.push(record);
-        None
+        false
+    }
+
+    /// Keeps a record until a [`LookupResult`] returns it.
+    pub(super) fn hold(&mut self, index: usize, placement: Placement, record: QueuedRecord) {
+        self.topics[index].waiting.push((placement, record));
     }
 
     /// Marks a topic whose acknowledgement may have come from a recreated topic, and schedules a
@@ -278,7 +278,7 @@ impl TopicWatch {
     /// Each topic with waiting records, and since when they wait.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (Instant, &Arc<str>)> {
         let topics = self.topics.iter();
-        topics.filter_map(|topic| Some((topic.waiting.first()?.1.queued_at, &topic.name)))
+        topics.filter_map(|topic| Some((topic.waiting.first()?.1.tracking.queued_at, &topic.name)))
     }
 }
 
