@@ -1,50 +1,20 @@
-//! The read buffer and its gears.
-//!
-//! The walsender does one `send` for each message, and a reader that wakes for each of them costs
-//! the *sender* half its speed. So a quiet stream is read at once, and a busy one only after a nap
-//! in which the kernel collects hundreds of messages; they are then taken in few reads and parsed
-//! in place. While rows pour in the nap is longer: whatever follows a read, down to the requests
-//! that a broker serves, is then done for as many more rows at once.
-//!
-//! The delay is 1 ms, or 24 ms above 16 MB/s on TCP.
+//! The read buffer of a connection. Messages are parsed in place.
 
 use std::future::poll_fn;
 use std::io;
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::Poll;
-use std::time::Duration;
 
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 
 use super::cursor::Malformed;
 use super::protocol::{MESSAGE_HEADER, split_message};
+use super::read_delay::{ReadDelay, ReadHints};
 
 /// Bytes taken by one wake-up at most, and what the buffer shrinks back to.
 const USUAL: usize = 1 << 20;
-
-/// How long the reader of a busy stream lets the kernel collect.
-const NAP: Duration = Duration::from_millis(1);
-
-/// The same during a backlog. Fewer and larger TCP segments and Produce requests save CPU time in the
-/// walsender, in walpost and in the broker.
-const LONG_NAP: Duration = Duration::from_millis(24);
-
-/// How often a nap is interrupted, so that the producer can follow each acknowledgement with a batch.
-const NAP_STEP: Duration = Duration::from_millis(2);
-
-/// A row a millisecond never waits for a nap.
-const BUSY: Rate = Rate {
-    bytes_per_ms: 4 << 10,
-    burst: 32 << 10,
-};
-
-/// Tens of thousands of rows a second: a backlog, where speed counts and a millisecond does not.
-const POURING: Rate = Rate {
-    bytes_per_ms: 16 << 10,
-    burst: 512 << 10,
-};
 
 /// One message of the server in the buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,24 +30,25 @@ pub(crate) struct ReadBuffer {
     bytes: Vec<u8>,
     start: usize,
     end: usize,
-    gear: Gear,
+    delay: ReadDelay,
     last_read: Instant,
-    /// The end of the current nap.
-    read_at: std::time::Instant,
 }
 
 impl ReadBuffer {
-    /// For a connection whose kernel buffer holds a long nap's messages, or does not.
+    /// For a connection whose kernel buffer holds the messages of a long read delay, or does not.
     pub(crate) fn new(is_roomy: bool) -> Self {
         let now = Instant::now();
         Self {
             bytes: Vec::new(),
             start: 0,
             end: 0,
-            gear: Gear::new(now, is_roomy),
+            delay: ReadDelay::new(now, is_roomy),
             last_read: now,
-            read_at: std::time::Instant::now(),
         }
+    }
+
+    pub(crate) fn set_hints(&mut self, hints: ReadHints) {
+        self.delay.hints = hints;
     }
 
     pub(crate) fn bytes(&self, range: Range<usize>) -> &[u8] {
@@ -122,22 +93,13 @@ impl ReadBuffer {
     /// One wake-up: all that has arrived, as far as the buffer has room.
     async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<usize, ReadError> {
         self.make_room()?;
-        while let Some(left) = self
-            .read_at
-            .checked_duration_since(std::time::Instant::now())
-        {
-            // The connector's thread sleeps, because the runtime would wake for each message.
-            std::thread::sleep(left.min(NAP_STEP));
-            tokio::task::yield_now().await;
-        }
+        self.delay.wait().await;
         let free = self.bytes.get_mut(self.end..).unwrap_or_default();
         let room = free.len();
         let count = read_available(stream, free).await?;
         self.end += count;
         self.last_read = Instant::now();
-        self.gear.note(self.last_read, count, count == room);
-        let nap = self.gear.nap(self.last_read).unwrap_or_default();
-        self.read_at = std::time::Instant::now() + nap;
+        self.delay.on_read(self.last_read, count, count == room);
         Ok(count)
     }
 
@@ -201,89 +163,6 @@ async fn read_available(
     .await
 }
 
-/// How long to nap before the next read.
-#[derive(Debug)]
-struct Gear {
-    busy: Bucket,
-    pouring: Bucket,
-    is_roomy: bool,
-    /// The last read found more than it had room for.
-    more_waits: bool,
-}
-
-impl Gear {
-    fn new(now: Instant, is_roomy: bool) -> Self {
-        Self {
-            busy: Bucket::new(BUSY, now),
-            pouring: Bucket::new(POURING, now),
-            is_roomy,
-            more_waits: false,
-        }
-    }
-
-    fn note(&mut self, now: Instant, bytes: usize, more_waits: bool) {
-        self.busy.add(now, bytes as u64);
-        self.pouring.add(now, bytes as u64);
-        self.more_waits = more_waits;
-    }
-
-    fn nap(&mut self, now: Instant) -> Option<Duration> {
-        self.busy.drain(now);
-        self.pouring.drain(now);
-        if self.more_waits || !self.busy.is_full() {
-            None
-        } else if self.is_roomy && self.pouring.is_full() {
-            Some(LONG_NAP)
-        } else {
-            Some(NAP)
-        }
-    }
-}
-
-/// A rate, and how many bytes beyond it may come in a burst.
-#[derive(Debug, Clone, Copy)]
-struct Rate {
-    bytes_per_ms: u64,
-    burst: u64,
-}
-
-/// Leaks at a rate; full means that more comes than that.
-#[derive(Debug)]
-struct Bucket {
-    rate: Rate,
-    level: u64,
-    at: Instant,
-}
-
-impl Bucket {
-    fn new(rate: Rate, now: Instant) -> Self {
-        Self {
-            rate,
-            level: 0,
-            at: now,
-        }
-    }
-
-    fn drain(&mut self, now: Instant) {
-        let micros = u64::try_from(now.saturating_duration_since(self.at).as_micros());
-        let leaked = micros
-            .unwrap_or(u64::MAX)
-            .saturating_mul(self.rate.bytes_per_ms)
-            / 1000;
-        self.level = self.level.saturating_sub(leaked);
-        self.at = now;
-    }
-
-    fn add(&mut self, now: Instant, bytes: u64) {
-        self.drain(now);
-        self.level = (self.level + bytes).min(2 * self.rate.burst);
-    }
-
-    fn is_full(&self) -> bool {
-        self.level > self.rate.burst
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -333,47 +212,6 @@ mod tests {
             assert!(buffer.fill(&mut &input[..]).await.is_err());
             assert!(buffer.bytes.capacity() <= USUAL);
         }
-    }
-
-    /// The naps of a stream at this rate, a read after each.
-    fn naps(is_roomy: bool, bytes_per_ms: usize) -> Vec<Option<Duration>> {
-        let mut now = Instant::now();
-        let mut gear = Gear::new(now, is_roomy);
-        let mut naps = Vec::new();
-        for _ in 0..1000 {
-            let nap = gear.nap(now);
-            let waited = nap.unwrap_or(Duration::from_millis(1));
-            now += waited;
-            gear.note(now, bytes_per_ms * waited.as_millis() as usize, false);
-            naps.push(nap);
-        }
-        naps
-    }
-
-    #[test]
-    fn the_more_comes_the_longer_a_nap() {
-        let quiet = naps(true, 700);
-        assert_eq!(quiet, [None; 1000], "a row a millisecond must not wait");
-        let steady = |naps: Vec<Option<Duration>>| {
-            let last = *naps.last().unwrap();
-            assert!(naps[100..].iter().all(|nap| *nap == last), "{naps:?}");
-            last
-        };
-        assert_eq!(steady(naps(true, 6 << 10)), Some(NAP));
-        assert_eq!(steady(naps(true, 40 << 10)), Some(LONG_NAP));
-        assert_eq!(steady(naps(false, 40 << 10)), Some(NAP));
-    }
-
-    #[test]
-    fn nothing_naps_behind_a_burst_or_before_what_is_there_already() {
-        let start = Instant::now();
-        let mut gear = Gear::new(start, true);
-        gear.note(start, 700_000, false);
-        assert_eq!(gear.nap(start), Some(LONG_NAP));
-        gear.note(start, 700_000, true);
-        assert_eq!(gear.nap(start), None);
-        gear.note(start, 700_000, false);
-        assert_eq!(gear.nap(start + Duration::from_millis(40)), None);
     }
 
     proptest::proptest! {

@@ -25,7 +25,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// What a busy reader lets the kernel collect while it naps; see [`super::buffer`].
+/// What a busy reader lets the kernel collect while it sleeps; see [`super::read_delay`].
 const RECEIVE_BUFFER: u32 = 4 << 20;
 
 /// Bytes that were sent and stay unacknowledged for so long end the connection.

@@ -54,9 +54,13 @@ impl BacklogDetector {
         }
     }
 
+    pub(super) fn is_backlog(&self, now: Instant) -> bool {
+        now < self.until
+    }
+
     /// How long records should linger for a broker with `busy` partitions; zero without a backlog.
     pub(super) fn linger(&self, busy: u32, now: Instant) -> Duration {
-        match now < self.until {
+        match self.is_backlog(now) {
             true => LONGEST_LINGER.min(LINGER_PER_PARTITION * busy.saturating_sub(FEW_PARTITIONS)),
             false => Duration::ZERO,
         }

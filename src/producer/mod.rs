@@ -189,6 +189,11 @@ impl Producer {
             && self.transactions.as_ref().is_none_or(open)
     }
 
+    /// Whether old records are arriving fast, so that throughput matters more than latency.
+    pub(crate) fn is_backlog(&self) -> bool {
+        self.dispatcher.backlog.is_backlog(Instant::now())
+    }
+
     /// Leaves no room until Kafka has acknowledged the records that are enqueued.
     pub(crate) fn pause_until_acknowledged(&mut self) {
         self.tracker.set_barrier();

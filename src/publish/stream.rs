@@ -95,6 +95,7 @@ impl RunningStream<'_> {
     async fn maintain_connection(&mut self) -> Result<Instant, Failure> {
         self.reader.report_walsender(&self.session);
         let source = &mut self.reader.source;
+        source.set_read_hints(self.pipeline.read_hints());
         let has_reached = |until: Lsn| !source.in_transaction() && source.received() >= until;
         if let Some((_, failure)) = self.outdated.take_if(|(until, _)| has_reached(*until)) {
             return Err(failure);

@@ -27,9 +27,9 @@ use crate::config::internal::Database;
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::Stored;
-use crate::postgres::Connection;
 use crate::postgres::protocol::status_update;
 use crate::postgres::row::Span;
+use crate::postgres::{Connection, ReadHints};
 
 /// The reply timeout if `wal_sender_timeout` is disabled: that setting's default.
 const DEFAULT_SENDER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -160,6 +160,12 @@ impl Source {
     /// Skips the changes of these outbox tables that were committed before the given LSNs.
     pub(crate) fn skip_recovered(&mut self, tables: Vec<(String, u64)>) {
         self.recovered = tables;
+    }
+
+    pub(crate) fn set_read_hints(&mut self, hints: ReadHints) {
+        if let Some(connection) = &mut self.connection {
+            connection.buffer.set_hints(hints);
+        }
     }
 
     /// Waits until [`Source::next_event`] has something to read. Cancel-safe.

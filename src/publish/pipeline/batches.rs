@@ -9,7 +9,7 @@ use super::{BatchEnd, EventSource, Lookup, Pipeline};
 use crate::error::Failure;
 use crate::lsn::{Lsn, ResumePoint};
 use crate::offset::{Partial, Stored};
-use crate::postgres::Session;
+use crate::postgres::{ReadHints, Session};
 use crate::publish::commit::Position;
 use crate::publish::dead_letters::next_audit;
 use crate::publish::forced_commits::Aborted;
@@ -76,6 +76,14 @@ impl Pipeline {
     /// Whether more events can be read: the producer has room, and no replay has paused reading.
     pub(in crate::publish) fn has_room(&self) -> bool {
         self.sender.producer.has_room() && self.poison.paused_until().is_none()
+    }
+
+    pub(in crate::publish) fn read_hints(&self) -> ReadHints {
+        ReadHints {
+            is_backlog: self.sender.producer.is_backlog(),
+            // An open Kafka transaction waits for its commit timer.
+            is_idle: !self.waits_for_kafka() && self.sender.undelivered() == 0,
+        }
     }
 
     /// The last resume point read; `None` during the snapshot.
