@@ -27,8 +27,8 @@ const BATCH_BYTES: usize = 3 << 20;
 /// librdkafka builds a request 1 ms after its first record, and busy-polls for any record that misses it.
 /// A batch therefore ends after this time. Pausing the partition instead would leak: each pause adds to a
 /// queue that only consumers empty, and walks all of that queue.
-const HANDOVER_TIME: Duration = Duration::from_micros(900);
-const RECORDS_PER_CLOCK_CHECK: usize = 128;
+const HANDOVER_TIME: Duration = Duration::from_micros(850);
+const RECORDS_PER_CLOCK_CHECK: usize = 32;
 
 /// A partition that has had waiting records for this long gets several requests at once, although
 /// librdkafka busy-polls until it has sent the last.

@@ -12,8 +12,9 @@ use crate::record::Record;
 /// The length of a null field.
 const NULL: u32 = u32::MAX;
 
-/// The largest allocation that records share.
-const CHUNK_BYTES: usize = 32 << 10;
+/// The largest allocation that records share. Up to this size, mimalloc reuses the pages of freed chunks
+/// for librdkafka's copies.
+const CHUNK_BYTES: usize = 8 << 10;
 
 /// What the producer keeps about a record, besides its content.
 #[derive(Clone, Copy)]
