@@ -49,8 +49,9 @@ impl Tail {
         wait::until("Kafka describes the topics", wait::SOON, || {
             self.assign_new_topics().is_some()
         });
-        let lookup = EndLookup::new(&self.bootstrap, ends);
         wait::value("the topics are read to their end", wait::SOON, || {
+            // A client whose lookup has failed may have outdated leaders.
+            let lookup = EndLookup::new(&self.bootstrap, ends);
             let stuck_at = match self.try_to_reach_end(&lookup)? {
                 Ok(ends) => return Some(ends),
                 Err(positions) => positions,
@@ -144,10 +145,14 @@ impl EndLookup {
         let ends = self
             .client
             .offsets_for_times(request, Duration::from_secs(2))
+            .inspect_err(|error| eprintln!("cannot list the end offsets: {error}"))
             .ok()?;
         let ends = ends.elements().into_iter();
         ends.map(|end| {
             let is_known = end.error().is_ok() && matches!(end.offset(), Offset::Offset(_));
+            if !is_known {
+                eprintln!("no end offset for {}: {:?}", end.topic(), end.error());
+            }
             is_known.then(|| at(end.topic(), end.partition(), end.offset()))
         })
         .collect()
