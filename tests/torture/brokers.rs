@@ -14,6 +14,9 @@ const PROPERTIES: &[(&str, &str)] = &[
     // A broker that was frozen for long is not admitted at first.
     ("broker.session.timeout.ms", "1000"),
     ("broker.heartbeat.interval.ms", "250"),
+    // A coordinator retries commit markers for a leaderless partition only after this time, unless another
+    // transaction ends. A committed transaction would stay invisible for 30 s after a restart.
+    ("request.timeout.ms", "3000"),
     // Partitions of a process that was killed are soon given to another.
     ("group.min.session.timeout.ms", "500"),
     ("producer.id.expiration.check.interval.ms", "100"),

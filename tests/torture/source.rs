@@ -342,7 +342,8 @@ impl Act for Source {
             if Instant::now() > deadline {
                 let text = format!(
                     "{when} slot {confirmed}, stored position {stored} or a sent marker was past event \
-                     {number} of {key}, which Kafka does not have"
+                     {number} of {key}, which Kafka does not have{}",
+                    self.topics.describe_invisible(key, *number)
                 );
                 return self.checker.findings.breach(Breach::Ahead, text);
             }

@@ -11,6 +11,7 @@ use crate::load;
 use crate::plan::generator;
 use crate::stage::{Servers, Stage};
 use crate::support::checker::{Checker, Promise};
+use crate::support::consumer::{Isolation, read_as};
 use crate::support::gateway::produce::{ProduceFault, Selection};
 use crate::support::{Kafka, Record, Tail, wait};
 
@@ -148,6 +149,21 @@ impl Topics {
         self.gateways.without_writes(|| ());
         let records = self.tails().flat_map(Tail::drain_to_end).collect();
         self.note_offsets(records)
+    }
+
+    /// For the report of a missing event: whether a new consumer finds it, at each isolation level.
+    pub(crate) fn describe_invisible(&self, key: &str, number: i64) -> String {
+        let names = Vec::from_iter(self.followed.iter().map(|topic| topic.name.as_str()));
+        let copies = |isolation| {
+            let records = read_as(&self.kafka.direct_bootstrap(), &names, isolation);
+            let is_event = |it: &&Record| it.key_text() == key && it.json()["n"] == number;
+            records.iter().filter(is_event).count()
+        };
+        format!(
+            "; a new consumer finds {} copies with read_committed, and {} with read_uncommitted",
+            copies(Isolation::Committed),
+            copies(Isolation::Uncommitted)
+        )
     }
 
     /// The part of `fault` that precedes the round's load.
