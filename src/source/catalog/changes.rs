@@ -43,8 +43,8 @@ impl Session {
 /// overlapped it. No row that describes an outbox, or anything that it depends on, may be newer. Any
 /// published table may be an outbox that walpost does not know yet, also one of a published schema.
 ///
-/// A deleted row has no id, and shows as a table that is missing or not published. The query
-/// locks no table.
+/// A deleted row has no id. It shows as a table that is missing or not published, or in
+/// [`Session::may_have_lost_members`]. The query locks no table.
 pub(in crate::source) fn is_unchanged(
     tables: &[u32],
     options: &StartOptions,

@@ -5,6 +5,7 @@
 //! derived here. The exceptions are [`Session::row_filters`] and [`Session::may_have_missed_rows`].
 
 pub(super) mod changes;
+mod deleted_rows;
 mod facts;
 mod late_tables;
 pub(crate) mod locked;

@@ -3,9 +3,8 @@
 //! A transaction in which a logical message shares its LSN with a row is always read with version
 //! 1, because the order of the two depends on how the transaction was decoded.
 //!
-//! So is one that continues after a rollback to a savepoint. The server may end a block at the
-//! rolled-back rows, and then loses the catalog changes in the rest of that block. The catalog cannot
-//! prove that there were none: a table that was published and dropped leaves no row.
+//! So is one that continues after a reported rollback to a savepoint, so the buffer never has to undo
+//! a message. [`CommitCheck`] covers the rollbacks that the server does not report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -194,6 +193,7 @@ impl InProgress {
             xid: commit.xid,
             subxids: xids.filter(|xid| *xid != commit.xid).collect(),
             tables: transaction.tables.iter().copied().collect(),
+            other_tables: transaction.other_tables.keys().copied().collect(),
         };
         Ok((check, (!is_empty).then(|| transaction.into_replay(commit))))
     }

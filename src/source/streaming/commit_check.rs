@@ -8,7 +8,8 @@
 //! A streamed transaction can be decoded with an old catalog. Transactions between its blocks refill
 //! the walsender's caches without its own DDL, and a block that ends at a rolled-back subtransaction
 //! loses the DDL of others. Rows are then missing or wrong, and the stream does not show it. Each
-//! commit, even an empty one, therefore waits until it is visible, and checks the catalog.
+//! commit, even an empty one, therefore waits until it is visible, and checks the catalog for written
+//! and for deleted rows. That check does not rely on Stream Abort either.
 
 use std::time::Duration;
 
@@ -19,6 +20,11 @@ use crate::error::Failure;
 use crate::postgres::Session;
 use crate::source::catalog::changes::is_unchanged;
 use crate::source::{StartOptions, synchronous};
+
+const ATTEMPT: &str = "check a streamed commit";
+
+/// Beyond this many later transactions, one of them is assumed to have aborted.
+const MAX_CHECKED_XIDS: u32 = 100_000;
 
 /// A commit is streamed before it is visible, for as long as it waits for a synchronous standby.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -32,6 +38,8 @@ pub(crate) struct CommitCheck {
     pub(super) subxids: Vec<u32>,
     /// The OIDs of the tables in its stream that may be outbox tables.
     pub(super) tables: Vec<u32>,
+    /// The OIDs of the tables whose rows were discarded.
+    pub(super) other_tables: Vec<u32>,
 }
 
 impl CommitCheck {
@@ -45,28 +53,68 @@ impl CommitCheck {
         let sql = format!(
             "SELECT pg_visible_in_snapshot({}, pg_current_snapshot()), \
              NOT EXISTS (SELECT FROM unnest({}::bigint[]) xid \
-               WHERE pg_xact_status({}) IS DISTINCT FROM 'committed'), ({}), {}",
+               WHERE pg_xact_status({}) IS DISTINCT FROM 'committed'), {}",
             with_epoch(&self.xid.to_string()),
             array(&self.subxids),
             with_epoch("xid"),
-            is_unchanged(&self.tables, options, version),
             synchronous::MATCHES
         );
         let deadline = Instant::now() + VISIBILITY_TIMEOUT;
         while Instant::now() < deadline {
-            let row = session.row("check a streamed commit", &sql).await?;
-            let [is_visible, is_complete, has_same_catalog, waits_for_us] =
-                [0, 1, 2, 3].map(|column| row.get(column) == Some("t"));
+            let row = session.row(ATTEMPT, &sql).await?;
+            let [is_visible, is_complete, waits_for_us] =
+                [0, 1, 2].map(|column| row.get(column) == Some("t"));
             match () {
                 () if !is_visible && waits_for_us => break,
                 () if !is_visible => sleep(VISIBILITY_POLL).await,
                 () if !is_complete => return Ok(Some(Fallback::UnconfirmedSubtransaction)),
-                () if !has_same_catalog => return Ok(Some(Fallback::CatalogChanged)),
-                () => return Ok(None),
+                () => {
+                    let has_same_catalog = self.has_same_catalog(session, options, version).await?;
+                    return Ok((!has_same_catalog).then_some(Fallback::CatalogChanged));
+                }
             }
         }
         Ok(Some(Fallback::UncheckedCommit))
     }
+
+    async fn has_same_catalog(
+        &self,
+        session: &Session,
+        options: &StartOptions,
+        version: u32,
+    ) -> Result<bool, Failure> {
+        let mut tables = self.tables.clone();
+        // A discarded table may have been streamed under an old name or parent. That takes a rollback,
+        // because the transaction's own DDL locks out the writers that could refill the caches.
+        if !self.other_tables.is_empty()
+            && !holds(session, &nothing_aborted_since(self.xid)).await?
+        {
+            tables.extend(&self.other_tables);
+        }
+        // In this order, a row that is deleted between the two queries is seen by both.
+        Ok(
+            holds(session, &is_unchanged(&tables, options, version)).await?
+                && !(session.may_have_lost_members(&options.publication, version)).await?,
+        )
+    }
+}
+
+/// Whether the query returns true, as opposed to false, NULL or no row.
+async fn holds(session: &Session, query: &str) -> Result<bool, Failure> {
+    let row = session.row(ATTEMPT, &format!("SELECT ({query})")).await?;
+    Ok(row.get(0) == Some("t"))
+}
+
+/// A query for whether no later transaction id has aborted, and so no subtransaction of `xid`.
+fn nothing_aborted_since(xid: u32) -> String {
+    format!(
+        "SELECT CASE WHEN high - low <= {MAX_CHECKED_XIDS} THEN NOT EXISTS ( \
+           SELECT FROM (SELECT generate_series(low, high - 1)) later (xid) \
+           WHERE coalesce(pg_xact_status(xid::text::xid8), 'aborted') = 'aborted') END \
+         FROM CAST({}::text AS bigint) low, \
+           CAST(pg_snapshot_xmax(pg_current_snapshot())::text AS bigint) high",
+        with_epoch(&xid.to_string())
+    )
 }
 
 /// The 64-bit transaction id that is nearest to the snapshot's xmax, in SQL.

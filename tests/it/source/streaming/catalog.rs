@@ -120,6 +120,128 @@ fn assert_delivered_from_a_moved_table(after_commit: &str) {
     walpost.stop();
 }
 
+/// Like [`assert_delivered_despite`], but the server reports no rollback. A restart makes it spill the
+/// savepoint. It reads that back in two batches, and notices the abort only at the last row, whose table
+/// it has not cached. Event 1 goes to `table`.
+fn assert_delivered_despite_unreported_rollback(
+    mut it: Streamed,
+    ddl: &str,
+    table: &str,
+    undo: &str,
+) {
+    it.scene.sql("create table uncached (n int)");
+    let mut walpost = it.spawn().allowing("");
+    walpost.wait_streaming();
+    let mut writer = it.begin(
+        "savepoint s; insert into other (note) select '' from generate_series(1, 5000);
+         insert into uncached values (1)",
+    );
+    // The invalidations of these tables exceed the work memory, so that the server streams the writer.
+    let tables: String = (0..80)
+        .map(|n| format!("create table filler_{n} (id serial primary key, note text);"))
+        .collect();
+    let mut migration = it.begin(&format!("{ddl}; {tables}"));
+    walpost.stop();
+    it.scene.sql("insert into other (note) values ('')");
+    migration.batch_execute("commit").unwrap();
+    let event = events(1..=1).replace("into outbox", &format!("into {table}"));
+    (writer.batch_execute(&format!("rollback to s; {event} commit"))).unwrap();
+    it.scene.sql(undo);
+
+    let mut walpost = it.spawn().allowing("");
+    walpost.wait_streaming();
+    it.assert_published([1]);
+    walpost.stop();
+}
+
+#[test]
+fn a_dropped_partition_loses_no_event_after_an_unreported_rollback() {
+    let it = stopped_after(PARTITIONED);
+    assert_delivered_despite_unreported_rollback(it, ATTACH, "outbox", "drop table late");
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_renamed_table_loses_no_event_after_an_unreported_rollback() {
+    for undo in [
+        "drop table outbox_new",
+        "alter table outbox_new rename to staged",
+    ] {
+        let mut it = Streamed::new(false)
+            .set("publication.autocreate.mode", "disabled")
+            .set("table.include.list", "public.outbox.*");
+        it.scene.sql(&format!(
+            "create table staged (like outbox including all); create publication {} for all tables",
+            it.scene.name
+        ));
+        let rename = "alter table staged rename to outbox_new";
+        assert_delivered_despite_unreported_rollback(it, rename, "outbox_new", undo);
+    }
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_table_that_passes_through_a_published_schema_loses_no_event_after_an_unreported_rollback() {
+    let server = Postgres::at_least(17, &[("logical_decoding_work_mem", "64kB")]);
+    let mut scene = Scene::on("streaming", server, Kafka::shared());
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "create schema staging; create table staging.outbox (like outbox including all);
+         create schema late; create publication {name} for table outbox, tables in schema late"
+    ));
+    let it = Streamed::on(scene, false)
+        .set("publication.autocreate.mode", "disabled")
+        .set("table.include.list", "(public|late).outbox");
+    let ddl = "alter table staging.outbox set schema late";
+    assert_delivered_despite_unreported_rollback(it, ddl, "late.outbox", "drop table late.outbox");
+}
+
+/// Another writer makes the walsender cache the table as unpublished. No savepoint is involved.
+#[test]
+fn a_table_that_is_published_by_the_transaction_and_then_removed_loses_no_event() {
+    for (member, undo) in [
+        ("table late.outbox", "drop table late.outbox"),
+        ("tables in schema late", "drop schema late cascade"),
+    ] {
+        let server = Postgres::at_least(17, &[("logical_decoding_work_mem", "64kB")]);
+        let mut scene = Scene::on("streaming", server, Kafka::shared());
+        let name = scene.name.clone();
+        scene.sql(&format!("create publication {name} for table outbox"));
+        let mut it = Streamed::on(scene, false)
+            .set("publication.autocreate.mode", "disabled")
+            .set("table.include.list", ".*\\.outbox");
+        let mut walpost = it.start().allowing("");
+        it.catch_up();
+
+        let walsender = it.scene.walsender().unwrap();
+        signal(walsender, Signal::STOP);
+        (it.scene).sql("create schema late; create table late.outbox (like outbox including all)");
+        let event = |n| events(n..=n).replace("into outbox", "into late.outbox");
+        let mut writer = it.scene.connect();
+        let begin = format!("begin; alter publication {name} add {member}; {BULK}");
+        writer.batch_execute(&begin).unwrap();
+        it.scene.sql(&event(-1));
+        (writer.batch_execute(&format!("{} {BULK} commit", event(1)))).unwrap();
+        it.scene.sql(undo);
+        signal(walsender, Signal::CONT);
+
+        it.assert_published([1]);
+        assert_fallbacks(&walpost, &[CHANGED]);
+        walpost.stop();
+    }
+}
+
+#[test]
+fn a_partition_that_was_dropped_long_ago_causes_no_fallback() {
+    let mut it = stopped_after(&format!("{PARTITIONED}; {ATTACH}; drop table early"));
+    let mut walpost = it.start();
+    it.scene.sql(&format!("{BULK} {}", events(1..=1)));
+    it.assert_published([1]);
+    it.wait_statistic("stream_txns", 1);
+    assert_fallbacks(&walpost, &[]);
+    walpost.stop();
+}
+
 #[test]
 fn ddl_on_other_tables_causes_no_fallback() {
     let mut it = Streamed::new(false);

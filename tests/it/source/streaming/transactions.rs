@@ -175,10 +175,14 @@ fn a_stream_resumes_at_a_poison_event_inside_a_streamed_transaction() {
 #[test]
 fn rows_of_other_published_tables_are_not_buffered_and_their_locks_delay_nothing() {
     let mut it = Streamed::new(false).set("publication.autocreate.mode", "all_tables");
+    (it.scene).sql(&format!(
+        "create publication {} for all tables",
+        it.scene.name
+    ));
     let mut walpost = it.spawn().allowing("all");
     walpost.wait_streaming();
     let mut client = it.begin(&format!(
-        "lock other; {} insert into other (note) select repeat('x', 90000) from generate_series(1, 200);",
+        "alter table other add flag bool; {} insert into other (note) select repeat('x', 90000) from generate_series(1, 200);",
         events(2..=2)
     ));
     it.scene.sql(&events(1..=1));
