@@ -1,7 +1,7 @@
 //! The Kafka record between router and producer. It borrows the row's bytes where it can.
 
 use std::borrow::Cow;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -105,24 +105,39 @@ impl TableIndex {
 /// share a reading. It must not be kept across an `await`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now {
-    pub(crate) instant: Instant,
-    pub(crate) wall_ms: i64,
+    /// For durations.
+    pub(crate) monotonic: std::time::Instant,
+    /// For comparison with commit times.
+    pub(crate) unix_us: i64,
 }
 
 impl Now {
     pub(crate) fn read() -> Self {
         Self {
-            instant: Instant::now(),
-            wall_ms: wall_clock_ms(),
+            monotonic: Instant::now().into_std(),
+            unix_us: wall_clock_us(),
         }
+    }
+
+    pub(crate) fn instant(self) -> Instant {
+        self.monotonic.into()
+    }
+
+    pub(crate) fn wall_ms(self) -> i64 {
+        self.unix_us / 1000
+    }
+
+    pub(crate) fn since(self, earlier: std::time::Instant) -> Duration {
+        self.monotonic.saturating_duration_since(earlier)
     }
 }
 
 /// Milliseconds since the epoch by this machine's clock; 0 before 1970.
 pub(crate) fn wall_clock_ms() -> i64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |elapsed| {
-            i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX)
-        })
+    wall_clock_us() / 1000
+}
+
+fn wall_clock_us() -> i64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    i64::try_from(elapsed.unwrap_or_default().as_micros()).unwrap_or(i64::MAX)
 }

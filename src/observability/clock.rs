@@ -1,32 +1,8 @@
 //! The two clocks that lag and stalls are measured with.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-/// Both clocks at one moment.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Now {
-    /// For durations.
-    pub(super) monotonic: Instant,
-    /// For comparison with commit times.
-    pub(super) unix_us: i64,
-}
-
-impl Now {
-    /// A clock before 1970 reads as 1970.
-    pub(super) fn read() -> Self {
-        let since_epoch = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        Self {
-            monotonic: Instant::now(),
-            unix_us: i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX),
-        }
-    }
-
-    pub(super) fn since(self, earlier: Instant) -> Duration {
-        self.monotonic.saturating_duration_since(earlier)
-    }
-}
+pub(super) use crate::record::Now;
 
 /// For how long something has waited without moving, over all attempts: a new one has moved nothing
 /// yet. The time between two attempts does not count, since it may be another side that was away.

@@ -244,7 +244,7 @@ impl Producer {
         self.client.begin_span(record, origin, opaque);
         let size = record.size();
         let tracking = Tracking {
-            queued_at: now.instant,
+            queued_at: now.instant(),
             size,
             opaque,
             alone: self.suspects.take(record),

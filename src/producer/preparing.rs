@@ -111,7 +111,7 @@ impl Producer {
         if !is_commit_time {
             return Lateness::ByColumn;
         }
-        record.timestamp_ms = Some(now.wall_ms);
+        record.timestamp_ms = Some(now.wall_ms());
         Lateness::Renewed
     }
 

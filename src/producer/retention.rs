@@ -46,7 +46,7 @@ pub(super) struct Retention {
 impl Retention {
     /// Whether [`Retention::look_up`] has to come before [`Retention::is_late`].
     pub(super) fn needs_lookup(&self, record: &Record<'_>, now: Now) -> bool {
-        age_ms(record, now) > TIMELY_MS && !self.is_cached(&record.topic, now.instant)
+        age_ms(record, now) > TIMELY_MS && !self.is_cached(&record.topic, now.instant())
     }
 
     pub(super) fn is_cached(&self, topic: &str, now: Instant) -> bool {
@@ -115,7 +115,7 @@ async fn read_limits(topics: Vec<String>, admin: Inspector) -> Vec<(String, Limi
 }
 
 fn age_ms(record: &Record<'_>, now: Now) -> i64 {
-    let age = |timestamp: i64| now.wall_ms.saturating_sub(timestamp);
+    let age = |timestamp: i64| now.wall_ms().saturating_sub(timestamp);
     record.timestamp_ms.map_or(0, age)
 }
 

@@ -158,13 +158,13 @@ impl Pipeline {
             return Ok(Some(Lookup::Topic));
         }
         let mut now = Now::read();
-        let slice_end = now.instant + TIME_SLICE;
+        let slice_end = now.instant() + TIME_SLICE;
         let mut events_moved = 0_u32;
         while self.sender.producer.has_room() && !self.position.is_commit_forced {
             events_moved += 1;
             if events_moved.is_multiple_of(EVENTS_PER_CLOCK_CHECK) {
                 now = Now::read();
-                if now.instant > slice_end {
+                if now.instant() > slice_end {
                     return Ok(None);
                 }
             }
@@ -173,7 +173,7 @@ impl Pipeline {
             };
             self.outbox.count(&event);
             let item = match event {
-                Event::Boundary(boundary) if self.hold_boundary(boundary, now.wall_ms)? => {
+                Event::Boundary(boundary) if self.hold_boundary(boundary, now.wall_ms())? => {
                     return Ok(Some(Lookup::Topic));
                 }
                 Event::Boundary(_) | Event::Skipped(_) => continue,
@@ -222,7 +222,7 @@ impl Pipeline {
                     sender,
                     (item, origin),
                     why,
-                    now.wall_ms,
+                    now.wall_ms(),
                 )?;
                 false
             }
@@ -238,7 +238,7 @@ impl Pipeline {
         now: Now,
     ) -> Result<EventOutcome, Failure> {
         let is_blocked = self.poison.is_aggregate_blocked(&self.outbox, item);
-        let (mut record, pending) = match self.outbox.convert(item, now.wall_ms) {
+        let (mut record, pending) = match self.outbox.convert(item, now.wall_ms()) {
             Ok(Conversion::Record(record, pending)) => (record, pending),
             Ok(Conversion::Dropped(dropped)) => {
                 self.drop_reporter.dropped(item, dropped);
