@@ -203,7 +203,7 @@ impl Dispatcher {
         let placement = topic.partitioner.placement(record);
         if self.watch.admit(topic.watched, tracking.queued_at) {
             let index = topic.queue_index(placement)?;
-            let copy = self.queues[index].arena.copy(record, tracking);
+            let copy = self.queues[index].copy(record, tracking);
             self.push_to(index, copy);
         } else {
             let copy = RecordArena::default().copy(record, tracking);

@@ -14,8 +14,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::client::Client;
-use super::queued::{QueuedRecord, RecordArena};
-use crate::record::wall_clock_ms;
+use super::queued::{QueuedRecord, RecordArena, Tracking};
+use crate::record::{Record, wall_clock_ms};
 
 /// With this many records of a partition in flight, librdkafka sends no more of it, and busy-polls
 /// for as long as it holds any.
@@ -62,6 +62,41 @@ pub(super) struct Batch {
     pub(super) sent_at: Instant,
 }
 
+impl Batch {
+    fn add(&mut self, record: &Tracking) {
+        self.bytes += record.size;
+        self.records += 1;
+        self.alone |= record.alone;
+        self.largest = self.largest.max((record.size, record.opaque));
+    }
+}
+
+/// Decides where a batch ends.
+struct BatchLimits {
+    /// The client's `batch.size`.
+    request_bytes: usize,
+    /// See [`BEHIND_AFTER`].
+    is_behind: bool,
+    /// See [`OLD_TIMESTAMP_MS`].
+    is_one_request: bool,
+}
+
+impl BatchLimits {
+    /// Whether the `next` record may join a batch that already has one.
+    fn admit(&self, batch: &Batch, next: &Tracking) -> bool {
+        let may_span_requests = self.is_behind && !self.is_one_request;
+        let wire_bytes = batch.bytes + next.size + (batch.records + 1) * RECORD_OVERHEAD;
+        let is_out_of_time = !self.is_behind
+            && batch.records.is_multiple_of(RECORDS_PER_CLOCK_CHECK)
+            && batch.sent_at.elapsed() > HANDOVER_TIME;
+        !batch.alone
+            && !next.alone
+            && !is_out_of_time
+            && batch.bytes < BATCH_BYTES
+            && (may_span_requests || wire_bytes <= self.request_bytes)
+    }
+}
+
 pub(super) struct PartitionQueue {
     pub(super) topic: Arc<str>,
     pub(super) partition: i32,
@@ -75,7 +110,7 @@ pub(super) struct PartitionQueue {
     /// Since when it has had waiting records.
     pub(super) since: Instant,
     waiting: VecDeque<QueuedRecord>,
-    pub(super) arena: RecordArena,
+    arena: RecordArena,
     in_flight: VecDeque<Batch>,
     /// The time of each client's last acknowledgement, by its index in the pool.
     acknowledged_at: Vec<Option<Instant>>,
@@ -104,6 +139,11 @@ impl PartitionQueue {
             end: 0,
             last_offset: None,
         }
+    }
+
+    /// Copies a record next to the partition's previous one, for [`PartitionQueue::push`].
+    pub(super) fn copy(&mut self, record: &Record<'_>, tracking: Tracking) -> QueuedRecord {
+        self.arena.copy(record, tracking)
     }
 
     pub(super) fn push(&mut self, record: QueuedRecord) {
@@ -179,32 +219,18 @@ impl PartitionQueue {
                 .map_or(self.since, |first| first.tracking.queued_at),
             sent_at: Instant::now(),
         };
-        let is_behind = self.since.elapsed() > BEHIND_AFTER;
+        let limits = BatchLimits {
+            request_bytes: client.batch_bytes,
+            is_behind: self.since.elapsed() > BEHIND_AFTER,
+            is_one_request: self.has_old_timestamp && !transactional,
+        };
         let send = client.sender(&self.topic, self.partition);
-        let one_request = self.has_old_timestamp && !transactional;
         let old_before_ms = wall_clock_ms() - OLD_TIMESTAMP_MS;
         while let Some(record) = self.waiting.pop_front() {
             self.has_old_timestamp = record.timestamp_ms.is_some_and(|ms| ms < old_before_ms);
-            batch.bytes += record.tracking.size;
-            batch.records += 1;
-            batch.alone |= record.tracking.alone;
-            batch.largest = batch
-                .largest
-                .max((record.tracking.size, record.tracking.opaque));
-            let fills_request = |next: &QueuedRecord| {
-                batch.bytes + next.tracking.size + (batch.records + 1) * RECORD_OVERHEAD
-                    > client.batch_bytes
-            };
-            let ends_batch = |next: &QueuedRecord| {
-                next.tracking.alone || ((one_request || !is_behind) && fills_request(next))
-            };
-            let is_out_of_time = !is_behind
-                && batch.records.is_multiple_of(RECORDS_PER_CLOCK_CHECK)
-                && batch.sent_at.elapsed() > HANDOVER_TIME;
-            let is_last = batch.alone
-                || is_out_of_time
-                || batch.bytes >= BATCH_BYTES
-                || self.waiting.front().is_none_or(ends_batch);
+            batch.add(&record.tracking);
+            let is_last =
+                (self.waiting.front()).is_none_or(|next| !limits.admit(&batch, &next.tracking));
             if !send(&record, is_last) || is_last {
                 break;
             }
@@ -214,7 +240,7 @@ impl PartitionQueue {
             self.waiting.shrink_to(16);
             self.arena = RecordArena::default();
         }
-        batch.alone |= one_request;
+        batch.alone |= limits.is_one_request;
         self.in_flight.push_back(batch);
         batch.bytes
     }
@@ -237,5 +263,61 @@ impl PartitionQueue {
         self.acknowledged_at.resize(clients, None);
         self.acknowledged_at[batch.client] = Some(Instant::now());
         Some((batch, follows))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The length of the first batch of 1,000 records of `size` bytes, each handed over in `micros`.
+    async fn batch_length(limits: BatchLimits, size: usize, micros: u64, alone: usize) -> usize {
+        let now = Instant::now();
+        let record = |opaque| Tracking {
+            queued_at: now,
+            size,
+            opaque,
+            alone: opaque == alone,
+        };
+        let mut batch = Batch {
+            client: 0,
+            bytes: 0,
+            records: 0,
+            alone: false,
+            largest: (0, 0),
+            disconnects: 0,
+            queued_at: now,
+            sent_at: now,
+        };
+        for number in 1..=1000 {
+            batch.add(&record(number));
+            tokio::time::advance(Duration::from_micros(micros)).await;
+            if !limits.admit(&batch, &record(number + 1)) {
+                break;
+            }
+        }
+        batch.records
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_ends_at_its_first_limit() {
+        for (case, is_behind, is_one_request, size, micros, alone, expected) in [
+            ("no limit", false, false, 0, 0, 0, 1000),
+            ("a full request", false, false, 900, 0, 0, 100),
+            ("the handover time", false, false, 0, 10, 0, 96),
+            ("behind", true, false, 900, 10, 0, 1000),
+            ("behind, old timestamps", true, true, 900, 10, 0, 100),
+            ("behind, the batch size", true, false, 1 << 20, 0, 0, 3),
+            ("a suspect comes first", true, false, 0, 0, 1, 1),
+            ("a suspect follows", true, false, 0, 0, 8, 7),
+        ] {
+            let limits = BatchLimits {
+                request_bytes: 100_000,
+                is_behind,
+                is_one_request,
+            };
+            let length = batch_length(limits, size, micros, alone).await;
+            assert_eq!(length, expected, "{case}");
+        }
     }
 }
