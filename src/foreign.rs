@@ -1,4 +1,4 @@
-//! Calls into C that their crates offer no safe form of: all the `unsafe` code of walpost.
+//! Calls into C that their crates offer no safe form of: all the `unsafe` code of the library.
 
 mod admin;
 mod headers;
