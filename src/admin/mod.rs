@@ -11,7 +11,6 @@ pub(crate) mod locate;
 mod newer_records;
 pub(crate) mod offsets;
 pub(crate) mod partitioner;
-mod produce;
 pub(crate) mod recover;
 mod skipped;
 mod validate;

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tracing::info;
 
 use super::newer_records::{Conflicts, NewerRecords};
-use super::produce::{self, flush, send};
 use super::recover::connect;
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::{SnapshotMode, Worker};
@@ -17,6 +16,7 @@ use crate::offset::{Gap, Policy, Scope, SlotFate, SnapshotState};
 use crate::outbox::{Item, Outbox, Outcome};
 use crate::postgres::Session;
 use crate::publish::Facts;
+use crate::publish::produce::{self, flush, send};
 use crate::record::{Header, Record, wall_clock_ms};
 use crate::recovery::{
     Comparison, KnownMissing, Report, VerifyRequest, blocked_aggregates, log_progress,

@@ -403,10 +403,14 @@ impl Run<'_> {
         }
         match self.topics.was_written(topic) {
             Some(_) => report.note(Cause::new(
-                format!("heartbeats: only walpost publishes to topic {topic:?}, which does not exist"),
-                "create the topic, because a missing topic blocks delivery, or remove heartbeat.interval.ms",
+                format!(
+                    "heartbeats: only walpost publishes to topic {topic:?}, which does not exist"
+                ),
+                "create the topic, or remove heartbeat.interval.ms",
             )),
-            None => report.unchecked.push(format!("whether heartbeat topic {topic:?} exists")),
+            None => report
+                .unchecked
+                .push(format!("whether heartbeat topic {topic:?} exists")),
         }
     }
 

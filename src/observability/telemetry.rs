@@ -334,6 +334,15 @@ impl TopicCounter {
             .store(Now::read().unix_us, Ordering::Relaxed);
     }
 
+    /// Adds an acknowledged heartbeat. It is no progress while an event waits, since it bypasses events.
+    pub(crate) fn add_heartbeat(&self, bytes: u64) {
+        if !self.reporter.board().queue_now().waits_for_kafka {
+            return self.add(1, bytes);
+        }
+        self.totals.events.fetch_add(1, Ordering::Relaxed);
+        self.totals.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     /// So many of them had neither key nor partition, so that Kafka keeps them in no order.
     pub fn add_unkeyed(&self, records: u64) {
         self.totals.unkeyed.fetch_add(records, Ordering::Relaxed);

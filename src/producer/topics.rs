@@ -51,7 +51,7 @@ pub(super) struct Topics {
     /// Number of partitions, and when they were counted.
     partitions: BTreeMap<String, (i32, Instant)>,
     lookup_time: Duration,
-    /// When each unfinished lookup began. Its caller may cancel and repeat it, such as for a heartbeat.
+    /// When each unfinished lookup began. Its caller may cancel and repeat it, such as for a commit.
     unfinished: BTreeMap<String, Instant>,
     listing: Option<(Leaders, Instant)>,
     creation: Option<TopicCreation>,

@@ -1,75 +1,170 @@
-//! A background task beside the stream. It schedules heartbeats, runs their query, and checks the
+//! A background task beside the stream. It publishes heartbeats, runs their query, and checks the
 //! publication. It never advances an offset.
+//!
+//! Heartbeats have their own producer, so that a missing or offline topic delays no event. The stream's
+//! loop admits each one, so that they end when the loop is blocked.
 
-use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument, warn};
 
 use super::context::Context;
+use super::produce;
 use super::publication::PublicationCheck;
+use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::credentials::CredentialSource;
 use crate::error::Failure;
+use crate::observability::Telemetry;
+use crate::outbox::{Outbox, Pending};
 use crate::postgres::Session;
+use crate::producer::Producer;
+use crate::record::{Record, wall_clock_ms};
+use crate::registry::Resolver;
+
+/// How long Kafka may take to acknowledge a heartbeat.
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause after a failed heartbeat, because the next one opens new connections.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A handle to the task. Dropping it cancels the task.
 pub(super) struct HeartbeatTask {
-    beats: mpsc::Receiver<()>,
+    /// Receiving a request admits its heartbeat.
+    requests: mpsc::Receiver<Result<(), Failure>>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl HeartbeatTask {
     pub(super) fn start(context: &Context, session: &Session) -> Self {
-        let (sender, beats) = mpsc::channel(1);
-        let (connector, credentials) =
-            (context.connector.clone(), context.credential_source.clone());
+        let (sender, requests) = mpsc::channel(1);
+        let publisher = Publisher {
+            worker: Arc::clone(&context.worker),
+            connector: Arc::clone(&context.connector),
+            credentials: Arc::clone(&context.credential_source),
+            telemetry: context.telemetry.clone(),
+        };
         let check = PublicationCheck::new(context, session);
         let task = async move {
-            // Either may wait for a lock, which must not hold up the other.
-            tokio::join!(run_heartbeats(connector, credentials, sender), check.run());
+            // Each may wait for a lock or for Kafka, which must not hold up the others.
+            tokio::join!(
+                publisher.run(&sender),
+                run_action_query(&publisher.connector, &publisher.credentials),
+                check.run()
+            );
         };
         Self {
-            beats,
+            requests,
             _task: AbortOnDropHandle::new(tokio::spawn(task.in_current_span())),
         }
     }
 
-    /// Resolves when a heartbeat record is due. Cancel-safe.
+    /// Waits until a heartbeat is due, and lets the task publish it. Cancel-safe.
     ///
     /// # Errors
-    /// The task has ended, which it never does by itself.
-    pub(super) async fn due(&mut self) -> Result<(), Failure> {
-        self.beats
-            .recv()
-            .await
-            .ok_or_else(|| Failure::internal("the database monitoring task has ended unexpectedly"))
+    /// The converters cannot write a heartbeat, or the task has ended, which it never does by itself.
+    pub(super) async fn admit_next(&mut self) -> Result<(), Failure> {
+        let ended = || Failure::internal("the database monitoring task has ended unexpectedly");
+        self.requests.recv().await.ok_or_else(ended)?
     }
 }
 
-/// Signals each heartbeat, and runs `heartbeat.action.query` if it is set. The query may take any
-/// length of time, so it has its own session.
-async fn run_heartbeats(
+struct Publisher {
+    worker: Arc<Worker>,
     connector: Arc<SourceConnector>,
     credentials: Arc<CredentialSource>,
-    beats: mpsc::Sender<()>,
-) {
-    let Some(period) = connector.heartbeat.interval else {
-        return pending().await;
-    };
-    let mut ticks = interval(period);
+    telemetry: Telemetry,
+}
+
+/// The clients that heartbeats use until one of them fails.
+struct Clients {
+    producer: Producer,
+    resolver: Resolver,
+}
+
+impl Publisher {
+    async fn run(&self, requests: &mpsc::Sender<Result<(), Failure>>) {
+        let Some(mut ticks) = heartbeat_ticks(&self.connector) else {
+            return;
+        };
+        let mut outbox = Outbox::for_run(&self.connector, "");
+        let (mut clients, mut warning) = (None, LastWarning::default());
+        loop {
+            ticks.tick().await;
+            // The channel has room again once the stream has received the request.
+            let (Ok(()), Ok(permit)) = (requests.send(Ok(())).await, requests.reserve().await)
+            else {
+                return;
+            };
+            let heartbeat = match outbox.convert_heartbeat(wall_clock_ms()) {
+                Ok(heartbeat) => heartbeat,
+                Err(failure) => return permit.send(Err(failure)),
+            };
+            let published = self.publish(&mut clients, &mut outbox, heartbeat).await;
+            let class = published.as_ref().err().map(Failure::class);
+            warning.log_if_new(published.map_err(|failure| failure.within("skipping a heartbeat")));
+            if let Some(class) = class {
+                self.telemetry.error(class);
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+
+    /// Leaves `clients` empty after an error.
+    async fn publish(
+        &self,
+        clients: &mut Option<Clients>,
+        outbox: &mut Outbox,
+        (mut record, pending): (Record<'static>, Option<Box<Pending>>),
+    ) -> Result<(), Failure> {
+        let mut open = clients.take().map_or_else(|| self.open_clients(), Ok)?;
+        if let Some(mut pending) = pending {
+            (open
+                .resolver
+                .complete(outbox, &mut record, &mut pending, wall_clock_ms()))
+            .await??;
+        }
+        open.producer.expire_lookups();
+        open.producer.prepare_for(&record).await?;
+        produce::send(&mut open.producer, &record, None).await?;
+        produce::flush_within(&mut open.producer, ACK_TIMEOUT).await?;
+        (self.telemetry.topic(&record.topic)).add_heartbeat(record.size() as u64);
+        *clients = Some(open);
+        Ok(())
+    }
+
+    fn open_clients(&self) -> Result<Clients, Failure> {
+        let (mut worker, mut connector) = (Arc::clone(&self.worker), Arc::clone(&self.connector));
+        (self.credentials.now()).apply_to_source(&mut worker, &mut connector);
+        Ok(Clients {
+            producer: produce::open(&worker, &connector, "heartbeat")?,
+            resolver: Resolver::new(&connector.routing.converters),
+        })
+    }
+}
+
+/// `None` if heartbeats are disabled.
+fn heartbeat_ticks(connector: &SourceConnector) -> Option<Interval> {
+    let mut ticks = interval(connector.heartbeat.interval?);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    Some(ticks)
+}
+
+/// Runs `heartbeat.action.query`, if it is set. It may take any length of time, so it has its own session.
+async fn run_action_query(connector: &SourceConnector, credentials: &Arc<CredentialSource>) {
+    let (Some(query), Some(mut ticks)) = (
+        &connector.heartbeat.action_query,
+        heartbeat_ticks(connector),
+    ) else {
+        return;
+    };
     let (mut session, mut warning) = (None::<Session>, LastWarning::default());
     loop {
         ticks.tick().await;
-        // If the channel is full, the previous heartbeat is still pending, and one record is enough.
-        let _ = beats.try_send(());
-        let Some(query) = &connector.heartbeat.action_query else {
-            continue;
-        };
         let executing = async {
             let open = match session.take().filter(|session| !session.is_closed()) {
                 Some(open) => open,

@@ -17,6 +17,7 @@ mod observers;
 mod outage;
 pub(crate) mod ownership;
 mod pipeline;
+pub(crate) mod produce;
 mod progress;
 mod publication;
 mod recovery;

@@ -5,7 +5,7 @@ mod drain;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::info;
 
 use super::context::Context;
@@ -69,7 +69,7 @@ impl RunningStream<'_> {
             let reads = self.pipeline.has_room() && !control.is_paused();
             let holds = self.pipeline.is_holding_record();
             let waits = self.pipeline.waits_for_kafka();
-            let beats = !self.pipeline.sender.producer.is_committing();
+            let beats = !holds && !self.pipeline.sender.producer.is_committing();
             tokio::select! {
                 biased;
                 () = &mut stop => return Ok(()),
@@ -78,10 +78,7 @@ impl RunningStream<'_> {
                 () = status.until(Some(status_due)) => {}
                 changed = self.observers.changed() => changed?,
                 _ = credential_checks.tick(), if waits => self.reconnect_if_credentials_changed(),
-                due = self.heartbeat.due(), if beats => {
-                    due?;
-                    self.send_heartbeat(reads).await?;
-                }
+                admitted = self.heartbeat.admit_next(), if beats => admitted?,
                 () = &mut server_stopping => return Err(Failure::retriable("the server is shutting down")),
                 filled = self.reader.fill_unless(holds), if reads => {
                     filled?;
@@ -130,15 +127,6 @@ impl RunningStream<'_> {
         }
         self.update_metrics();
         Ok(())
-    }
-
-    async fn send_heartbeat(&mut self, reads: bool) -> Result<(), Failure> {
-        // Each heartbeat starts a commit. If that outlasts the interval, no row would be read.
-        if reads && let Ok(filled) = timeout(Duration::ZERO, self.reader.source.fill()).await {
-            filled?;
-            self.read(false).await?;
-        }
-        self.pipeline.heartbeat(&mut self.reader).await
     }
 
     fn report_state(&self) {

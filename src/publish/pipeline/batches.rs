@@ -138,19 +138,6 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Publishes a heartbeat, except inside a transaction, whose rows already show liveness.
-    pub(in crate::publish) async fn heartbeat(
-        &mut self,
-        events: &mut impl EventSource,
-    ) -> Result<(), Failure> {
-        if !self.position.unfinished.is_open {
-            self.hold_heartbeat()?;
-            self.resolve_held(events).await?;
-            events.on_batch_enqueued(self.seal());
-        }
-        Ok(())
-    }
-
     /// Closes the open batch, and returns its resume point and commits.
     fn seal(&mut self) -> BatchEnd {
         let batch = std::mem::take(&mut self.batch);

@@ -29,7 +29,7 @@ pub(super) struct HeldRecord {
     /// The schema lookups that the record still needs.
     pending: Option<Box<Pending>>,
     origin: Origin,
-    /// `false` for a heartbeat or transaction metadata.
+    /// `false` for transaction metadata.
     is_event: bool,
     /// Its dead letter and unsanitized topic, in case it is rejected: the row is no longer
     /// available by then.
@@ -63,16 +63,6 @@ impl Pipeline {
         });
     }
 
-    /// Holds a heartbeat record, unless a record is already held, which shows liveness just as
-    /// well.
-    pub(super) fn hold_heartbeat(&mut self) -> Result<(), Failure> {
-        if self.held.is_none() {
-            let (record, pending) = self.outbox.convert_heartbeat(wall_clock_ms())?;
-            self.hold_internal(record, pending, None);
-        }
-        Ok(())
-    }
-
     /// Holds a transaction's BEGIN or END record; `false` if there is none to publish.
     pub(super) fn hold_boundary(
         &mut self,
@@ -81,7 +71,17 @@ impl Pipeline {
     ) -> Result<bool, Failure> {
         match self.outbox.boundary(boundary, now_ms) {
             Ok(Conversion::Record(record, pending)) => {
-                self.hold_internal(record, pending, Some(boundary.commit.time_us))
+                self.held = Some(HeldRecord {
+                    record,
+                    pending,
+                    origin: Origin {
+                        committed_us: Some(boundary.commit.time_us),
+                        ..self.internal_origin()
+                    },
+                    is_event: false,
+                    letter: None,
+                    end: None,
+                });
             }
             Ok(Conversion::Dropped(_)) => {}
             Err(failure) if self.poison.tolerate => {
@@ -90,26 +90,6 @@ impl Pipeline {
             Err(failure) => return Err(failure),
         }
         Ok(self.held.is_some())
-    }
-
-    /// Holds a record that walpost generates itself: a heartbeat or transaction metadata.
-    fn hold_internal(
-        &mut self,
-        record: Record<'static>,
-        pending: Option<Box<Pending>>,
-        committed_us: Option<i64>,
-    ) {
-        self.held = Some(HeldRecord {
-            record,
-            pending,
-            origin: Origin {
-                committed_us,
-                ..self.internal_origin()
-            },
-            is_event: false,
-            letter: None,
-            end: None,
-        });
     }
 
     pub(in crate::publish) fn is_holding_record(&self) -> bool {

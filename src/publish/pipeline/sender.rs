@@ -34,7 +34,7 @@ impl Sender {
         }
     }
 
-    /// Enqueues a record. Every event, dead letter and heartbeat reaches the producer here.
+    /// Enqueues a record. Every event and dead letter reaches the producer here.
     pub(super) fn enqueue(
         &mut self,
         topic: PreparedTopic,

@@ -157,6 +157,66 @@ fn heartbeats_are_sent_and_their_query_is_run() {
     assert!(scene.records("order").is_empty());
 }
 
+/// The heartbeat topic is first missing, and then on a broker that stops.
+#[test]
+#[ignore = "extended"]
+fn an_unavailable_heartbeat_topic_delays_no_event() {
+    let kafka = Kafka::start(&Options {
+        nodes: 3,
+        properties: &[
+            ("auto.create.topics.enable", "false"),
+            ("broker.session.timeout.ms", "3000"),
+            ("broker.heartbeat.interval.ms", "500"),
+        ],
+        ..Options::default()
+    });
+    for exactly_once in [false, true] {
+        let mut scene = Scene::on("idle", Postgres::shared(), kafka.clone());
+        let heartbeats = format!("__debezium-heartbeat.{}", scene.name);
+        let offsets = format!("{}-own-offsets", scene.name);
+        kafka.create_topic_on(&scene.topic("order"), 0);
+        kafka.create_topic(&offsets, 1, &[("cleanup.policy", "compact")]);
+        let worker = (scene.worker_for(exactly_once)).set("offset.storage.topic", &offsets);
+        let connector = scene.connector().set("heartbeat.interval.ms", "100");
+        let mut walpost = Walpost::start(&worker, &[&connector]).allowing("");
+        walpost.wait_streaming();
+        let mut delivers = |walpost: &mut Walpost, n: i64, cause: &str| {
+            walpost.wait_complaint(&["skipping a heartbeat", cause]);
+            scene.event("k", n);
+            let position = scene.position();
+            scene.wait_confirmed(position);
+            assert_eq!(scene.records("order").len() as i64, n);
+            assert_eq!(walpost.get("/health/ready").status, 200);
+        };
+        delivers(&mut walpost, 1, &heartbeats);
+
+        kafka.create_topic_on(&heartbeats, 2);
+        crate::support::Tail::new(&kafka.bootstrap(), &[&heartbeats]).at_least(2);
+        kafka.stop_node(2);
+        delivers(&mut walpost, 2, "has not acknowledged");
+
+        // Heartbeats must not hide a stall of the events either.
+        kafka.start_node(2);
+        kafka.stop_node(0);
+        scene.event("k", 3);
+        walpost.wait_readiness(503);
+        kafka.start_node(0);
+        scene.tail("order").at_least(3);
+        walpost.stop();
+    }
+}
+
+#[test]
+fn a_converter_that_cannot_write_a_heartbeat_is_a_configuration_error() {
+    let scene = Scene::new("idle");
+    let connector = scene.connector().set("heartbeat.interval.ms", "100").set(
+        "value.converter",
+        "org.apache.kafka.connect.converters.ByteArrayConverter",
+    );
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("");
+    walpost.expect_exit(2, &["write a heartbeat record"]);
+}
+
 #[test]
 fn a_heartbeat_statement_that_fails_is_named_once() {
     let scene = Scene::new("idle");

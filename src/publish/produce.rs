@@ -1,34 +1,34 @@
-//! Produces records from a command, beside the running connector.
+//! Produces records beside a connector's pipeline: heartbeats, and the records of commands.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
+use super::producer_options;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::error::Failure;
 use crate::lsn::Lsn;
 use crate::producer::{BatchSize, Producer};
-use crate::publish::producer_options;
 use crate::record::{Origin, Record, TableIndex};
 
-/// How long Kafka may take to acknowledge.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// How long a command waits for Kafka's acknowledgements.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A producer without the connector's transactional id, which would fence it.
-pub(super) fn open(
+pub(crate) fn open(
     worker: &Worker,
     connector: &SourceConnector,
-    command: &str,
+    purpose: &str,
 ) -> Result<Producer, Failure> {
     let mut options = producer_options(worker, connector, BatchSize::default());
-    options.client_id = format!("walpost-{command}-{}", connector.name);
+    options.client_id = format!("walpost-{purpose}-{}", connector.name);
     options.delivery.exactly_once = None;
     Producer::open(&options)
 }
 
 /// Hands a record over, once there is room.
-pub(super) async fn send(
+pub(crate) async fn send(
     producer: &mut Producer,
     record: &Record<'_>,
     lsn: Option<Lsn>,
@@ -51,8 +51,15 @@ pub(super) async fn send(
 }
 
 /// Waits until Kafka has everything.
-pub(super) async fn flush(producer: &mut Producer) -> Result<(), Failure> {
-    let deadline = Instant::now() + PATIENCE;
+pub(crate) async fn flush(producer: &mut Producer) -> Result<(), Failure> {
+    flush_within(producer, COMMAND_TIMEOUT).await
+}
+
+pub(super) async fn flush_within(
+    producer: &mut Producer,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + timeout;
     producer.seal(None);
     while producer.in_flight().records > 0 {
         if let Ok(progressed) = timeout_at(deadline, producer.progressed()).await {
@@ -65,7 +72,7 @@ pub(super) async fn flush(producer: &mut Producer) -> Result<(), Failure> {
         return Err(Failure::retriable(format!(
             "kafka has not acknowledged {} records within {} s{trouble}",
             producer.in_flight().records,
-            PATIENCE.as_secs(),
+            timeout.as_secs(),
         )));
     }
     Ok(())
