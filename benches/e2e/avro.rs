@@ -73,11 +73,10 @@ fn registered(stage: &Stage, options: &Options, registry: &Registry) {
     let backlog = Backlog::write(stage, &FORMATS[1], rows, 100, PARTITIONS, slots);
     let mut ratios = Vec::new();
     for round in 0..options.rounds {
-        let mut rates = [0.0; 2];
-        // Each goes first in every other round.
-        for index in (0..contenders).map(|turn| (turn + round) % contenders) {
+        let (rate, baseline) = options.paired(round, |baseline| {
+            let index = usize::from(baseline);
             let setup = Setup {
-                baseline: index == 1,
+                baseline,
                 ..Setup::default()
             };
             let slot = backlog.slot(contenders * round + index);
@@ -89,9 +88,9 @@ fn registered(stage: &Stage, options: &Options, registry: &Registry) {
                 run.rate,
                 run.cpu_per_million
             );
-            rates[index] = run.rate;
-        }
-        ratios.push(rates[0] / rates[1]);
+            run.rate
+        });
+        ratios.extend(baseline.map(|baseline| rate / baseline));
     }
     if options.baseline.is_some() {
         let ratio = report::median(ratios);

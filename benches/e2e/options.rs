@@ -98,6 +98,23 @@ impl Options {
         self.parts.iter().all(|part| names.contains(&part.as_str()))
     }
 
+    /// Measures this build, and the baseline if there is one; `measure` is told whether to run the
+    /// baseline. They take turns at going first, because the broker's JVM keeps getting faster.
+    pub(crate) fn paired<T>(
+        &self,
+        round: usize,
+        mut measure: impl FnMut(bool) -> T,
+    ) -> (T, Option<T>) {
+        if self.baseline.is_some() && round % 2 == 1 {
+            let baseline = measure(true);
+            return (measure(false), Some(baseline));
+        }
+        (
+            measure(false),
+            self.baseline.is_some().then(|| measure(true)),
+        )
+    }
+
     /// Rows of a backlog.
     pub(crate) fn rows(&self, usual: u64) -> u64 {
         self.rows.unwrap_or(usual)

@@ -59,13 +59,8 @@ fn horizon(stage: &Stage, options: &Options) {
             let slot = backlog.slot(2 * round + usize::from(baseline));
             contender::walpost(&backlog, slot, setup)
         };
-        // Each goes first in turn.
-        let (new, old) = if round % 2 == 0 {
-            (run(false), run(true))
-        } else {
-            let old = run(true);
-            (run(false), old)
-        };
+        let (new, old) = options.paired(round, run);
+        let old = old.unwrap();
         println!(
             "round {}: {:.0}/s and {:.2} CPU s/M; baseline {:.0}/s and {:.2} CPU s/M",
             round + 1,

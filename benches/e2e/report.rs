@@ -139,16 +139,17 @@ pub(crate) fn table(results: &Results, debezium: Option<Run>) {
     }
 }
 
-/// The median ratios of this build's runs to the baseline's.
+/// The ratios of this build's runs to the baseline's: their median and range.
 pub(crate) fn against_baseline(pairs: &[(Run, Run)]) {
     let ratio = |figure: fn(&Run) -> f64| {
-        let ratios = pairs
-            .iter()
-            .map(|(ours, theirs)| figure(ours) / figure(theirs));
-        median(ratios.collect())
+        let ratio = |(ours, theirs): &(Run, Run)| figure(ours) / figure(theirs);
+        let mut ratios: Vec<f64> = pairs.iter().map(ratio).collect();
+        ratios.sort_by(f64::total_cmp);
+        let (least, most) = (ratios[0], ratios[ratios.len() - 1]);
+        format!("{:.2} ({least:.2} to {most:.2})", median(ratios))
     };
     println!(
-        "against the baseline: {:.2} of its events/s, {:.2} of its CPU time",
+        "against the baseline: {} of its events/s, {} of its CPU time",
         ratio(|run| run.rate),
         ratio(|run| run.cpu_per_million)
     );

@@ -53,15 +53,15 @@ fn compare(
         let run = |slot: usize, setup: Setup| {
             contender::walpost(&backlog, backlog.slot(2 + 3 * round + slot), setup)
         };
-        let at_least = run(0, Setup::default());
-        if options.baseline.is_some() {
-            let baseline = Setup {
-                baseline: true,
+        let (at_least, baseline) = options.paired(round, |baseline| {
+            let setup = Setup {
+                baseline,
                 ..Setup::default()
             };
-            pairs.push((at_least, run(2, baseline)));
-        }
-        let exactly = run(1, Delivery::ExactlyOnce.into());
+            run(usize::from(baseline), setup)
+        });
+        pairs.extend(baseline.map(|baseline| (at_least, baseline)));
+        let exactly = run(2, Delivery::ExactlyOnce.into());
         results.add(plain, batched, at_least, exactly);
         report::round(round + 1, plain, batched, at_least, exactly);
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::bound;
 use super::debezium::Debezium;
-use super::results::{BARE, BASELINE, DEBEZIUM, Results, WALPOST};
+use super::results::{BARE, DEBEZIUM, Results, build_name};
 use crate::audit;
 use crate::backlog::{Delivery, Setup, Stage};
 use crate::latency::{self, Latency, Pace};
@@ -83,9 +83,9 @@ pub(super) fn compare(
         Some(debezium) => row.debezium(debezium, warm_up, results),
         None => {}
     }
-    row.walpost(WALPOST, results);
-    if options.baseline.is_some() {
-        row.walpost(BASELINE, results);
+    // Several rounds, because one stall of a shared machine decides a round's p99.
+    for round in 0..options.rounds {
+        options.paired(round, |baseline| row.walpost(baseline, results));
     }
 }
 
@@ -114,19 +114,22 @@ impl<'a> Row<'a> {
         let (slot, setup) = (self.stage.create_slot(), self.load.setup);
         let (worker, connector) = self.stage.files_for(&PLAIN, &slot, &self.prefix, setup);
         let files = (worker, connector.set("poll.interval.ms", "5"));
-        let warm_up = match debezium.is_running(setup.delivery) {
+        let mut warm_up = match debezium.is_running(setup.delivery) {
             true => warm_up,
             false => warm_up * 3,
         };
         debezium.run(setup.delivery, files, |pid| {
-            self.rounds(DEBEZIUM, warm_up, pid, results);
+            for _ in 0..self.options.rounds {
+                results.add(DEBEZIUM, &self.commit(warm_up, pid));
+                warm_up = Duration::from_secs(1);
+            }
         });
         self.stage.drop_slot(&slot);
     }
 
-    fn walpost(&self, name: &str, results: &mut Results) {
+    fn walpost(&self, baseline: bool, results: &mut Results) {
         let setup = Setup {
-            baseline: name == BASELINE,
+            baseline,
             ..self.load.setup
         };
         let slot = self.stage.create_slot();
@@ -135,17 +138,9 @@ impl<'a> Row<'a> {
         // A name of its own, so that it finds no stored offset.
         let mut walpost = self.stage.start((worker, connector.named(&slot)), setup);
         walpost.wait_streaming();
-        self.rounds(name, SETTLE, walpost.pid(), results);
+        results.add(build_name(baseline), &self.commit(SETTLE, walpost.pid()));
         walpost.stop();
         self.stage.drop_slot(&slot);
-    }
-
-    /// Several rounds, because one stall of a shared machine decides a round's p99.
-    fn rounds(&self, name: &str, mut warm_up: Duration, pid: u32, results: &mut Results) {
-        for _ in 0..self.options.rounds {
-            results.add(name, &self.commit(warm_up, pid));
-            warm_up = Duration::from_secs(1);
-        }
     }
 
     /// Commits one row per transaction while process `pid` publishes them.

@@ -15,6 +15,10 @@ pub(super) const LOOPBACK: &str = "walpost, loopback";
 pub(super) const CEILING: &str = "ceiling";
 pub(super) const LOADED_CEILING: &str = "ceiling, Kafka loaded";
 
+pub(super) fn build_name(is_baseline: bool) -> &'static str {
+    if is_baseline { BASELINE } else { WALPOST }
+}
+
 enum Bound {
     AtMost(f64),
     AtLeast(f64),

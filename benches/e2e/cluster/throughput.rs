@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use super::debezium::Debezium;
-use super::results::{BASELINE, CEILING, DEBEZIUM, LOADED_CEILING, LOOPBACK, Results, WALPOST};
+use super::results::{
+    BASELINE, CEILING, DEBEZIUM, LOADED_CEILING, LOOPBACK, Results, WALPOST, build_name,
+};
 use crate::audit;
 use crate::backlog::{Backlog, Setup, Stage};
 use crate::bare::Bare;
@@ -49,18 +51,26 @@ pub(super) fn loopback(stage: &Stage, options: &Options, partitions: i32, result
     );
     for round in 1..=options.rounds {
         results.add(CEILING, &ceiling());
-        let run = contender::walpost(&backlog, backlog.slot(2 * round), Setup::default());
-        results.add(WALPOST, &figures(run));
+        let run = drain_with_each_build(&backlog, options, round, Setup::default(), results);
         results.add(LOADED_CEILING, &bare.loading(&topic, run.rate, ceiling));
-        if options.baseline.is_some() {
-            let setup = Setup {
-                baseline: true,
-                ..Setup::default()
-            };
-            let run = contender::walpost(&backlog, backlog.slot(2 * round + 1), setup);
-            results.add(BASELINE, &figures(run));
-        }
     }
+}
+
+/// Returns the run of this build. Round 1 uses slots 3 and 4, and leaves slot 2 to its caller.
+fn drain_with_each_build(
+    backlog: &Backlog<'_>,
+    options: &Options,
+    round: usize,
+    setup: Setup,
+    results: &mut Results,
+) -> Run {
+    let (run, _) = options.paired(round, |baseline| {
+        let slot = backlog.slot(3 * round + usize::from(baseline));
+        let run = contender::walpost(backlog, slot, Setup { baseline, ..setup });
+        results.add(build_name(baseline), &figures(run));
+        run
+    });
+    run
 }
 
 pub(super) fn delayed(
@@ -76,16 +86,9 @@ pub(super) fn delayed(
         ..Setup::default()
     };
     for round in 1..=options.rounds {
-        let run = |slot, setup| figures(contender::walpost(&backlog, backlog.slot(slot), setup));
-        results.add(LOOPBACK, &run(2 * round, Setup::default()));
-        results.add(WALPOST, &run(2 * round + 1, setup));
-        if options.baseline.is_some() {
-            let baseline = Setup {
-                baseline: true,
-                ..setup
-            };
-            results.add(BASELINE, &run(2 * options.rounds + 1 + round, baseline));
-        }
+        let run = contender::walpost(&backlog, backlog.slot(3 * round - 1), Setup::default());
+        results.add(LOOPBACK, &figures(run));
+        drain_with_each_build(&backlog, options, round, setup, results);
     }
     let Some(debezium) = debezium else { return };
     for (slot, name) in ["Debezium, warm-up", DEBEZIUM].into_iter().enumerate() {
