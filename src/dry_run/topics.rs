@@ -20,7 +20,7 @@ use crate::error::Failure;
 use crate::foreign::with_utf8_header_names;
 use crate::kafka::{
     Consumer, Inspector, Offsets, Role, Settings, code_of, failed, ignore_if_retried,
-    rebootstrap_if_lost,
+    partition_counts, rebootstrap_if_lost,
 };
 use crate::record::Record;
 
@@ -138,12 +138,11 @@ impl Topics {
 
     /// Updates the partition counts, and the main consumer's own metadata.
     fn refresh(&mut self) -> Result<(), KafkaError> {
-        let metadata = self.main.consumer.fetch_metadata(None, TIMEOUT);
+        let counts = partition_counts(self.main.consumer.client(), TIMEOUT);
         self.refreshed = Instant::now();
-        for topic in metadata?.topics() {
-            if let Ok(count @ 1..) = i32::try_from(topic.partitions().len()) {
-                let counts = self.counts.entry(topic.name().to_owned());
-                counts.or_default().insert(count);
+        for (topic, count) in counts.map_err(KafkaError::MetadataFetch)? {
+            if count > 0 {
+                self.counts.entry(topic).or_default().insert(count);
             }
         }
         Ok(())

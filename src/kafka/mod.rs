@@ -49,8 +49,8 @@ pub(crate) use group::{ConsumerGroup, PartitionRange};
 use inspect::ANY_TOPIC;
 pub(crate) use inspect::{
     BrokerSettings, CommittedOffset, Inspector, Leaders, Offsets, RequestError, TopicPartition,
-    TopicSettings, find_topic, leaders_of, list_topics, partition_list, partitions_of, ping,
-    spawn_detached, wait_for_broker,
+    TopicSettings, find_topic, leaders_of, list_topics, partition_counts, partition_list,
+    partitions_of, ping, spawn_detached, wait_for_broker,
 };
 pub(crate) use partitioner::{KeyPartitioner, murmur2};
 use polled::Acknowledged;

@@ -2,13 +2,12 @@
 //! does not support Java's regular expressions.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use rdkafka::ClientContext;
 use rdkafka::client::Client;
 
 use crate::config::Topics;
+use crate::kafka::{RebootstrapContext, partition_counts};
 
 /// Interval between refreshes of the topic list.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,7 +35,7 @@ impl Subscription {
 
     /// The topic names, if they have changed since the last call. Fetches metadata at most once per
     /// `REFRESH_INTERVAL`.
-    pub(super) fn changed<C: ClientContext>(&self, client: &Client<C>) -> Option<Vec<String>> {
+    pub(super) fn changed<C: RebootstrapContext>(&self, client: &Client<C>) -> Option<Vec<String>> {
         let mut last = self.last.borrow_mut();
         if last.at.is_some_and(|at| at.elapsed() < REFRESH_INTERVAL) {
             return None;
@@ -45,10 +44,8 @@ impl Subscription {
         let names = match &self.wanted {
             Topics::Named(names) => names.clone(),
             Topics::Matching(_) => {
-                let metadata = client.fetch_metadata(None, REQUEST_TIMEOUT).ok()?;
-                let all = BTreeSet::from_iter(metadata.topics().iter().map(|topic| topic.name()));
-                let matching = all.into_iter().filter(|name| self.wanted.includes(name));
-                matching.map(str::to_owned).collect()
+                let all = partition_counts(client, REQUEST_TIMEOUT).ok()?.into_keys();
+                all.filter(|name| self.wanted.includes(name)).collect()
             }
         };
         if names.is_empty() || names == last.names {

@@ -1,4 +1,5 @@
-//! Looks up topics. A producer asks through its own client, which thereby learns their partitions.
+//! Looks up topics. A producer or consumer asks through its own client, which thereby learns their
+//! partitions and opens no further connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -256,6 +257,17 @@ pub(crate) fn ping<C: RebootstrapContext>(client: &Client<C>) -> Result<(), Code
 /// Every available topic that the client may describe. Blocks.
 pub(crate) fn list_topics<C: RebootstrapContext>(client: &Client<C>) -> Result<Leaders, Code> {
     Ok(available(&fetch_metadata(client, None, REQUEST_TIMEOUT)?))
+}
+
+/// The partition count of every topic that the client may describe, also of an offline one. It is 0 for a
+/// topic with an error. Blocks.
+pub(crate) fn partition_counts<C: RebootstrapContext>(
+    client: &Client<C>,
+    timeout: Duration,
+) -> Result<BTreeMap<String, i32>, Code> {
+    let metadata = fetch_metadata(client, None, timeout)?;
+    let count = |topic: &MetadataTopic| (topic.name().to_owned(), topic.partitions().len() as i32);
+    Ok(metadata.topics().iter().map(count).collect())
 }
 
 /// The partition leaders of those `topics` that are available. Blocks.

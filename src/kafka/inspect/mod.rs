@@ -25,7 +25,8 @@ use tokio::sync::oneshot;
 
 pub(super) use crate::foreign::ANY_TOPIC;
 pub(crate) use metadata::{
-    Leaders, find_topic, leaders_of, list_topics, partitions_of, ping, wait_for_broker,
+    Leaders, find_topic, leaders_of, list_topics, partition_counts, partitions_of, ping,
+    wait_for_broker,
 };
 pub(crate) use offsets::{CommittedOffset, Offsets, TopicPartition, partition_list};
 pub(crate) use retry::RequestError;
