@@ -18,6 +18,7 @@ use crate::offset::{OffsetStore, OwnTables, Policy};
 use crate::outbox::Outbox;
 use crate::postgres::Session;
 use crate::producer::Producer;
+use crate::record::{Now, Origin, Record};
 use crate::source::{Inventory, Preflight, PublicationReport, Replication, SnapshotReader};
 
 impl Definition {
@@ -215,6 +216,21 @@ impl Producer {
     /// From now on, reads every topic's limits and checks records against them.
     pub fn be_wary(&mut self) {
         self.precheck_records();
+    }
+
+    /// Validates `record` against its topic's partitions and the known limits, without sending it.
+    pub fn judge(&self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
+        self.validate(record, origin)
+    }
+
+    /// Always `true`: the producer queues a record until its partition can take it.
+    pub fn admits(&mut self, _record: &Record<'_>) -> bool {
+        true
+    }
+
+    /// Whether [`Producer::prepare_for`] must be called before this record.
+    pub fn is_unsure(&mut self, record: &Record<'_>) -> bool {
+        self.needs_lookup(record, Now::read())
     }
 
     /// Whether the open Postgres transaction has reached `transaction.max.records`.

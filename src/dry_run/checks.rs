@@ -15,7 +15,7 @@ use crate::error::{Class, Failure};
 use crate::outbox::{Outbox, Poison};
 use crate::producer::{BatchSize, Producer};
 use crate::publish::producer_options;
-use crate::record::{Origin, Record, wall_clock_ms};
+use crate::record::{Now, Origin, Record, wall_clock_ms};
 
 /// Well below the timeout of the temporary slot's walsender, which gets no status updates meanwhile.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -107,7 +107,7 @@ impl RecordChecks {
     ) -> Result<Option<Poison>, Failure> {
         let judged = if topics.exists(&record.topic) {
             self.prepare(record).await?;
-            self.producer.judge(record, origin)
+            self.producer.validate(record, origin)
         } else {
             self.producer.validate_ignoring_partition(record, origin)
         };
@@ -130,7 +130,9 @@ impl RecordChecks {
     }
 
     async fn prepare(&mut self, record: &Record<'_>) -> Result<(), Failure> {
-        if self.prepared.contains(&*record.topic) && !self.producer.is_unsure(record) {
+        if self.prepared.contains(&*record.topic)
+            && !self.producer.needs_lookup(record, Now::read())
+        {
             return Ok(());
         }
         let lookup = async {

@@ -199,11 +199,6 @@ impl Producer {
         self.tracker.set_barrier();
     }
 
-    /// Always `true`: the producer queues a record until its partition can take it.
-    pub fn admits(&mut self, _record: &Record<'_>) -> bool {
-        true
-    }
-
     /// Queues a record after all earlier ones of its partition. [`Producer::seal`] and
     /// [`Producer::progressed`] send it. Never blocks.
     ///
@@ -236,7 +231,7 @@ impl Producer {
         origin: Origin,
         now: Now,
     ) -> Result<(), Failure> {
-        self.judge(record, origin)?;
+        self.validate(record, origin)?;
         if let Some(transactions) = &mut self.transactions {
             transactions.begin(&self.client)?;
         }

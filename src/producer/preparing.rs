@@ -34,11 +34,6 @@ impl Producer {
 
     /// Whether [`Producer::prepare_for`] must be called before this record: it names a partition
     /// that its topic did not have at the last lookup, or the topic may reject or expire it.
-    pub fn is_unsure(&mut self, record: &Record<'_>) -> bool {
-        self.needs_lookup(record, Now::read())
-    }
-
-    /// [`Producer::is_unsure`] with the caller's reading of the clock.
     pub(crate) fn needs_lookup(&mut self, record: &Record<'_>, now: Now) -> bool {
         let explicit = record.partition;
         explicit.is_some_and(|partition| {
@@ -144,7 +139,7 @@ impl Producer {
     ///
     /// # Errors
     /// As [`Producer::enqueue`], for an invalid record or a topic that was not prepared.
-    pub fn judge(&self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
+    pub(crate) fn validate(&self, record: &Record<'_>, origin: Origin) -> Result<(), Failure> {
         let Some(partitions) = self.topics.partitions(&record.topic) else {
             return Err(Failure::internal(format!(
                 "topic {:?} was not prepared before its first record",
@@ -157,7 +152,7 @@ impl Producer {
         self.validate_ignoring_partition(record, origin)
     }
 
-    /// The checks of [`Producer::judge`] that also apply before the topic exists.
+    /// The checks of [`Producer::validate`] that also apply before the topic exists.
     pub(crate) fn validate_ignoring_partition(
         &self,
         record: &Record<'_>,

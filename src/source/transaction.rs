@@ -66,9 +66,9 @@ impl TransactionState {
         self.open.as_ref().map(|open| open.commit)
     }
 
-    /// The open transaction: its id, the position of its commit record, and one behind that. A stream
-    /// that starts there passes over the whole of it, and over no other.
-    pub(super) fn way_past(&self) -> Option<(u32, Lsn, Lsn)> {
+    /// The open transaction's id, its commit LSN, and the next LSN. A stream that starts at the latter
+    /// skips this transaction and no other.
+    pub(super) fn open_commit_lsns(&self) -> Option<(u32, Lsn, Lsn)> {
         let open = self.open.as_ref()?;
         let behind = open.final_lsn.saturating_add(1);
         Some((

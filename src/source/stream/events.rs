@@ -249,7 +249,7 @@ impl Source {
 
     /// An error context that names the unreadable transaction and the command that skips it.
     fn unreadable_context(&self) -> String {
-        let Some((xid, commit, behind)) = self.transactions.way_past() else {
+        let Some((xid, commit, behind)) = self.transactions.open_commit_lsns() else {
             return format!("{} after {}", self.attempt, self.position.received);
         };
         let table = self.relations.only().map_or(String::new(), |relation| {
@@ -365,7 +365,7 @@ impl Source {
         if self.recovered.is_empty() {
             return false;
         }
-        if let Some((_, commit, _)) = self.transactions.way_past() {
+        if let Some((_, commit, _)) = self.transactions.open_commit_lsns() {
             self.recovered.retain(|(_, until)| commit.as_u64() < *until);
         }
         let label = self.relations.outbox_label(relation);
