@@ -25,6 +25,27 @@ fn stopped_after(setup: &str) -> Streamed {
     it
 }
 
+/// Runs `setup`, and creates the publication `for members`. `tables` is the `table.include.list`.
+fn with_own_publication(setup: &str, members: &str, tables: &str) -> Streamed {
+    let server = match Postgres::shared().major() {
+        // Postgres 14 cannot publish a schema.
+        ..15 => Postgres::at_least(17, &[("logical_decoding_work_mem", "64kB")]),
+        _ => server(),
+    };
+    let mut scene = Scene::on("streaming", server, Kafka::shared());
+    scene.sql(&format!(
+        "{setup}; create publication {} for {members}",
+        scene.name
+    ));
+    Streamed::on(scene, false)
+        .set("publication.autocreate.mode", "disabled")
+        .set("table.include.list", tables)
+}
+
+fn event_in(table: &str, n: i64) -> String {
+    events(n..=n).replace("into outbox", &format!("into {table}"))
+}
+
 /// Commits `ddl` while a streamed transaction is behind a savepoint. That one rolls back, and commits
 /// event 1; `undo` follows. The server decodes all this afterwards, and ends the block that has the
 /// new catalog at the rolled-back rows.
@@ -88,17 +109,12 @@ fn a_table_that_is_published_and_dropped_before_the_commit_is_read_loses_no_even
 }
 
 fn assert_delivered_from_a_moved_table(after_commit: &str) {
-    let server = Postgres::at_least(17, &[("logical_decoding_work_mem", "64kB")]);
-    let mut scene = Scene::on("streaming", server, Kafka::shared());
-    let name = scene.name.clone();
-    scene.sql(&format!(
+    let mut it = with_own_publication(
         "create schema staging; alter table outbox set schema staging;
-         create table outbox_old (like staging.outbox including all);
-         create publication {name} for tables in schema public"
-    ));
-    let mut it = Streamed::on(scene, false)
-        .set("publication.autocreate.mode", "disabled")
-        .set("table.include.list", "public.outbox.*");
+         create table outbox_old (like staging.outbox including all)",
+        "tables in schema public",
+        "public.outbox.*",
+    );
     let mut walpost = it.spawn().allowing("");
     walpost.wait_streaming();
     it.catch_up();
@@ -144,7 +160,7 @@ fn assert_delivered_despite_unreported_rollback(
     walpost.stop();
     it.scene.sql("insert into other (note) values ('')");
     migration.batch_execute("commit").unwrap();
-    let event = events(1..=1).replace("into outbox", &format!("into {table}"));
+    let event = event_in(table, 1);
     (writer.batch_execute(&format!("rollback to s; {event} commit"))).unwrap();
     it.scene.sql(undo);
 
@@ -182,16 +198,12 @@ fn a_renamed_table_loses_no_event_after_an_unreported_rollback() {
 #[test]
 #[ignore = "extended"]
 fn a_table_that_passes_through_a_published_schema_loses_no_event_after_an_unreported_rollback() {
-    let server = Postgres::at_least(17, &[("logical_decoding_work_mem", "64kB")]);
-    let mut scene = Scene::on("streaming", server, Kafka::shared());
-    let name = scene.name.clone();
-    scene.sql(&format!(
+    let it = with_own_publication(
         "create schema staging; create table staging.outbox (like outbox including all);
-         create schema late; create publication {name} for table outbox, tables in schema late"
-    ));
-    let it = Streamed::on(scene, false)
-        .set("publication.autocreate.mode", "disabled")
-        .set("table.include.list", "(public|late).outbox");
+         create schema late",
+        "table outbox, tables in schema late",
+        "(public|late).outbox",
+    );
     let ddl = "alter table staging.outbox set schema late";
     assert_delivered_despite_unreported_rollback(it, ddl, "late.outbox", "drop table late.outbox");
 }
@@ -203,20 +215,15 @@ fn a_table_that_is_published_by_the_transaction_and_then_removed_loses_no_event(
         ("table late.outbox", "drop table late.outbox"),
         ("tables in schema late", "drop schema late cascade"),
     ] {
-        let server = Postgres::at_least(17, &[("logical_decoding_work_mem", "64kB")]);
-        let mut scene = Scene::on("streaming", server, Kafka::shared());
-        let name = scene.name.clone();
-        scene.sql(&format!("create publication {name} for table outbox"));
-        let mut it = Streamed::on(scene, false)
-            .set("publication.autocreate.mode", "disabled")
-            .set("table.include.list", ".*\\.outbox");
+        let mut it = with_own_publication("", "table outbox", ".*\\.outbox");
+        let name = it.scene.name.clone();
         let mut walpost = it.start().allowing("");
         it.catch_up();
 
         let walsender = it.scene.walsender().unwrap();
         signal(walsender, Signal::STOP);
         (it.scene).sql("create schema late; create table late.outbox (like outbox including all)");
-        let event = |n| events(n..=n).replace("into outbox", "into late.outbox");
+        let event = |n| event_in("late.outbox", n);
         let mut writer = it.scene.connect();
         let begin = format!("begin; alter publication {name} add {member}; {BULK}");
         writer.batch_execute(&begin).unwrap();
@@ -256,6 +263,27 @@ fn ddl_on_other_tables_causes_no_fallback() {
     it.wait_statistic("stream_txns", 1);
     assert_fallbacks(&walpost, &[]);
     walpost.stop();
+}
+
+/// The commit check looks up at most 100,000 later transaction ids, and beyond that assumes a rollback.
+#[test]
+#[ignore = "extended"]
+fn ddl_on_a_discarded_table_causes_a_fallback_only_after_many_transactions() {
+    for (transactions, fallbacks) in [(1_000, &[][..]), (100_001, &[CHANGED])] {
+        let mut it = with_own_publication("", "all tables", "public.outbox");
+        let mut walpost = it.spawn().allowing("");
+        walpost.wait_streaming();
+        let mut client = it.begin(&format!("alter table other add flag bool; {BULK}"));
+        it.scene.sql(&format!(
+            "do $$ begin for n in 1..{transactions} loop
+                 perform pg_current_xact_id(); commit;
+             end loop; end $$"
+        ));
+        it.run(&mut client, &format!("{} commit", events(1..=1)));
+        it.assert_published([1]);
+        assert_fallbacks(&walpost, fallbacks);
+        walpost.stop();
+    }
 }
 
 /// Runs `ddl` in a streamed transaction, commits event 1 between two of its blocks, and has event 2 in
