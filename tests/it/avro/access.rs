@@ -12,7 +12,7 @@ use super::{expanded, gateway, insert};
 use crate::support::command::run_files;
 use crate::support::registry::{CONFLUENT, CONFLUENT_API};
 use crate::support::tls::Authority;
-use crate::support::{Connector, Scene, Walpost, cleanup};
+use crate::support::{Connector, Scene, Tail, Walpost, cleanup};
 
 fn basic(credentials: &str) -> String {
     format!("Basic {}", BASE64.encode(credentials))
@@ -72,6 +72,24 @@ fn each_kind_of_static_credentials_is_sent() {
     Walpost::start(&scene.worker(), &[&wrong]).expect_exit(2, &["authentication failed"]);
 }
 
+/// A connector that reads `app:planted-one` from a file, and a function that replaces it.
+fn with_credentials_file(scene: &Scene, port: u16) -> (Connector, impl Fn(&str) + use<>) {
+    let file = cleanup::folder("secret").join("registry.properties");
+    let connector = expanded(scene, port)
+        .converters("basic.auth.credentials.source", "USER_INFO")
+        .converters(
+            "basic.auth.user.info",
+            &format!("${{file:{}:user}}", file.display()),
+        );
+    let set_credentials = move |credentials: &str| {
+        let next = file.with_extension("new");
+        std::fs::write(&next, format!("user={credentials}")).unwrap();
+        std::fs::rename(next, &file).unwrap();
+    };
+    set_credentials("app:planted-one");
+    (connector, set_credentials)
+}
+
 #[test]
 #[ignore = "extended: needs a schema registry"]
 fn a_rotated_password_is_picked_up() {
@@ -81,23 +99,33 @@ fn a_rotated_password_is_picked_up() {
     let port = gateway::start(None, move |request| {
         require(request, &basic(&current.lock().unwrap()))
     });
-    let file = cleanup::folder("secret").join("registry.properties");
-    std::fs::write(&file, "user=app:planted-one").unwrap();
-    let connector = expanded(&scene, port)
-        .converters("basic.auth.credentials.source", "USER_INFO")
-        .converters(
-            "basic.auth.user.info",
-            &format!("${{file:{}:user}}", file.display()),
-        );
+    let (connector, set_credentials) = with_credentials_file(&scene, port);
     let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("schema registry");
     walpost.wait_streaming();
     *valid.lock().unwrap() = "app:planted-two";
     scene.event("k", 1);
     walpost.wait_log("authentication failed");
-    let next = file.with_extension("new");
-    std::fs::write(&next, "user=app:planted-two").unwrap();
-    std::fs::rename(next, file).unwrap();
+    set_credentials("app:planted-two");
     scene.tail("order").at_least(1);
+    walpost.stop();
+}
+
+#[test]
+#[ignore = "extended: needs a schema registry"]
+fn heartbeats_that_the_registry_rejects_delay_no_event_and_resume_with_a_new_password() {
+    let mut scene = Scene::new("avro_beats");
+    let port = gateway::start(None, |request| {
+        require(request, &basic("app:planted-two")).filter(|_| request.contains("heartbeat"))
+    });
+    let (connector, set_credentials) = with_credentials_file(&scene, port);
+    let connector = connector.set("heartbeat.interval.ms", "100");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing("schema registry");
+    walpost.wait_complaint(&["skipping a heartbeat", "authentication failed"]);
+    scene.event("k", 1);
+    scene.tail("order").at_least(1);
+    set_credentials("app:planted-two");
+    let heartbeats = format!("__debezium-heartbeat.{}", scene.name);
+    Tail::new(&scene.kafka.bootstrap(), &[&heartbeats]).at_least(1);
     walpost.stop();
 }
 
