@@ -92,7 +92,7 @@ test-times: ## `make test` with each test's time; then the tests that use the mo
 	@printf 'elapsed\tCPU\ttest\n'; sort -k2 -rn "$$WALPOST_TEST_TIMES" | sed -n 1,40p
 
 torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); MODE=sink: test a sink; MODE=reconcile: reconcile under load (SEED, FROM, PROFILE=release)
-	$(INSTALL) faketime debezium pgbouncer
+	$(INSTALL) torture_kafka faketime debezium pgbouncer
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    --include-ignored reconcile::read_model::what_only_moves,$(TORTURE))
 	@# Who runs a round again, or has a read model in mind, has no use for these.
@@ -100,7 +100,7 @@ torture: ## ROUNDS random rounds of faults and load, then TAKEOVERS (0: none); M
 	    --include-ignored --nocapture takeover::a_cluster takeover::a_killed)
 
 torture-check: ## verify that the tests detect injected bugs (ROUNDS for longer)
-	$(INSTALL) faketime
+	$(INSTALL) torture_kafka faketime
 	@$(SABOTAGED) --test torture -- check
 	@$(if $(filter sink,$(MODE)),,$(SABOTAGED) --test it -- --nocapture sabotage::)
 
@@ -111,7 +111,7 @@ mutants-check: ## verify that every module of `make mutants` exists and has unit
 	@CARGO=$(CARGO) tests/mutants/run --check $(FEATURES)
 
 soak: ## steady load with reconnects for SOAK_SECONDS; memory and descriptors stay flat
-	$(INSTALL)
+	$(INSTALL) torture_kafka
 	@$(TORTURE) soak
 
 test-matrix: ## the integration tests over every Postgres version (POSTGRES_VERSIONS="14 18")
@@ -156,7 +156,7 @@ release: ## archives and Debian packages for x86-64 and arm64, with checksums an
 	packaging/release $(MACHINES:%=target/%-unknown-linux-gnu/release/walpost)
 
 services: ## install all test dependencies
-	$(INSTALL) $(FOR_TESTS) faketime semver
+	$(INSTALL) $(FOR_TESTS) torture_kafka faketime semver
 
 clean: ## removes build results; downloads in $WALPOST_CACHE stay
 	$(CARGO) clean

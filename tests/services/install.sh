@@ -3,6 +3,7 @@
 #
 #   install.sh [PART...]     build tools, Postgres, Java, Kafka, and the named optional components:
 #
+#       torture_kafka        the Kafka version of the torture tests
 #       debezium             Debezium, to run on Kafka Connect
 #       old_debezium         Debezium 1.9 and 2.7, Kafka Connect 3.7, and the decoderbufs plugin
 #       registry             Apicurio Registry, its Avro converter, and Confluent's Python client
@@ -33,6 +34,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 cache=${WALPOST_CACHE:-${XDG_CACHE_HOME:-~/.cache}/walpost}
 kafka_version=4.3.1
+torture_kafka_version=4.2.2
 debezium_version=3.6.1.Final
 apicurio_registry_version=2.3.1.Final
 apicurio_converter_version=2.6.13.Final
@@ -158,6 +160,11 @@ jars() {
 kafka() {
     fetch "Kafka $kafka_version" "$cache/kafka-$kafka_version" \
         "org.apache.kafka:kafka_2.13:$kafka_version" "org.apache.kafka:kafka-tools:$kafka_version"
+}
+
+torture_kafka() {
+    local kafka_version=$torture_kafka_version
+    kafka
 }
 
 # Kafka's own jars hold Connect already; Debezium is a folder of plugins beside them.
@@ -464,8 +471,8 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         old_debezium | aws | kubernetes | patroni | pg_upgrade) "$part" ;;
-        registry | semver | watermill) "$part" ;;
+        registry | semver | watermill | torture_kafka) "$part" ;;
         [0-9]*) postgres "$part" ;;
-        *) die "unknown component $part; choose from debezium, old_debezium, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
     esac
 done

@@ -14,7 +14,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 use rdkafka::admin::{
@@ -438,9 +438,17 @@ impl Node {
 /// Set by the benchmarks: JVMs run with G1 and the optimizing compiler, as in production.
 pub(crate) static PRODUCTION_JVM: AtomicBool = AtomicBool::new(false);
 
+/// Replaces [`VERSION`] for the whole test process.
+pub(crate) static VERSION_OVERRIDE: OnceLock<&str> = OnceLock::new();
+
+fn installation() -> PathBuf {
+    let version = VERSION_OVERRIDE.get().unwrap_or(&VERSION);
+    cache().join(format!("kafka-{version}"))
+}
+
 /// A Java process with Kafka on its class path, tuned to start fast and stay small.
 pub(crate) fn java() -> Command {
-    let folder = cache().join(format!("kafka-{VERSION}"));
+    let folder = installation();
     assert!(
         folder.join("complete").exists(),
         "no Kafka in {}: run `make services`",

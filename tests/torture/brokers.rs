@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use crate::support::gateway::produce::{NOT_LEADER_OR_FOLLOWER, Outcome, ProduceFault, Selection};
 use crate::support::gateway::{Action, Gateway};
-use crate::support::kafka::Options;
+use crate::support::kafka::{Options, VERSION_OVERRIDE};
 use crate::support::{Kafka, Relay, ports};
 
 pub(crate) const EXPIRATION: &str = "producer.id.expiration.ms";
+
+/// Later brokers can lose a committed transaction in a restart: see `docs/known-limits.md`.
+const KAFKA_VERSION: &str = "4.2.2";
 
 const PROPERTIES: &[(&str, &str)] = &[
     // A broker that was frozen for long is not admitted at first.
@@ -41,6 +44,7 @@ struct Faults {
 
 /// Starts `count` brokers, each behind a port of the returned relay and then behind its gateway.
 pub(crate) fn start(count: usize) -> (Arc<Kafka>, Relay, Gateways) {
+    VERSION_OVERRIDE.get_or_init(|| KAFKA_VERSION);
     let ports: Vec<u16> = (0..count).map(|_| ports::free()).collect();
     let gateways: Vec<Gateway> = ports.iter().copied().map(Gateway::to_port).collect();
     let faults: Arc<Mutex<Faults>> = Arc::default();

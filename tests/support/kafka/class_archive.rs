@@ -5,11 +5,11 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Kafka, Options, Service, VERSION, cache, cleanup, java};
+use super::{Kafka, Options, Service, cleanup, installation, java};
 
 /// A JVM ignores the archive if another Java version has written it.
 pub(super) fn path() -> PathBuf {
-    cache().join(format!("kafka-{VERSION}/classes.jsa"))
+    installation().join("classes.jsa")
 }
 
 /// Starts a default cluster, and archives the classes that it has loaded in the background.
