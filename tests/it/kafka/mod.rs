@@ -2,5 +2,6 @@
 
 mod acls;
 mod brokers;
+mod commit_markers;
 mod limits;
 mod managed;
