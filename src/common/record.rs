@@ -137,7 +137,7 @@ pub(crate) fn wall_clock_ms() -> i64 {
     wall_clock_us() / 1000
 }
 
-fn wall_clock_us() -> i64 {
+pub(crate) fn wall_clock_us() -> i64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
     i64::try_from(elapsed.unwrap_or_default().as_micros()).unwrap_or(i64::MAX)
 }

@@ -11,7 +11,9 @@ use super::types::{
     Router, Routing, SinkConnector, SourceConnector, Transform, TransformKind,
 };
 use crate::config::internal::NoticeKind;
-use crate::config::{Place, Placement, RecoveryOptions, Requirements, TlsVersion, internal};
+use crate::config::{
+    ChangeEvents, Place, Placement, RecoveryOptions, Requirements, TlsVersion, internal,
+};
 use crate::worker::fleet::ConnectorAssignment;
 
 /// Starts the text of a released notice about a probable mistake.
@@ -157,7 +159,8 @@ convert_struct! { SourceConnector:
     wal_sender_timeout, confirm_to_slot, offset_mismatch, own_offset_topic, delivery, errors,
     provenance;
     converted: database, routing;
-    carried in SourceOptions: recovery: RecoveryOptions = no_recovery(), streaming: bool = true
+    carried in SourceOptions: recovery: RecoveryOptions = no_recovery(), streaming: bool = true,
+        change_events: Option<ChangeEvents> = None
 }
 convert_struct! { Routing:
     insert_events, update_events, truncate_events, delete_events, transaction_topic,

@@ -4,6 +4,7 @@
 //! files it is given and the ones that placeholders name, and never prints a secret.
 
 mod assemble;
+mod change_events;
 mod check;
 mod connection;
 mod connector;
@@ -77,6 +78,7 @@ pub use crate::compat::types::{
     Config, Connector, Database, Definition, Loaded, Notice, ReadModel, Reconciliation, Router,
     Routing, SinkConnector, SourceConnector, Transform, TransformKind,
 };
+pub(crate) use change_events::ChangeEvents;
 pub(crate) use connection::url_query;
 pub(crate) use connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 pub use date_pattern::{DatePattern, DatePatternError};

@@ -13,8 +13,8 @@ use super::validated::{
     SourceConnector, TableFilter, Transform, TransformKind, Worker,
 };
 use super::{
-    connector, converters, database, differences, errors, exactly_once, kafka, topics, transforms,
-    value, values,
+    ChangeEvents, connector, converters, database, differences, errors, exactly_once, kafka,
+    topics, transforms, value, values,
 };
 
 /// Options of START_REPLICATION that decide what the stream looks like.
@@ -101,6 +101,7 @@ pub(super) fn read(
         errors: errors::read(settings, findings),
         recovery: super::RecoveryOptions::read(settings),
         streaming: own.flag("slot.streaming"),
+        change_events: ChangeEvents::read(settings, findings),
         provenance: Provenance {
             default_value_converter: differences::is_unset(
                 "value.converter",
@@ -216,7 +217,8 @@ fn tables(
             .get(name)
             .is_some_and(|text| !text.trim().is_empty())
     });
-    if !filter.has_lists() && !given && !transforms.iter().any(decodes) {
+    let needs_list = !transforms.iter().any(decodes) && !ChangeEvents::is_enabled(settings);
+    if needs_list && !filter.has_lists() && !given {
         findings.problem(
             settings.origin(),
             "table.include.list",

@@ -4,14 +4,15 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use super::changes::{ChangeTable, with_record_key};
 use super::columns::{Row, Table};
 use super::draft::{DraftHeader, Part};
 use super::plain::Plain;
 use super::problem::RowProblem;
-use super::router::{Roles, RouterState};
+use super::router::{Roles, RouterState, drop_update, truncate_problem};
 use super::transform::{Raw, RawContent, Routed};
 use super::types::ValueSource;
-use super::{Dropped, Poison, transform};
+use super::{Dropped, Outbox, Poison, transform};
 use crate::common::lsn::Lsn;
 use crate::config::InvalidOp;
 use crate::config::internal::{SourceConnector, Transform};
@@ -24,9 +25,11 @@ pub(super) struct BoundTable {
     pub(super) oid: u32,
     pub(super) table: Table,
     /// For each router of the chain, where its columns are.
-    roles: Vec<Roles>,
+    pub(super) roles: Vec<Roles>,
     /// The short way, where records are slices of rows.
     pub(super) plain: Option<Plain>,
+    /// `None` unless `change.events` is true.
+    pub(super) changes: Option<ChangeTable>,
 }
 
 /// Whether an operation is an event.
@@ -50,13 +53,12 @@ pub(super) type Run<'a> = (Routed<'a>, Vec<(super::Replaced, Arc<str>)>);
 
 impl BoundTable {
     /// Looks up, once, what every row will need.
-    pub(super) fn new(
-        relation: &Relation,
-        facts: &TableFacts,
-        connector: &SourceConnector,
-    ) -> Self {
+    pub(super) fn new(relation: &Relation, facts: &TableFacts, outbox: &Outbox) -> Self {
+        let connector = &outbox.connector;
         let chain = &connector.routing.transforms;
-        let table = Table::new(relation, facts, connector);
+        let keyed =
+            (connector.change_events.as_ref()).map(|it| with_record_key(relation, facts, it));
+        let table = Table::new(relation, keyed.as_ref().unwrap_or(facts), connector);
         let roles: Vec<Roles> = transform::routers(chain)
             .map(|options| Roles::resolve(options, |name| table.position(name)))
             .collect();
@@ -65,6 +67,7 @@ impl BoundTable {
             .and_then(|(options, roles)| Plain::new(&table, options, roles, connector));
         Self {
             oid: relation.oid,
+            changes: keyed.map(|_| ChangeTable::new(relation, &table, outbox)),
             table,
             roles,
             plain,
@@ -110,27 +113,15 @@ impl BoundTable {
             Operation::Update { .. } if !connector.routing.update_events => {
                 Admitted::Dropped(Dropped::Skipped)
             }
-            Operation::Update { new, .. } => match self.invalid_op(&connector.routing.transforms) {
-                InvalidOp::Fatal => {
-                    let problem = RowProblem::new(
-                        "an UPDATE of an outbox row is not an event, and \
-                         table.op.invalid.behavior=fatal stops at it",
-                    );
-                    return Err((problem, Some(new)));
-                }
-                level => Admitted::Dropped(Dropped::Update(level)),
-            },
+            Operation::Update { new, .. } => {
+                let dropped = drop_update(self.invalid_op(&connector.routing.transforms));
+                Admitted::Dropped(dropped.map_err(|problem| (problem, Some(new)))?)
+            }
             Operation::Delete => Admitted::Dropped(Dropped::Delete),
             Operation::Truncate if !connector.routing.truncate_events => {
                 Admitted::Dropped(Dropped::Truncate)
             }
-            Operation::Truncate => {
-                let problem = RowProblem::new(
-                    "a TRUNCATE of an outbox table cannot be published; keep t in \
-                     skipped.operations",
-                );
-                return Err((problem, None));
-            }
+            Operation::Truncate => return Err((truncate_problem(), None)),
         })
     }
 
@@ -168,6 +159,7 @@ impl BoundTable {
             headers,
             content: RawContent::Row(&self.table, &row, &self.roles),
             time_ms,
+            envelope: None,
         };
         let routed = transform::run(chain, routers, raw)?;
         Ok((routed, row.replaced.into_inner()))

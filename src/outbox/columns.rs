@@ -30,8 +30,8 @@ pub(super) struct Table {
     /// For each column of the rows, whether `column.include.list` and `.exclude.list` let it out.
     shown: Vec<bool>,
     /// Key columns, whether or not the router may see them.
-    key: Vec<BoundColumn>,
-    key_schema: Arc<Schema>,
+    pub(super) key: Vec<BoundColumn>,
+    pub(super) key_schema: Arc<Schema>,
 }
 
 /// A column.

@@ -7,7 +7,7 @@ use super::convert::ConversionError;
 use super::convert::avro::{AvroWriters, Pending};
 use super::problem::RowProblem;
 use super::schema::Schema;
-use super::value::Value;
+use super::value::{Struct, Value};
 use super::{convert, document, json_headers, topic};
 use crate::avro::Side;
 use crate::common::record::{Header, Record};
@@ -99,6 +99,23 @@ impl<'a> Draft<'a> {
 }
 
 impl<'a> Part<'a> {
+    /// Kafka's null, under every converter.
+    pub(super) const NULL: Self = Self {
+        schema: None,
+        value: Value::Null,
+    };
+
+    /// `values` are in the order of the schema's fields.
+    pub(super) fn of_struct(schema: &Arc<Schema>, values: Vec<Value<'a>>) -> Self {
+        Self {
+            schema: Some(Arc::clone(schema)),
+            value: Value::Struct(Struct {
+                schema: Arc::clone(schema),
+                values,
+            }),
+        }
+    }
+
     fn write(self, converter: &Converter) -> Result<convert::Bytes<'a>, ConversionError> {
         convert::convert(converter, self.schema.as_deref(), self.value)
     }

@@ -8,6 +8,7 @@
 //! Columns are resolved once per Relation message, and routing allocates only headers.
 
 mod bound;
+mod changes;
 mod columns;
 mod convert;
 mod defaults;
@@ -48,6 +49,7 @@ mod tests;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+pub(crate) use changes::{ChangeRecords, Op};
 pub(crate) use convert::avro::Pending;
 pub(crate) use names::is_topic;
 pub use poison::Poison;
@@ -55,6 +57,7 @@ pub(crate) use table_router::{raw_topic, route_table, routed_topic, router_of, u
 pub(crate) use types::calendar::timestamp_micros;
 
 use bound::{Admitted, BoundTable};
+use changes::{Blocks, Body, Envelope, Metadata};
 use convert::avro::AvroWriters;
 use draft::{DraftHeader, Part};
 use losses::Losses;
@@ -81,6 +84,7 @@ pub struct Outbox {
     routers: Vec<RouterState>,
     context_headers: Vec<(&'static str, String)>,
     context_schema: Arc<Schema>,
+    blocks: Blocks,
     tables: Vec<BoundTable>,
     by_oid: FastMap<u32, usize>,
     notices: Notices,
@@ -242,6 +246,7 @@ impl Outbox {
             routers,
             context_headers: context_headers(connector, run_id),
             context_schema: Arc::new(Schema::new(Kind::String)),
+            blocks: Blocks::new(connector),
             tables: Vec::new(),
             by_oid: FastMap::default(),
             notices: Notices::default(),
@@ -279,7 +284,7 @@ impl Outbox {
                 facts.columns.len()
             )));
         }
-        let bound = BoundTable::new(relation, facts, &self.connector);
+        let bound = BoundTable::new(relation, facts, self);
         match self.by_oid.get(&relation.oid) {
             Some(&at) => {
                 if let Some(slot) = self.tables.get_mut(at) {
@@ -306,7 +311,7 @@ impl Outbox {
         self.avro.begin_event(item.commit());
         match item {
             Item::Change(change) => self.convert_change(change, now_ms),
-            Item::Message(message) => self.convert_message(message, now_ms),
+            Item::Message(message) => self.convert_message(message, None, now_ms),
         }
     }
 
@@ -383,13 +388,15 @@ impl Outbox {
         finish(draft, connector, avro, altered, now_ms, poison)
     }
 
-    /// Routes a logical message. `now_ms` is the wall clock.
+    /// Routes a logical message. With `metadata`, it is a change event unless a router takes it. `now_ms`
+    /// is the wall clock.
     ///
     /// # Errors
     /// The message cannot become a record.
     fn convert_message<'a>(
         &'a mut self,
         message: &LogicalMessage<'a>,
+        mut metadata: Option<Metadata<'a>>,
         now_ms: i64,
     ) -> Result<Conversion<'a>, Poison> {
         if !self
@@ -404,6 +411,18 @@ impl Outbox {
         let form = emitted::payload_form(&self.connector, &topic);
         let registered = self.avro.has_registered_schema(Side::Value);
         let time_ms = self.record_time(message.commit, now_ms);
+        let (connector, blocks): (&'a SourceConnector, &'a Blocks) =
+            (&self.connector, &self.blocks);
+        if let (Some(metadata), Some(counts)) = (&mut metadata, &self.transaction) {
+            metadata.order = Some(counts.order(transaction::MESSAGES, 0));
+        }
+        let envelope = metadata.as_ref().map(|metadata| Envelope {
+            op: Op::Message,
+            body: Body::Message(*message),
+            metadata,
+            blocks,
+            connector,
+        });
         let raw = |payload_as_text| Raw {
             topic: Cow::Owned(topic.clone()),
             headers: Vec::new(),
@@ -413,15 +432,9 @@ impl Outbox {
                 registered,
             },
             time_ms,
+            envelope: envelope.as_ref(),
         };
-        let Outbox {
-            connector,
-            routers,
-            avro,
-            altered,
-            ..
-        } = self;
-        let connector: &'a SourceConnector = connector;
+        let (routers, avro, altered) = (&mut self.routers, &mut self.avro, &mut self.altered);
         let chain = &connector.routing.transforms;
         let mut routed = transform::run(chain, routers, raw(form != emitted::PayloadForm::Struct));
         if routed.is_err() && form == emitted::PayloadForm::TextIfPossible {

@@ -17,10 +17,10 @@ use super::problem::RowProblem;
 use super::schema::{Kind, Schema};
 use super::topic::TopicCache;
 use super::value::{Struct, Value};
-use super::{Replaced, document, event_time, exact, expand, trace};
+use super::{Dropped, Replaced, document, event_time, exact, expand, trace};
 use crate::avro::Side;
-use crate::config::Place;
 use crate::config::internal::Router;
+use crate::config::{InvalidOp, Place};
 
 /// What a router looks up: columns of a table or members of a decoded message.
 #[derive(Debug, Clone, Copy)]
@@ -214,6 +214,23 @@ pub(super) struct RouterInput<'r, 'a> {
     pub(super) headers: Vec<DraftHeader<'a>>,
     /// The timestamp when no column gives one.
     pub(super) time_ms: i64,
+}
+
+/// What a router does with an UPDATE.
+pub(super) fn drop_update(level: InvalidOp) -> Result<Dropped, RowProblem> {
+    match level {
+        InvalidOp::Fatal => Err(RowProblem::new(
+            "an UPDATE of an outbox row is not an event, and table.op.invalid.behavior=fatal \
+             stops at it",
+        )),
+        level => Ok(Dropped::Update(level)),
+    }
+}
+
+pub(super) fn truncate_problem() -> RowProblem {
+    RowProblem::new(
+        "a TRUNCATE of an outbox table cannot be published; keep t in skipped.operations",
+    )
 }
 
 /// Routes one event.

@@ -109,6 +109,18 @@ impl Schema {
         schema
     }
 
+    /// A struct with a name, version 1.
+    pub(super) fn record<S: Into<Arc<Schema>>, const N: usize>(
+        name: &'static str,
+        fields: [(&str, S); N],
+    ) -> Self {
+        let fields = fields.map(|(name, schema)| Field {
+            name: name.into(),
+            schema: schema.into(),
+        });
+        Self::logical(Kind::Struct(fields.into()), name)
+    }
+
     /// The same, optional.
     #[must_use]
     pub(super) fn or_null(mut self) -> Self {

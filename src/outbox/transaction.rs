@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use super::draft::{Draft, Part};
-use super::schema::{Field, Kind, Schema};
-use super::value::{Struct, Value};
-use super::{Conversion, Dropped, Outbox, described, java, transform};
+use super::schema::{Kind, Schema};
+use super::value::Value;
+use super::{Conversion, Dropped, Op, Outbox, changes, described, java, transform};
 use crate::common::error::Failure;
 use crate::source::row::{Boundary, Event, Operation};
+
+/// The collection under which logical messages are counted.
+pub(super) const MESSAGES: &str = "LOGICAL_DECODING_MESSAGE";
 
 /// The records' topic and schemas, and the counts of the open transaction.
 pub(super) struct Metadata {
@@ -31,25 +34,19 @@ impl Outbox {
             Event::Message(message)
                 if message.transactional && routing.message_prefixes.takes(message.prefix) =>
             {
-                metadata.add("LOGICAL_DECODING_MESSAGE");
+                metadata.add(MESSAGES);
             }
             Event::Change(change) => {
                 let Some(bound) = described(&self.tables, &self.by_oid, change.relation.oid) else {
                     return;
                 };
-                let events: &[bool] = match change.operation {
-                    Operation::Insert { .. } => &[routing.insert_events],
-                    Operation::Update { old, new }
-                        if self.splits_key_updates && bound.table.key_changed(old, new) =>
-                    {
-                        &[routing.delete_events, routing.insert_events]
-                    }
-                    Operation::Update { .. } => &[routing.update_events],
-                    Operation::Delete => &[routing.delete_events],
-                    Operation::Truncate => &[routing.truncate_events],
-                    Operation::Read { .. } => &[],
-                };
-                for _ in events.iter().filter(|counted| **counted) {
+                // Marking may update keys, and its updates are no events.
+                if !self.splits_key_updates && matches!(change.operation, Operation::Update { .. })
+                {
+                    return;
+                }
+                let ops = changes::operations(&self.connector, &bound.table, &change.operation);
+                for _ in ops.filter(|op| !matches!(op, Op::Read | Op::Tombstone)) {
                     metadata.add(&bound.table.name);
                 }
             }
@@ -92,7 +89,7 @@ impl Metadata {
     pub(super) fn new(topic: String) -> Self {
         let (text, number) = (|| Schema::new(Kind::String), || Schema::new(Kind::Int64));
         let collection = Arc::new(
-            schema(
+            Schema::record(
                 "event.collection",
                 [("data_collection", text()), ("event_count", number())],
             )
@@ -110,17 +107,26 @@ impl Metadata {
         ];
         Self {
             topic,
-            key: Arc::new(schema(
+            key: Arc::new(Schema::record(
                 "io.debezium.connector.common.TransactionMetadataKey",
                 [("id", text())],
             )),
-            value: Arc::new(schema(
+            value: Arc::new(Schema::record(
                 "io.debezium.connector.common.TransactionMetadataValue",
                 value,
             )),
             collection,
             counts: Vec::new(),
         }
+    }
+
+    /// The number of an event in its transaction and in its collection. `later` events of the collection were
+    /// counted after it.
+    pub(super) fn order(&self, collection: &str, later: usize) -> (i64, i64) {
+        let later = i64::try_from(later).unwrap_or_default();
+        let total: i64 = self.counts.iter().map(|(_, count)| count).sum();
+        let own = self.counts.iter().find(|(name, _)| name == collection);
+        (total - later, own.map_or(0, |(_, count)| *count) - later)
     }
 
     fn add(&mut self, collection: &str) {
@@ -135,7 +141,7 @@ impl Metadata {
         java::sort_like_hash_map(&mut counts);
         let total = Value::Int64(counts.iter().map(|(_, count)| count).sum());
         let collections = counts.into_iter().map(|(name, count)| {
-            part(
+            Part::of_struct(
                 &self.collection,
                 vec![Value::String(name.into()), Value::Int64(count)],
             )
@@ -150,8 +156,8 @@ impl Metadata {
         Draft {
             topic: self.topic.clone(),
             partition: None,
-            key: part(&self.key, vec![id.clone()]),
-            value: part(
+            key: Part::of_struct(&self.key, vec![id.clone()]),
+            value: Part::of_struct(
                 &self.value,
                 vec![
                     Value::String(status.into()),
@@ -165,23 +171,5 @@ impl Metadata {
             timestamp_ms,
             altered: false,
         }
-    }
-}
-
-fn schema<const N: usize>(name: &'static str, fields: [(&str, Schema); N]) -> Schema {
-    let fields = fields.map(|(name, schema)| Field {
-        name: name.into(),
-        schema: Arc::new(schema),
-    });
-    Schema::logical(Kind::Struct(fields.into()), name)
-}
-
-fn part<'a>(schema: &Arc<Schema>, values: Vec<Value<'a>>) -> Part<'a> {
-    Part {
-        schema: Some(Arc::clone(schema)),
-        value: Value::Struct(Struct {
-            schema: Arc::clone(schema),
-            values,
-        }),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::changes::{Envelope, Op};
 use super::columns::{Row, Table};
 use super::draft::{Draft, DraftHeader};
 use super::guess::literal;
@@ -21,6 +22,8 @@ pub(super) struct Raw<'r, 'a> {
     pub(super) content: RawContent<'r, 'a>,
     /// The timestamp when no column gives one.
     pub(super) time_ms: i64,
+    /// What the change becomes if no router takes it; `None` unless `change.events` is true.
+    pub(super) envelope: Option<&'r Envelope<'r, 'a>>,
 }
 
 /// What the change holds.
@@ -28,6 +31,8 @@ pub(super) struct Raw<'r, 'a> {
 pub(super) enum RawContent<'r, 'a> {
     /// A row, and where each router finds its columns.
     Row(&'a Table, &'r Row<'a>, &'r [Roles]),
+    /// A delete or a truncate.
+    Absent,
     /// A logical message whose bytes nobody has looked at.
     Message {
         bytes: &'a [u8],
@@ -89,6 +94,7 @@ pub(super) fn router_for<'c>(
             registered: false,
         },
         time_ms: 0,
+        envelope: None,
     });
     for transform in chain {
         if !applies(transform.predicate.as_ref(), &record) {
@@ -166,20 +172,85 @@ fn run_record<'a>(
             } if record.is_tombstone() => {
                 return Ok(Err(Dropped::Filtered));
             }
-            TransformKind::EventRouter(options) => route(number, options, record, routers)?,
+            TransformKind::EventRouter(options) => match unroutable(options, &record)? {
+                Some(dropped) => return Ok(Err(dropped)),
+                None => route(number, options, record, routers)?,
+            },
             kind => {
+                if needs_values(kind) {
+                    record = record.with_envelope()?;
+                }
                 apply(kind, &mut record)?;
                 record
             }
         };
     }
-    Ok(match record {
+    Ok(match record.with_envelope()? {
         ChainRecord::Raw(_) => Err(Dropped::NotRouted),
         ChainRecord::Routed(draft) => Ok(draft),
     })
 }
 
+/// Whether a transform reads more of a record than its topic and headers.
+fn needs_values(kind: &TransformKind) -> bool {
+    !matches!(
+        kind,
+        TransformKind::DecodeMessage { .. }
+            | TransformKind::RegexRouter(_)
+            | TransformKind::InsertHeader { .. }
+            | TransformKind::DropHeaders(_)
+    )
+}
+
+/// Why a router drops this change event, if it does.
+fn unroutable(
+    options: &Router,
+    record: &ChainRecord<'_, '_>,
+) -> Result<Option<Dropped>, RowProblem> {
+    match record.op() {
+        Some(Op::Update) => router::drop_update(options.invalid_op).map(Some),
+        Some(Op::Delete) => Ok(Some(Dropped::Delete)),
+        Some(Op::Truncate) => Err(router::truncate_problem()),
+        _ => Ok(None),
+    }
+}
+
 impl<'a> ChainRecord<'_, 'a> {
+    /// Builds the key and value of a change event. Any other record stays as it is.
+    fn with_envelope(self) -> Result<Self, RowProblem> {
+        let (raw, envelope) = match self {
+            ChainRecord::Raw(
+                raw @ Raw {
+                    envelope: Some(envelope),
+                    ..
+                },
+            ) => (raw, envelope),
+            other => return Ok(other),
+        };
+        let (decoded, altered) = match raw.content {
+            RawContent::Document(members, _, altered) => (Some(members), altered),
+            _ => (None, false),
+        };
+        let (key, value) = envelope.build(decoded)?;
+        Ok(ChainRecord::Routed(Draft {
+            topic: raw.topic.into_owned(),
+            partition: None,
+            key,
+            value,
+            headers: raw.headers,
+            timestamp_ms: raw.time_ms,
+            altered,
+        }))
+    }
+
+    /// The operation of a change event that has not been built.
+    fn op(&self) -> Option<Op> {
+        match self {
+            ChainRecord::Raw(raw) => raw.envelope.map(|envelope| envelope.op),
+            ChainRecord::Routed(_) => None,
+        }
+    }
+
     fn topic(&self) -> &str {
         match self {
             ChainRecord::Raw(raw) => &raw.topic,
@@ -203,7 +274,7 @@ impl<'a> ChainRecord<'_, 'a> {
 
     fn is_tombstone(&self) -> bool {
         match self {
-            ChainRecord::Raw(_) => false,
+            ChainRecord::Raw(_) => self.op() == Some(Op::Tombstone),
             ChainRecord::Routed(draft) => draft.value.value == Value::Null,
         }
     }
@@ -398,7 +469,7 @@ fn route<'r, 'a>(
         time_ms: raw.time_ms,
     };
     let draft = match &raw.content {
-        RawContent::Message { .. } => return Ok(ChainRecord::Raw(raw)),
+        RawContent::Message { .. } | RawContent::Absent => return Ok(ChainRecord::Raw(raw)),
         RawContent::Document(document, text, altered) => {
             let content = Content::Document(document, text);
             let roles = Roles::resolve(options, |name| content.position(name));

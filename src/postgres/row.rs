@@ -47,6 +47,25 @@ pub enum Cell<'a> {
     Text(&'a [u8]),
 }
 
+/// A copy of a row, which outlives the read buffer.
+#[derive(Debug, Default)]
+pub(crate) struct OwnedTuple {
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+impl OwnedTuple {
+    /// Replaces the row, and reuses its memory.
+    pub(crate) fn copy_from(&mut self, row: Tuple<'_>) {
+        row.bytes.clone_into(&mut self.bytes);
+        row.spans.clone_into(&mut self.spans);
+    }
+
+    pub(crate) fn as_tuple(&self) -> Tuple<'_> {
+        Tuple::new(&self.bytes, &self.spans)
+    }
+}
+
 impl<'a> Tuple<'a> {
     /// A tuple over `bytes`; every text span must lie inside them (a span that does not reads as
     /// NULL, so parsers check first).
@@ -62,6 +81,11 @@ impl<'a> Tuple<'a> {
     /// Whether there is no column at all.
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
+    }
+
+    /// The size of the message that holds the row.
+    pub(crate) fn message_bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     /// The leading columns, and the last `count`.

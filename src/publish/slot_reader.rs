@@ -12,7 +12,7 @@ use crate::common::lsn::Lsn;
 use crate::observability::{self, Stage};
 use crate::offset::Stored;
 use crate::postgres::Session;
-use crate::source::row::Event;
+use crate::source::row::{Details, Event};
 use crate::source::{Source, Unfinished};
 
 /// A slot being read, and the LSN of each later stage.
@@ -103,8 +103,8 @@ impl<'c> SlotReader<'c> {
 }
 
 impl EventSource for SlotReader<'_> {
-    fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
-        self.source.next_event()
+    fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        self.source.next_with_details()
     }
 
     fn unfinished(&self) -> Unfinished {

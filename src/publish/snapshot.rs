@@ -16,8 +16,8 @@ use crate::mark::checked_tables;
 use crate::observability::{SnapshotView, State};
 use crate::offset::{Partial, Stored};
 use crate::postgres::Session;
-use crate::source::row::Event;
-use crate::source::{OutboxReader, SnapshotProgress, SnapshotReader};
+use crate::source::row::{Details, Event};
+use crate::source::{ChangeSnapshot, OutboxReader, SnapshotProgress, SnapshotReader};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const METRICS_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,7 +38,12 @@ pub(super) async fn take(
     let connector = &limited_to_unsent_rows(context, &ready.session).await?;
     report_state(context);
     let mut rows = SnapshotReader::start(&connector.database, connector, snapshot_name, at).await?;
-    let taken = publish(context, learned, ready, &mut rows, (at, None)).await;
+    let taken = if connector.change_events.is_some() {
+        let mut rows = ChangeSnapshot::new(rows).await?;
+        Box::pin(publish(context, learned, ready, &mut rows, (at, None))).await
+    } else {
+        publish(context, learned, ready, &mut rows, (at, None)).await
+    };
     if let Ok(Some(_)) = &taken {
         context.telemetry.snapshot_completed();
     }
@@ -163,8 +168,8 @@ fn report_state(context: &Context) {
 }
 
 impl EventSource for SnapshotReader {
-    fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
-        SnapshotReader::next_event(self)
+    fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        Ok(SnapshotReader::next_event(self)?.map(|event| (event, Details::default())))
     }
 }
 
@@ -184,9 +189,31 @@ impl TableRows for SnapshotReader {
     }
 }
 
+impl EventSource for ChangeSnapshot {
+    fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        self.next_with_details()
+    }
+}
+
+impl TableRows for ChangeSnapshot {
+    const NAME: &str = "snapshot";
+
+    async fn fill(&mut self) -> Result<(), Failure> {
+        ChangeSnapshot::fill(self).await
+    }
+
+    async fn ask(&mut self) -> Result<bool, Failure> {
+        ChangeSnapshot::ask(self).await
+    }
+
+    fn progress(&self) -> SnapshotProgress {
+        ChangeSnapshot::progress(self)
+    }
+}
+
 impl EventSource for OutboxReader {
-    fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
-        OutboxReader::next_event(self)
+    fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        Ok(OutboxReader::next_event(self)?.map(|event| (event, Details::default())))
     }
 }
 

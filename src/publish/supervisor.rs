@@ -158,7 +158,8 @@ async fn run_attempts(
         };
         let errors = &context.connector.errors;
         let situation = Situation {
-            tolerates: errors.tolerate,
+            // A change event has no id by which the next attempt could skip it.
+            tolerates: errors.tolerate && context.connector.change_events.is_none(),
             dead_letter_topic: errors.letters_in_use().map(|letters| &*letters.topic),
             recovers_gaps: context.connector.recovery.recovers_gaps,
             is_stopping: context.control.stop.is_cancelled(),

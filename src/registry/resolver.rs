@@ -8,7 +8,8 @@ use super::client::Client;
 use crate::common::error::{Class, Failure};
 use crate::common::record::Record;
 use crate::config::Converters;
-use crate::outbox::{Conversion, Item, Outbox, Outcome, Pending, Poison};
+use crate::outbox::{ChangeRecords, Conversion, Item, Outbox, Outcome, Pending, Poison};
+use crate::source::row::Details;
 
 pub(crate) struct Resolver {
     key: Option<Box<Client>>,
@@ -52,6 +53,29 @@ impl Resolver {
             None => Ok(()),
         };
         Ok(completed.map(|()| Outcome::Record(record)))
+    }
+
+    /// [`Outbox::convert_change_event`] with all schema ids. The outer error is not the event's fault.
+    pub(crate) async fn change_records_of(
+        &mut self,
+        outbox: &mut Outbox,
+        item: &Item<'_>,
+        details: &Details<'_>,
+        now_us: i64,
+    ) -> Result<Result<ChangeRecords<'static>, Poison>, Failure> {
+        let mut converted = match outbox.convert_change_event(item, details, now_us) {
+            Ok(converted) => converted.into_owned(),
+            Err(poison) => return Ok(Err(poison)),
+        };
+        for change in &mut converted.records {
+            if let Some(mut pending) = change.pending.take()
+                && let Err(poison) =
+                    (self.complete(outbox, &mut change.record, &mut pending, now_us / 1000)).await?
+            {
+                return Ok(Err(poison));
+            }
+        }
+        Ok(Ok(converted))
     }
 
     /// Writes the pending key and value into `record`. Cancel-safe.

@@ -4,6 +4,7 @@
 //! topic, a Kafka client, a position that was not stored first.
 
 pub(crate) mod catalog;
+mod change_snapshot;
 mod coverage;
 mod holder;
 mod lock;
@@ -30,6 +31,7 @@ mod tests;
 mod transaction;
 
 pub(crate) use catalog::{Catalog, LateTable};
+pub(crate) use change_snapshot::ChangeSnapshot;
 pub(crate) use coverage::Coverage;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub use lock::SetupLock;

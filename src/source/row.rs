@@ -133,6 +133,43 @@ impl<'a> Change<'a> {
     }
 }
 
+/// What a change event needs besides its [`Change`] or [`LogicalMessage`], which are released types.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Details<'a> {
+    /// The replica identity of a deleted row. Its other columns are NULL.
+    pub(crate) deleted: Option<Tuple<'a>>,
+    /// The end of the previous transaction, or where the stream started.
+    pub(crate) previous_commit: Option<Lsn>,
+    /// Where the transaction was replicated from.
+    pub(crate) origin: Option<&'a ReplicationOrigin>,
+    pub(crate) snapshot: Option<SnapshotRow>,
+}
+
+/// A replication origin, and the commit's LSN there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ReplicationOrigin {
+    pub(crate) name: String,
+    pub(crate) lsn: u64,
+}
+
+/// A row of a snapshot.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SnapshotRow {
+    pub(crate) place: SnapshotPlace,
+    /// The newest transaction id that the snapshot could see.
+    pub(crate) xid: u64,
+}
+
+/// Where a row is in its snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SnapshotPlace {
+    First,
+    FirstOfTable,
+    Middle,
+    LastOfTable,
+    Last,
+}
+
 /// A message written by `pg_logical_emit_message`.
 #[derive(Debug, Clone, Copy)]
 pub struct LogicalMessage<'a> {

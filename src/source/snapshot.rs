@@ -14,7 +14,7 @@ use super::catalog::{Catalog, Publication, Table};
 use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
 use crate::common::error::Failure;
-use crate::common::lsn::ResumePoint;
+use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::{Database, SourceConnector};
 use crate::postgres::protocol::{parse_data_row, parse_row_description};
 use crate::postgres::row::{Span, Tuple};
@@ -177,6 +177,11 @@ impl SnapshotReader {
     /// The row that [`SnapshotReader::step`] has just returned.
     pub(super) fn tuple(&self, row: Range<usize>) -> Tuple<'_> {
         Tuple::new(self.connection.buffer.bytes(row), &self.spans)
+    }
+
+    /// The LSN of all rows.
+    pub(super) fn lsn(&self) -> Lsn {
+        self.at.lsn()
     }
 
     /// How far it has come.
@@ -389,7 +394,16 @@ async fn tables_to_read(
 ) -> Result<Vec<(Table, String)>, Failure> {
     let catalog = Catalog::new(session);
     let publication = catalog.publication_of(connector).await?;
-    let (_, tables) = catalog.own_tables(&connector.tables).await?;
+    let (_, mut tables) = catalog.own_tables(&connector.tables).await?;
+    let is_for_changes = connector.change_events.is_some();
+    if is_for_changes {
+        // Consumers may rely on Debezium's order, for example to see parents before their children.
+        let listed = &connector.tables.tables.include;
+        tables.sort_by_cached_key(|table| {
+            let (schema, name) = table.configured_name(&connector.tables);
+            (listed.iter()).position(|pattern| pattern.matches(&format!("{schema}.{name}")))
+        });
+    }
     let by_leaves = |table: &Table| {
         table.partitioned && !publication.via_root && select_override(connector, table).is_none()
     };
@@ -416,7 +430,7 @@ async fn tables_to_read(
         .map(|mut state| {
             let sql = match select_override(connector, &state) {
                 Some(sql) => sql.trim().trim_end_matches(';').to_owned(),
-                None => select(&state, &publication),
+                None => select(&state, &publication, is_for_changes),
             };
             state.name = state.configured_name(&connector.tables);
             (state, sql)
@@ -439,8 +453,9 @@ pub(super) fn is_read_with_parent(connector: &SourceConnector, table: &Table) ->
         && overrides.contains_key(&format!("{schema}.{name}"))
 }
 
-fn select(table: &Table, publication: &Publication) -> String {
-    let columns = publication.columns(table);
+/// Debezium's change events have generated columns in a snapshot, although the stream omits them.
+pub(super) fn select(table: &Table, publication: &Publication, with_generated: bool) -> String {
+    let columns = publication.columns_with(table, with_generated);
     let columns: Vec<String> = columns.iter().map(|it| identifier(&it.name)).collect();
     // Tables that inherit from it are read separately, with their own columns.
     let only = if table.partitioned { "" } else { "ONLY " };

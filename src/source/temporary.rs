@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::row::Event;
+use super::row::{Details, Event};
 use super::{
     Catalog, Foreign, Replication, ReplicationSlot, RouteTable, SYNCHRONOUS_STANDBY, Server,
     Source, StartOptions, publication_problems,
@@ -101,8 +101,15 @@ impl TemporaryStream {
 
     /// See [`Source::next_event`].
     pub(crate) fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
-        let event = self.source.next_event()?;
-        if let Some(Event::Commit(point) | Event::Idle(point)) = &event {
+        Ok(self.next_with_details()?.map(|(event, _)| event))
+    }
+
+    /// See [`Source::next_with_details`].
+    pub(crate) fn next_with_details(
+        &mut self,
+    ) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        let event = self.source.next_with_details()?;
+        if let Some((Event::Commit(point) | Event::Idle(point), _)) = &event {
             self.read = *point;
         }
         Ok(event)

@@ -12,6 +12,7 @@ mod support;
 
 mod advice;
 mod avro;
+mod changes;
 mod cluster;
 mod commands;
 mod config;

@@ -19,6 +19,13 @@ pub(in super::super) static OWN: Family = Family {
     properties: &[
         UNKNOWN,
         works(
+            "change.events",
+            Kind::Flag,
+            "false",
+            "Publish whatever no router takes as Debezium's [change events](change-events.md), and run \
+             `transforms` exactly as written, without a default router.",
+        ),
+        works(
             "database.target.session.attrs",
             Kind::Choice(&[
                 "any",

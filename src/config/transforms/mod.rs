@@ -11,12 +11,13 @@ use super::problem::Findings;
 use super::properties::{PREDICATE, TRANSFORM};
 use super::settings::{Settings, View};
 use super::validated::{Predicate, PredicateTest, Transform};
-use super::{java, value};
+use super::{ChangeEvents, java, value};
 
 /// The transforms of a connector, in order.
 pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transform> {
     let aliases = value::list(settings.get("transforms").unwrap_or_default());
-    if aliases.is_empty() {
+    let change_events = ChangeEvents::is_enabled(settings);
+    if aliases.is_empty() && !change_events {
         let router = Offered::of("EventRouter").ok();
         let alias = Transform::DEFAULT_ALIAS;
         let mut transform = router.and_then(|it| transform(settings, alias, it, &[], findings));
@@ -41,7 +42,8 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
         // Unused ones are validated too, as Connect does.
         let _ = predicate_test(settings, alias, findings);
     }
-    let mut has_router = false;
+    // Change events need none.
+    let mut has_router = change_events;
     let mut transforms = Vec::new();
     for alias in &aliases {
         let type_name = format!("transforms.{alias}.type");

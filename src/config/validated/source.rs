@@ -7,7 +7,7 @@ use super::{
     ColumnRules, Converters, Database, Delivery, ErrorPolicy, Host, NameFilter, RecordTime,
     Renamed, TableFilter, Transform, TransformKind, ValueOptions,
 };
-use crate::config::RecoveryOptions;
+use crate::config::{ChangeEvents, RecoveryOptions};
 
 /// From one slot of one database to Kafka.
 #[derive(Debug, Clone)]
@@ -52,6 +52,8 @@ pub(crate) struct SourceConnector {
     pub(crate) recovery: RecoveryOptions,
     /// `slot.streaming`.
     pub(crate) streaming: bool,
+    /// `None` unless `change.events` is true.
+    pub(crate) change_events: Option<ChangeEvents>,
 }
 
 /// Where settings came from that matter when walpost takes over from Debezium.
@@ -82,8 +84,13 @@ impl SourceConnector {
         following
     }
 
-    /// Whether logical messages are routed: some transform turns them into events.
+    /// Whether logical messages are published: as change events, or decoded for a router.
     pub(crate) fn wants_messages(&self) -> bool {
+        self.change_events.is_some() || self.decodes_messages()
+    }
+
+    /// Whether some transform turns logical messages into outbox events.
+    pub(crate) fn decodes_messages(&self) -> bool {
         self.routing
             .transforms
             .iter()

@@ -42,6 +42,16 @@ pub(super) fn write(
     Ok(Some(out))
 }
 
+/// Appends a value without its schema.
+pub(in crate::outbox) fn write_json(
+    options: JsonConverter,
+    out: &mut String,
+    schema: &Schema,
+    value: &Value<'_>,
+) -> Result<(), ConversionError> {
+    Writer { options }.value(out, Some(schema), value)
+}
+
 /// About as many bytes as the value takes, so that the text need not grow while it is written.
 pub(super) fn size(value: &Value<'_>) -> usize {
     const OTHERS: usize = 24;

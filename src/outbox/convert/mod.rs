@@ -10,7 +10,7 @@ mod string;
 
 use std::borrow::Cow;
 
-pub(super) use json::schema_text;
+pub(super) use json::{schema_text, write_json};
 
 use super::schema::{Kind, Schema};
 use super::value::Value;

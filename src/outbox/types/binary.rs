@@ -9,7 +9,7 @@ use crate::config::BinaryMode;
 use crate::outbox::value::Value;
 
 /// Bytes as `binary.handling.mode` wants them.
-pub(super) fn present(mode: BinaryMode, bytes: Cow<'_, [u8]>) -> Value<'_> {
+pub(in crate::outbox) fn present(mode: BinaryMode, bytes: Cow<'_, [u8]>) -> Value<'_> {
     match mode {
         BinaryMode::Bytes => Value::Buffer(bytes),
         BinaryMode::Base64 => Value::String(STANDARD.encode(bytes).into()),

@@ -227,7 +227,7 @@ fn field(name: &'static str, schema: Schema) -> Field {
     }
 }
 
-fn binary_schema(mode: BinaryMode) -> Schema {
+pub(in crate::outbox) fn binary_schema(mode: BinaryMode) -> Schema {
     Schema::new(match mode {
         BinaryMode::Bytes => Kind::Bytes,
         BinaryMode::Base64 | BinaryMode::Base64UrlSafe | BinaryMode::Hex => Kind::String,

@@ -10,7 +10,8 @@ mod literal;
 mod measure;
 mod missing;
 
-pub(super) use describe::describe;
+pub(super) use binary::present as present_binary;
+pub(super) use describe::{binary_schema, describe};
 pub(super) use measure::{Measure, root};
 
 use crate::config::{BinaryMode, DecimalMode, HstoreMode, IntervalMode, TimeMode};

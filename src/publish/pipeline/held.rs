@@ -1,14 +1,15 @@
-//! The one record that waits for its topic or schema id to be looked up.
+//! The one event whose records wait for a topic or schema id to be looked up.
 
 use std::time::Duration;
 
 use super::poison::report_skipped;
+use super::sender::{PreparedTopic, Sender};
 use super::{EventSource, Pipeline, resume_point_after, wall_clock_ms};
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
 use crate::deadletter::Letter;
-use crate::outbox::{Conversion, Item, Pending};
+use crate::outbox::{Conversion, Item, Pending, Poison};
 use crate::publish::dead_letters::Unpublishable;
 use crate::source::row::Boundary;
 
@@ -23,11 +24,13 @@ const COMMIT_AFTER: Duration = Duration::from_millis(100);
 /// transaction. It must then be aborted, which an ordinary topic creation does not justify.
 const ABORT_AFTER: Duration = Duration::from_secs(3);
 
-/// A record whose topic or schema id is not known yet.
+/// A record, and the schema lookups that it still needs.
+pub(super) type HeldPart = (Record<'static>, Option<Box<Pending>>);
+
+/// An event with a record whose topic or schema id is not known yet.
 pub(super) struct HeldRecord {
-    record: Record<'static>,
-    /// The schema lookups that the record still needs.
-    pending: Option<Box<Pending>>,
+    /// Only a change event has more than one.
+    parts: Vec<HeldPart>,
     origin: Origin,
     /// `false` for transaction metadata.
     is_event: bool,
@@ -39,14 +42,8 @@ pub(super) struct HeldRecord {
 }
 
 impl Pipeline {
-    /// Holds the record of an event until its topic and schema id are known.
-    pub(super) fn hold(
-        &mut self,
-        item: &Item<'_>,
-        record: Record<'static>,
-        pending: Option<Box<Pending>>,
-        origin: Origin,
-    ) {
+    /// Holds the records of an event until their topics and schema ids are known.
+    pub(super) fn hold(&mut self, item: &Item<'_>, parts: Vec<HeldPart>, origin: Origin) {
         let letter = self.poison.dead_letters.as_ref().map(|letters| {
             // The reason is not known yet.
             let trouble = Unpublishable::RejectedByKafka(String::new());
@@ -54,8 +51,7 @@ impl Pipeline {
             (letter, self.outbox.raw_topic(item))
         });
         self.held = Some(HeldRecord {
-            record,
-            pending,
+            parts,
             origin,
             is_event: true,
             letter,
@@ -72,8 +68,7 @@ impl Pipeline {
         match self.outbox.boundary(boundary, now_ms) {
             Ok(Conversion::Record(record, pending)) => {
                 self.held = Some(HeldRecord {
-                    record,
-                    pending,
+                    parts: vec![(record, pending)],
                     origin: Origin {
                         committed_us: Some(boundary.commit.time_us),
                         ..self.internal_origin()
@@ -97,7 +92,9 @@ impl Pipeline {
     }
 
     pub(super) fn held_topic(&self) -> Option<&str> {
-        self.held.as_ref().map(|held| &*held.record.topic)
+        let mut topics = self.held.as_ref()?.parts.iter().map(|part| &*part.0.topic);
+        let missing = (topics.clone()).find(|topic| !self.sender.producer.has_found(topic));
+        missing.or_else(|| topics.next())
     }
 
     /// Whether the last event that was read is held, so that no offset may include it.
@@ -127,11 +124,11 @@ impl Pipeline {
             enqueued.unwrap_or(Ok(()))
         };
         events.with_keepalive(limited).await?;
-        match &self.held {
+        match self.held_topic() {
             None => {}
             Some(_) if can_commit => self.position.is_commit_forced = true,
-            Some(held) => {
-                let failure = format!("prepare an event for topic {:?}", held.record.topic);
+            Some(topic) => {
+                let failure = format!("prepare an event for topic {topic:?}");
                 let cause = "still waiting, so the earlier transactions are committed first";
                 return Err(Failure::reread(failure, cause));
             }
@@ -139,51 +136,41 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Completes the held record with schema ids from the registry, and reports a slow registry.
-    async fn resolve_held_schemas(&mut self) -> Result<(), Failure> {
-        let Some(HeldRecord {
-            record,
-            pending: Some(pending),
-            ..
-        }) = &mut self.held
-        else {
-            return Ok(());
+    /// Looks up the schema ids and topics of the held records, and reports a slow registry. Cancel-safe.
+    async fn prepare_held(&mut self) -> Result<Vec<PreparedTopic>, Failure> {
+        let mut topics = Vec::new();
+        let Some(held) = &mut self.held else {
+            return Ok(topics);
         };
-        let completing = std::pin::pin!(self.resolver.complete(
-            &mut self.outbox,
-            record,
-            pending,
-            wall_clock_ms()
-        ));
-        let mut completing = std::pin::pin!(self.sender.producer.keep_sending_during(completing));
-        if let Ok(completed) = tokio::time::timeout(SLOW_REGISTRY, &mut completing).await {
-            return Ok(completed??);
+        let (sender, origin) = (&mut self.sender, held.origin);
+        for (record, pending) in &mut held.parts {
+            let mut prepared = Ok(());
+            if let Some(pending) = pending {
+                let now_ms = wall_clock_ms();
+                let completing =
+                    (self.resolver).complete(&mut self.outbox, record, pending, now_ms);
+                prepared = wait_for_registry(sender, completing).await;
+            }
+            let topic = match prepared {
+                Ok(()) => sender.prepare(record, origin).await,
+                Err(failure) => Err(failure),
+            };
+            topics.push(topic.map_err(|failure| failure.at(origin).of_event(record.event_id()))?);
         }
-        self.sender.telemetry.waits_for_registry(true);
-        let completed = completing.await;
-        self.sender.telemetry.waits_for_registry(false);
-        Ok(completed??)
+        Ok(topics)
     }
 
-    /// Looks up the held record's schema ids and topic, and enqueues it. A tolerated poison record
-    /// is dead-lettered or skipped. Cancel-safe.
+    /// Prepares and enqueues the held records. A tolerated poison event is dead-lettered or skipped.
+    /// Cancel-safe.
     async fn enqueue_held(&mut self) -> Result<(), Failure> {
-        let completed = self.resolve_held_schemas().await;
-        let Some(HeldRecord { record, origin, .. }) = &mut self.held else {
-            return Ok(());
-        };
-        let prepared = match completed {
-            Ok(()) => self.sender.prepare(record, *origin).await,
-            Err(failure) => Err(failure),
-        };
+        let prepared = self.prepare_held().await;
         let Some(held) = self.held.take() else {
             return Ok(());
         };
         let (sender, origin) = (&mut self.sender, held.origin);
-        let outcome = match prepared {
-            Ok(topic) => sender.enqueue(topic, &held.record, origin, Now::read()),
-            Err(failure) => Err(failure.at(origin).of_event(held.record.event_id())),
-        };
+        let records = held.parts.iter().map(|(record, _)| record);
+        let outcome =
+            prepared.and_then(|topics| sender.enqueue_all(&topics, records, origin, Now::read()));
         let is_enqueued = outcome.is_ok();
         match (outcome, held.letter) {
             (Ok(()), _) => {}
@@ -205,4 +192,19 @@ impl Pipeline {
             false => Ok(()),
         }
     }
+}
+
+async fn wait_for_registry(
+    sender: &mut Sender,
+    completing: impl Future<Output = Result<Result<(), Poison>, Failure>>,
+) -> Result<(), Failure> {
+    let completing = std::pin::pin!(completing);
+    let mut completing = std::pin::pin!(sender.producer.keep_sending_during(completing));
+    if let Ok(completed) = tokio::time::timeout(SLOW_REGISTRY, &mut completing).await {
+        return Ok(completed??);
+    }
+    sender.telemetry.waits_for_registry(true);
+    let completed = completing.await;
+    sender.telemetry.waits_for_registry(false);
+    Ok(completed??)
 }

@@ -1,6 +1,7 @@
 //! Turns events into Kafka records and durable offsets, for both the snapshot and the stream.
 
 mod batches;
+mod changes;
 mod held;
 mod late;
 mod poison;
@@ -34,12 +35,12 @@ use crate::outbox::{Conversion, Item, Outbox, Pending};
 use crate::producer::Producer;
 use crate::registry::Resolver;
 use crate::source::Unfinished;
-use crate::source::row::{Change, Event, Operation, Relation};
+use crate::source::row::{Change, Details, Event, Operation, Relation};
 
 /// A buffered source of events: the slot or a snapshot.
 pub(super) trait EventSource {
     /// The next event in the buffer, or `None` when it must be filled first.
-    fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure>;
+    fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure>;
 
     /// How much of the open transaction has been read. Rows of tables count as one transaction.
     fn unfinished(&self) -> Unfinished {
@@ -88,6 +89,8 @@ pub(super) struct BatchEnd {
 /// The way from events to offsets.
 pub(super) struct Pipeline {
     outbox: Outbox,
+    /// `change.events`.
+    publishes_changes: bool,
     resolver: Resolver,
     tables: TableNames,
     drop_reporter: DropReporter,
@@ -126,11 +129,15 @@ impl Pipeline {
         store: Arc<OffsetStore>,
         observer: EventObserver,
     ) -> Self {
-        if learned.plan.precheck_records {
+        let publishes_changes = context.connector.change_events.is_some();
+        // A change event that the broker has rejected cannot be found again, and so not skipped.
+        if learned.plan.precheck_records || (publishes_changes && context.connector.errors.tolerate)
+        {
             producer.precheck_records();
         }
         Self {
             outbox: Outbox::for_run(&context.connector, &context.run_id).with_marking(),
+            publishes_changes,
             resolver: Resolver::new(&context.connector.routing.converters),
             tables: TableNames::default(),
             drop_reporter: DropReporter::new(context),
@@ -168,7 +175,7 @@ impl Pipeline {
                     return Ok(None);
                 }
             }
-            let Some(event) = events.next_event()? else {
+            let Some((event, details)) = events.next_event()? else {
                 return Ok(None);
             };
             self.outbox.count(&event);
@@ -190,14 +197,18 @@ impl Pipeline {
                     continue;
                 }
                 Event::Change(change) => {
-                    if matches!(change.operation, Operation::Truncate) {
+                    if matches!(change.operation, Operation::Truncate) && !self.publishes_changes {
                         log_truncate(&change);
                     }
                     Item::Change(change)
                 }
                 Event::Message(message) => Item::Message(message),
             };
-            if self.process_event(&item, now)? {
+            let is_held = match self.publishes_changes {
+                true => self.process_change(&item, &details, now)?,
+                false => self.process_event(&item, now)?,
+            };
+            if is_held {
                 return Ok(Some(Lookup::Topic));
             }
         }
@@ -211,7 +222,7 @@ impl Pipeline {
         let is_enqueued = match self.route_and_enqueue(item, origin, now)? {
             EventOutcome::Dropped => return Ok(false),
             EventOutcome::Hold(record, pending) => {
-                self.hold(item, record, pending, origin);
+                self.hold(item, vec![(record, pending)], origin);
                 return Ok(true);
             }
             EventOutcome::Enqueued => true,

@@ -7,7 +7,7 @@ use tokio::time::sleep_until;
 
 use super::{Pipeline, wall_clock_ms};
 use crate::common::error::Failure;
-use crate::common::record::{Origin, Record};
+use crate::common::record::{Origin, Record, wall_clock_us};
 use crate::outbox::{Item, Outcome};
 use crate::postgres::Session;
 use crate::source::row::Event;
@@ -15,8 +15,8 @@ use crate::source::{Catalog, Source};
 
 /// The next event of the stream, as far as it matters to the check.
 enum NextEvent {
-    /// A record that the producer or the broker may reject.
-    Record(Box<Record<'static>>, Origin),
+    /// Records that the producer or the broker may reject.
+    Records(Vec<Record<'static>>, Origin),
     /// Nothing that could stop the connector.
     Harmless,
     /// No event has arrived yet.
@@ -36,8 +36,8 @@ impl Pipeline {
     ) -> Result<(), Failure> {
         loop {
             match self.convert_next_event(source, session).await? {
-                NextEvent::Record(mut record, origin) => {
-                    let tried = self.sender.send_and_abort(&mut record, origin).await;
+                NextEvent::Records(mut records, origin) => {
+                    let tried = self.sender.send_and_abort(&mut records, origin).await;
                     return tried.map_err(|failure| self.with_table_name(failure));
                 }
                 NextEvent::Harmless => return Ok(()),
@@ -55,26 +55,35 @@ impl Pipeline {
         source: &mut Source,
         session: &Session,
     ) -> Result<NextEvent, Failure> {
-        let item = loop {
-            match source.next_event()? {
-                None => return Ok(NextEvent::NotReceived),
-                Some(Event::Commit(_)) => return Ok(NextEvent::Harmless),
-                Some(Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_)) => {}
-                Some(Event::Relation(relation)) => {
+        let (item, details) = loop {
+            let Some((event, details)) = source.next_with_details()? else {
+                return Ok(NextEvent::NotReceived);
+            };
+            match event {
+                Event::Commit(_) => return Ok(NextEvent::Harmless),
+                Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {}
+                Event::Relation(relation) => {
                     let facts = Catalog::new(session).facts(&relation).await?;
                     self.outbox.bind(&relation, &facts)?;
                 }
-                Some(Event::Change(change)) => break Item::Change(change),
-                Some(Event::Message(message)) => break Item::Message(message),
+                Event::Change(change) => break (Item::Change(change), details),
+                Event::Message(message) => break (Item::Message(message), details),
             }
         };
         let origin = self.tables.origin(&item);
-        let outcome = self
-            .resolver
-            .record_of(&mut self.outbox, &item, wall_clock_ms());
-        Ok(match outcome.await?? {
-            Outcome::Record(record) => NextEvent::Record(Box::new(record), origin),
-            Outcome::Dropped(_) => NextEvent::Harmless,
+        let (resolver, outbox) = (&mut self.resolver, &mut self.outbox);
+        let records = if self.publishes_changes {
+            let converted = resolver.change_records_of(outbox, &item, &details, wall_clock_us());
+            Vec::from_iter(converted.await??.records.into_iter().map(|it| it.record))
+        } else {
+            match resolver.record_of(outbox, &item, wall_clock_ms()).await?? {
+                Outcome::Record(record) => vec![record],
+                Outcome::Dropped(_) => Vec::new(),
+            }
+        };
+        Ok(match records.is_empty() {
+            true => NextEvent::Harmless,
+            false => NextEvent::Records(records, origin),
         })
     }
 }

@@ -47,6 +47,22 @@ impl Sender {
         Ok(())
     }
 
+    /// Enqueues all records of an event, or none if one is poison.
+    pub(super) fn enqueue_all<'r, 'a: 'r>(
+        &mut self,
+        topics: &[PreparedTopic],
+        records: impl Iterator<Item = &'r Record<'a>> + Clone,
+        origin: Origin,
+        now: Now,
+    ) -> Result<(), Failure> {
+        // The first is validated when it is enqueued.
+        for record in records.clone().skip(1) {
+            self.producer.validate(record, origin)?;
+        }
+        let mut all = topics.iter().zip(records);
+        all.try_for_each(|(topic, record)| self.enqueue(*topic, record, origin, now))
+    }
+
     /// The record's topic, unless the record needs [`Sender::prepare`].
     pub(super) fn prepared_topic(
         &mut self,
@@ -93,15 +109,17 @@ impl Sender {
         self.late.add(&record.topic, lateness);
     }
 
-    /// Finds out whether Kafka accepts the attempt's first record, in a transaction that is aborted.
+    /// Finds out whether Kafka accepts the attempt's first event, in a transaction that is aborted.
     pub(super) async fn send_and_abort(
         &mut self,
-        record: &mut Record<'_>,
+        records: &mut [Record<'_>],
         origin: Origin,
     ) -> Result<(), Failure> {
-        let topic = self.prepare(record, origin).await?;
-        self.enqueue(topic, record, origin, Now::read())?;
-        // The record is not delivered, so it must not count.
+        for record in records {
+            let topic = self.prepare(record, origin).await?;
+            self.enqueue(topic, record, origin, Now::read())?;
+        }
+        // The records are not delivered, so they must not count.
         (self.counters, self.late) = Default::default();
         self.producer.abort_when_acknowledged().await
     }

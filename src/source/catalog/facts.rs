@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use super::{COLUMNS, Catalog, KEYS, Table, oid_array, select};
+use super::{COLUMNS, Catalog, Column, KEYS, Table, oid_array, select};
 use crate::common::error::Failure;
 use crate::source::row::{ColumnFacts, PgType, PgTypeKind, Relation, TableFacts};
 
@@ -30,9 +30,12 @@ impl Catalog<'_> {
         let sql = select(&fields, &format!("c.oid = {oid}"));
         let table: Table = self.json(&attempt, &sql).await?.pop().unwrap_or_default();
         let key = (table.keys.iter()).find(|key| !key.is_partial && !key.has(""));
-        let columns = relation.columns.iter().map(|column| {
+        let columns = relation.columns.iter().enumerate().map(|(index, column)| {
             let known = table.column(&column.name);
-            let place = key.and_then(|key| key.columns.iter().position(|it| *it == column.name));
+            let name = known.or_else(|| renamed_to(relation, index, &table));
+            let place = key.zip(name).and_then(|(key, now)| {
+                (key.columns.iter().take(key.key_count)).position(|it| *it == now.name)
+            });
             let is_primary = place.and(key).is_some_and(|key| key.is_primary);
             Ok(ColumnFacts {
                 pg_type: resolve(&types, column.type_oid, DEEPEST)?,
@@ -44,6 +47,15 @@ impl Catalog<'_> {
         let columns = columns.collect::<Result<_, Failure>>()?;
         Ok(TableFacts { columns })
     }
+}
+
+/// The column that has taken the position and type of the relation's column `index`, which the table no
+/// longer has. Without it, a key column that was renamed since would silently leave the key.
+fn renamed_to<'t>(relation: &Relation, index: usize, table: &'t Table) -> Option<&'t Column> {
+    let is_sent = |name: &str| relation.columns.iter().any(|column| column.name == name);
+    let mut sent = (table.columns.iter()).filter(|now| !now.generated || is_sent(&now.name));
+    let type_oid = relation.columns.get(index)?.type_oid;
+    (sent.nth(index)).filter(|now| now.type_oid == type_oid && !is_sent(&now.name))
 }
 
 /// A true array is what its element names as its array: `name` and `point` have elements too. The

@@ -9,7 +9,7 @@ pub(crate) mod streamed;
 
 use std::ops::Range;
 
-use super::row::Relation;
+use super::row::{Relation, ReplicationOrigin};
 use crate::postgres::protocol::text_span;
 use crate::postgres::row::{Column, Span};
 use crate::postgres::{Cursor, Malformed};
@@ -58,7 +58,7 @@ pub enum Message {
         /// The new row.
         new_spans: Range<usize>,
     },
-    /// A row was deleted.
+    /// A row was deleted. Its old key or old row is at the end of the list of spans.
     Delete {
         /// Oid of the table.
         relation: u32,
@@ -127,8 +127,7 @@ pub fn parse(bytes: &[u8], spans: &mut Vec<Span>) -> Result<Message, ParseError>
             Message::Type
         }
         b'O' => {
-            cursor.u64("the position of Origin")?;
-            cursor.text("the name of Origin")?;
+            origin(&mut cursor)?;
             Message::Origin
         }
         // Stream Abort and Rollback Prepared; what they say of the transaction does not matter.
@@ -139,6 +138,18 @@ pub fn parse(bytes: &[u8], spans: &mut Vec<Span>) -> Result<Message, ParseError>
     };
     cursor.end()?;
     Ok(message)
+}
+
+/// The content of a [`Message::Origin`].
+pub(super) fn parse_origin(message: &[u8]) -> Option<ReplicationOrigin> {
+    origin(&mut Cursor::new(message.get(1..)?)).ok()
+}
+
+fn origin(cursor: &mut Cursor<'_>) -> Result<ReplicationOrigin, Malformed> {
+    Ok(ReplicationOrigin {
+        lsn: cursor.u64("the position of Origin")?,
+        name: cursor.text("the name of Origin")?.to_owned(),
+    })
 }
 
 fn commit(cursor: &mut Cursor<'_>) -> Result<Message, Malformed> {
@@ -186,8 +197,7 @@ fn delete(cursor: &mut Cursor<'_>, spans: &mut Vec<Span>) -> Result<Message, Mal
     if !matches!(cursor.u8("the old row of Delete")?, b'K' | b'O') {
         return Err(cursor.malformed("'K' or 'O' of Delete before"));
     }
-    let old = tuple(cursor, spans)?;
-    spans.truncate(old.start);
+    tuple(cursor, spans)?;
     Ok(Message::Delete { relation })
 }
 

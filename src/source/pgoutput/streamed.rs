@@ -30,8 +30,8 @@ pub(crate) enum StreamMessage<'a> {
     LogicalMessage {
         prefix: &'a str,
     },
-    /// An Origin or Type message.
-    Unused,
+    Origin,
+    Type,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,8 @@ pub(crate) fn parse(bytes: &[u8], in_block: bool) -> Result<Option<StreamMessage
         },
         (b'E', false) => return Err(cursor.malformed("Stream Start before Stream Stop")),
         (_, false) => return Ok(None),
-        (b'O' | b'Y', true) => return Ok(Some(StreamMessage::Unused)),
+        (b'O', true) => return Ok(Some(StreamMessage::Origin)),
+        (b'Y', true) => return Ok(Some(StreamMessage::Type)),
         (tag, true) => return inside_block(tag, &mut cursor, bytes).map(Some),
     };
     cursor.end()?;

@@ -197,7 +197,6 @@ impl Source {
             ))
             .caused_by(error),
         })?;
-        let no_row = 0..0;
         match message {
             Message::Insert {
                 relation,
@@ -229,7 +228,8 @@ impl Source {
                 EventParts::Update(change, old_spans)
             }),
             Message::Delete { relation } => {
-                self.handle_change(relation, start, range, no_row, EventParts::Delete)
+                let old = 0..self.spans.len();
+                self.handle_change(relation, start, range, old, EventParts::Delete)
             }
             Message::Truncate { relations } => self.handle_truncate(start, relations),
             Message::Message {
@@ -243,7 +243,11 @@ impl Source {
                 absolute_range(&range, &prefix),
                 absolute_range(&range, &content),
             ),
-            Message::Origin | Message::Type | Message::Undone => Ok(Handled::Nothing),
+            Message::Origin => {
+                self.origin = pgoutput::parse_origin(self.bytes(range));
+                Ok(Handled::Nothing)
+            }
+            Message::Type | Message::Undone => Ok(Handled::Nothing),
         }
     }
 
@@ -291,6 +295,8 @@ impl Source {
         let point = self.transactions.commit(commit_lsn, end_lsn)?;
         self.advance_received(end_lsn);
         self.position.resumable = point.lsn();
+        self.position.previous_commit = point.lsn();
+        self.origin = None;
         Ok(Handled::Event(EventParts::Commit(point)))
     }
 

@@ -142,7 +142,10 @@ impl Source {
                 }
                 buffer.discard_message(lsn)?;
             }
-            StreamMessage::Unused => {}
+            StreamMessage::Origin if state.switch.connector.change_events.is_some() => {
+                return Err(Fallback::Origin);
+            }
+            StreamMessage::Origin | StreamMessage::Type => {}
             StreamMessage::Abort { xid, subxid } => buffer.abort(xid, subxid),
             StreamMessage::Commit(commit) => {
                 // The connection is not read during the check and the replay, so neither a later

@@ -20,7 +20,7 @@ use self::in_progress::StreamingState;
 use super::partitions::Partitions;
 use super::relation::Relations;
 use super::replication::{Foreign, StartOptions, Walsender};
-use super::row::Event;
+use super::row::{Details, Event, ReplicationOrigin};
 use super::streaming::{ProtocolSwitch, Replay};
 use super::transaction::{TransactionState, Unfinished};
 use crate::common::error::Failure;
@@ -55,6 +55,8 @@ pub struct Source {
     /// Changes of other tables since [`Source::take_foreign_changes`].
     foreign_changes: u64,
     transactions: TransactionState,
+    /// Where the open transaction was replicated from.
+    origin: Option<ReplicationOrigin>,
     /// See [`Source::provide_transaction_metadata`].
     metadata: bool,
     partitions: Partitions,
@@ -77,6 +79,9 @@ struct StreamLsns {
     confirmed: Option<Lsn>,
     /// The last resume point yielded.
     resumable: Lsn,
+    /// See [`Details::previous_commit`]. Idle positions do not count: they may not be stored, and the
+    /// rest of a transaction must not get a lower one after a restart.
+    previous_commit: Lsn,
     /// The end of the last non-transactional message.
     after_message: Lsn,
     /// LSN of the change being handled.
@@ -119,6 +124,7 @@ impl Source {
             transactions: TransactionState::new(options.skip),
             partitions: Partitions::new(database, options.publication.clone()),
             publication: options.publication,
+            origin: None,
             metadata: false,
             spans: Vec::new(),
             truncated: Vec::new(),
@@ -128,6 +134,7 @@ impl Source {
                 received: options.at,
                 confirmed: None,
                 resumable: options.at,
+                previous_commit: options.at,
                 after_message: options.at,
                 change: options.at,
             },
@@ -247,6 +254,17 @@ impl Source {
             Some(parts) => self.build_event(parts).map(Some),
             None => Ok(None),
         }
+    }
+
+    /// [`Source::next_event`] with what a change event needs besides.
+    pub(crate) fn next_with_details(
+        &mut self,
+    ) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        let Some(parts) = self.decode_next()? else {
+            return Ok(None);
+        };
+        let details = self.build_details(&parts);
+        Ok(Some((self.build_event(parts)?, details)))
     }
 
     /// How many changes of other tables were discarded since the last call.

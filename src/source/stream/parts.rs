@@ -8,7 +8,7 @@ use super::Source;
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 use crate::postgres::row::Tuple;
-use crate::source::row::{Boundary, Change, Event, LogicalMessage, Operation, Relation};
+use crate::source::row::{Boundary, Change, Details, Event, LogicalMessage, Operation, Relation};
 
 /// A decoded event as ranges in the buffers; see [`Source::build_event`].
 pub(super) enum EventParts {
@@ -29,8 +29,8 @@ pub(super) enum EventParts {
     Skipped(Box<EventParts>),
 }
 
-/// A row change: its table, its transaction, its message in the buffer, and the spans of its new
-/// row.
+/// A row change: its table, its transaction, its message in the buffer, and the spans of its new or
+/// deleted row.
 pub(super) struct ChangeParts {
     pub(super) relation: u32,
     pub(super) commit: CommitInfo,
@@ -75,6 +75,18 @@ impl Source {
             EventParts::Boundary(boundary) => Event::Boundary(boundary),
             EventParts::Skipped(event) => Event::Skipped(Box::new(self.build_event(*event)?)),
         })
+    }
+
+    pub(super) fn build_details(&self, parts: &EventParts) -> Details<'_> {
+        Details {
+            deleted: match parts {
+                EventParts::Delete(change) => Some(self.tuple(&change.message, &change.row)),
+                _ => None,
+            },
+            previous_commit: Some(self.position.previous_commit),
+            origin: self.origin.as_ref(),
+            snapshot: None,
+        }
     }
 
     fn tuple(&self, message: &Range<usize>, row: &Range<usize>) -> Tuple<'_> {

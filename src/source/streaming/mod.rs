@@ -29,6 +29,8 @@ pub(crate) enum Fallback {
     BufferFull,
     #[error("it has a logical message, which a rollback to a savepoint may have discarded")]
     LogicalMessage,
+    #[error("it has a replication origin, whose LSN the server omits while streaming")]
+    Origin,
     #[error("it has rolled back to a savepoint")]
     SavepointRollback,
     #[error("one of its events has the same LSN as a logical message")]

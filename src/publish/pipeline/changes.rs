@@ -1,0 +1,91 @@
+//! Change events. A row can have several records, and an offset counts rows. So all records of a row are
+//! enqueued without yielding, after everything that could reject one of them.
+
+use smallvec::SmallVec;
+
+use super::held::HeldPart;
+use super::poison::report_skipped;
+use super::sender::PreparedTopic;
+use super::{Pipeline, resume_point_after};
+use crate::common::error::Failure;
+use crate::common::record::{Now, Origin};
+use crate::outbox::Item;
+use crate::source::row::Details;
+
+enum RowOutcome {
+    Dropped,
+    Enqueued,
+    /// A topic or schema id is not known yet.
+    Hold(Vec<HeldPart>),
+    /// `errors.tolerance=all` skips all of its records.
+    Poison(Failure),
+}
+
+impl Pipeline {
+    /// Enqueues, drops, skips or holds the records of one row or message. Returns whether they are held.
+    pub(super) fn process_change(
+        &mut self,
+        item: &Item<'_>,
+        details: &Details<'_>,
+        now: Now,
+    ) -> Result<bool, Failure> {
+        let origin = self.tables.origin(item);
+        let is_enqueued = match self.enqueue_row(item, details, origin, now)? {
+            RowOutcome::Dropped => return Ok(false),
+            RowOutcome::Hold(parts) => {
+                self.hold(item, parts, origin);
+                return Ok(true);
+            }
+            RowOutcome::Enqueued => true,
+            RowOutcome::Poison(failure) if self.poison.tolerates(&failure) => {
+                report_skipped(&self.sender.telemetry, &failure);
+                false
+            }
+            RowOutcome::Poison(failure) => return Err(failure),
+        };
+        self.finish_event(is_enqueued, resume_point_after(item))?;
+        Ok(false)
+    }
+
+    fn enqueue_row(
+        &mut self,
+        item: &Item<'_>,
+        details: &Details<'_>,
+        origin: Origin,
+        now: Now,
+    ) -> Result<RowOutcome, Failure> {
+        let mut converted = match self.outbox.convert_change_event(item, details, now.unix_us) {
+            Ok(converted) => converted,
+            Err(poison) => return Ok(RowOutcome::Poison(poison.into())),
+        };
+        if let Some(dropped) = converted.dropped.filter(|_| converted.records.is_empty()) {
+            self.drop_reporter.dropped(item, dropped);
+            return Ok(RowOutcome::Dropped);
+        }
+        let mut topics = SmallVec::<[PreparedTopic; 3]>::new();
+        for change in &mut converted.records {
+            // The rows of a COPY share an LSN, so the rejected one is not known and cannot be skipped.
+            if let Some(reason) = self.poison.earlier_rejection(item, &change.record)
+                && !self.poison.tolerate
+            {
+                return Err(Failure::poison(reason.clone()));
+            }
+            self.sender.renew_if_late(&mut change.record, origin, now);
+            if change.pending.is_none() {
+                topics.extend(self.sender.prepared_topic(&change.record, now));
+            }
+        }
+        if topics.len() < converted.records.len() {
+            let records = converted.into_owned().records.into_iter();
+            let parts = records.map(|change| (change.record, change.pending));
+            return Ok(RowOutcome::Hold(parts.collect()));
+        }
+        let records = converted.records.iter().map(|change| &change.record);
+        Ok(
+            match self.sender.enqueue_all(&topics, records, origin, now) {
+                Ok(()) => RowOutcome::Enqueued,
+                Err(failure) => RowOutcome::Poison(failure),
+            },
+        )
+    }
+}

@@ -1,0 +1,121 @@
+//! A snapshot for change events, whose rows say whether they are the first or the last.
+//!
+//! Only the next row shows that, so each row is yielded when the next one has arrived.
+
+use std::sync::Arc;
+
+use super::replication::first;
+use super::row::{Change, Details, Event, Operation, Relation, SnapshotPlace, SnapshotRow};
+use super::snapshot::{SnapshotProgress, SnapshotReader, Step};
+use crate::common::error::Failure;
+use crate::postgres::row::OwnedTuple;
+
+pub(crate) struct ChangeSnapshot {
+    reader: SnapshotReader,
+    xid: u64,
+    /// The table whose rows arrive.
+    table: Option<Arc<Relation>>,
+    /// The place of the next row to arrive, unless it turns out to be the last.
+    next_place: SnapshotPlace,
+    /// The newest row, which has not been yielded.
+    newest: Row,
+    /// The row that was yielded last.
+    yielded: Row,
+    has_read_all: bool,
+}
+
+#[derive(Default)]
+struct Row {
+    cells: OwnedTuple,
+    /// `None` if there is no row.
+    found: Option<(Arc<Relation>, SnapshotPlace)>,
+}
+
+impl ChangeSnapshot {
+    /// For a `reader` that has not read anything.
+    pub(crate) async fn new(mut reader: SnapshotReader) -> Result<Self, Failure> {
+        // `txid_current()` would assign an id, which a standby cannot.
+        let sql = "SELECT txid_snapshot_xmax(txid_current_snapshot()) - 1";
+        let rows = reader.query("begin the snapshot", sql).await?;
+        let xid = first(&rows, 0).and_then(|xid| xid.parse().ok());
+        Ok(Self {
+            reader,
+            xid: xid.ok_or_else(|| Failure::internal("the snapshot has no transaction id"))?,
+            table: None,
+            next_place: SnapshotPlace::First,
+            newest: Row::default(),
+            yielded: Row::default(),
+            has_read_all: false,
+        })
+    }
+
+    pub(crate) fn progress(&self) -> SnapshotProgress {
+        self.reader.progress()
+    }
+
+    /// See [`SnapshotReader::fill`].
+    pub(crate) async fn fill(&mut self) -> Result<(), Failure> {
+        self.reader.fill().await
+    }
+
+    /// See [`SnapshotReader::ask`].
+    pub(crate) async fn ask(&mut self) -> Result<bool, Failure> {
+        self.has_read_all = !self.reader.ask().await?;
+        Ok(!self.has_read_all || self.newest.found.is_some())
+    }
+
+    /// See [`SnapshotReader::next_event`].
+    pub(crate) fn next_with_details(
+        &mut self,
+    ) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        if self.has_read_all {
+            self.yielded = std::mem::take(&mut self.newest);
+            return Ok(self.yielded_event(Some(SnapshotPlace::Last)));
+        }
+        while let Some(step) = self.reader.step()? {
+            let row = match step {
+                Step::Row(row) => row,
+                Step::Relation(relation) => {
+                    if self.table.replace(Arc::clone(&relation)).is_some() {
+                        self.next_place = SnapshotPlace::FirstOfTable;
+                    }
+                    return Ok(Some((Event::Relation(relation), Details::default())));
+                }
+            };
+            let place = std::mem::replace(&mut self.next_place, SnapshotPlace::Middle);
+            std::mem::swap(&mut self.newest, &mut self.yielded);
+            self.newest.cells.copy_from(self.reader.tuple(row));
+            self.newest.found = self.table.clone().map(|table| (table, place));
+            if self.yielded.found.is_some() {
+                let starts_table = place == SnapshotPlace::FirstOfTable;
+                return Ok(self.yielded_event(starts_table.then_some(SnapshotPlace::LastOfTable)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// `end` is set if no row of its table follows.
+    fn yielded_event(&self, end: Option<SnapshotPlace>) -> Option<(Event<'_>, Details<'_>)> {
+        let (relation, place) = self.yielded.found.as_ref()?;
+        let place = match (*place, end) {
+            (SnapshotPlace::First, Some(SnapshotPlace::LastOfTable)) | (_, None) => *place,
+            (_, Some(end)) => end,
+        };
+        let change = Change {
+            relation,
+            operation: Operation::Read {
+                new: self.yielded.cells.as_tuple(),
+            },
+            lsn: self.reader.lsn(),
+            commit: None,
+        };
+        let details = Details {
+            snapshot: Some(SnapshotRow {
+                place,
+                xid: self.xid,
+            }),
+            ..Details::default()
+        };
+        Some((Event::Change(change), details))
+    }
+}

@@ -1,0 +1,1 @@
+//! The guarantees of delivery, for rows with several records.

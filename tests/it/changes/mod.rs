@@ -1,0 +1,58 @@
+//! Change events: `change.events=true`.
+
+mod delivery;
+
+use serde_json::Value;
+
+use crate::support::{Connector, Kafka, Postgres, Record, Scene, Tail};
+
+pub(crate) const ORDERS: &str = "create table orders (id int primary key, note text)";
+
+pub(crate) const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
+
+/// A database with [`ORDERS`], and that table's topic with one partition.
+pub(crate) fn scene(stem: &str) -> Scene {
+    let mut scene = Scene::bare(stem, Postgres::shared(), Kafka::shared());
+    scene.sql(ORDERS);
+    scene.kafka.create_topic(&topic(&scene, "orders"), 1, &[]);
+    scene
+}
+
+/// Publishes the change events of `orders` as JSON without schemas.
+pub(crate) fn connector(scene: &Scene) -> Connector {
+    (scene.connector())
+        .without("transforms")
+        .without("transforms.outbox.type")
+        .without("transforms.outbox.route.topic.replacement")
+        .set("change.events", "true")
+        .set("table.include.list", "public.orders")
+        .set("key.converter", JSON_CONVERTER)
+        .set("key.converter.schemas.enable", "false")
+        .set("value.converter", JSON_CONVERTER)
+        .set("value.converter.schemas.enable", "false")
+}
+
+pub(crate) fn topic(scene: &Scene, table: &str) -> String {
+    format!("{}.public.{table}", scene.name)
+}
+
+pub(crate) fn tail(scene: &Scene, table: &str) -> Tail {
+    scene.follow(&[&topic(scene, table)])
+}
+
+/// A key or a value; `Null` for Kafka's null.
+pub(crate) fn json(bytes: &Option<Vec<u8>>) -> Value {
+    bytes
+        .as_ref()
+        .map_or(Value::Null, |bytes| serde_json::from_slice(bytes).unwrap())
+}
+
+/// The operation and key of each record, such as `c1 d1 -1`, where `-` is a tombstone.
+pub(crate) fn summary(records: &[Record]) -> String {
+    let words = records.iter().map(|record| {
+        let (value, id) = (json(&record.value), json(&record.key)["id"].as_i64());
+        let id = id.map_or(String::new(), |id| id.to_string());
+        format!("{}{id}", value["op"].as_str().unwrap_or("-"))
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
