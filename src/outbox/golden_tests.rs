@@ -96,6 +96,8 @@ fn every_case_is_reproduced_byte_for_byte() {
             (Err(difference), false) => wrong.push(format!("{name}: {difference}")),
         }
     }
+    // Change events are only played live.
+    corrected.retain(|name, _| !name.contains("change-"));
     assert!(corrected.is_empty(), "no such cases: {corrected:?}");
     assert_eq!(seen, rows.len(), "rows.jsonl must be captured anew");
     assert!(

@@ -1,9 +1,10 @@
-//! One line of `tests/golden/cases.jsonl`; its README explains the members.
+//! One line of a file of cases; `tests/golden/README.md` explains the members.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
+use super::placeholders::Placeholders;
 use crate::support::Record;
 
 #[derive(Debug, Clone, Deserialize)]
@@ -42,6 +43,7 @@ pub(super) struct Step {
 pub(super) enum Statement {
     Plain(String),
     Elsewhere {
+        #[serde(default)]
         session: String,
         sql: String,
         copy: Option<String>,
@@ -77,12 +79,9 @@ impl Bytes {
     }
 }
 
-/// Stands for the random id of a run.
-const RUN_ID: &str = "<run-id>";
-
 impl Expected {
     /// The first difference, in words.
-    pub(super) fn difference(&self, found: &Record) -> Option<String> {
+    pub(super) fn difference(&self, found: &Record, run: &mut Placeholders) -> Option<String> {
         let place = (found.topic.as_str(), found.partition);
         if place != (self.topic.as_str(), self.partition) {
             return Some(format!(
@@ -90,26 +89,27 @@ impl Expected {
                 (&self.topic, self.partition)
             ));
         }
-        let bytes = |found: &Option<Vec<u8>>| found.as_deref().map(Bytes::of);
-        if bytes(&found.key) != self.key {
-            return Some(format!("key: {:?}, not {:?}", bytes(&found.key), self.key));
+        let mut masked = |found: &Option<Vec<u8>>, expected: &Option<Bytes>| {
+            match (found.as_deref().map(Bytes::of), expected) {
+                (Some(Bytes::Utf8(found)), Some(Bytes::Utf8(expected))) => {
+                    Some(Bytes::Utf8(run.mask(expected, &found)))
+                }
+                (found, _) => found,
+            }
+        };
+        for (part, found, expected) in [
+            ("key", &found.key, &self.key),
+            ("value", &found.value, &self.value),
+        ] {
+            let found = masked(found, expected);
+            if found != *expected {
+                return Some(format!("{part}: {found:?}, not {expected:?}"));
+            }
         }
-        if bytes(&found.value) != self.value {
-            return Some(format!(
-                "value: {:?}, not {:?}",
-                bytes(&found.value),
-                self.value
-            ));
-        }
-        let headers: Vec<_> = found
-            .headers
-            .iter()
-            .zip(self.headers.iter().map(Some).chain(std::iter::repeat(None)))
-            .map(|((name, value), expected)| {
-                let masked = Some(Bytes::Utf8(RUN_ID.to_owned()));
-                let is_run_id = expected.is_some_and(|(_, value)| *value == masked);
-                (name.clone(), if is_run_id { masked } else { bytes(value) })
-            })
+        let expected = self.headers.iter().map(|(_, value)| value);
+        let headers: Vec<_> = (found.headers.iter())
+            .zip(expected.chain(std::iter::repeat(&None)))
+            .map(|((name, value), expected)| (name.clone(), masked(value, expected)))
             .collect();
         if headers != self.headers {
             return Some(format!("headers: {headers:?}, not {:?}", self.headers));

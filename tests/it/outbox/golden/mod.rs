@@ -4,6 +4,7 @@
 //! `WALPOST_GOLDEN_JOBS` sets how many run side by side.
 
 mod case;
+mod placeholders;
 mod run;
 
 use std::collections::{BTreeMap, HashSet};
@@ -45,10 +46,13 @@ fn cases() -> Vec<Case> {
     let words: Vec<&str> = filter.split(',').filter(|word| !word.is_empty()).collect();
     let parse = |line: &str| serde_json::from_str::<serde_json::Value>(line).expect("JSON");
     let corrected: Vec<_> = file("corrected.jsonl").lines().map(parse).collect();
-    (file("cases.jsonl") + &file("own.jsonl"))
+    (file("cases.jsonl") + &file("own.jsonl") + &file("changes.jsonl"))
         .lines()
         .map(|line| {
             let mut case = parse(line);
+            if case["volatile"] == true {
+                case["config"]["change.events"] = "true".into();
+            }
             if let Some(ours) = corrected.iter().find(|ours| ours["name"] == case["name"]) {
                 for member in ["outcome", "records"] {
                     case[member] = ours[member].clone();
@@ -60,23 +64,23 @@ fn cases() -> Vec<Case> {
         .collect()
 }
 
-/// The unit tests replay the cases without servers, so a sample covers the live path.
+/// The unit tests replay the outbox cases without servers, so a small sample covers their live path.
 #[test]
 fn a_sample_of_the_cases_is_written_as_debezium_wrote_it() {
-    play(15);
+    play(15, 6);
 }
 
 #[test]
 #[ignore = "extended"]
 fn every_case_is_written_as_debezium_wrote_it() {
-    play(1);
+    play(1, 1);
 }
 
-/// Plays every `step`th case. It gives what Debezium gave, but for those that wait (`waiting.txt`); a listed case must
-/// not pass. A case of `differences.txt`, or of `live-differences.txt` for what only shows between
-/// servers, runs with the property that brings Debezium's behaviour back, and waits if there is
-/// none.
-fn play(step: usize) {
+/// Plays every `outbox_step`th case of the outbox and every `change_step`th of change events. Each
+/// gives what Debezium gave, but for those that wait (`waiting.txt`); a listed case must not pass. A
+/// case of `differences.txt`, or of `live-differences.txt` for what only shows between servers, runs
+/// with the property that brings Debezium's behaviour back, and waits if there is none.
+fn play(outbox_step: usize, change_step: usize) {
     let mut waiting = list("waiting.txt");
     let mut differences = list("differences.txt");
     for (name, properties) in list("live-differences.txt") {
@@ -92,7 +96,11 @@ fn play(step: usize) {
             assert!(names.contains(name.as_str()), "{name} is no case");
         }
     }
-    let all: Vec<Case> = all.into_iter().step_by(step).collect();
+    let (changes, outbox): (Vec<Case>, Vec<Case>) =
+        (all.into_iter()).partition(|case| case.config.contains_key("change.events"));
+    let all: Vec<Case> = (outbox.into_iter().step_by(outbox_step))
+        .chain(changes.into_iter().step_by(change_step))
+        .collect();
     let postgres = Postgres::for_many_databases();
     // The cases have fixed topic names, which other tests use too.
     let kafka = Kafka::start(&kafka::Options::default());
@@ -116,7 +124,7 @@ fn play(step: usize) {
     let records = run::records(&kafka, &all);
     let mut failures = BTreeMap::new();
     for (case, result) in played.into_inner().unwrap() {
-        let result = result.and_then(|complaint| run::verify(case, &records, &complaint));
+        let result = result.and_then(|played| run::verify(case, &records, played));
         let failure = match (result, waiting.contains_key(&case.name)) {
             (Ok(()), true) => "passes: take it from the list".to_owned(),
             (Err(Failure::Sql(_)), _) if older => continue,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use postgres::Client;
 
 use super::case::{Case, Outcome, Statement};
+use super::placeholders::{Placeholders, Progress};
 use crate::support::sentinel::Sentinel;
 use crate::support::{
     Connector, Kafka, Postgres, Record, Tail, Walpost, Worker, consumer, postgres as server,
@@ -26,6 +27,13 @@ impl From<String> for Failure {
     fn from(text: String) -> Self {
         Self::Different(text)
     }
+}
+
+/// What [`verify`] needs to know of a run.
+pub(super) struct Played {
+    /// The last warning or error of the log, which may explain a difference.
+    complaint: String,
+    placeholders: Placeholders,
 }
 
 /// One job's access to the shared servers. Every start reads the whole offsets topic, so each job has
@@ -106,9 +114,9 @@ impl Stage {
         }
     }
 
-    /// Plays `case` with `properties` (`name=value` words) on top. Returns the last warning or error
-    /// of the log, which may explain a difference in [`verify`].
-    pub(super) fn play(&mut self, case: &Case, properties: &str) -> Result<String, Failure> {
+    /// Plays `case` with `properties` (`name=value` words) on top.
+    pub(super) fn play(&mut self, case: &Case, properties: &str) -> Result<Played, Failure> {
+        let start = Progress::now(&mut self.admin);
         let database = format!("golden_{}", case.name.replace('-', "_"));
         let create = self.postgres.create_database_sql(&database);
         self.admin.batch_execute(&create).unwrap();
@@ -123,7 +131,11 @@ impl Stage {
             "select pg_drop_replication_slot(slot_name) from pg_replication_slots
              where database = current_database() and not active",
         );
-        result
+        let end = Progress::now(&mut self.admin);
+        Ok(Played {
+            complaint: result?,
+            placeholders: Placeholders::new(sessions.database, start, end),
+        })
     }
 
     fn play_in(
@@ -153,7 +165,8 @@ impl Stage {
         }
         let connector = self.connector(case, properties, &sessions.database);
         let mut walpost = Walpost::start(&self.worker, &[&connector]).allowing_any_warning();
-        let streams = wait_streaming(&mut walpost, sessions, &case.config["slot.name"])?;
+        let slot = case.config.get("slot.name").map_or("debezium", |it| it);
+        let streams = wait_streaming(&mut walpost, sessions, slot)?;
 
         let names: Vec<&str> = case.topics.iter().map(String::as_str).collect();
         let mut tail = Tail::new(&self.kafka.bootstrap(), &names);
@@ -184,7 +197,8 @@ impl Stage {
         let log = walpost.log();
         let ended = !walpost.is_running();
         walpost.kill();
-        if case.outcome == Outcome::Ok && ended && case.config["snapshot.mode"] != "initial_only" {
+        let may_end = (case.config.get("snapshot.mode")).is_some_and(|it| it == "initial_only");
+        if case.outcome == Outcome::Ok && ended && !may_end {
             return Err(format!("ended: {}", last_complaint(&log)).into());
         }
         Ok(last_complaint(&log))
@@ -243,10 +257,11 @@ fn topic_matcher(case: &Case) -> impl Fn(&str) -> bool {
 }
 
 /// Compares the case's share of `records` with Debezium's.
-pub(super) fn verify(case: &Case, records: &[Record], complaint: &str) -> Result<(), Failure> {
+pub(super) fn verify(case: &Case, records: &[Record], played: Played) -> Result<(), Failure> {
+    let (complaint, mut run) = (played.complaint, played.placeholders);
     let matches = topic_matcher(case);
     let found = records.iter().filter(|record| matches(&record.topic));
-    compare(case, &found.collect::<Vec<_>>()).map_err(|text| {
+    compare(case, &found.collect::<Vec<_>>(), &mut run).map_err(|text| {
         let gap = if complaint.is_empty() { "" } else { "\n    " };
         Failure::Different(format!("{text}{gap}{complaint}"))
     })
@@ -345,12 +360,12 @@ fn await_failure(walpost: &mut Walpost) -> Result<(), String> {
     }
 }
 
-fn compare(case: &Case, found: &[&Record]) -> Result<(), String> {
+fn compare(case: &Case, found: &[&Record], run: &mut Placeholders) -> Result<(), String> {
     for (index, expected) in case.records.iter().enumerate() {
         let Some(record) = found.get(index) else {
             break;
         };
-        if let Some(difference) = expected.difference(record) {
+        if let Some(difference) = expected.difference(record, run) {
             return Err(format!("record {index}: {difference}"));
         }
     }
@@ -361,7 +376,7 @@ fn compare(case: &Case, found: &[&Record]) -> Result<(), String> {
             case.records.len()
         ));
     }
-    Ok(())
+    run.check_ranks()
 }
 
 /// The newest warning or error of a log, shortened.
