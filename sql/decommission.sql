@@ -13,8 +13,8 @@
 --   psql shop -c "SET walpost.slot = 'shop_outbox'" -c "SET walpost.publication = 'dbz_publication'" \
 --     -f decommission.sql
 --
--- Without them, the defaults of slot.name and publication.name apply. No other slot is dropped; a
--- warning lists the logical slots that remain in the database.
+-- Without them, the defaults of slot.name and publication.name apply. No other slot is dropped. If
+-- logical slots remain in the database, a warning lists them, and the publication is kept.
 
 DO $$
 DECLARE
@@ -49,25 +49,30 @@ BEGIN
     IF others IS NOT NULL THEN
         RAISE WARNING 'slot "%" %; these slots remain, and retain WAL: %',
                 own_slot, CASE WHEN has_slot THEN 'was dropped' ELSE 'does not exist' END, others
-            USING HINT = 'If one is the slot.name of this connector, run SET walpost.slot = ''NAME'' '
-                         'and then this file, in one session.';
+            USING HINT = 'If one is the slot.name of this connector, run SET walpost.slot = ''NAME'', '
+                         'SET walpost.publication = ''NAME'' and then this file, in one session.';
     END IF;
 
-    -- A slot does not record its publication, and its reader loses events without it. Beside other
-    -- slots, the publication is dropped only with its slot, and the default only with the default.
-    IF others IS NULL OR (has_slot AND (given_publication IS NOT NULL OR given_slot IS NULL)) THEN
+    -- A slot does not record its publication, and its reader loses events without it. The default name
+    -- counts only with the default slot.
+    IF others IS NULL AND (given_publication IS NOT NULL OR given_slot IS NULL) THEN
         EXECUTE format('DROP PUBLICATION IF EXISTS %I', own_publication);
     ELSIF EXISTS (SELECT FROM pg_publication WHERE pubname = own_publication) THEN
-        RAISE WARNING 'publication "%" is kept, because a remaining slot may need it', own_publication
-            USING HINT = format('If none does, run: DROP PUBLICATION %I', own_publication);
+        RAISE WARNING 'publication "%" is kept, because %', own_publication,
+                CASE WHEN others IS NULL THEN 'walpost.publication is not set'
+                     ELSE 'a remaining slot may need it' END
+            USING HINT = format('If nothing else uses it, run: DROP PUBLICATION %I', own_publication);
     END IF;
 END
 $$;
 
--- Drop the remaining objects if nothing else uses them:
+-- Delete the stored offset with walpost offsets reset. Then drop the role of database.user, if no other
+-- connector uses it:
+--
+--   DROP OWNED BY name_of_the_role;
+--   DROP ROLE name_of_the_role;
+--
+-- Drop the tables only once the application no longer inserts events, and no outbox_expect trigger
+-- remains:
 --
 --   DROP TABLE IF EXISTS outbox, walpost_cleanup;
---   DROP OWNED BY walpost;
---   DROP ROLE walpost;
---
--- Before dropping the role, delete the stored offset: walpost offsets reset.

@@ -64,15 +64,19 @@ fn only_the_named_slot_is_dropped_and_the_others_are_listed() {
     );
     assert_eq!(slots_and_publications(&mut scene), [1, 1]);
 
+    // So may a named one.
     scene.sql("create publication \"Own\"");
     scene.sql("select pg_create_logical_replication_slot('own', 'pgoutput')");
-    decommission(
-        &scene,
-        "SET walpost.slot = 'own'; SET walpost.publication = 'Own'",
-    );
-    assert_eq!(slots_and_publications(&mut scene), [1, 1]);
+    let own = "SET walpost.slot = 'own'; SET walpost.publication = 'Own'";
+    assert!(decommission(&scene, own).contains("is kept"));
+    assert_eq!(slots_and_publications(&mut scene), [1, 2]);
 
-    assert_eq!(decommission(&scene, "SET walpost.slot = 'other'"), "");
+    let warned = decommission(&scene, "SET walpost.slot = 'other'");
+    assert!(warned.contains("walpost.publication is not"), "{warned}");
+    assert_eq!(slots_and_publications(&mut scene), [0, 2]);
+
+    assert_eq!(decommission(&scene, own), "");
+    assert_eq!(decommission(&scene, ""), "");
     assert_eq!(slots_and_publications(&mut scene), [0, 0]);
 
     scene.sql("select pg_create_physical_replication_slot('debezium')");
