@@ -1,6 +1,21 @@
 //! Reasons why rows may be missing, with an explanation and a remedy for the operator.
 
+use super::Mode;
 use crate::common::lsn::{Lsn, ResumePoint};
+
+/// The consequence of a gap in change events. Tables hold no history, so no snapshot can close it.
+pub(crate) const MUST_REBUILD: &str = "deletes and key changes in the gap are missing, also after a \
+    snapshot, so consumers must rebuild their state";
+
+/// The server setting behind an `invalidation_reason`.
+pub(crate) fn invalidating_setting(reason: &str) -> &'static str {
+    match reason {
+        "wal_level_insufficient" => "wal_level on the primary",
+        "idle_timeout" => "idle_replication_slot_timeout",
+        _ if reason == "rows_removed" || reason.contains("conflict") => "hot_standby_feedback",
+        _ => "max_slot_wal_keep_size",
+    }
+}
 
 /// A reason to stop, because resuming would silently skip rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +42,31 @@ pub(crate) enum Gap {
 
 impl Gap {
     /// What an operator can do.
-    pub(super) fn remedy(&self) -> &'static str {
+    pub(super) fn remedy(&self, mode: Mode) -> String {
+        if mode == Mode::Outbox {
+            return self.outbox_remedy().to_owned();
+        }
+        let remedy = match self {
+            Gap::SlotAhead(_) => {
+                "publish the current rows with snapshot.mode=when_needed, or accept the gap with \
+                 offset.mismatch.strategy=trust_slot"
+            }
+            Gap::NoSlot | Gap::Invalidated(_) | Gap::NoPublication => {
+                "publish the current rows with snapshot.mode=when_needed"
+            }
+            Gap::OffsetPastWalEnd | Gap::TimelineForked(_) => {
+                "connect to the server that has the newest data, or publish the current rows with \
+                 snapshot.mode=when_needed"
+            }
+            Gap::Foreign { .. } => {
+                "correct the configuration or, after an upgrade or a move, run \"walpost offsets reset\"; \
+                 the next start takes a snapshot if it has to create the slot"
+            }
+        };
+        format!("{remedy}; {MUST_REBUILD}")
+    }
+
+    fn outbox_remedy(&self) -> &'static str {
         match self {
             Gap::SlotAhead(_) => {
                 "publish the rows that Kafka lacks with \"walpost recover\" or \
@@ -78,8 +117,9 @@ impl Gap {
             ),
             Gap::Invalidated(reason) => format!(
                 "slot {slot:?} was invalidated by the server ({reason}); {stored}, the server is \
-                 at {server}, {}; see max_slot_wal_keep_size and idle_replication_slot_timeout",
-                missing(server)
+                 at {server}, {}; see {}",
+                missing(server),
+                invalidating_setting(reason)
             ),
             Gap::NoPublication => format!(
                 "slot {slot:?} has changes that were written while the publication did not exist, and \

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::config::RetainedWalLimits;
+use crate::offset::invalidating_setting;
 use crate::source::SlotState;
 
 /// The growth rate is averaged over this window: short enough to be current, long enough to smooth
@@ -126,7 +127,8 @@ impl RetainedWal {
                 "wal_status",
                 format!(
                     "wal_status of the slot is {status}: the server has invalidated it or is about \
-                     to; raise max_slot_wal_keep_size"
+                     to; see {}",
+                    invalidating_setting(slot.invalidation_reason.as_deref().unwrap_or_default())
                 ),
             ),
             status => match (exceeded_limit(self.limits.warn, retained), status) {
@@ -311,13 +313,18 @@ mod tests {
 
     #[test]
     fn what_the_server_says_of_the_slot_is_passed_on() {
-        let mut watch = Watch::new(RetainedWalLimits::default());
-        for (status, said) in [
-            ("reserved", ""),
-            ("extended", "max_wal_size"),
-            ("unreserved", "max_slot_wal_keep_size"),
+        for (status, reason, said) in [
+            ("reserved", None, ""),
+            ("extended", None, "max_wal_size"),
+            ("unreserved", None, "max_slot_wal_keep_size"),
+            ("lost", Some("wal_removed"), "max_slot_wal_keep_size"),
+            ("lost", Some("wal_level_insufficient"), "wal_level on"),
+            ("lost", Some("rows_removed"), "hot_standby_feedback"),
+            ("lost", Some("idle_timeout"), "idle_replication_slot"),
         ] {
+            let mut watch = Watch::new(RetainedWalLimits::default());
             let slot = SlotState {
+                invalidation_reason: reason.map(str::to_owned),
                 wal_status: Some(status.to_owned()),
                 ..slot(1)
             };
