@@ -2,7 +2,7 @@
 //!
 //! A program may load a value and pass it back, so a newer field travels inside the released type: a
 //! database's requirements as SQL comments, a router's headers column as a placement, a warning as the
-//! prefix of its notice's text, and a source's options in the [`Definition`].
+//! prefix of its notice's text, and a source's options and newer transforms in the [`Definition`].
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::types::{
 };
 use crate::config::internal::NoticeKind;
 use crate::config::{
-    ChangeEvents, Place, Placement, RecoveryOptions, Requirements, TlsVersion, internal,
+    ChangeEvents, FieldAction, FieldTransform, Place, Placement, RecoveryOptions, Requirements, TlsVersion, internal,
 };
 use crate::worker::fleet::ConnectorAssignment;
 
@@ -91,18 +91,24 @@ macro_rules! convert_struct {
     };
 }
 
-/// Both directions for an enum. After the variants that are converted come those that are moved.
+/// Both directions for an enum. After the variants that are converted come those that are moved, and
+/// the released variant that stands in for newer ones.
 macro_rules! convert_enum {
     ($name:ident: $($variants:tt)*) => {
         convert_enum! { $name => internal::$name, $($variants)* }
         convert_enum! { internal::$name => $name, $($variants)* }
     };
-    ($from:ty => $to:ty, $($nested:ident),* $(; same: $($same:ident $fields:tt),*)?) => {
+    ($from:ty => $to:ty, $($nested:ident),* $(; same: $($same:ident $fields:tt),*)?
+        $(; newer: $stand_in:ident($value:expr))?) => {
         convert! { $from => $to, |it| {
             type To = $to;
             match it {
                 $(Self::$nested(inner) => To::$nested(inner.convert()),)*
                 $($(Self::$same $fields => To::$same $fields,)*)?
+                $(
+                    #[allow(unreachable_patterns, reason = "only the private enum has more variants")]
+                    _ => To::$stand_in($value),
+                )?
             }
         }; }
     };
@@ -171,7 +177,8 @@ convert_struct! { Transform: alias, predicate; converted: kind }
 convert_enum! { TransformKind: EventRouter;
     same: DecodeMessage { include_nulls, binary }, RegexRouter(rewriter), InsertHeader { name, value },
     DropHeaders(names), Filter {}, Fields(transform), TimestampRouter { topic_format, timestamp_format },
-    ExtractNewRecordState { drop_tombstones, operation_headers }
+    ExtractNewRecordState { drop_tombstones, operation_headers };
+    newer: Fields(stand_in())
 }
 convert_struct! { Router:
     id, key, key_fallback, payload, timestamp, timestamp_strict, schema_version, route_by, topic,
@@ -235,6 +242,31 @@ fn take_headers_column(router: &mut Router) -> Option<String> {
     members.last().map(|placement| placement.column)
 }
 
+/// The field that [`stand_in`] extracts.
+const CARRIED: &str = ":a transform that only its Definition holds";
+
+/// Takes the place of a newer transform. It fails on every row, so that a connector without its
+/// [`Definition`] cannot publish what MaskField would hide.
+fn stand_in() -> FieldTransform {
+    FieldTransform {
+        of_key: false,
+        null_to_default: false,
+        action: FieldAction::ExtractField(CARRIED.to_owned()),
+    }
+}
+
+/// Replaces each [`stand_in`] with the transform of its alias.
+fn restore_transforms(chain: &mut [internal::Transform], carried: &[internal::Transform]) {
+    for transform in chain {
+        if let internal::TransformKind::Fields(fields) = &transform.kind
+            && matches!(&fields.action, FieldAction::ExtractField(name) if name == CARRIED)
+            && let Some(original) = carried.iter().find(|it| it.alias == transform.alias)
+        {
+            transform.kind = original.kind.clone();
+        }
+    }
+}
+
 fn no_recovery() -> RecoveryOptions {
     RecoveryOptions {
         recovers_gaps: false,
@@ -254,7 +286,8 @@ impl Definition {
             let internal::Connector::Source(source) = connector else {
                 return None;
             };
-            Some((source.origin.clone(), SourceOptions::of(source)))
+            let carried = (SourceOptions::of(source), source.routing.transforms.clone());
+            Some((source.origin.clone(), carried))
         });
         let sources = sources.collect();
         Self { written, sources }
@@ -264,9 +297,11 @@ impl Definition {
     fn restore(&self, connector: Connector) -> internal::Connector {
         let mut connector = connector.convert();
         if let internal::Connector::Source(source) = &mut connector
-            && let Some(options) = self.sources.get(&source.origin).cloned()
+            && let Some((options, chain)) = self.sources.get(&source.origin).cloned()
         {
-            options.restore(Arc::make_mut(source));
+            let source = Arc::make_mut(source);
+            options.restore(source);
+            restore_transforms(&mut source.routing.transforms, &chain);
         }
         connector
     }

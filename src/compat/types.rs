@@ -17,7 +17,7 @@ use crate::config::{
 pub struct Definition {
     pub(super) written: internal::Definition,
     /// By origin. Empty until the definition is resolved.
-    pub(super) sources: BTreeMap<String, SourceOptions>,
+    pub(super) sources: BTreeMap<String, (SourceOptions, Vec<internal::Transform>)>,
 }
 
 /// A configuration and what there is to say about it.

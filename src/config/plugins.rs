@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::connector::{POSTGRES_CLASSES, RECONCILIATION_CLASS, SINK_CLASS};
 use super::converters::{APICURIO, CONFLUENT, options_of};
 use super::properties::{CONVERTER, Family, PREDICATE};
-use super::transforms::OFFERED;
+use super::transforms::Offered;
 use super::validation::{Field, RECONCILIATIONS, SINKS, SOURCES, form};
 
 /// A class and what it is.
@@ -80,7 +80,7 @@ pub fn plugins() -> Vec<Plugin> {
         let classes = classes.iter();
         classes.map(move |class| Plugin::new(class, kind, &[family]))
     };
-    let transforms = OFFERED.iter().flat_map(|offered| {
+    let transforms = Offered::all().flat_map(|offered| {
         let classes = offered.classes().into_iter();
         classes.map(|class| Plugin::new(&class, "transformation", &[offered.family]))
     });
@@ -106,7 +106,7 @@ pub fn plugins() -> Vec<Plugin> {
 mod tests {
     use super::*;
     use crate::config::converters::of_class;
-    use crate::config::transforms::{Offered, predicate_class};
+    use crate::config::transforms::predicate_class;
 
     #[test]
     fn every_plugin_that_is_listed_works() {

@@ -157,6 +157,11 @@ impl View<'_> {
         findings.notice(self.settings.origin(), &self.full(name), text);
     }
 
+    /// Records a warning about `name`.
+    pub(super) fn warn(&self, name: &str, text: impl fmt::Display, findings: &mut Findings) {
+        findings.warn(self.settings.origin(), &self.full(name), text);
+    }
+
     /// The value, or a problem when there is none.
     pub(super) fn required(&self, name: &str, findings: &mut Findings) -> Option<String> {
         let text = self.optional(name);
@@ -179,6 +184,12 @@ impl View<'_> {
 
     fn default(&self, name: &str) -> &'static str {
         self.property(name).map_or("", |property| property.default)
+    }
+
+    /// Whether `name` is unset, blank or set to its default.
+    pub(super) fn is_default(&self, name: &str) -> bool {
+        let value = self.configured(name).unwrap_or_default();
+        self.property(name).is_some_and(|it| it.is_harmless(value))
     }
 
     /// The value, or the default; empty when there is neither.

@@ -9,8 +9,8 @@ use super::columns::{Row, Table};
 use super::draft::{DraftHeader, Part};
 use super::plain::Plain;
 use super::problem::RowProblem;
-use super::router::{Roles, RouterState, drop_update, truncate_problem};
-use super::transform::{Raw, RawContent, Routed};
+use super::router::{Roles, drop_update, truncate_problem};
+use super::transform::{ChainState, Raw, RawContent, Routed};
 use super::types::ValueSource;
 use super::{Dropped, Outbox, Poison, transform};
 use crate::common::lsn::Lsn;
@@ -135,8 +135,8 @@ impl BoundTable {
     pub(super) fn run<'a>(
         &'a self,
         admitted: AdmittedRow<'a>,
-        chain: &'a [Transform],
-        routers: &mut [RouterState],
+        connector: &'a SourceConnector,
+        chain: &mut ChainState,
         context: impl Iterator<Item = DraftHeader<'a>>,
         time_ms: i64,
     ) -> Result<Run<'a>, RowProblem> {
@@ -161,7 +161,7 @@ impl BoundTable {
             time_ms,
             envelope: None,
         };
-        let routed = transform::run(chain, routers, raw)?;
+        let routed = transform::run(connector, chain, raw)?;
         Ok((routed, row.replaced.into_inner()))
     }
 

@@ -59,7 +59,7 @@ pub(super) enum PayloadForm {
 /// payload's text; other converters work on the struct.
 pub(super) fn payload_form(connector: &SourceConnector, topic: &str) -> PayloadForm {
     let chain = &connector.routing.transforms;
-    let router = transform::router_for(chain, Cow::Borrowed(topic), Vec::new());
+    let router = transform::router_for(connector, Cow::Borrowed(topic), Vec::new());
     let Some(router) = router.ok().filter(|it| it.options.payload == PAYLOAD) else {
         return PayloadForm::Struct;
     };

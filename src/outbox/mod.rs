@@ -19,7 +19,6 @@ mod envelope;
 mod event_time;
 mod exact;
 mod expand;
-mod fields;
 mod guess;
 mod heartbeat;
 mod java;
@@ -49,11 +48,11 @@ mod tests;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-pub(crate) use changes::{ChangeRecords, Op};
+pub(crate) use changes::{SOURCE_VERSION, ChangeRecords, Op};
 pub(crate) use convert::avro::Pending;
 pub(crate) use names::is_topic;
 pub use poison::Poison;
-pub(crate) use table_router::{raw_topic, route_table, routed_topic, router_of, unrouted_warning};
+pub(crate) use table_router::{change_topic, ChangeColumns, change_topic, raw_topic, route_table, routed_topic, router_of, unrouted_warning};
 pub(crate) use types::calendar::timestamp_micros;
 
 use bound::{Admitted, BoundTable};
@@ -62,9 +61,8 @@ use convert::avro::AvroWriters;
 use draft::{DraftHeader, Part};
 use losses::Losses;
 use problem::RowProblem;
-use router::RouterState;
 use schema::{Kind, Schema};
-use transform::{Raw, RawContent, Routed};
+use transform::{ChainState, Raw, RawContent, Routed};
 use value::Value;
 
 use crate::avro::Side;
@@ -81,7 +79,7 @@ const NOTICES_MAX: usize = 100;
 /// The router of one connector run, with all that it remembers.
 pub struct Outbox {
     connector: SourceConnector,
-    routers: Vec<RouterState>,
+    chain: ChainState,
     context_headers: Vec<(&'static str, String)>,
     context_schema: Arc<Schema>,
     blocks: Blocks,
@@ -236,14 +234,10 @@ impl Outbox {
 
     /// For one run of `connector`; `run_id` is a value of the context headers.
     pub(crate) fn for_run(connector: &SourceConnector, run_id: &str) -> Self {
-        let routers = transform::routers(&connector.routing.transforms);
         let avro = AvroWriters::new(&connector.routing.converters);
-        let routers = routers
-            .map(|options| RouterState::new(options, &avro))
-            .collect();
         Self {
             connector: connector.clone(),
-            routers,
+            chain: ChainState::new(&connector.routing.transforms, &avro),
             context_headers: context_headers(connector, run_id),
             context_schema: Arc::new(Schema::new(Kind::String)),
             blocks: Blocks::new(connector),
@@ -327,7 +321,7 @@ impl Outbox {
         let time_ms = self.record_time(change.commit, now_ms);
         let Outbox {
             connector,
-            routers,
+            chain,
             context_headers,
             context_schema,
             tables,
@@ -354,7 +348,7 @@ impl Outbox {
             && let Some(slices) = plain.slice(tuple, time_ms)
         {
             // A plain table was made for the chain's only router.
-            let [router] = routers.as_mut_slice() else {
+            let [router] = chain.routers.as_mut_slice() else {
                 return Err(poison(RowProblem::new(
                     "the router of a plain table is missing",
                 )));
@@ -370,8 +364,8 @@ impl Outbox {
         let (draft, replaced) = bound
             .run(
                 admitted,
-                &connector.routing.transforms,
-                routers,
+                connector,
+                chain,
                 context,
                 time_ms,
             )
@@ -434,11 +428,10 @@ impl Outbox {
             time_ms,
             envelope: envelope.as_ref(),
         };
-        let (routers, avro, altered) = (&mut self.routers, &mut self.avro, &mut self.altered);
-        let chain = &connector.routing.transforms;
-        let mut routed = transform::run(chain, routers, raw(form != emitted::PayloadForm::Struct));
+        let (chain, avro, altered) = (&mut self.chain, &mut self.avro, &mut self.altered);
+        let mut routed = transform::run(connector, chain, raw(form != emitted::PayloadForm::Struct));
         if routed.is_err() && form == emitted::PayloadForm::TextIfPossible {
-            routed = transform::run(chain, routers, raw(false));
+            routed = transform::run(connector, chain, raw(false));
         }
         let poison = |problem: RowProblem| Poison {
             reason: problem.reason,

@@ -210,6 +210,8 @@ impl RouterState {
 /// One event on its way through a router.
 pub(super) struct RouterInput<'r, 'a> {
     pub(super) content: Content<'r, 'a>,
+    /// The name of the row's schema, if an earlier transform may have changed it.
+    pub(super) schema_name: Option<&'r str>,
     /// Headers that the record had before the router.
     pub(super) headers: Vec<DraftHeader<'a>>,
     /// The timestamp when no column gives one.
@@ -242,6 +244,7 @@ pub(super) fn route<'a>(
 ) -> Result<Draft<'a>, RowProblem> {
     let RouterInput {
         content,
+        schema_name,
         mut headers,
         time_ms,
     } = event;
@@ -258,7 +261,7 @@ pub(super) fn route<'a>(
     let payload = expanded(options, state, payload, &mut altered);
     let empty = payload.value.is_blank();
 
-    let mut value = envelope(options, roles, state, content, payload)?;
+    let mut value = envelope(options, roles, state, content, schema_name, payload)?;
     let partition = place(options, roles, content, &mut headers)?;
     if let Some(column) = options.headers_column.as_deref() {
         let object = match content {
@@ -376,6 +379,7 @@ fn envelope<'a>(
     roles: &Roles,
     state: &mut RouterState,
     content: Content<'_, 'a>,
+    schema_name: Option<&str>,
     payload: Part<'a>,
 ) -> Result<Part<'a>, RowProblem> {
     let members = || {
@@ -409,16 +413,17 @@ fn envelope<'a>(
         Ok((fields, routing_value(options, roles, content)?))
     };
     let registered = state.documents.is_some();
+    let schema_name = schema_name.or(content.row_schema_name());
     let schema = if registered {
         let (fields, route) = fields()?;
-        let name = || envelope_name(content, &route);
+        let name = || envelope_name(schema_name, &route);
         state
             .envelopes
             .exact(route_text(&route), version.flatten(), fields, name)?
     } else {
         state.envelopes.schema(&payload_schema, version, || {
             let (fields, route) = fields()?;
-            Ok((envelope_name(content, &route), fields.into_vec()))
+            Ok((envelope_name(schema_name, &route), fields.into_vec()))
         })?
     };
     let mut envelope = Struct::new(Arc::clone(&schema));
@@ -491,9 +496,9 @@ fn route_text<'v>(routing_value: &'v Value<'_>) -> &'v str {
 }
 
 /// The row's schema name with the routing value put before its last part.
-fn envelope_name(content: Content<'_, '_>, routing_value: &Value<'_>) -> String {
+fn envelope_name(schema_name: Option<&str>, routing_value: &Value<'_>) -> String {
     let route = route_text(routing_value);
-    match content.row_schema_name() {
+    match schema_name {
         None => route.to_owned(),
         Some(name) => match name.rsplit_once('.') {
             Some((front, last)) => format!("{front}.{route}.{last}"),

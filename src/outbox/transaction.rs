@@ -68,7 +68,8 @@ impl Outbox {
             return Ok(Conversion::Dropped(Dropped::Skipped));
         };
         let routed = transform::run_draft(
-            &self.connector.routing.transforms,
+            &self.connector,
+            &mut self.chain,
             metadata.draft(boundary, time_ms),
         );
         let converted = routed.and_then(|routed| match routed {

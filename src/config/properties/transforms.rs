@@ -24,6 +24,10 @@ pub(super) static ALL: &[&Family] = &[
     &EXTRACT_NEW_RECORD_STATE,
     &TIMESTAMP_ROUTER,
     &DECODE_MESSAGE,
+    &BY_LOGICAL_TABLE_ROUTER,
+    &VALUE_TO_KEY,
+    &MASK_FIELD,
+    &TIMESTAMP_CONVERTER,
 ];
 
 #[rustfmt::skip] // one row per property
@@ -141,24 +145,90 @@ pub(in crate::config) static SET_SCHEMA_METADATA: Family = Family {
     ],
 };
 
-const UNWRAPPED: &str = "the Event Router has already unwrapped the change event";
-
 #[rustfmt::skip] // one row per property
 pub(in crate::config) static EXTRACT_NEW_RECORD_STATE: Family = Family {
     title: "ExtractNewRecordState",
-    intro: "Options of `io.debezium.transforms.ExtractNewRecordState`. It must follow the router, where it affects only records with a \
-            null value: by default it drops them.",
+    intro: "Options of `io.debezium.transforms.ExtractNewRecordState`, which replaces a [change event](change-events.md#transforms) \
+            with its row. Without `change.events=true` it must follow the router, where it affects only records with a null value: \
+            by default it drops them.",
     prefix: PREFIX,
     properties: &[
-        works("delete.tombstone.handling.mode", Kind::Choice(&["drop", "tombstone", "rewrite", "rewrite-with-tombstone", "delete-to-tombstone"]), "", "Only `rewrite-with-tombstone` keeps records with a null value."),
+        works("delete.tombstone.handling.mode", Kind::Choice(&["drop", "tombstone", "rewrite", "rewrite-with-tombstone", "delete-to-tombstone"]), "", "What \
+               becomes of a delete; `tombstone` unless one of the next two options is set. Only `rewrite-with-tombstone` keeps tombstones."),
+        works("delete.handling.mode", Kind::Text, "drop", "What becomes of a delete, as up to Debezium 3.1: `drop`, `none` or `rewrite`. \
+               Ignored if `delete.tombstone.handling.mode` is set."),
         works("drop.tombstones", Kind::Flag, "true", "Drop records with a null value, if `delete.tombstone.handling.mode` is unset."),
-        works("add.headers", Kind::List, "", "`op` or `op:name` adds a header with the value `d` to records with a null value."),
+        works("add.fields", Kind::List, "", "Fields of the envelope to add to the row, such as `op`, `table` or `source.ts_ms`; \
+               `field:name` renames one."),
+        works("add.fields.prefix", Kind::Text, "__", "Prefix of the added fields."),
+        works("add.headers", Kind::List, "", "Fields of the envelope to add as headers, written as in `add.fields`. For a record with a \
+               null value, `op` is `d`."),
         works("add.headers.prefix", Kind::Text, "__", "Prefix of the added headers."),
-        no_effect("delete.handling.mode", Kind::Text, "drop", "Handling of delete events.", UNWRAPPED),
-        no_effect("add.fields", Kind::List, "", "Metadata fields to add.", UNWRAPPED),
-        no_effect("add.fields.prefix", Kind::Text, "__", "Prefix of the added fields.", UNWRAPPED),
-        no_effect("route.by.field", Kind::Text, "", "Column with the topic.", UNWRAPPED),
-        no_effect("drop.fields.<setting…>", Kind::Text, "", "Fields to drop.", UNWRAPPED),
-        no_effect("replace.null.with.default", Kind::Flag, "true", "Use column defaults for NULL.", UNWRAPPED),
+        works("route.by.field", Kind::Text, "", "Text column whose value becomes the topic, unless it is NULL or blank."),
+        works("drop.fields.header.name", Kind::Text, "", "Header with a list of the fields to remove from the value."),
+        works("drop.fields.from.key", Kind::Flag, "false", "Also remove the listed fields from the key."),
+        works("drop.fields.keep.schema.compatible", Kind::Flag, "true", "Remove only optional fields."),
+        no_effect("drop.fields.<setting…>", Kind::Text, "", "Any other setting.", "Debezium has no such setting"),
+        works("replace.null.with.default", Kind::Flag, "true", "In the `rewrite` modes, use a column's default where the value is NULL."),
+    ],
+};
+
+#[rustfmt::skip] // one row per property
+pub(in crate::config) static BY_LOGICAL_TABLE_ROUTER: Family = Family {
+    title: "ByLogicalTableRouter",
+    intro: "Options of `io.debezium.transforms.ByLogicalTableRouter`, which sends several tables to one topic, and names their schemas \
+            after it. It needs `change.events=true`.",
+    prefix: PREFIX,
+    properties: &[
+        works("topic.regex", Kind::Regex, "", "Expression that the whole topic must match. Required."),
+        works("topic.replacement", Kind::Text, "", "New topic, in the replacement syntax of Java. Required."),
+        works("key.enforce.uniqueness", Kind::Flag, "true", "Add a field with the original topic to the key, so that rows of different \
+               tables have different keys."),
+        works("key.field.name", Kind::Text, "__dbz__physicalTableIdentifier", "Name of the added key field."),
+        works("key.field.regex", Kind::Regex, "", "If the whole original topic matches, `key.field.replacement` gives the added key field's value."),
+        works("key.field.replacement", Kind::Text, "", "Value of the added key field, in the replacement syntax of Java. Required with `key.field.regex`."),
+        works("schema.name.adjustment.mode", Kind::Choice(&["none", "avro", "avro_unicode"]), "none", "How the new schema names are made valid for Avro."),
+        no_effect("logical.table.cache.size", Kind::Number(0, i32::MAX as i64), "16", "Number of cached schemas.", "every table's schemas are cached"),
+    ],
+};
+
+#[rustfmt::skip] // one row per property
+pub(in crate::config) static VALUE_TO_KEY: Family = Family {
+    title: "ValueToKey",
+    intro: "Options of `org.apache.kafka.connect.transforms.ValueToKey`. It needs `change.events=true`, and fails on a null value.",
+    prefix: PREFIX,
+    properties: &[
+        works("fields", Kind::List, "", "Fields of the value that become the key. Required."),
+        NULL_TO_DEFAULT,
+    ],
+};
+
+#[rustfmt::skip] // one row per property
+pub(in crate::config) static MASK_FIELD: Family = Family {
+    title: "MaskField",
+    intro: "Options of `org.apache.kafka.connect.transforms.MaskField$Value` and `$Key`. They need `change.events=true`, and fail on a \
+            null value or key.",
+    prefix: PREFIX,
+    properties: &[
+        works("fields", Kind::List, "", "Top-level fields to mask; other names are ignored. Required."),
+        works("replacement", Kind::Text, "", "Replacement for text and numbers; by default the empty value of the field's type."),
+        NULL_TO_DEFAULT,
+    ],
+};
+
+#[rustfmt::skip] // one row per property
+pub(in crate::config) static TIMESTAMP_CONVERTER: Family = Family {
+    title: "TimestampConverter",
+    intro: "Options of `org.apache.kafka.connect.transforms.TimestampConverter$Value` and `$Key`. They need `change.events=true`, and \
+            keep only milliseconds.",
+    prefix: PREFIX,
+    properties: &[
+        works("target.type", Kind::Choice(&["string", "unix", "Date", "Time", "Timestamp"]), "", "Type to convert to. Required."),
+        works("field", Kind::Text, "", "Top-level field to convert; by default the whole key or value."),
+        works("format", Kind::DatePattern, "", "How text is read and written, in UTC: a pattern of Java's `SimpleDateFormat`. Required \
+               with `target.type=string`."),
+        works("unix.precision", Kind::Choice(&["seconds", "milliseconds", "microseconds", "nanoseconds"]), "milliseconds", "Unit of a number \
+               that is read or written. A `timestamp` column has microseconds by default."),
+        NULL_TO_DEFAULT,
     ],
 };

@@ -1,9 +1,11 @@
 //! `transforms` and `predicates`, resolved.
 
+mod changes;
 mod offered;
 mod router;
+mod unwrap;
 
-pub(super) use offered::{OFFERED, Offered};
+pub(super) use offered::Offered;
 pub(super) use router::adjustment;
 
 use super::connector::is_debezium;
@@ -47,12 +49,11 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
     let mut transforms = Vec::new();
     for alias in &aliases {
         let type_name = format!("transforms.{alias}.type");
-        match Offered::of(settings.get(&type_name).unwrap_or_default()) {
+        match Offered::for_mode(settings.get(&type_name).unwrap_or_default(), change_events) {
             Ok(offered) => {
                 if !has_router && offered.name() == "ExtractNewRecordState" {
-                    let text = "ExtractNewRecordState is supported only after the Event Router, which \
-                                does not route unwrapped events; adding or moving the router changes the \
-                                topic, key and value of every record, so migrate the consumers first";
+                    let text = "ExtractNewRecordState needs change events, or an Event Router before it; to \
+                                keep Debezium's records, add change.events=true";
                     findings.problem(settings.origin(), &type_name, text);
                 }
                 has_router |= offered.name() == "EventRouter";
@@ -68,12 +69,12 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
         findings.problem(
             settings.origin(),
             "transforms",
-            "has no Event Router, so raw change events would be published, which walpost does not \
-             do; add io.debezium.transforms.outbox.EventRouter, or leave transforms out for the \
-             default router; both change the topic, key and value of every record, so migrate the \
-             consumers first",
+            "has no Event Router; to publish change events as Debezium does, add change.events=true; for \
+             outbox events, add io.debezium.transforms.outbox.EventRouter, which changes the topic, key \
+             and value of every record",
         );
     }
+    changes::warn_of_columns_in_envelopes(settings, &transforms, findings);
     transforms
 }
 

@@ -1,6 +1,8 @@
 //! The supported transforms: their classes, and how their options are read.
 
+use super::changes::FOR_CHANGE_EVENTS;
 use super::router::{self, rewriter};
+use super::unwrap;
 use crate::config::date_pattern::DatePattern;
 use crate::config::problem::Findings;
 use crate::config::properties::{CONNECTOR, Family, ROUTER, transforms as options};
@@ -12,7 +14,7 @@ pub(in crate::config) struct Offered {
     /// Its class.
     pub(in crate::config) class: &'static str,
     /// There is one for the key and one for the value: `$Key` and `$Value`.
-    for_key_and_value: bool,
+    pub(super) for_key_and_value: bool,
     /// Its options.
     pub(in crate::config) family: &'static Family,
     /// What they mean; `None` after a problem.
@@ -20,13 +22,37 @@ pub(in crate::config) struct Offered {
 }
 
 impl Offered {
-    /// The transform of this class, or why there is none.
+    /// Every transform once, in the order of the documentation.
+    pub(in crate::config) fn all() -> impl Iterator<Item = &'static Self> {
+        let more = FOR_CHANGE_EVENTS.iter();
+        (OFFERED.iter()).chain(more.filter(|it| it.among(&OFFERED).is_none()))
+    }
+
+    fn among(&self, list: &'static [Self]) -> Option<&'static Self> {
+        list.iter().find(|other| other.class == self.class)
+    }
+
+    /// The transform of this class with or without `change.events`, or why there is none.
+    pub(super) fn for_mode(class: &str, change_events: bool) -> Result<&'static Self, String> {
+        let offered = Self::of(class)?;
+        if change_events {
+            return Ok(offered.among(&FOR_CHANGE_EVENTS).unwrap_or(offered));
+        }
+        offered.among(&OFFERED).ok_or_else(|| {
+            format!(
+                "the transform {} is not supported without change.events=true; for outbox events, {}",
+                class.trim(),
+                alternative(offered.name())
+            )
+        })
+    }
+
+    /// The transform of this class in either mode, or why there is none.
     pub(in crate::config) fn of(class: &str) -> Result<&'static Self, String> {
         let class = class.trim();
         let mut parts = class.splitn(2, '$');
         let (name, side) = (parts.next(), parts.next());
-        OFFERED
-            .iter()
+        Self::all()
             .find(|offered| [Some(offered.class), Some(offered.name())].contains(&name))
             .filter(|offered| match side {
                 None => !offered.for_key_and_value,
@@ -52,8 +78,8 @@ impl Offered {
     }
 }
 
-/// In the order of the documentation.
-pub(in crate::config) static OFFERED: [Offered; 12] = [
+/// The transforms of a connector without change events.
+static OFFERED: [Offered; 12] = [
     Offered {
         class: "io.debezium.transforms.outbox.EventRouter",
         for_key_and_value: false,
@@ -169,7 +195,7 @@ pub(in crate::config) static OFFERED: [Offered; 12] = [
         class: "io.debezium.transforms.ExtractNewRecordState",
         for_key_and_value: false,
         family: &options::EXTRACT_NEW_RECORD_STATE,
-        read: |view, _| Some(extract_new_record_state(view)),
+        read: |view, findings| Some(unwrap::read_for_outbox(view, findings)),
     },
     Offered {
         class: "org.apache.kafka.connect.transforms.TimestampRouter",
@@ -198,26 +224,15 @@ pub(in crate::config) static OFFERED: [Offered; 12] = [
 
 fn field_transform(view: &View<'_>, action: FieldAction) -> TransformKind {
     TransformKind::Fields(FieldTransform {
-        of_key: view
-            .configured("type")
-            .is_some_and(|class| class.trim().ends_with("$Key")),
+        of_key: is_of_key(view),
         null_to_default: view.flag("replace.null.with.default"),
         action,
     })
 }
 
-fn extract_new_record_state(view: &View<'_>) -> TransformKind {
-    let header = |entry: &String| {
-        let (field, name) = entry.split_once(':').unwrap_or((entry, entry));
-        (field == "op").then(|| view.text("add.headers.prefix") + name)
-    };
-    TransformKind::ExtractNewRecordState {
-        drop_tombstones: match view.choice("delete.tombstone.handling.mode") {
-            "" => view.flag("drop.tombstones"),
-            mode => mode != "rewrite-with-tombstone",
-        },
-        operation_headers: view.list("add.headers").iter().filter_map(header).collect(),
-    }
+/// Whether the class ends in `$Key`.
+pub(super) fn is_of_key(view: &View<'_>) -> bool {
+    (view.configured("type")).is_some_and(|class| class.trim().ends_with("$Key"))
 }
 
 fn header_from(view: &View<'_>, findings: &mut Findings) -> Option<FieldAction> {
@@ -267,15 +282,25 @@ fn renames(view: &View<'_>, findings: &mut Findings) -> Vec<(String, String)> {
 fn refusal(class: &str) -> String {
     let simple = class.rsplit('.').next().unwrap_or(class);
     let instead = match simple.split('$').next().unwrap_or(simple) {
+        "" => return "a class is required".to_owned(),
+        name if Offered::all().any(|it| it.for_key_and_value && it.name() == name) => {
+            "its class names end in $Value or $Key"
+        }
+        name => alternative(name),
+    };
+    let names = |list: &[Offered]| Vec::from_iter(list.iter().map(Offered::name)).join(", ");
+    format!(
+        "the transform {class} is not supported ({} are; for change events, {}); {instead}",
+        names(&OFFERED),
+        names(&FOR_CHANGE_EVENTS)
+    )
+}
+
+fn alternative(name: &str) -> &'static str {
+    match name {
         "Filter" => {
             "use org.apache.kafka.connect.transforms.Filter with a predicate, or a row filter of \
              the publication"
-        }
-        name if OFFERED
-            .iter()
-            .any(|it| it.for_key_and_value && it.name() == name) =>
-        {
-            "its class names end in $Value or $Key"
         }
         "HoistField" | "Flatten" => {
             "choose what the value holds with table.fields.additional.placement"
@@ -290,12 +315,7 @@ fn refusal(class: &str) -> String {
         "ByLogicalTableRouter" | "ContentBasedRouter" => {
             "the Event Router already unwraps and routes; leave it out"
         }
-        "" => return "a class is required".to_owned(),
+        "ToLogicalTopicRouter" => "use io.debezium.transforms.ByLogicalTableRouter",
         _ => "do it in the consumer, or keep this connector on Kafka Connect",
-    };
-    let offered = OFFERED.iter().map(Offered::name).collect::<Vec<_>>();
-    format!(
-        "the transform {class} is not supported ({} are); {instead}",
-        offered.join(", ")
-    )
+    }
 }

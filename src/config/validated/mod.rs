@@ -4,6 +4,7 @@
 //! properties, which keep their Java names until `kafka` translates them.
 
 mod avro;
+mod change_transforms;
 mod database;
 mod delivery;
 mod hosts;
@@ -17,6 +18,7 @@ mod values;
 mod worker;
 
 pub use avro::*;
+pub(crate) use change_transforms::*;
 pub use database::*;
 pub use delivery::*;
 pub use hosts::*;

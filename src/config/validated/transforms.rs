@@ -1,6 +1,6 @@
 //! What is done to an event before its converters: predicates, transforms, the Event Router.
 
-use super::NameAdjustment;
+use super::{ChangeTransform, NameAdjustment};
 use crate::config::date_pattern::DatePattern;
 use crate::config::rewriter::TopicRewriter;
 
@@ -20,8 +20,9 @@ impl Transform {
     pub(crate) const DEFAULT_ALIAS: &str = "outbox";
 
     /// The remedy for [`Transform::replaces_change_events`].
-    pub(crate) const DECLARE_ROUTER: &str = "if the consumers expect outbox events, set transforms=outbox \
-        and transforms.outbox.type=io.debezium.transforms.outbox.EventRouter";
+    pub(crate) const DECLARE_ROUTER: &str = "to keep Debezium's records, add change.events=true; if the \
+        consumers expect outbox events, set transforms=outbox and \
+        transforms.outbox.type=io.debezium.transforms.outbox.EventRouter";
 
     /// Whether this is the default router of a file with which Debezium publishes change events.
     pub(crate) fn replaces_change_events(&self) -> bool {
@@ -84,7 +85,7 @@ pub(crate) enum TransformKind {
     Filter,
     /// `HeaderFrom`, `ReplaceField` or `ExtractField`.
     Fields(FieldTransform),
-    /// `ExtractNewRecordState` after the router, where it affects only null values.
+    /// `ExtractNewRecordState` without change events, where it affects only null values.
     ExtractNewRecordState {
         /// Whether records with a null value are dropped.
         drop_tombstones: bool,
@@ -98,6 +99,8 @@ pub(crate) enum TransformKind {
         /// `timestamp.format`.
         timestamp_format: DatePattern,
     },
+    /// A transform that needs `change.events=true`.
+    Change(ChangeTransform),
 }
 
 /// Something with the members of the key, or of the value.

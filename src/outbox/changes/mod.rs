@@ -15,6 +15,7 @@ use std::cell::RefCell;
 
 use smallvec::SmallVec;
 
+pub(crate) use envelope::VERSION as SOURCE_VERSION;
 pub(super) use envelope::{Blocks, Body, Envelope, Metadata, TableSchemas};
 pub(super) use key::with_record_key;
 use template::Template;
@@ -314,8 +315,7 @@ impl Outbox {
                 time_ms: metadata.time_ms,
                 envelope: Some(&envelope),
             };
-            let chain = &connector.routing.transforms;
-            let routed = transform::run(chain, &mut self.routers, raw).map_err(poison)?;
+            let routed = transform::run(connector, &mut self.chain, raw).map_err(poison)?;
             let (avro, altered) = (&mut self.avro, &mut self.altered);
             let now_ms = metadata.now_us / 1000;
             converted.add(

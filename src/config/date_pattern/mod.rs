@@ -1,8 +1,13 @@
-//! Dates as Java's `SimpleDateFormat` writes them, in UTC and English.
+//! Dates as Java's `SimpleDateFormat` writes and reads them, in UTC and English. Days before
+//! 1582-10-15 are on the Julian calendar.
+
+mod parse;
 
 use std::fmt::Write as _;
 
 const MILLIS_PER_DAY: i64 = 86_400_000;
+/// 1582-10-15, in days since 1970-01-01.
+const GREGORIAN_START: i64 = -141_427;
 const MONTHS: [&str; 12] = [
     "January",
     "February",
@@ -83,6 +88,11 @@ impl DatePattern {
         }
         out
     }
+
+    /// Whether it has more than three `S`, which look like a finer fraction and are not.
+    pub(super) fn has_long_millis(&self) -> bool {
+        (self.pieces.iter()).any(|piece| matches!(piece, Piece::Field('S', 4..)))
+    }
 }
 
 /// Why a pattern was refused.
@@ -111,13 +121,14 @@ fn field(out: &mut String, letter: char, count: usize, epoch_ms: i64) {
     let hour = millis / 3_600_000;
     // 1970-01-01 was a Thursday.
     let weekday = (day + 3).rem_euclid(7);
+    let year_of_era = if year > 0 { year } else { 1 - year };
     let number = match letter {
-        'y' if count == 2 => year.rem_euclid(100),
-        'y' => year,
+        'y' if count == 2 => year_of_era % 100,
+        'y' => year_of_era,
         'M' | 'L' if count >= 3 => return name(out, &MONTHS, month - 1, count),
         'M' | 'L' => month,
         'd' => day_of_month,
-        'D' => day - first_of_january(year) + 1,
+        'D' => day - epoch_day(year, 1, 1) + 1,
         'E' => return name(out, &DAYS, weekday, count),
         'u' => weekday + 1,
         'a' => return out.push_str(if hour < 12 { "AM" } else { "PM" }),
@@ -149,22 +160,35 @@ fn name(out: &mut String, names: &[&str], at: i64, count: usize) {
     });
 }
 
-/// Year, month and day of a day since 1970-01-01, on the Gregorian calendar.
+/// Year, month and day of a day since 1970-01-01. The year 0 is 1 BC.
 fn civil(day: i64) -> (i64, i64, i64) {
-    let shifted = day + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    // These years start in March, so that the leap day is the last.
+    let (year, of_year) = if day < GREGORIAN_START {
+        let shifted = day + 719_470;
+        let year = (4 * shifted + 3).div_euclid(1461);
+        (year, shifted - 365 * year - year.div_euclid(4))
+    } else {
+        let shifted = day + 719_468;
+        let of_era = shifted % 146_097;
+        let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
+        let of_year = of_era - (365 * year + year / 4 - year / 100);
+        (shifted / 146_097 * 400 + year, of_year)
+    };
     let shifted_month = (5 * of_year + 2) / 153;
     let month = (shifted_month + 2) % 12 + 1;
-    let year = era * 400 + year_of_era + i64::from(month <= 2);
-    (year, month, of_year - (153 * shifted_month + 2) / 5 + 1)
+    let day_of_month = of_year - (153 * shifted_month + 2) / 5 + 1;
+    (year + i64::from(month <= 2), month, day_of_month)
 }
 
-fn first_of_january(year: i64) -> i64 {
-    let before = year - 1;
-    before * 365 + before.div_euclid(4) - before.div_euclid(100) + before.div_euclid(400) - 719_162
+/// The inverse of [`civil`]. The day may lie outside its month.
+fn epoch_day(year: i64, month: i64, day: i64) -> i64 {
+    let year = year - i64::from(month <= 2);
+    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
+    let julian = 365 * year + year.div_euclid(4) + of_year - 719_470;
+    match julian + 2 - year.div_euclid(100) + year.div_euclid(400) {
+        gregorian if gregorian >= GREGORIAN_START => gregorian,
+        _ => julian,
+    }
 }
 
 #[cfg(test)]

@@ -3,13 +3,15 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::draft::{DraftHeader, Part};
-use super::names::adjusts_to;
-use super::problem::RowProblem;
-use super::schema::{Field, Kind, Schema};
-use super::value::{Struct, Value};
-use super::{document, value};
+use super::cache::SchemaCache;
+use super::structs::{self, Layout};
 use crate::config::{FieldAction, FieldTransform};
+use crate::outbox::draft::{DraftHeader, Part};
+use crate::outbox::names::adjusts_to;
+use crate::outbox::problem::RowProblem;
+use crate::outbox::schema::{Kind, Schema};
+use crate::outbox::value::{Struct, Value};
+use crate::outbox::{document, value};
 
 impl FieldTransform {
     /// The class's name.
@@ -25,13 +27,16 @@ impl FieldTransform {
     /// Changes a key or a value; HeaderFrom adds to the headers.
     pub(super) fn apply<'a>(
         &'a self,
+        layouts: &mut SchemaCache<Layout>,
+        change_events: bool,
         part: &mut Part<'a>,
         headers: &mut Vec<DraftHeader<'a>>,
     ) -> Result<(), RowProblem> {
         document::split(part);
-        let Value::Struct(members) = &part.value else {
-            return self.apply_to_other(part);
+        let Value::Struct(members) = &mut part.value else {
+            return self.apply_to_other(layouts, part, change_events);
         };
+        let mut fills_defaults = self.null_to_default;
         match &self.action {
             FieldAction::HeaderFrom {
                 fields,
@@ -39,50 +44,70 @@ impl FieldTransform {
                 remove,
             } => {
                 for (field, name) in fields.iter().zip(names) {
-                    headers.push((Cow::Borrowed(name), self.member(members, field)?));
+                    let at = self.position(&members.schema, field)?;
+                    let header = structs::copy(members, at, self.null_to_default);
+                    headers.push((Cow::Borrowed(name), header));
                 }
-                if *remove {
-                    *part = of_struct(without(members, fields));
+                if !remove {
+                    return Ok(());
                 }
+                // The router has filled them, except for a registered Avro schema, which gets NULL.
+                fills_defaults &= change_events;
             }
-            FieldAction::ReplaceField { .. } => *part = of_struct(self.replace(members)?),
-            FieldAction::ExtractField(field) => *part = self.member(members, field)?,
-            FieldAction::SetSchemaMetadata { name, version } => {
-                let values = members
-                    .members()
-                    .map(|(_, schema, value)| self.or_default(schema, value));
-                *part = of_struct(Struct {
-                    schema: Arc::new(members.schema.relabeled(name.as_deref(), *version)),
-                    values: values.collect(),
-                });
+            FieldAction::ExtractField(field) => {
+                let at = self.position(&members.schema, field)?;
+                *part = match members.values[at] {
+                    Value::Null => structs::copy(members, at, self.null_to_default),
+                    _ => Part {
+                        schema: Some(Arc::clone(&members.schema.fields()[at].schema)),
+                        value: structs::take(members, at),
+                    },
+                };
+                return Ok(());
             }
+            FieldAction::ReplaceField { .. } | FieldAction::SetSchemaMetadata { .. } => {}
         }
+        let layout = layouts.get(&members.schema, || self.layout(&members.schema))?;
+        if fills_defaults {
+            structs::fill_defaults(members);
+        }
+        if matches!(self.action, FieldAction::ReplaceField { .. }) {
+            self.check_types(layout, members)?;
+        }
+        *part = layout.take(members);
         Ok(())
     }
 
     /// What is no struct passes only where there is nothing to look into.
-    fn apply_to_other(&self, part: &mut Part<'_>) -> Result<(), RowProblem> {
-        match (&self.action, &part.value, part.schema.as_deref()) {
+    fn apply_to_other(
+        &self,
+        layouts: &mut SchemaCache<Layout>,
+        part: &mut Part<'_>,
+        change_events: bool,
+    ) -> Result<(), RowProblem> {
+        match (&self.action, &part.value, part.schema.as_ref()) {
             (FieldAction::ReplaceField { .. }, Value::Null, _)
             | (
                 FieldAction::ExtractField(_) | FieldAction::SetSchemaMetadata { .. },
                 Value::Null,
                 None,
             ) => Ok(()),
-            (FieldAction::SetSchemaMetadata { name, version }, Value::Null, Some(schema))
+            (FieldAction::SetSchemaMetadata { .. }, Value::Null, Some(schema))
                 if matches!(schema.kind, Kind::Struct(_)) =>
             {
-                part.schema = Some(Arc::new(schema.relabeled(name.as_deref(), *version)));
+                let layout = layouts.get(schema, || self.layout(schema))?;
+                part.schema = Some(Arc::clone(&layout.schema));
                 Ok(())
             }
             (FieldAction::ExtractField(name), Value::Null, Some(schema))
                 if matches!(schema.kind, Kind::Struct(_)) =>
             {
                 let field = schema.fields().iter().find(|field| *field.name == **name);
-                let field = field.ok_or_else(|| self.no_such(name))?;
+                let field = field.ok_or_else(|| structs::no_such_field(self.label(), name))?;
                 part.schema = Some(Arc::clone(&field.schema));
                 Ok(())
             }
+            _ if change_events => Err(structs::not_a_struct(self.label(), &part.value)),
             _ => Err(RowProblem::new(format!(
                 "{} requires a struct; place columns in the envelope",
                 self.label()
@@ -90,44 +115,49 @@ impl FieldTransform {
         }
     }
 
-    /// ReplaceField on a struct.
-    fn replace<'a>(&self, members: &Struct<'a>) -> Result<Struct<'a>, RowProblem> {
-        let mut fields: Vec<Field> = Vec::new();
-        let mut values = Vec::new();
-        for field in members
-            .schema
-            .fields()
-            .iter()
-            .filter(|field| self.keeps(&members.schema, &field.name))
-        {
-            let name = self
-                .renamed(&members.schema, &field.name)
-                .map_or_else(|| Arc::clone(&field.name), Arc::from);
-            if fields.iter().any(|other| other.name == name) {
-                return Err(RowProblem::column(
-                    &name,
-                    "ReplaceField gives this name to two fields",
-                ));
+    /// The new schema of a struct, and where its values come from.
+    fn layout(&self, schema: &Schema) -> Result<Layout, RowProblem> {
+        let all = 0..schema.fields().len();
+        match &self.action {
+            FieldAction::HeaderFrom { fields, .. } => {
+                let kept = all.filter(|&at| !is_listed(schema, &schema.fields()[at].name, fields));
+                Ok(Layout::of_fields(schema, kept.collect()))
             }
-            // Looked up by the way back, even when no rename led here.
-            let old = self.name_before(&name);
-            let part = self.member(members, old)?;
-            if !value::fits(&field.schema, &part.value) {
-                return Err(RowProblem::column(
-                    old,
-                    "ReplaceField renames cause a type mismatch",
-                ));
-            }
-            fields.push(Field {
-                name: Arc::clone(&name),
-                schema: Arc::clone(&field.schema),
-            });
-            values.push(part.value);
+            FieldAction::SetSchemaMetadata { name, version } => Ok(Layout {
+                schema: Arc::new(schema.relabeled(name.as_deref(), *version)),
+                positions: all.collect(),
+            }),
+            _ => self.replaced(schema),
         }
-        Ok(Struct {
-            schema: like(&members.schema, fields),
-            values,
-        })
+    }
+
+    /// The layout of ReplaceField.
+    fn replaced(&self, schema: &Schema) -> Result<Layout, RowProblem> {
+        let (mut fields, mut positions) = (Vec::new(), Vec::new());
+        for field in (schema.fields().iter()).filter(|field| self.keeps(schema, &field.name)) {
+            let name = self.renamed(schema, &field.name).unwrap_or(&field.name);
+            structs::add_field(self.label(), &mut fields, name, Arc::clone(&field.schema))?;
+            // Looked up by the way back, even when no rename led here.
+            let at = self.position(schema, self.name_before(name))?;
+            if positions.contains(&at) {
+                let reason = "ReplaceField renames one field twice";
+                return Err(RowProblem::column(name, reason));
+            }
+            positions.push(at);
+        }
+        let schema = Arc::new(structs::with_fields(schema, fields));
+        Ok(Layout { schema, positions })
+    }
+
+    fn check_types(&self, layout: &Layout, members: &Struct<'_>) -> Result<(), RowProblem> {
+        let mut fields = layout.schema.fields().iter().zip(&layout.positions);
+        match fields.find(|(field, at)| !value::fits(&field.schema, &members.values[**at])) {
+            Some((field, _)) => Err(RowProblem::column(
+                self.name_before(&field.name),
+                "ReplaceField renames cause a type mismatch",
+            )),
+            None => Ok(()),
+        }
     }
 
     fn keeps(&self, schema: &Schema, name: &str) -> bool {
@@ -161,27 +191,9 @@ impl FieldTransform {
         rename.map_or(name, |(old, _)| old)
     }
 
-    /// A member with, where asked for, its default in place of NULL.
-    fn member<'a>(&self, members: &Struct<'a>, name: &str) -> Result<Part<'a>, RowProblem> {
-        let own = own_name(&members.schema, name);
-        let found = members.members().find(|(other, _, _)| *other == own);
-        let (_, schema, value) = found.ok_or_else(|| self.no_such(name))?;
-        let value = self.or_default(schema, value);
-        Ok(Part {
-            schema: Some(Arc::clone(schema)),
-            value,
-        })
-    }
-
-    fn or_default<'a>(&self, schema: &Schema, value: &Value<'a>) -> Value<'a> {
-        match (value, &schema.default) {
-            (Value::Null, Some(default)) if self.null_to_default => default.clone(),
-            (value, _) => value.clone(),
-        }
-    }
-
-    fn no_such(&self, name: &str) -> RowProblem {
-        RowProblem::column(name, format!("{}: no such field", self.label()))
+    fn position(&self, schema: &Schema, name: &str) -> Result<usize, RowProblem> {
+        let at = schema.position(own_name(schema, name));
+        at.ok_or_else(|| structs::no_such_field(self.label(), name))
     }
 }
 
@@ -202,41 +214,10 @@ fn is_listed(schema: &Schema, key: &str, list: &[String]) -> bool {
         .any(|name| name == key || adjusts_to(mode, key, name))
 }
 
-fn without<'a>(members: &Struct<'a>, names: &[String]) -> Struct<'a> {
-    let (fields, values) = members
-        .schema
-        .fields()
-        .iter()
-        .zip(&members.values)
-        .filter(|(field, _)| !is_listed(&members.schema, &field.name, names))
-        .map(|(field, value)| (field.clone(), value.clone()))
-        .unzip();
-    Struct {
-        schema: like(&members.schema, fields),
-        values,
-    }
-}
-
-fn of_struct(members: Struct<'_>) -> Part<'_> {
-    Part {
-        schema: Some(Arc::clone(&members.schema)),
-        value: Value::Struct(members),
-    }
-}
-
-/// A required struct with other members, all else alike.
-fn like(schema: &Schema, fields: Vec<Field>) -> Arc<Schema> {
-    let mut new = Schema::new(Kind::Struct(fields));
-    new.name.clone_from(&schema.name);
-    new.version = schema.version;
-    new.doc = schema.doc;
-    new.parameters.clone_from(&schema.parameters);
-    Arc::new(new)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::outbox::schema::Field;
 
     fn pair() -> Part<'static> {
         let field = |name: &str, schema: Schema| Field {
@@ -249,16 +230,13 @@ mod tests {
             field("a", Schema::new(Kind::Int32)),
             field("b", defaulting),
         ]));
-        of_struct(Struct {
-            schema: Arc::new(schema),
-            values: vec![Value::Int32(1), Value::Null],
-        })
+        Part::of_struct(&Arc::new(schema), vec![Value::Int32(1), Value::Null])
     }
 
     fn applied(action: &FieldTransform, part: Part<'static>) -> Result<String, RowProblem> {
         let mut part = part;
         let mut headers = Vec::new();
-        action.apply(&mut part, &mut headers)?;
+        action.apply(&mut SchemaCache::default(), false, &mut part, &mut headers)?;
         let shown = |value: &Value<'_>| match value {
             Value::Struct(members) => members
                 .members()

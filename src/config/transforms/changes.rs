@@ -1,0 +1,199 @@
+//! The transforms of change events: their classes, and how their options are read.
+
+use super::offered::{Offered, is_of_key};
+use super::router::{adjustment, rewriter};
+use super::unwrap;
+use crate::config::date_pattern::DatePattern;
+use crate::config::problem::Findings;
+use crate::config::properties::transforms as options;
+use crate::config::settings::{Settings, View};
+use crate::config::validated::{
+    ChangeTransform, FieldAction, LogicalTable, Mask, TimestampConversion, TimestampTarget,
+    Transform, TransformKind, ValueToKey,
+};
+
+/// What `change.events=true` adds to the supported transforms, or replaces.
+pub(super) static FOR_CHANGE_EVENTS: [Offered; 5] = [
+    Offered {
+        class: "io.debezium.transforms.ExtractNewRecordState",
+        for_key_and_value: false,
+        family: &options::EXTRACT_NEW_RECORD_STATE,
+        read: |view, findings| {
+            let unwrap = ChangeTransform::Unwrap(unwrap::read(view, findings));
+            Some(TransformKind::Change(unwrap))
+        },
+    },
+    Offered {
+        class: "io.debezium.transforms.ByLogicalTableRouter",
+        for_key_and_value: false,
+        family: &options::BY_LOGICAL_TABLE_ROUTER,
+        read: |view, findings| logical_table(view, findings).map(TransformKind::Change),
+    },
+    Offered {
+        class: "org.apache.kafka.connect.transforms.ValueToKey",
+        for_key_and_value: false,
+        family: &options::VALUE_TO_KEY,
+        read: |view, findings| {
+            let options = ValueToKey {
+                fields: fields(view, findings),
+                null_to_default: view.flag("replace.null.with.default"),
+            };
+            Some(TransformKind::Change(ChangeTransform::ValueToKey(options)))
+        },
+    },
+    Offered {
+        class: "org.apache.kafka.connect.transforms.MaskField",
+        for_key_and_value: true,
+        family: &options::MASK_FIELD,
+        read: |view, findings| Some(TransformKind::Change(mask(view, findings))),
+    },
+    Offered {
+        class: "org.apache.kafka.connect.transforms.TimestampConverter",
+        for_key_and_value: true,
+        family: &options::TIMESTAMP_CONVERTER,
+        read: |view, findings| timestamp(view, findings).map(TransformKind::Change),
+    },
+];
+
+/// `fields`, without duplicates.
+fn fields(view: &View<'_>, findings: &mut Findings) -> Vec<String> {
+    let mut fields = Vec::new();
+    for field in view.list("fields") {
+        if !fields.contains(&field) {
+            fields.push(field);
+        }
+    }
+    if fields.is_empty() {
+        view.problem("fields", "is required", findings);
+    }
+    fields
+}
+
+/// Connect trims the options of its own transforms.
+fn trimmed(view: &View<'_>, name: &str) -> Option<String> {
+    view.optional(name).map(|text| text.trim().to_owned())
+}
+
+fn logical_table(view: &View<'_>, findings: &mut Findings) -> Option<ChangeTransform> {
+    let mut read = |regex, replacement| {
+        let is_set = view.required(regex, findings).is_some();
+        view.required(replacement, findings).filter(|_| is_set)?;
+        rewriter(view, regex, replacement, findings)
+    };
+    let topic = read("topic.regex", "topic.replacement");
+    let key_value = match view.optional("key.field.regex") {
+        Some(_) => Some(read("key.field.regex", "key.field.replacement")?),
+        None => None,
+    };
+    let key_field = view.flag("key.enforce.uniqueness");
+    Some(ChangeTransform::LogicalTable(Box::new(LogicalTable {
+        topic: topic?,
+        key_field: key_field.then(|| view.text("key.field.name")),
+        key_value,
+        schema_names: adjustment(view.choice("schema.name.adjustment.mode")),
+    })))
+}
+
+fn mask(view: &View<'_>, findings: &mut Findings) -> ChangeTransform {
+    let replacement = trimmed(view, "replacement");
+    if replacement.is_none() && view.configured("replacement").is_some() {
+        let text = "must not be empty; remove it to mask text with an empty string";
+        view.problem("replacement", text, findings);
+    }
+    ChangeTransform::Mask(Mask {
+        of_key: is_of_key(view),
+        fields: fields(view, findings),
+        replacement,
+        null_to_default: view.flag("replace.null.with.default"),
+    })
+}
+
+fn timestamp(view: &View<'_>, findings: &mut Findings) -> Option<ChangeTransform> {
+    view.required("target.type", findings)?;
+    let target = match view.choice("target.type") {
+        "string" => TimestampTarget::String,
+        "unix" => TimestampTarget::Unix,
+        "Date" => TimestampTarget::Date,
+        "Time" => TimestampTarget::Time,
+        _ => TimestampTarget::Timestamp,
+    };
+    let format = match trimmed(view, "format") {
+        // An invalid one was found when the property was checked.
+        Some(text) => Some(DatePattern::new(&text).ok()?),
+        None => None,
+    };
+    if format.is_none() && target == TimestampTarget::String {
+        view.problem("format", "is required with target.type=string", findings);
+    }
+    if format.as_ref().is_some_and(DatePattern::has_long_millis) {
+        let text = "S counts milliseconds, as in Kafka Connect, however often it is repeated: .678 is \
+                    written as .000678, and .678901 is read as 678,901 ms, which moves the time by 11 \
+                    minutes; to write a fraction, use SSS";
+        view.warn("format", text, findings);
+    }
+    Some(ChangeTransform::Timestamp(TimestampConversion {
+        of_key: is_of_key(view),
+        field: trimmed(view, "field"),
+        target,
+        format,
+        units_per_second: match view.choice("unix.precision") {
+            "seconds" => 1,
+            "microseconds" => 1_000_000,
+            "nanoseconds" => 1_000_000_000,
+            _ => 1000,
+        },
+        null_to_default: view.flag("replace.null.with.default"),
+    }))
+}
+
+const ENVELOPE_FIELDS: [&str; 8] = [
+    "before",
+    "after",
+    "source",
+    "transaction",
+    "op",
+    "ts_ms",
+    "ts_us",
+    "ts_ns",
+];
+
+/// Warns of transforms that name a column while every value is still an envelope. Connect ignores
+/// such a name, and so publishes a column that was meant to be masked.
+pub(super) fn warn_of_columns_in_envelopes(
+    settings: &Settings,
+    chain: &[Transform],
+    findings: &mut Findings,
+) {
+    let is_column = |name: &&String| !ENVELOPE_FIELDS.contains(&name.as_str());
+    for transform in chain {
+        let (option, names, effect) = match &transform.kind {
+            TransformKind::Change(ChangeTransform::Mask(mask)) if !mask.of_key => (
+                "fields",
+                &mask.fields[..],
+                "is published unmasked; use column.mask.with.<n>.chars, or",
+            ),
+            TransformKind::Change(ChangeTransform::Timestamp(it)) if !it.of_key => {
+                ("field", it.field.as_slice(), "is not converted;")
+            }
+            TransformKind::EventRouter(_) | TransformKind::Change(ChangeTransform::Unwrap(_)) => {
+                return;
+            }
+            TransformKind::Fields(fields) if !fields.of_key => match &fields.action {
+                FieldAction::ExtractField(_) => return,
+                FieldAction::ReplaceField { renames, .. } if !renames.is_empty() => return,
+                _ => continue,
+            },
+            _ => continue,
+        };
+        for name in names.iter().filter(is_column) {
+            findings.warn(
+                settings.origin(),
+                &format!("transforms.{}.{option}", transform.alias),
+                format!(
+                    "the envelope of a change event has no field {name:?}, so a column of that name \
+                     {effect} put this transform after ExtractNewRecordState"
+                ),
+            );
+        }
+    }
+}
