@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::check_changes::check_change_events;
 use super::check_database::check_database;
 use super::check_order::check_recovery_order;
 use super::check_topics::{check_topics, topics_of_rows};
@@ -90,7 +91,14 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
             Outcome::NotChecked(failure.to_string()),
         );
     }
-    check_recovery_order(&session, &source, &tables, checks).await;
+    if source.change_events.is_none() {
+        check_recovery_order(&session, &source, &tables, checks).await;
+    } else {
+        match check_change_events(&session, &source, checks).await {
+            Ok(named) => topics.extend(named),
+            Err(failure) => checks.add(Subject::Records, Outcome::NotChecked(failure.to_string())),
+        }
+    }
     if !checks.has_failed(Subject::Kafka) {
         let sampled = check_relay_records(&source, checks).await;
         topics.extend(topics_of_rows(&session, &source, &tables, checks).await);
@@ -101,7 +109,12 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
 fn backlog_outcome(backlog: &Backlog, source: &SourceConnector) -> Outcome {
     let events = backlog.events;
     match backlog.describe_poison(source) {
-        Some(text) if source.errors.letters_in_use().is_some() => Outcome::Passed(text),
+        Some(text) if source.errors.letters_in_use().is_some() => {
+            match &backlog.dead_letter_warning {
+                Some(warning) => Outcome::Warning(format!("{text}, but {warning}")),
+                None => Outcome::Passed(text),
+            }
+        }
         Some(text) => Outcome::Warning(text),
         None if backlog.has_new_schema => {
             Outcome::NotChecked("events whose Avro schema is not registered yet".to_owned())

@@ -79,7 +79,8 @@ async fn verification(
 ) -> Result<Option<Outcome>, Failure> {
     let options = &connector.recovery;
     let is_one_off = connector.snapshot.mode == SnapshotMode::InitialOnly;
-    if options.verify_interval.is_some() || options.deletes_sent_rows() || is_one_off {
+    let is_unavailable = is_one_off || connector.change_events.is_some();
+    if options.verify_interval.is_some() || options.deletes_sent_rows() || is_unavailable {
         return Ok(None);
     }
     id_header(connector)?;

@@ -153,7 +153,7 @@ impl Topics {
     fn caveat(&self) -> &'static str {
         match self.is_guessed {
             true => {
-                " (without outbox rows, topics are found by name and may not be the connector's)"
+                " (without rows, topics are found by name and may not be the connector's)"
             }
             false => "",
         }
@@ -214,11 +214,14 @@ impl Topics {
             *by_broker.entry(*leader).or_default() += 1;
         }
         let most = by_broker.into_values().max()?;
+        let remedy = match connector.change_events {
+            Some(_) => "deliver at least once",
+            None => "deliver at least once and deduplicate with the inbox, or split the outbox",
+        };
         (most > MANY_PARTITIONS_PER_BROKER).then(|| {
             format!(
                 "one broker leads {most} partitions of the topics, and exactly-once latency grows \
-                 with each partition that a transaction writes; for lower latency, deliver at least \
-                 once and deduplicate with the inbox, or split the outbox{}",
+                 with each partition that a transaction writes; for lower latency, {remedy}{}",
                 self.caveat()
             )
         })

@@ -4,11 +4,13 @@
 
 pub(crate) mod advice;
 pub(crate) mod check;
+mod check_changes;
 mod check_database;
 pub(crate) mod check_order;
 mod check_topics;
 pub(crate) mod dlq;
 pub(crate) mod findings;
+pub(crate) mod load;
 pub(crate) mod locate;
 mod newer_records;
 pub(crate) mod offsets;

@@ -2,15 +2,25 @@
 
 use super::problem::Findings;
 use super::properties::{CONNECTOR, OWN};
+use super::replica_identity::{self, ReplicaIdentity};
 use super::settings::{Settings, View};
 use super::validated::Pattern;
 use super::value;
+
+const PROPAGATED_TYPES: &str = "datatype.propagate.source.type";
+const SNAPSHOT_TABLES: &str = "snapshot.include.collection.list";
 
 /// The options of a connector that publishes whatever no router takes as a change event.
 #[derive(Debug, Clone)]
 pub(crate) struct ChangeEvents {
     /// `message.key.columns`, as expressions for `schema.table.column` in the order of the key.
     pub(crate) key_columns: Vec<Pattern>,
+    /// `replica.identity.autoset.values`, with expressions for `schema.table`.
+    pub(crate) identities: Vec<(Pattern, ReplicaIdentity)>,
+    /// `datatype.propagate.source.type`, with expressions for `schema.table.type`.
+    pub(crate) propagated_types: Vec<Pattern>,
+    /// `snapshot.include.collection.list`; empty for all tables.
+    pub(crate) snapshot_tables: Vec<Pattern>,
     /// `tombstones.on.delete`.
     pub(crate) tombstones: bool,
     /// `skip.messages.without.change`.
@@ -24,11 +34,30 @@ impl ChangeEvents {
 
     pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Option<Self> {
         let view = settings.view("", &CONNECTOR);
+        if !Self::is_enabled(settings) {
+            replica_identity::reject(&view, findings);
+            reject_for_outbox(&view, findings);
+        }
         Self::is_enabled(settings).then(|| Self {
             key_columns: key_columns(&view, findings),
+            identities: replica_identity::read(&view, findings),
+            propagated_types: view.patterns(PROPAGATED_TYPES),
+            snapshot_tables: view.patterns(SNAPSHOT_TABLES),
             tombstones: view.flag("tombstones.on.delete"),
             skips_unchanged: view.flag("skip.messages.without.change"),
         })
+    }
+}
+
+fn reject_for_outbox(view: &View<'_>, findings: &mut Findings) {
+    for (name, remedy) in [
+        (PROPAGATED_TYPES, "name the columns in column.propagate.source.type"),
+        (SNAPSHOT_TABLES, "use snapshot.select.statement.overrides with a statement that returns nothing"),
+    ] {
+        if view.optional(name).is_some() {
+            let text = format!("is not supported without change.events=true: {remedy}");
+            view.problem(name, text, findings);
+        }
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) fn tell(settings: &Settings, worker: &Settings, findings: &mut Findin
         findings.notice(
             settings.origin(),
             "publication.autocreate.mode",
-            "a missing publication is created for the outbox tables here and for all tables in Debezium; \
+            "a missing publication is created for the selected tables here and for all tables in Debezium; \
              create it beforehand to choose its tables",
         );
     }

@@ -52,7 +52,7 @@ pub(crate) use changes::{SOURCE_VERSION, ChangeRecords, Op};
 pub(crate) use convert::avro::Pending;
 pub(crate) use names::is_topic;
 pub use poison::Poison;
-pub(crate) use table_router::{change_topic, ChangeColumns, change_topic, raw_topic, route_table, routed_topic, router_of, unrouted_warning};
+pub(crate) use table_router::{ChangeColumns, fixed_change_topic, raw_topic, route_table, routed_topic, router_of, unrouted_warning};
 pub(crate) use types::calendar::timestamp_micros;
 
 use bound::{Admitted, BoundTable};
@@ -216,17 +216,6 @@ impl Notices {
 }
 
 impl Outbox {
-    /// The record of `heartbeat.interval.ms`. The router leaves it as it is.
-    ///
-    /// # Errors
-    /// `Config` when a converter cannot write it.
-    pub(crate) fn convert_heartbeat(
-        &mut self,
-        now_ms: i64,
-    ) -> Result<(Record<'static>, Option<Box<Pending>>), Failure> {
-        heartbeat::record(&self.connector, &mut self.avro, now_ms)
-    }
-
     /// Completes records that are [`Pending`].
     pub(crate) fn avro(&mut self) -> &mut AvroWriters {
         &mut self.avro

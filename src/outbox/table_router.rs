@@ -4,9 +4,12 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use super::changes::with_record_key;
+use super::columns::{BoundColumn, Table};
 use super::schema::{Kind, Schema};
 use super::{Dropped, context_header, context_headers, names, transform};
 use crate::config::internal::SourceConnector;
+use crate::source::row::{Relation, TableFacts};
 use crate::source::{TableRouter, TableRouting};
 
 /// The router that takes a table's inserts, or why they are dropped before any.
@@ -19,7 +22,7 @@ pub(crate) fn router_of<'c>(
     let headers = context_headers(connector, "").into_iter();
     let headers = headers.map(|(name, _)| context_header(name, "", &text));
     let topic = Cow::Owned(raw_topic(connector, schema, table));
-    transform::router_for(&connector.routing.transforms, topic, headers.collect())
+    transform::router_for(connector, topic, headers.collect())
 }
 
 /// [`router_of`] for the checks of [`source`](crate::source).
@@ -30,6 +33,7 @@ pub(crate) fn route_table<'c>(
 ) -> TableRouting<'c> {
     match router_of(connector, schema, table) {
         Ok(router) => TableRouting::Routed(router),
+        Err(Dropped::NotRouted) if connector.change_events.is_some() => TableRouting::ChangeEvents,
         Err(Dropped::NotRouted) => {
             TableRouting::Unrouted(unrouted_warning(connector, schema, table))
         }
@@ -52,12 +56,60 @@ pub(crate) fn routed_topic(
     transform::final_topic(chain.as_slice(), topic)
 }
 
+/// The topic of a table's change events, unless it depends on the row.
+pub(crate) fn fixed_change_topic(
+    connector: &SourceConnector,
+    schema: &str,
+    table: &str,
+) -> Option<String> {
+    transform::final_topic(
+        &connector.routing.transforms,
+        raw_topic(connector, schema, table),
+    )
+}
+
+/// The columns of a table in its change events, before any transform.
+pub(crate) struct ChangeColumns {
+    pub(crate) key: Vec<String>,
+    pub(crate) value: Vec<String>,
+    /// Left out, because their type has no Connect schema.
+    pub(crate) unknown: Vec<String>,
+}
+
+impl ChangeColumns {
+    /// `None` unless `change.events` is true.
+    pub(crate) fn of(
+        connector: &SourceConnector,
+        relation: &Relation,
+        facts: &TableFacts,
+    ) -> Option<Self> {
+        let facts = with_record_key(relation, facts, connector.change_events.as_ref()?);
+        let table = Table::new(relation, &facts, connector);
+        let names = |columns: &[BoundColumn]| -> Vec<String> {
+            let columns = columns
+                .iter()
+                .filter_map(|it| relation.columns.get(it.index));
+            columns.map(|column| column.name.clone()).collect()
+        };
+        let (key, value) = (names(&table.key), names(&table.columns));
+        let filter = &connector.routing.columns.filter;
+        let unknown = (relation.columns.iter().map(|column| column.name.clone()))
+            .filter(|name| filter.takes(&format!("{}.{name}", table.name)) && !value.contains(name))
+            .collect();
+        Some(Self {
+            key,
+            value,
+            unknown,
+        })
+    }
+}
+
 /// The warning for a table whose rows are [`Dropped::NotRouted`].
 pub(crate) fn unrouted_warning(connector: &SourceConnector, schema: &str, table: &str) -> String {
     format!(
         "no router's predicate matches table {schema}.{table} (topic name {}), so its rows are not \
-         published; Debezium would publish them as change events; extend a predicate, or remove the \
-         table from table.include.list",
+         published; to publish them as change events, as Debezium does, add change.events=true; otherwise \
+         extend a predicate, or remove the table from table.include.list",
         raw_topic(connector, schema, table)
     )
 }

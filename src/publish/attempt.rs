@@ -14,12 +14,12 @@ use super::retry::Reason;
 use super::slot_reader::SlotReader;
 use super::startup::{Prepared, Start, prepare};
 use super::stream::RunningStream;
-use super::{Recovered, publication, slot_creation, snapshot};
+use super::{Recovered, catch_up, publication, slot_creation, snapshot};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::config::{Slot, SnapshotMode, Worker};
-use crate::offset::{Decision, Horizon, Partial, Scope, SlotFate, Stored};
+use crate::offset::{Decision, Horizon, MUST_REBUILD, Mode, Partial, Scope, SlotFate, Stored};
 use crate::postgres::{ServerIdentity, is_missing_publication};
 use crate::producer::{BatchSize, Producer, ProducerOptions};
 use crate::source::{
@@ -152,11 +152,15 @@ impl<'c> Attempt<'c> {
                 Ok(Started::Finished(None))
             }
             Decision::Adopt { at } => {
+                let remedy = match Mode::of(&self.context.connector) {
+                    Mode::Outbox => "insert them again",
+                    Mode::ChangeEvents => "start once with snapshot.mode=always",
+                };
                 info!(
                     slot,
                     lsn = %at.lsn(),
                     "no stored offset: streaming from the slot's confirmed LSN; rows older than the \
-                     slot are not published again, insert them again if they are needed"
+                     slot are not published again, {remedy} if they are needed"
                 );
                 self.start_from_existing_slot(ready, at, None, false).await
             }
@@ -192,12 +196,16 @@ impl<'c> Attempt<'c> {
         resumes: bool,
     ) -> Result<Started<'c>, Failure> {
         let connector = &self.context.connector;
-        let report = publication::prepare(self.context, &ready.session).await?;
+        let report = publication::prepare(self.context, &ready.session, false).await?;
         if resumes && report.created {
+            let remedy = match Mode::of(connector) {
+                Mode::Outbox => "insert them again if they are needed",
+                Mode::ChangeEvents => MUST_REBUILD,
+            };
             warn!(
                 statements = report.statements.join("; "),
                 "changed the publication of an existing slot: rows that were written while it lacked their \
-                 table are not sent, insert them again if they are needed"
+                 table are not sent, {remedy}"
             );
         }
         self.recheck_poison_event(&mut ready, at).await?;
@@ -223,6 +231,10 @@ impl<'c> Attempt<'c> {
         with_snapshot: bool,
     ) -> Result<Started<'c>, Failure> {
         let connector = self.context.connector.clone();
+        let (slot, catch_up_from) = match slot {
+            SlotFate::Keep(from) if connector.change_events.is_some() => (SlotFate::PassOver, Some(from)),
+            _ => (slot, None),
+        };
         if with_snapshot {
             let limited = snapshot::limited_to_unsent_rows(self.context, &ready.session).await?;
             check_snapshot(&ready.session, &limited).await?;
@@ -232,7 +244,7 @@ impl<'c> Attempt<'c> {
                 .drop()
                 .await?;
         }
-        publication::prepare(self.context, &ready.session).await?;
+        publication::prepare(self.context, &ready.session, with_snapshot).await?;
         let is_complete = with_snapshot
             && connector.snapshot.select_overrides.is_empty()
             && self.context.connector.recovery.unsent_condition.is_none();
@@ -266,6 +278,11 @@ impl<'c> Attempt<'c> {
         };
         let pipeline = &mut ready.pipeline;
         pipeline.open_dead_letters(self.context, read_from).await?;
+        if let Some(from) = catch_up_from
+            && !Box::pin(self.catch_up(&mut ready, from, at.lsn())).await?
+        {
+            return Ok(Started::Finished(None));
+        }
         let mut stored = None;
         if with_snapshot {
             stored = snapshot::take(
@@ -290,6 +307,14 @@ impl<'c> Attempt<'c> {
         }
         self.start_stream(ready, replication, at, None, stored)
             .await
+    }
+
+    /// See [`catch_up::publish`].
+    async fn catch_up(&self, ready: &mut Prepared, from: Lsn, end: Lsn) -> Result<bool, Failure> {
+        let replication = self.connect_replication(&ready.server).await?;
+        let options = self.start_options(ResumePoint::slot_start(from), None, ready.foreign);
+        let source = replication.start(options).await?;
+        catch_up::publish(self.context, ready, source, end).await
     }
 
     /// Creates the slot, unless it is kept. For [`SlotFate::PassOver`], creates a temporary slot

@@ -93,7 +93,7 @@ impl Context {
             credentials_in_use,
             credential_source,
             configured: Arc::clone(&connector),
-            table_log: TableLog::new(&connector.recovery, observers.causes.clone()),
+            table_log: TableLog::new(&connector, observers.causes.clone()),
             connector,
             telemetry,
             monitor: handle,

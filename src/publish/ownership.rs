@@ -8,7 +8,7 @@ use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
 use crate::observability::Telemetry;
-use crate::offset::{OffsetStore, Ownership};
+use crate::offset::{ModeMismatch, OffsetStore, Ownership};
 use crate::outbox::route_table;
 use crate::postgres::Session;
 use crate::source::{Inventory, Preflight, Server};
@@ -30,7 +30,7 @@ pub(super) async fn track_renames(
         info!(
             schema,
             table,
-            "table.include.list no longer matches a former outbox table: its rows are skipped, \
+            "table.include.list no longer matches a table: its rows are skipped, \
              including those still in the slot"
         );
     }
@@ -39,8 +39,8 @@ pub(super) async fn track_renames(
             warn!(
                 before = %format_args!("{}.{}", table.before.0, table.before.1),
                 now = %format_args!("{}.{}", table.now.0, table.now.1),
-                "an outbox table was renamed; its rows are still published: put the new name into \
-                 table.include.list, or remove the table from the publication if it is no longer an outbox"
+                "a table was renamed; its rows are still published: put the new name into \
+                 table.include.list, or remove the table from the publication if it is no longer wanted"
             );
         }
     }
@@ -84,8 +84,11 @@ pub(super) async fn preflight(
             break;
         }
         // Without the stored offset, the findings stand; startup reports the error if it needs the offset.
-        let Ok(following) = resolve_stored_renames(session, worker, connector, end).await else {
-            break;
+        let following = match resolve_stored_renames(session, worker, connector, end).await {
+            Ok(following) => following,
+            // The tables of one mode rarely pass the checks of the other.
+            Err(failure) if failure.is_caused_by::<ModeMismatch>() => return Err(vec![failure]),
+            Err(_) => break,
         };
         if !following.tables.renamed.is_empty() {
             found = Preflight::for_run(session, &following, route_table).await;

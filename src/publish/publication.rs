@@ -13,16 +13,16 @@ use super::heartbeat::LastWarning;
 use super::observers::LossCauses;
 use super::ownership::track_renames;
 use crate::common::error::Failure;
-use crate::config::RecoveryOptions;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, Trouble};
-use crate::offset::{HorizonTracker, Ownership};
+use crate::offset::{HorizonTracker, Own, OwnTables, Ownership};
 use crate::outbound::credentials::CredentialSource;
 use crate::outbox::route_table;
 use crate::postgres::Session;
 use crate::recovery::horizon::postpone_recovery;
 use crate::source::{
     Catalog, Coverage, LateTable, PublicationReport, prepare_publication, read_coverage,
+    set_identities,
 };
 
 /// How often the publication is checked.
@@ -31,6 +31,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Problems that the readiness probe lists; the log has all of them.
 const LISTED_PROBLEMS: usize = 5;
 
+/// What a table lacks whose change events began after its first rows.
+const MISSING_CHANGES: &str = "its existing rows and earlier changes are missing from Kafka; to publish the \
+    current rows of all tables, start the connector once with snapshot.mode=always";
+
 /// Logs each finding about a table once, across attempts. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct TableLog {
@@ -38,6 +42,8 @@ pub(super) struct TableLog {
     /// What becomes of the earlier events of a table that enters the publication late.
     earlier_events: &'static str,
     causes: LossCauses,
+    /// No comparison can clear a cause of change events, so none is recorded.
+    has_change_events: bool,
 }
 
 #[derive(Default)]
@@ -52,8 +58,10 @@ struct Logged {
 }
 
 impl TableLog {
-    pub(super) fn new(options: &RecoveryOptions, causes: LossCauses) -> Self {
-        let earlier_events = match options.recovers_gaps {
+    pub(super) fn new(connector: &SourceConnector, causes: LossCauses) -> Self {
+        let has_change_events = connector.change_events.is_some();
+        let earlier_events = match connector.recovery.recovers_gaps {
+            _ if has_change_events => MISSING_CHANGES,
             true => "its earlier rows are recovered automatically (offset.gap.strategy=recover)",
             false => {
                 "its earlier events are missing; to publish them, stop the connector and run \"walpost recover\""
@@ -63,6 +71,7 @@ impl TableLog {
             logged: Arc::default(),
             earlier_events,
             causes,
+            has_change_events,
         }
     }
 
@@ -85,7 +94,7 @@ impl TableLog {
         }
         self.logged().unpublished.extend(coverage.unpublished());
         let mut problems = coverage.problems();
-        if coverage.slot_exists() {
+        if coverage.slot_exists() && !self.has_change_events {
             self.note_causes(coverage, &problems);
         }
         let current = problems.iter().cloned().collect();
@@ -135,7 +144,9 @@ impl TableLog {
                 continue;
             }
             telemetry.late_table();
-            self.causes.add_late_table(&table.label, &[table.oid]);
+            if !self.has_change_events {
+                self.causes.add_late_table(&table.label, &[table.oid]);
+            }
             if !was_reported {
                 warn!(
                     "{} existed before it was added to the publication. Unless it had no events or only its \
@@ -156,15 +167,51 @@ impl TableLog {
 pub(super) async fn prepare(
     context: &Context,
     session: &Session,
+    with_snapshot: bool,
 ) -> Result<PublicationReport, Failure> {
     let (connector, horizon) = (&context.connector, &context.observers.horizon);
     let (report, mut coverage) = prepare_publication(session, connector, route_table).await?;
-    coverage.add_problem(postpone_recovery(session, connector, horizon).await?);
+    coverage.add_problems(postpone_recovery(session, connector, horizon).await?);
     let (log, telemetry) = (&context.table_log, &context.telemetry);
+    if with_snapshot && log.has_change_events {
+        // The snapshot has the rows of every table that the publication has by now.
+        coverage.forget_added_late();
+        let late = Catalog::new(session).late_tables(connector).await?;
+        log.logged().late = Some(late.iter().map(|it| (it.membership, it.oid)).collect());
+    }
     log.causes.recall();
     log.report(&coverage, telemetry);
     (log.report_late(session, &context.connector, &context.ownership, telemetry)).await?;
     Ok(report)
+}
+
+/// Warns of tables whose change events begin with this start although the publication already has them,
+/// usually because the lists were extended. `known` are the tables of the stored offset.
+pub(super) async fn report_newly_selected(
+    context: &Context,
+    session: &Session,
+    known: &OwnTables,
+) -> Result<(), Failure> {
+    let (log, own) = (&context.table_log, context.ownership.all());
+    let is_new =
+        |(oid, own): &(&u32, &Own)| matches!(own, Own::Table(..)) && !known.contains_key(oid);
+    let oids: Vec<u32> = own.iter().filter(is_new).map(|(oid, _)| *oid).collect();
+    // Debezium's offset names no tables.
+    if !log.has_change_events || known.is_empty() || oids.is_empty() {
+        return Ok(());
+    }
+    let catalog = Catalog::new(session);
+    let publication = catalog.publication_of(&context.connector).await?;
+    for table in catalog.tables(&oids).await? {
+        if publication.sender(&table).is_some() && log.logged().unpublished.insert(table.oid) {
+            warn!(
+                "{} was not selected in the last run. Unless it was created and published since, \
+                 {MISSING_CHANGES}",
+                table.label()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Detects renamed outbox tables while the connector runs, and adds tables that have begun to match.
@@ -224,8 +271,10 @@ impl PublicationCheck {
     async fn check(&self, session: &Session) -> Result<bool, Failure> {
         let (ownership, telemetry) = (&self.ownership, &self.telemetry);
         let connector = track_renames(session, &self.connector, ownership, telemetry).await?;
+        let identity_problems = set_identities(session, &connector).await?;
         let mut coverage = read_coverage(session, &connector, route_table).await?;
-        coverage.add_problem(postpone_recovery(session, &connector, &self.horizon).await?);
+        coverage.add_problems(identity_problems);
+        coverage.add_problems(postpone_recovery(session, &connector, &self.horizon).await?);
         let altered = coverage.alter_publication(session).await;
         self.log.report(&coverage, telemetry);
         altered?;

@@ -102,7 +102,7 @@ impl<'c> Attempt<'c> {
         recovery: &mut Recovery,
     ) -> Result<(CreatedSlot, Replication), Failure> {
         let context = &*self.context;
-        publication::prepare(context, &ready.session).await?;
+        publication::prepare(context, &ready.session, false).await?;
         ready.sampler.sample(&ready.session).await?;
         recovery.add_late_tables(&context.observers.horizon);
         ready

@@ -11,6 +11,7 @@ use super::heartbeat::HeartbeatTask;
 use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
+use super::publication::report_newly_selected;
 use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -18,8 +19,8 @@ use crate::config::OffsetStorage;
 use crate::config::internal::SourceConnector;
 use crate::observability::Awaited;
 use crate::offset::{
-    Decision, OffsetIdentity, OffsetStore, OwnTables, Policy, SlotFacts, SnapshotState,
-    StoredOffset, decide,
+    Decision, Mode, OffsetIdentity, OffsetStore, OwnTables, Policy, SlotFacts, SnapshotState,
+    StoredOffset, decide_in_mode,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::recovery::Recovery;
@@ -152,7 +153,11 @@ pub(super) async fn prepare(
         None => open_producer(context, learned)?,
     };
     let (ownership, telemetry) = (&context.ownership, &context.telemetry);
+    let known = ownership.all();
     let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
+    if start.streams() {
+        report_newly_selected(context, &session, &known).await?;
+    }
     slot_wait.stop_waiting();
     if connector.slot.failover && observed.failover == Some(false) {
         warn_slot_lacks_failover(&connector.slot.name);
@@ -230,6 +235,7 @@ async fn preflight_and_open_store(
             slot,
             &preflight.identity,
             &policy(context, learned),
+            Mode::of(connector),
         )
     })?;
     if matches!(context.worker.offsets, OffsetStorage::Topic(_))
@@ -345,8 +351,10 @@ async fn needs_publication_probe(
     let horizon = &facts.horizon;
     // A prepared slot that is older than its publication has no delivered event to continue from.
     let position = facts.stored.as_ref().and_then(|stored| stored.position);
-    let has_delivered =
-        position.and_then(ResumePoint::commit).is_some() || !horizon.samples.is_empty();
+    let has_delivered = match Mode::of(&context.connector) {
+        Mode::Outbox => position.and_then(ResumePoint::commit).is_some() || !horizon.samples.is_empty(),
+        Mode::ChangeEvents => position.is_some(),
+    };
     let has_failed = learned.lacked_publication && has_delivered;
     if has_failed || context.recover_once.is_some() || horizon.recovering.is_some() {
         return Ok(true);
@@ -364,6 +372,7 @@ fn prefer_invalidation_error(
     slot: Option<SlotState>,
     server: &ServerIdentity,
     policy: &Policy,
+    mode: Mode,
 ) -> Failure {
     let Some(slot) = slot.map(slot_facts).filter(SlotFacts::is_invalidated) else {
         return failure;
@@ -376,7 +385,7 @@ fn prefer_invalidation_error(
         snapshot: SnapshotState::None,
         tables: OwnTables::new(),
     });
-    match decide(stored.as_ref(), Some(&slot), &server_facts(server), policy) {
+    match decide_in_mode(stored.as_ref(), Some(&slot), &server_facts(server), policy, mode) {
         Decision::Stop(gap) => gap.caused_by(failure),
         _ => failure,
     }

@@ -14,7 +14,7 @@ use crate::common::error::Failure;
 use crate::postgres::{Session, is_refusal, sqlstate};
 
 /// Longer than the default `deadlock_timeout`, after which autovacuum yields its lock.
-const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '2s'";
+pub(super) const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '2s'";
 
 /// Short, because the application's statements queue behind a request for an exclusive lock.
 pub(super) const EXCLUSIVE_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
@@ -64,8 +64,8 @@ impl Coverage {
         self.problems.iter().chain(missing).cloned().collect()
     }
 
-    pub(crate) fn add_problem(&mut self, text: Option<String>) {
-        self.problems.extend(text);
+    pub(crate) fn add_problems(&mut self, texts: impl IntoIterator<Item = String>) {
+        self.problems.extend(texts);
     }
 
     pub(crate) fn unpublished(&self) -> &[u32] {
@@ -79,6 +79,10 @@ impl Coverage {
 
     pub(crate) fn added_late(&self) -> &[String] {
         &self.added_late
+    }
+
+    pub(crate) fn forget_added_late(&mut self) {
+        self.added_late.clear();
     }
 
     pub(crate) fn warnings(&self) -> &[String] {

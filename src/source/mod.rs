@@ -4,7 +4,9 @@
 //! topic, a Kafka client, a position that was not stored first.
 
 pub(crate) mod catalog;
+mod change_publication;
 mod change_snapshot;
+mod projection;
 mod coverage;
 mod holder;
 mod lock;
@@ -17,6 +19,7 @@ mod preflight;
 mod publication;
 mod publication_probe;
 mod relation;
+mod replica_identity;
 mod replication;
 pub mod row;
 mod server;
@@ -51,6 +54,7 @@ pub(crate) use preflight::{
 pub use publication::PublicationReport;
 pub(crate) use publication::prepare_publication;
 pub(crate) use publication_probe::slot_lacks_publication;
+pub(crate) use replica_identity::{set_identities, with_planned_identities};
 pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub(crate) use server::Server;
 pub(crate) use server::synchronous::SYNCHRONOUS_STANDBY;

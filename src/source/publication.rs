@@ -1,8 +1,10 @@
 //! Creating the publication, and the statements that change it.
 
 use super::catalog::{Catalog, Publication, Table, TableName};
+use super::change_publication::{Operations, comment_statement, is_left_out};
 use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
 use super::preflight::{RouteTable, coverage_at_start};
+use super::replica_identity::set_identities;
 use crate::common::error::Failure;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{Autocreate, InvalidOp};
@@ -30,6 +32,8 @@ pub(crate) async fn prepare_publication(
     connector: &SourceConnector,
     routing: RouteTable,
 ) -> Result<(PublicationReport, Coverage), Failure> {
+    // First, because an identity may be what lets a table into the publication.
+    let identity_problems = set_identities(session, connector).await?;
     let creation = match Catalog::new(session)
         .publication(&connector.publication.name)
         .await?
@@ -38,6 +42,7 @@ pub(crate) async fn prepare_publication(
         None => create_publication(session, connector).await?,
     };
     let mut coverage = coverage_at_start(session, connector, routing).await?;
+    coverage.add_problems(identity_problems);
     let changes = coverage.alter_publication(session).await?;
     let report = PublicationReport {
         created: creation.is_some(),
@@ -131,27 +136,8 @@ pub(super) fn create_statement(
     tables: &[Table],
 ) -> Result<String, Failure> {
     let name = identifier(&connector.publication.name);
-    let identities = identity_statements(connector, tables);
-    let mut options = Vec::new();
-    if identities.is_none() {
-        options.push(inserts_only(connector));
-    }
-    if connector.publication.via_partition_root {
-        options.push("publish_via_partition_root = true");
-    }
-    let with = match options.is_empty() {
-        true => String::new(),
-        false => format!(" WITH ({})", options.join(", ")),
-    };
-    // An include list expects tables, which an empty publication would not get later.
-    let (lists, has_messages) = (&connector.tables, connector.wants_messages());
-    let expects_tables = !(lists.tables.include.is_empty() && lists.schemas.include.is_empty());
-    let has_only_messages = has_messages && tables.is_empty() && !expects_tables;
-    if connector.publication.autocreate == Autocreate::NoTables || has_only_messages {
-        return Ok(format!("CREATE PUBLICATION {name}{with}"));
-    }
-    if tables.is_empty() {
-        let hint = match has_messages {
+    if tables.is_empty() && !may_be_empty(connector) {
+        let hint = match connector.decodes_messages() {
             true => {
                 "; for only logical messages, replace the include lists with table.exclude.list=.*"
             }
@@ -163,23 +149,45 @@ pub(super) fn create_statement(
             connector.database.dbname
         )));
     }
-    let members: Vec<String> = tables
-        .iter()
+    let has_tables = connector.publication.autocreate != Autocreate::NoTables;
+    let (publish, further) = if connector.change_events.is_some() {
+        let operations = Operations::for_new(connector, tables);
+        (Some(operations.option()), comment_statement(connector))
+    } else if let Some(identities) = identity_statements(connector, tables) {
+        let statements = format!("{EXCLUSIVE_LOCK_TIMEOUT}; {}", identities.join("; "));
+        (
+            None,
+            (has_tables && !identities.is_empty()).then_some(statements),
+        )
+    } else {
+        (Some(inserts_only(connector).to_owned()), None)
+    };
+    let mut options = Vec::from_iter(publish);
+    if connector.publication.via_partition_root {
+        options.push("publish_via_partition_root = true".to_owned());
+    }
+    let with = match options.is_empty() {
+        true => String::new(),
+        false => format!(" WITH ({})", options.join(", ")),
+    };
+    let members: Vec<String> = (tables.iter())
+        .filter(|table| has_tables && !is_left_out(connector, table))
         .map(|table| member(&table.name, table.has_children))
         .collect();
-    let create = format!(
-        "CREATE PUBLICATION {name} FOR TABLE {}{with}",
-        members.join(", ")
-    );
-    Ok(
-        match identities.filter(|statements| !statements.is_empty()) {
-            Some(statements) => format!(
-                "{create}; {EXCLUSIVE_LOCK_TIMEOUT}; {}",
-                statements.join("; ")
-            ),
-            None => create,
-        },
-    )
+    let members = match members.is_empty() {
+        true => String::new(),
+        false => format!(" FOR TABLE {}", members.join(", ")),
+    };
+    let further = further.map_or_else(String::new, |statements| format!("; {statements}"));
+    Ok(format!("CREATE PUBLICATION {name}{members}{with}{further}"))
+}
+
+/// Whether the publication may be created although no table matches. An include list expects tables.
+pub(super) fn may_be_empty(connector: &SourceConnector) -> bool {
+    let lists = &connector.tables;
+    let expects_tables = !(lists.tables.include.is_empty() && lists.schemas.include.is_empty());
+    connector.publication.autocreate == Autocreate::NoTables
+        || (connector.wants_messages() && !expects_tables)
 }
 
 /// `verb` is ADD or DROP.

@@ -7,7 +7,7 @@ use crate::postgres::literal;
 use crate::source::StartOptions;
 
 impl Catalog<'_> {
-    /// A value that changes with every table, schema and publication, and with the columns of `tables`.
+    /// A value that changes with every table, schema and publication, and with the columns and keys of `tables`.
     /// It costs the server far less than a [`Coverage`](crate::source::Coverage).
     pub(crate) async fn version(
         self,
@@ -15,6 +15,7 @@ impl Catalog<'_> {
     ) -> Result<String, Failure> {
         let tables = oid_array(tables);
         let columns = format!("pg_attribute WHERE attrelid = ANY ({tables}) AND attnum > 0");
+        let keys = format!("pg_index WHERE indrelid = ANY ({tables}) AND indisunique");
         let mut catalogs = vec![
             "pg_class WHERE relkind IN ('r', 'p', 'f') AND relpersistence <> 't'",
             "pg_namespace",
@@ -22,6 +23,7 @@ impl Catalog<'_> {
             "pg_publication",
             "pg_publication_rel",
             &columns,
+            &keys,
         ];
         if self.session.version().await? / 10_000 >= SCHEMAS_SINCE {
             catalogs.push("pg_publication_namespace");

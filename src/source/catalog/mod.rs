@@ -2,7 +2,8 @@
 //!
 //! Reading the model takes no lock on a user's table, so it never waits behind a migration. That rules
 //! out `pg_publication_tables`, `pg_partition_tree`, and `pg_get_expr` with a table; what they return is
-//! derived here. The exceptions are [`Catalog::row_filters`] and [`Catalog::may_have_missed_rows`].
+//! derived here. The exceptions are [`Catalog::row_filters`], [`Catalog::may_have_missed_rows`] and
+//! [`Catalog::storage`].
 
 pub(super) mod changes;
 mod deleted_rows;
@@ -11,6 +12,7 @@ mod late_tables;
 pub(crate) mod locked;
 mod publication;
 mod selection;
+mod storage;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -25,7 +27,8 @@ pub(crate) use changes::members_checksum;
 pub(crate) use late_tables::LateTable;
 pub(crate) use publication::{Member, Publication, SCHEMAS_SINCE};
 pub(super) use selection::Selection;
-pub(crate) use table::{Column, Table, TableName};
+pub(crate) use storage::Storage;
+pub(crate) use table::{Column, Key, Table, TableName};
 
 /// The fields that every [`Table`] has. The flag for a detach came with Postgres 14, hence `to_jsonb`.
 const LISTED: &str = "c.oid::bigint, ARRAY[n.nspname, c.relname] AS name, \
@@ -38,7 +41,8 @@ const LISTED: &str = "c.oid::bigint, ARRAY[n.nspname, c.relname] AS name, \
 /// The fields that the partitions of a described table have too. Each column of a partition key, also
 /// one in an expression, depends on its own table.
 const KEYS: &str = "c.relreplident AS identity, c.reltuples AS rows, \
-    ARRAY(SELECT to_json(k) FROM (SELECT indnkeyatts AS key_count, indisprimary AS is_primary, \
+    ARRAY(SELECT to_json(k) FROM (SELECT (SELECT relname FROM pg_class WHERE oid = indexrelid) AS name, \
+    indnkeyatts AS key_count, indisprimary AS is_primary, \
     indisreplident AS is_identity, indimmediate AS is_immediate, indisvalid AS is_valid, \
     indpred IS NOT NULL AS is_partial, ARRAY(SELECT coalesce((SELECT attname FROM pg_attribute \
     WHERE attrelid = indrelid AND attnum = number), '') FROM unnest(indkey) number) AS columns \
@@ -54,7 +58,7 @@ const DESCRIBED: &str = "true AS is_described, format('%I.%I', n.nspname, c.reln
     (has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')) IS TRUE AS may_select";
 
 const COLUMNS: &str = "ARRAY(SELECT to_json(a) FROM (SELECT attname AS name, atttypid::bigint AS type_oid, \
-    attgenerated <> '' AS generated, attgenerated = 's' AS stored, \
+    atttypmod AS type_modifier, attgenerated <> '' AS generated, attgenerated = 's' AS stored, \
     attnotnull OR typnotnull AS not_null, typoutput = 'oidout'::regproc AS is_oid, \
     CASE WHEN atthasdef AND attgenerated = '' THEN (SELECT pg_get_expr(adbin, 0) FROM pg_attrdef \
     WHERE adrelid = attrelid AND adnum = attnum) END AS default, \

@@ -25,6 +25,10 @@ pub(crate) struct Publication {
     pub(crate) exceptions: HashSet<u32>,
     pub(crate) via_root: bool,
     pub(crate) inserts: bool,
+    pub(crate) updates: bool,
+    pub(crate) deletes: bool,
+    pub(crate) truncates: bool,
+    pub(crate) comment: Option<String>,
     /// The value of `publish` that adds inserts to its operations.
     pub(crate) with_inserts: String,
     /// It publishes updates or deletes, for which its tables need a replica identity.
@@ -101,6 +105,12 @@ impl Publication {
         self.tables.get(&sender.oid).filter(|_| applies)
     }
 
+    /// The rows that name the table or an ancestor, whether or not Postgres applies their restrictions.
+    pub(crate) fn members_of<'p>(&'p self, table: &'p Table) -> impl Iterator<Item = &'p Member> {
+        let lineage = table.ancestors.iter().chain([&table.oid]);
+        lineage.filter_map(|oid| self.tables.get(oid))
+    }
+
     pub(crate) fn has_row_filter(&self, sender: &Table) -> bool {
         (self.restriction(sender)).is_some_and(|member| member.has_row_filter)
     }
@@ -126,6 +136,8 @@ impl Publication {
 /// `to_jsonb` reads the columns that older versions lack.
 const PUBLICATION: &str = "pubname AS name, p.xmin::text::bigint AS xid, \
     pg_has_role(pubowner, 'USAGE') AS owned, puballtables AS all_tables, pubviaroot AS via_root, \
+    obj_description(p.oid, 'pg_publication') AS comment, \
+    pubupdate AS updates, pubdelete AS deletes, pubtruncate AS truncates, \
     pubinsert AS inserts, pubupdate OR pubdelete AS needs_identity, \
     concat_ws(', ', 'insert', CASE WHEN pubupdate THEN 'update' END, CASE WHEN pubdelete THEN 'delete' END, \
     CASE WHEN pubtruncate THEN 'truncate' END) AS with_inserts, \

@@ -69,6 +69,7 @@ pub(crate) struct Table {
 pub(crate) struct Column {
     pub(crate) name: String,
     pub(crate) type_oid: u32,
+    pub(crate) type_modifier: i32,
     pub(crate) generated: bool,
     /// It is generated, and not virtual.
     pub(crate) stored: bool,
@@ -85,6 +86,7 @@ pub(crate) struct Column {
 /// A unique index.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Key {
+    pub(crate) name: String,
     /// An expression has an empty name. The columns of `INCLUDE` follow the first `key_count`.
     pub(crate) columns: Vec<String>,
     pub(crate) key_count: usize,
@@ -98,6 +100,11 @@ pub(crate) struct Key {
 }
 
 impl Key {
+    /// Its columns without those of `INCLUDE`.
+    pub(crate) fn key_columns(&self) -> impl Iterator<Item = &String> {
+        self.columns.iter().take(self.key_count)
+    }
+
     pub(crate) fn has(&self, column: &str) -> bool {
         self.columns.iter().any(|name| name == column)
     }
@@ -149,7 +156,7 @@ impl Table {
     }
 
     /// The index that a replica identity setting chooses.
-    fn identity_key(&self, setting: char) -> Option<&Key> {
+    pub(crate) fn identity_key(&self, setting: char) -> Option<&Key> {
         let is_chosen =
             |key: &&Key| (setting == 'd' && key.is_primary) || (setting == 'i' && key.is_identity);
         self.keys.iter().find(is_chosen)
@@ -157,25 +164,50 @@ impl Table {
 
     /// Whether the column is part of the replica identity under this setting.
     pub(crate) fn is_in_identity(&self, setting: char, column: &str) -> bool {
-        setting == 'f' || (self.identity_key(setting)).is_some_and(|key| key.has(column))
+        let has = |key: &Key| key.key_columns().any(|name| name == column);
+        setting == 'f' || self.identity_key(setting).is_some_and(has)
     }
 
     /// Whether it, or a present or future partition, has no usable replica identity: Postgres rejects
     /// updates and deletes once a publication publishes them.
     pub(crate) fn lacks_identity(&self) -> bool {
-        let is_strict = self.server_major >= STRICT_IDENTITY_SINCE;
-        self.with_partitions().any(|table| {
+        self.parts_without_identity(false).next().is_some()
+    }
+
+    /// The table and the partitions to which that applies. `publishes_generated`: the publication has
+    /// stored generated columns.
+    pub(crate) fn parts_without_identity(
+        &self,
+        publishes_generated: bool,
+    ) -> impl Iterator<Item = &Table> {
+        self.with_partitions().filter(move |table| {
             // A new partition inherits its parent's primary key, but not its setting.
             let setting = if table.partitioned {
                 'd'
             } else {
                 table.identity
             };
-            let key = table.identity_key(setting);
-            let mut generated = self.columns.iter().filter(|column| column.generated);
-            (setting != 'f' && !key.is_some_and(|key| key.is_immediate))
-                || (is_strict && generated.any(|it| table.is_in_identity(setting, &it.name)))
+            !self.accepts_identity(setting, table.identity_key(setting), publishes_generated)
         })
+    }
+
+    /// Whether Postgres can publish updates and deletes of the table, or of a partition, under this
+    /// setting and the index that it chooses.
+    pub(crate) fn accepts_identity(
+        &self,
+        setting: char,
+        key: Option<&Key>,
+        publishes_generated: bool,
+    ) -> bool {
+        let is_strict = self.server_major >= STRICT_IDENTITY_SINCE;
+        let mut unpublished = (self.columns.iter())
+            .filter(|it| is_strict && it.generated && !(it.stored && publishes_generated));
+        match setting {
+            'f' => unpublished.next().is_none(),
+            _ => {
+                key.is_some_and(|key| key.is_immediate && !unpublished.any(|it| key.has(&it.name)))
+            }
+        }
     }
 
     /// The statement that gives a table which [lacks an identity](Table::lacks_identity) one.

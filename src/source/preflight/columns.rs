@@ -17,6 +17,8 @@ pub(crate) type RouteTable = for<'c> fn(&'c SourceConnector, &str, &str) -> Tabl
 pub(crate) enum TableRouting<'c> {
     Routed(TableRouter<'c>),
     Filtered,
+    /// No router takes them, so they are change events.
+    ChangeEvents,
     /// No router takes them; holds the warning for the operator.
     Unrouted(String),
 }
@@ -38,6 +40,7 @@ impl<'a> Check<'a> {
             names.retain(|(schema, leaf)| connector.tables.takes_leaf(schema, leaf));
         }
         let mut routers: Vec<TableRouter<'a>> = Vec::new();
+        let mut has_change_events = false;
         for (schema, name) in &names {
             match (self.routing)(connector, schema, name) {
                 TableRouting::Routed(router) => {
@@ -48,10 +51,11 @@ impl<'a> Check<'a> {
                 TableRouting::Unrouted(warning) if table.listed_parent.is_none() => {
                     self.warnings.push(warning);
                 }
+                TableRouting::ChangeEvents => has_change_events = true,
                 TableRouting::Unrouted(_) | TableRouting::Filtered => {}
             }
         }
-        if !routers.is_empty() {
+        if !routers.is_empty() || has_change_events {
             self.routed.push(table.oid);
         }
         for router in &routers {

@@ -1,6 +1,7 @@
 //! Everything that `run` needs of the server, tried before anything is changed, with all problems
 //! reported at once and the statement that mends each.
 
+mod change_events;
 mod columns;
 mod publication;
 mod unpublishable;
@@ -10,14 +11,15 @@ use std::collections::HashSet;
 use super::catalog::{Catalog, Table};
 use super::coverage::{Coverage, PublicationChange};
 use super::outboxes::OutboxTable;
+use super::publication::may_be_empty;
 use super::replication::{Foreign, Replication};
 use super::server::{Server, UNMANAGED};
 use super::slot::{ReplicationSlot, SlotState};
 use super::snapshot::is_read_with_parent;
 use crate::common::check_result::Outcome;
 use crate::common::error::Failure;
+use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::config::{Autocreate, SnapshotMode};
 use crate::postgres::{ServerIdentity, Session, number};
 pub(crate) use columns::{RouteTable, TableRouter, TableRouting};
 
@@ -160,7 +162,7 @@ struct Check<'a> {
     table_problems: Vec<(u32, Severity, String)>,
     /// Problems of individual tables with which the connector runs.
     isolated: Vec<String>,
-    /// Tables whose rows a router takes.
+    /// Tables whose rows become events.
     routed: Vec<u32>,
     /// See [`Coverage::unpublished`].
     unpublished: Vec<u32>,
@@ -173,6 +175,8 @@ struct Check<'a> {
     has_backlog: bool,
     /// The connector has started: it creates no publication and removes no table any more.
     streaming: bool,
+    /// Nothing has been changed yet, so planned replica identities count as set.
+    is_before_changes: bool,
 }
 
 /// What the problem of a table means when there is no slot yet, or no other table works.
@@ -206,6 +210,7 @@ impl<'a> Check<'a> {
             notes: Vec::new(),
             has_backlog: false,
             streaming: false,
+            is_before_changes: false,
         }
     }
 
@@ -251,7 +256,8 @@ impl<'a> Check<'a> {
     /// Checks the connector's tables and their publication; having no table is a problem.
     async fn tables(&mut self) -> Result<Vec<Table>, Failure> {
         let catalog = Catalog::new(self.session);
-        let (selection, tables) = catalog.own_tables(&self.connector.tables).await?;
+        let (selection, mut tables) = catalog.own_tables(&self.connector.tables).await?;
+        self.plan_identities(&mut tables).await?;
         let settings = &self.connector.publication;
         let publication = catalog.publication(&settings.name).await?;
         let unpublishable = self
@@ -287,7 +293,7 @@ impl<'a> Check<'a> {
             .state()
             .await?;
         self.slot(slot.as_ref()).await?;
-        self.has_backlog = slot.is_some();
+        (self.has_backlog, self.is_before_changes) = (slot.is_some(), true);
         let tables = self.tables().await?;
         for table in &self.connector.tables.renamed {
             self.notes.push(format!(
@@ -412,23 +418,27 @@ impl<'a> Check<'a> {
 
     /// No table matches: show those that look as if they were meant.
     async fn no_tables(&mut self, unpublishable: Option<String>) -> Result<(), Failure> {
-        let needless = self.connector.publication.autocreate == Autocreate::NoTables
-            || self.connector.wants_messages();
+        let needless = may_be_empty(self.connector) || self.connector.decodes_messages();
         if needless && self.streaming {
             return Ok(());
         }
         let found = OutboxTable::find_all(self.session).await?;
         let found: Vec<String> = found.iter().take(20).map(OutboxTable::label).collect();
-        let hint = if found.is_empty() {
+        let hint = if self.connector.change_events.is_some() {
+            "its expressions must match the whole of schema.table".to_owned()
+        } else if found.is_empty() {
             "none of its tables has the columns of an outbox".to_owned()
         } else {
             format!("these look like an outbox: {}", found.join(", "))
         };
+        let database = &self.connector.database.dbname;
         let text = unpublishable.unwrap_or_else(|| {
-            format!(
-                "no table of database {:?} matches table.include.list; {hint}",
-                self.connector.database.dbname
-            )
+            match self.connector.change_events.is_some() && may_be_empty(self.connector) {
+                true => format!("database {database:?} has no selected table yet"),
+                false => {
+                    format!("no table of database {database:?} matches table.include.list; {hint}")
+                }
+            }
         });
         if needless {
             self.notes.push(text);

@@ -9,11 +9,13 @@ use crate::config::Autocreate;
 use crate::postgres::identifier;
 use crate::source::ReplicationSlot;
 use crate::source::catalog::{Catalog, Publication, Table, TableName};
+use crate::source::change_publication::takes_every_table;
 use crate::source::coverage::{MissingTable, PublicationChange};
 use crate::source::publication::{
-    alter_statement, create_statement, identity_statements, inserts_only, needs_updates,
-    verify_mode,
+    alter_statement, create_statement, identity_statements, inserts_only, may_be_empty,
+    needs_updates, verify_mode,
 };
+use crate::source::replica_identity::lacks_identity;
 
 const NEEDS_IDENTITY: &str = "first give it a primary key as its replica identity, or let the \
     publication publish only inserts; otherwise Postgres will reject its updates and deletes";
@@ -40,6 +42,9 @@ impl Check<'_> {
         let settings = &self.connector.publication;
         let Some(state) = state else {
             self.can_create(tables).await?;
+            if self.connector.change_events.is_some() {
+                self.new_for_change_events(tables);
+            }
             if settings.autocreate != Autocreate::NoTables {
                 for table in tables {
                     let routers = self.routers(table, settings.via_partition_root);
@@ -49,7 +54,10 @@ impl Check<'_> {
             return Ok(());
         };
         let existing = self.existing(state, tables).await?;
-        if !existing.state.inserts {
+        if self.connector.change_events.is_some() {
+            self.existing_for_change_events(&existing.state, tables, existing.in_use)
+                .await?;
+        } else if !existing.state.inserts {
             self.without_inserts(&existing);
             let sent = tables
                 .iter()
@@ -59,7 +67,7 @@ impl Check<'_> {
         if existing.state.all_tables {
             self.notes.push(format!(
                 "publication \"{}\" is FOR ALL TABLES: every change of the database is sent and \
-                 all but the outbox discarded",
+                 those of other tables discarded",
                 settings.name
             ));
         }
@@ -84,7 +92,8 @@ impl Check<'_> {
             // A publication without our tables may be another subscriber's. With a row filter it may be
             // one of several shards, each of which would publish all rows of an added table.
             Autocreate::AllTables => {
-                (in_use || (self.has_backlog && !self.tables_are_optional()))
+                let is_ours = in_use || takes_every_table(self.connector, &state);
+                (is_ours || (self.has_backlog && !self.tables_are_optional()))
                     && !settings.tolerate_mismatch
                     && !is_filtered
             }
@@ -112,7 +121,7 @@ impl Check<'_> {
 
     /// Whether the connector is useful without any table.
     fn tables_are_optional(&self) -> bool {
-        self.connector.wants_messages()
+        self.connector.decodes_messages()
             || self.connector.publication.autocreate == Autocreate::NoTables
     }
 
@@ -130,7 +139,12 @@ impl Check<'_> {
             identifier(name),
             existing.state.with_inserts
         );
-        match self.unless_accepted(text, existing.in_use) {
+        self.mismatch(text, existing.in_use);
+    }
+
+    /// Reports a mismatch of the whole publication.
+    pub(super) fn mismatch(&mut self, text: String, in_use: bool) {
+        match self.unless_accepted(text, in_use) {
             Some((Severity::Tolerated, text)) => self.isolated.push(text),
             Some((_, text)) => self.problem(text),
             None => {}
@@ -138,7 +152,11 @@ impl Check<'_> {
     }
 
     /// What keeps the publication from delivering is a problem, unless the configuration accepts it.
-    fn unless_accepted(&mut self, text: String, in_use: bool) -> Option<(Severity, String)> {
+    pub(super) fn unless_accepted(
+        &mut self,
+        text: String,
+        in_use: bool,
+    ) -> Option<(Severity, String)> {
         if self.connector.publication.tolerate_mismatch {
             self.warnings.push(format!(
                 "{text}; continuing because publication.mismatch.strategy=warn"
@@ -147,7 +165,7 @@ impl Check<'_> {
             return Some((Severity::Fatal, text));
         } else if in_use {
             return Some((Severity::Tolerated, text));
-        } else if self.connector.wants_messages() {
+        } else if self.connector.decodes_messages() {
             self.notes.push(text);
         } else {
             self.warnings.push(text);
@@ -160,14 +178,21 @@ impl Check<'_> {
         self.add_problems(table, problem.into_iter().collect());
     }
 
+    /// Without lists, the publication chooses the tables.
+    pub(super) fn lets_publication_choose(&self, state: &Publication) -> bool {
+        !self.connector.tables.has_lists()
+            && self.connector.publication.autocreate != Autocreate::Filtered
+            && !takes_every_table(self.connector, state)
+    }
+
     /// One table of ours in an existing publication.
     fn table(&mut self, table: &Table, existing: &Existing) {
         let state = &existing.state;
         let mode = self.connector.publication.autocreate;
         let senders = table.published_as(state.via_root);
         let entry = state.sender(table);
-        if entry.is_none() && !self.connector.tables.has_lists() && mode != Autocreate::Filtered {
-            return; // Without lists, the publication chooses the tables.
+        if entry.is_none() && self.lets_publication_choose(state) {
+            return;
         }
         let mut unfit = Vec::new();
         if entry.is_some() || existing.extensible {
@@ -184,7 +209,12 @@ impl Check<'_> {
         if !missing.is_empty() {
             self.unpublished.push(table.oid);
         }
-        if unfit.is_empty() {
+        let breaks_writes = self.connector.change_events.is_some()
+            && state.needs_identity
+            && lacks_identity(table, state);
+        if unfit.is_empty() && breaks_writes {
+            self.without_identity(table, state, missing.is_empty(), existing.in_use);
+        } else if unfit.is_empty() {
             self.addition(table, &missing, existing);
         } else if entry.is_some() || mode == Autocreate::Filtered {
             self.add_problems(table, unfit);
@@ -218,7 +248,10 @@ impl Check<'_> {
         let statement = alter_statement(&settings.name, "ADD", &table.name, table.has_children);
         let may_alter = state.owned && table.owned;
         let at_start = settings.autocreate == Autocreate::Filtered && !self.streaming;
-        let keyless = state.needs_identity && table.lacks_identity();
+        // With change events, only tables that need no safeguard get here.
+        let keyless = self.connector.change_events.is_none()
+            && state.needs_identity
+            && table.lacks_identity();
         let may_narrow =
             at_start && existing.other_reader.is_none() && !needs_updates(self.connector);
         let narrow = may_narrow.then(|| {
@@ -343,7 +376,8 @@ impl Check<'_> {
     }
 
     fn table_notes(&mut self, table: &Table, entry: Option<&Table>, existing: &Existing) {
-        let (state, keyless) = (&existing.state, table.lacks_identity());
+        let state = &existing.state;
+        let keyless = self.connector.change_events.is_none() && table.lacks_identity();
         if let Some(filter) = entry.and_then(|entry| existing.row_filters.get(&entry.oid)) {
             // The expression is the operator's own text, from the catalog.
             self.notes.push(format!(
@@ -383,7 +417,7 @@ impl Check<'_> {
 
     /// Whether the publication can be created, as far as rights can be read.
     async fn can_create(&mut self, tables: &[Table]) -> Result<(), Failure> {
-        if tables.is_empty() && !self.tables_are_optional() {
+        if tables.is_empty() && !self.tables_are_optional() && !may_be_empty(self.connector) {
             return Ok(()); // said already
         }
         let statement = match create_statement(self.connector, tables) {
@@ -414,7 +448,8 @@ impl Check<'_> {
             .collect();
         if row.get(0) == Some("t") && foreign.is_empty() {
             self.notes.push(format!("will run: {statement}"));
-            if needs_updates(self.connector)
+            if self.connector.change_events.is_none()
+                && needs_updates(self.connector)
                 && identity_statements(self.connector, tables).is_none()
             {
                 self.advice.push(format!(

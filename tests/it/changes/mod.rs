@@ -1,6 +1,14 @@
 //! Change events: `change.events=true`.
 
 mod delivery;
+mod dry_run;
+mod init;
+mod publication;
+mod records;
+mod status;
+mod switch;
+mod takeover;
+mod transforms;
 
 use serde_json::Value;
 

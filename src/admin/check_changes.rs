@@ -1,0 +1,235 @@
+//! The part of `walpost check` that finds what would surprise the consumers of change events.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use crate::common::check_result::{Checks, Outcome, Subject};
+use crate::common::error::Failure;
+use crate::config::internal::{SourceConnector, TransformKind};
+use crate::config::{ChangeTransform, SnapshotMode};
+use crate::outbox::{ChangeColumns, fixed_change_topic, route_table};
+use crate::postgres::Session;
+use crate::postgres::row::Column;
+use crate::source::catalog::{Publication, Storage, Table, TableName};
+use crate::source::row::Relation;
+use crate::source::{Catalog, ReplicationSlot, TableRouting, with_planned_identities};
+
+const MEGABYTE: u64 = 1024 * 1024;
+
+/// How many tables a finding names.
+const NAMED_TABLES: usize = 20;
+
+/// Returns the topics of the change events.
+pub(super) async fn check_change_events(
+    session: &Session,
+    connector: &SourceConnector,
+    checks: &mut Checks,
+) -> Result<BTreeSet<String>, Failure> {
+    let catalog = Catalog::new(session);
+    let publication = catalog.publication_of(connector).await?;
+    let tables = with_planned_identities(session, connector).await?;
+    let oids = (tables.iter().flat_map(Table::with_partitions)).map(|table| table.oid);
+    let storage = catalog.storage(oids.collect::<Vec<_>>()).await?;
+    let (mut topics, mut found) = (BTreeSet::new(), BTreeMap::<Surprise, Vec<String>>::new());
+    for table in &tables {
+        let names = sent_names(connector, table, &publication);
+        let Some(name) = names.first() else { continue };
+        topics.extend(
+            names
+                .iter()
+                .filter_map(|it| fixed_change_topic(connector, &it.0, &it.1)),
+        );
+        let relation = relation(table, name, &publication);
+        let facts = catalog.facts_for(&relation, true).await?;
+        let Some(columns) = ChangeColumns::of(connector, &relation, &facts) else {
+            continue;
+        };
+        for (surprise, names) in surprises(connector, table, &columns, &storage) {
+            let entry = match names.is_empty() {
+                true => table.label(),
+                false => format!("{} ({})", table.label(), names.join(", ")),
+            };
+            found.entry(surprise).or_default().push(entry);
+        }
+    }
+    for (surprise, tables) in found {
+        checks.add(Subject::Records, surprise.outcome(tables));
+    }
+    let bytes = storage.values().map(|it| it.bytes + it.toast_bytes).sum();
+    if let Some(outcome) = snapshot_size(session, connector, bytes).await? {
+        checks.add(Subject::WalRetention, outcome);
+    }
+    Ok(topics)
+}
+
+/// The names under which rows of the table become change events.
+fn sent_names(
+    connector: &SourceConnector,
+    table: &Table,
+    publication: &Publication,
+) -> Vec<TableName> {
+    let filter = &connector.tables;
+    let mut names = vec![table.configured_name(filter)];
+    if table.partitioned && !publication.via_root {
+        names = table.leaves().map(|leaf| leaf.name.clone()).collect();
+        names.retain(|(schema, leaf)| filter.takes_leaf(schema, leaf));
+    }
+    names.retain(|it| {
+        matches!(
+            route_table(connector, &it.0, &it.1),
+            TableRouting::ChangeEvents
+        )
+    });
+    names
+}
+
+/// The table as the stream would describe it, without type modifiers.
+fn relation(table: &Table, name: &TableName, publication: &Publication) -> Relation {
+    let columns = publication.columns(table).into_iter().map(|column| Column {
+        name: column.name.clone(),
+        key: table.is_in_identity(table.identity, &column.name),
+        type_oid: column.type_oid,
+        type_modifier: -1,
+    });
+    Relation {
+        oid: table.oid,
+        schema: name.0.clone(),
+        table: name.1.clone(),
+        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
+        columns: columns.collect(),
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Surprise {
+    NoKey,
+    KeyOutsideIdentity,
+    UnknownType,
+    Placeholder,
+    /// The table has rows, but no value is stored out of line.
+    FuturePlaceholder,
+}
+
+/// Each with the columns that cause it.
+fn surprises<'c>(
+    connector: &SourceConnector,
+    table: &Table,
+    columns: &'c ChangeColumns,
+    storage: &HashMap<u32, Storage>,
+) -> Vec<(Surprise, Vec<&'c str>)> {
+    let routing = &connector.routing;
+    let parts = table.published_as(false);
+    let is_outside = |part: &Table, name: &str| !part.is_in_identity(part.identity, name);
+    let mut key: Vec<&str> = columns.key.iter().map(String::as_str).collect();
+    key.retain(|name| routing.delete_events && parts.iter().any(|part| is_outside(part, name)));
+    let files = || {
+        parts
+            .iter()
+            .filter_map(|part| Some((*part, storage.get(&part.oid)?)))
+    };
+    let mut toastable: Vec<&str> = columns.value.iter().map(String::as_str).collect();
+    toastable.retain(|name| {
+        let is_lost = |(part, files): (&Table, &Storage)| {
+            is_outside(part, name) && files.toastable.iter().any(|it| it == name)
+        };
+        routing.update_events && files().any(is_lost)
+    });
+    // An empty table shows nothing about its values.
+    let is_likely = files().any(|it| it.1.toast_bytes > 0) || files().all(|it| it.1.bytes == 0);
+    let placeholder = match is_likely {
+        true => Surprise::Placeholder,
+        false => Surprise::FuturePlaceholder,
+    };
+    let unknown = columns.unknown.iter().map(String::as_str).collect();
+    let mut found = vec![
+        (Surprise::KeyOutsideIdentity, key),
+        (Surprise::UnknownType, unknown),
+        (placeholder, toastable),
+    ];
+    found.retain(|(_, names)| !names.is_empty());
+    if columns.key.is_empty() {
+        found.push((Surprise::NoKey, Vec::new()));
+    }
+    if replaces_keys(connector) {
+        found.retain(|it| !matches!(it.0, Surprise::NoKey | Surprise::KeyOutsideIdentity));
+    }
+    found
+}
+
+/// Whether no record keeps the key of its table.
+fn replaces_keys(connector: &SourceConnector) -> bool {
+    connector.routing.transforms.iter().any(|it| {
+        it.predicate.is_none()
+            && matches!(
+                it.kind,
+                TransformKind::Change(ChangeTransform::ValueToKey(_))
+            )
+    })
+}
+
+impl Surprise {
+    fn outcome(self, mut tables: Vec<String>) -> Outcome {
+        const FULL: &str = "use REPLICA IDENTITY FULL, which writes more WAL";
+        if tables.len() > NAMED_TABLES {
+            let more = tables.split_off(NAMED_TABLES).len();
+            tables.push(format!("and {more} more"));
+        }
+        let tables = tables.join(", ");
+        Outcome::Warning(match self {
+            Self::NoKey => format!(
+                "the change events of {tables} have a null key, so they have no order across partitions, \
+                 and a compacted topic rejects them; add a primary key, or set message.key.columns"
+            ),
+            Self::KeyOutsideIdentity => format!(
+                "key columns are outside the replica identity in {tables}, so deletes and tombstones get \
+                 an invented key, such as 0 or \"\"; choose a key within the identity, or {FULL}"
+            ),
+            Self::UnknownType => format!(
+                "columns of unknown types are left out of the change events of {tables}; set \
+                 include.unknown.datatypes=true to publish them as bytes, or name them in \
+                 column.exclude.list"
+            ),
+            Self::Placeholder => format!(
+                "an update that leaves a TOAST value (above about 2 kB) unchanged has \
+                 unavailable.value.placeholder instead of it in {tables}, and compaction then discards \
+                 the real value; let consumers keep the previous value, or {FULL}"
+            ),
+            Self::FuturePlaceholder => {
+                return Outcome::Passed(format!(
+                    "no TOAST value (above about 2 kB) is stored in {tables}; an update that left one \
+                     unchanged would have unavailable.value.placeholder instead of it"
+                ));
+            }
+        })
+    }
+}
+
+/// `None` if a start takes no snapshot, or the slot's WAL has no limit. The WAL that is written during a
+/// snapshot cannot be known, so the size of the tables stands for its duration.
+async fn snapshot_size(
+    session: &Session,
+    connector: &SourceConnector,
+    bytes: u64,
+) -> Result<Option<Outcome>, Failure> {
+    const LIMIT: &str = "SELECT setting FROM pg_settings WHERE name = 'max_slot_wal_keep_size'";
+    let takes_snapshot = match connector.snapshot.mode {
+        SnapshotMode::NoData | SnapshotMode::InitialOnly => false,
+        SnapshotMode::Always => true,
+        SnapshotMode::Initial | SnapshotMode::WhenNeeded => {
+            let slot = ReplicationSlot::of(session, connector).state().await?;
+            slot.is_none()
+        }
+    };
+    let rows = session.rows("read max_slot_wal_keep_size", LIMIT).await?;
+    let limit = rows.first().and_then(|row| row.get(0)?.parse::<u64>().ok());
+    Ok(limit.filter(|_| takes_snapshot).map(|limit| {
+        let size = bytes.div_ceil(MEGABYTE);
+        let text = format!("the snapshot reads about {size} MB, and max_slot_wal_keep_size is {limit} MB");
+        match size > limit {
+            true => Outcome::Warning(format!(
+                "{text}; if the server writes more WAL than that during the snapshot, Postgres invalidates \
+                 the slot; raise the limit until the snapshot is complete, or start at a quiet time"
+            )),
+            false => Outcome::Passed(text),
+        }
+    }))
+}

@@ -1,0 +1,40 @@
+//! How large tables are, and which of their values Postgres can store out of line (TOAST).
+
+use std::collections::HashMap;
+
+use serde::Deserialize;
+
+use super::{Catalog, oid_array};
+use crate::common::error::Failure;
+
+/// The files of a table that holds rows.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Storage {
+    oid: u32,
+    pub(crate) bytes: u64,
+    pub(crate) toast_bytes: u64,
+    /// The columns whose values can be large enough to be stored out of line.
+    pub(crate) toastable: Vec<String>,
+}
+
+/// Only rows above about 2 kB are toasted, so a `char` or `varchar` of up to 500 characters does not count.
+const FIELDS: &str = "oid::bigint, coalesce(pg_relation_size(oid), 0) AS bytes, \
+    coalesce(pg_relation_size(nullif(reltoastrelid, 0)), 0) AS toast_bytes, \
+    ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND reltoastrelid <> 0 AND attnum > 0 \
+    AND attstorage IN ('x', 'e') AND NOT (atttypid IN (1042, 1043) AND atttypmod BETWEEN 0 AND 504)) AS toastable";
+
+impl Catalog<'_> {
+    /// By OID. Reading a size locks the table for a moment.
+    pub(crate) async fn storage(
+        self,
+        oids: impl IntoIterator<Item = u32>,
+    ) -> Result<HashMap<u32, Storage>, Failure> {
+        let sql = format!(
+            "SET LOCAL lock_timeout = '2s'; \
+             SELECT to_json(t) FROM (SELECT {FIELDS} FROM pg_class c WHERE oid = ANY ({})) t",
+            oid_array(oids)
+        );
+        let tables: Vec<Storage> = self.json("read the sizes of the tables", &sql).await?;
+        Ok(tables.into_iter().map(|table| (table.oid, table)).collect())
+    }
+}

@@ -1,0 +1,100 @@
+//! The operations and tables that a publication for change events has.
+
+use super::catalog::{Publication, Table};
+use crate::config::Autocreate;
+use crate::config::internal::SourceConnector;
+use crate::postgres::{identifier, literal};
+
+/// Marks a publication that was created for a connector without lists, in place of `FOR ALL TABLES`.
+/// Without the mark, somebody has chosen its tables, and adding others would disclose their rows.
+const EVERY_TABLE: &str = "walpost adds every table of this database";
+
+/// The values of a publication's option `publish`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Operations([bool; 4]);
+
+impl Operations {
+    const NAMES: [&str; 4] = ["insert", "update", "delete", "truncate"];
+
+    pub(super) fn of(it: &Publication) -> Self {
+        Self([it.inserts, it.updates, it.deletes, it.truncates])
+    }
+
+    /// Those that `skipped.operations` does not name.
+    pub(super) fn wanted(connector: &SourceConnector) -> Self {
+        let routing = &connector.routing;
+        Self([
+            routing.insert_events,
+            routing.update_events,
+            routing.delete_events,
+            routing.truncate_events,
+        ])
+    }
+
+    /// Those of a new publication. The delete and the create of a key change come from an update, so it has
+    /// updates, unless it could otherwise include a table without a replica identity.
+    pub(super) fn for_new(connector: &SourceConnector, tables: &[Table]) -> Self {
+        let Self([inserts, _, deletes, truncates]) = Self::wanted(connector);
+        let updates = needs_identity(connector) || !tables.iter().any(Table::lacks_identity);
+        Self([inserts, updates, deletes, truncates])
+    }
+
+    pub(super) fn has_updates(self) -> bool {
+        self.0[1]
+    }
+
+    pub(super) fn with(self, other: Self) -> Self {
+        Self(std::array::from_fn(|at| self.0[at] || other.0[at]))
+    }
+
+    pub(super) fn without(self, other: Self) -> Self {
+        Self(std::array::from_fn(|at| self.0[at] && !other.0[at]))
+    }
+
+    pub(super) fn names(self) -> Vec<&'static str> {
+        let names = Self::NAMES.into_iter().zip(self.0);
+        names
+            .filter_map(|(name, has)| has.then_some(name))
+            .collect()
+    }
+
+    /// The value of `skipped.operations` that leaves only these.
+    pub(super) fn as_skipped(self) -> String {
+        let codes = ["c", "u", "d", "t"].into_iter().zip(self.0);
+        let codes: Vec<_> = codes.filter(|it| !it.1).map(|it| it.0).collect();
+        codes.join(",")
+    }
+
+    pub(super) fn option(self) -> String {
+        format!("publish = '{}'", self.names().join(", "))
+    }
+}
+
+/// Whether the connector wants updates or deletes, for which a table needs a replica identity.
+pub(super) fn needs_identity(connector: &SourceConnector) -> bool {
+    connector.routing.update_events || connector.routing.delete_events
+}
+
+/// Whether a new publication must leave the table out, so that its updates and deletes keep working.
+pub(super) fn is_left_out(connector: &SourceConnector, table: &Table) -> bool {
+    connector.change_events.is_some() && needs_identity(connector) && table.lacks_identity()
+}
+
+fn selects_every_table(connector: &SourceConnector) -> bool {
+    connector.change_events.is_some()
+        && !connector.tables.has_lists()
+        && connector.publication.autocreate == Autocreate::AllTables
+}
+
+/// Whether every table of the database belongs into the publication.
+pub(super) fn takes_every_table(connector: &SourceConnector, publication: &Publication) -> bool {
+    selects_every_table(connector) && publication.comment.as_deref() == Some(EVERY_TABLE)
+}
+
+/// The statement after which a new publication [takes every table](takes_every_table), if it should.
+pub(super) fn comment_statement(connector: &SourceConnector) -> Option<String> {
+    selects_every_table(connector).then(|| {
+        let name = identifier(&connector.publication.name);
+        format!("COMMENT ON PUBLICATION {name} IS {}", literal(EVERY_TABLE))
+    })
+}

@@ -1,0 +1,189 @@
+//! What change events need of tables and their publication: every wanted operation, and a replica
+//! identity wherever updates or deletes are published.
+
+use super::{Check, Severity};
+use crate::common::error::Failure;
+use crate::config::Autocreate;
+use crate::postgres::identifier;
+use crate::source::catalog::{Catalog, Publication, Table};
+use crate::source::change_publication::{Operations, is_left_out, needs_identity};
+use crate::source::replica_identity::{Autoset, lacks_identity, may_reject_writes, remedy};
+
+impl Check<'_> {
+    /// Reports what `replica.identity.autoset.values` will do, and what it cannot.
+    pub(super) async fn plan_identities(&mut self, tables: &mut [Table]) -> Result<(), Failure> {
+        let Some(autoset) = Autoset::read(self.session, self.connector).await? else {
+            return Ok(());
+        };
+        for table in tables {
+            match autoset.plan(table) {
+                Ok(changes) if self.is_before_changes => {
+                    for change in changes {
+                        change.assume(table);
+                        self.notes.push(format!("will run: {}", change.statement));
+                    }
+                }
+                Ok(_) => {}
+                Err(text) => self.reject_table(table, text),
+            }
+        }
+        Ok(())
+    }
+
+    /// Without a slot nothing is lost yet. With one, an exit would only delay the other tables.
+    fn reject_table(&mut self, table: &Table, text: String) {
+        let severity = match self.has_backlog {
+            true => Severity::Tolerated,
+            false => Severity::Fatal,
+        };
+        self.table_problems.push((table.oid, severity, text));
+    }
+
+    /// For a publication that does not exist.
+    pub(super) fn new_for_change_events(&mut self, tables: &[Table]) {
+        let connector = self.connector;
+        self.key_changes(Operations::for_new(connector, tables));
+        if connector.publication.autocreate == Autocreate::NoTables {
+            return;
+        }
+        for table in tables.iter().filter(|table| is_left_out(connector, table)) {
+            self.reject_table(table, not_published(table, &Publication::default()));
+        }
+    }
+
+    /// For a table that lacks the identity which an existing publication needs.
+    pub(super) fn without_identity(
+        &mut self,
+        table: &Table,
+        publication: &Publication,
+        is_published: bool,
+        in_use: bool,
+    ) {
+        if is_published {
+            // No event is missing, and stopping would not make the statements work.
+            return self.warnings.push(format!(
+                "{} has no usable replica identity, so Postgres rejects its updates and deletes, which \
+                 publication \"{}\" publishes; {}",
+                subject(table),
+                publication.name,
+                remedy(table, publication)
+            ));
+        }
+        match self.unless_accepted(not_published(table, publication), in_use) {
+            Some((Severity::Fatal, text)) => self.reject_table(table, text),
+            Some((severity, text)) => self.table_problems.push((table.oid, severity, text)),
+            None => {}
+        }
+    }
+
+    /// For a publication that exists.
+    pub(super) async fn existing_for_change_events(
+        &mut self,
+        publication: &Publication,
+        tables: &[Table],
+        in_use: bool,
+    ) -> Result<(), Failure> {
+        let (name, published) = (&publication.name, Operations::of(publication));
+        let missing = Operations::wanted(self.connector).without(published);
+        if missing.names().is_empty() {
+            self.key_changes(published);
+        } else {
+            let delivered = Operations::wanted(self.connector).without(missing);
+            let text = format!(
+                "publication \"{name}\" does not publish {}, so those change events are missing; accept \
+                 that with skipped.operations={}, or {}",
+                missing.names().join(", "),
+                delivered.as_skipped(),
+                self.widening(publication, published.with(missing)).await?
+            );
+            self.mismatch(text, in_use);
+        }
+        let others = (tables.iter()).filter(|table| publication.sender(table).is_none());
+        let others: Vec<&Table> = others.collect();
+        if !others.is_empty() && self.lets_publication_choose(publication) {
+            self.warnings.push(format!(
+                "publication \"{name}\" does not contain {}, of which only a snapshot publishes rows; \
+                 name the wanted tables in table.include.list",
+                labels(&others)
+            ));
+        }
+        Ok(())
+    }
+
+    /// How to let the publication have these operations. There is no statement while it could make
+    /// statements of the application fail, also on tables that the connector does not select.
+    async fn widening(
+        &self,
+        publication: &Publication,
+        operations: Operations,
+    ) -> Result<String, Failure> {
+        let (name, option) = (identifier(&publication.name), operations.option());
+        let statement = format!("run: ALTER PUBLICATION {name} SET ({option})");
+        if publication.needs_identity || !needs_identity(self.connector) {
+            return Ok(statement);
+        }
+        if publication.all_tables || !publication.schemas.is_empty() {
+            let text = "replace it with a publication that names its tables, because Postgres would \
+                reject the updates and deletes of any new table without a replica identity";
+            return Ok(text.to_owned());
+        }
+        let mut oids: Vec<u32> = publication.tables.keys().copied().collect();
+        oids.sort_unstable();
+        let members = Catalog::new(self.session).tables(&oids).await?;
+        let harmed = (members.iter()).filter(|table| may_reject_writes(table, publication));
+        let harmed: Vec<&Table> = harmed.collect();
+        let Some(first) = harmed.first() else {
+            return Ok(statement);
+        };
+        let remedy = match lacks_identity(first, publication) {
+            true => remedy(first, publication),
+            false => "its identity must be in the column list, and have the row filter's columns"
+                .to_owned(),
+        };
+        Ok(format!(
+            "publish them once Postgres would not reject the updates and deletes of {}; for {}, {remedy}",
+            labels(&harmed),
+            first.label()
+        ))
+    }
+
+    fn key_changes(&mut self, published: Operations) {
+        if published.has_updates() {
+            return;
+        }
+        let text = format!(
+            "publication \"{}\" leaves out updates, so a change of a row's key gives no records",
+            self.connector.publication.name
+        );
+        match self.connector.routing.delete_events {
+            true => self.advice.push(text),
+            false => self.notes.push(text),
+        }
+    }
+}
+
+fn not_published(table: &Table, publication: &Publication) -> String {
+    format!(
+        "{} has no usable replica identity, so walpost does not publish it: Postgres would reject its \
+         updates and deletes; leave it out with table.include.list or table.exclude.list, or {}",
+        subject(table),
+        remedy(table, publication)
+    )
+}
+
+fn subject(table: &Table) -> String {
+    match table.partitioned {
+        true => format!("a present or future partition of {}", table.label()),
+        false => table.label(),
+    }
+}
+
+/// Names the first few tables.
+fn labels(tables: &[&Table]) -> String {
+    const NAMED: usize = 10;
+    let named: Vec<String> = tables.iter().take(NAMED).map(|it| it.label()).collect();
+    match tables.len() {
+        ..=NAMED => named.join(", "),
+        count => format!("{} and {} more", named.join(", "), count - NAMED),
+    }
+}

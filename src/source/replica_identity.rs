@@ -1,0 +1,338 @@
+//! The replica identities of tables with change events: what to advise, and what
+//! `replica.identity.autoset.values` sets. An identity is never set if Postgres would then reject updates
+//! or deletes, under any publication of the database.
+
+use tracing::info;
+
+use super::catalog::{Catalog, Key, Publication, Table};
+use super::change_publication::needs_identity;
+use super::coverage::{EXCLUSIVE_LOCK_TIMEOUT, LOCK_TIMEOUT};
+use super::slot::ReplicationSlot;
+use crate::common::error::Failure;
+use crate::config::ReplicaIdentity;
+use crate::config::internal::SourceConnector;
+use crate::postgres::{Session, identifier, is_refusal};
+
+/// An identity that a table or partition could have.
+#[derive(Clone, Copy)]
+struct Identity<'t> {
+    table: &'t Table,
+    /// `relreplident`.
+    setting: char,
+    key: Option<&'t Key>,
+}
+
+impl<'t> Identity<'t> {
+    fn new(table: &'t Table, setting: char) -> Self {
+        let key = table.identity_key(setting);
+        Self {
+            table,
+            setting,
+            key,
+        }
+    }
+
+    /// `None` if Postgres does not accept the index. `root` has the table's columns.
+    fn of_index(root: &Table, table: &'t Table, key: &'t Key) -> Option<Self> {
+        let is_required = |name: &String| root.column(name).is_some_and(|it| it.not_null);
+        let fits = key.is_immediate && key.is_valid && !key.is_partial;
+        (fits && key.key_columns().all(is_required)).then_some(Self {
+            table,
+            setting: 'i',
+            key: Some(key),
+        })
+    }
+
+    fn is_set(self) -> bool {
+        self.table.identity == self.setting
+            && (self.setting != 'i' || self.key.is_some_and(|key| key.is_identity))
+    }
+
+    fn is_usable(self, root: &Table, publication: &Publication) -> bool {
+        root.accepts_identity(self.setting, self.key, publication.generated_columns)
+    }
+
+    /// Why Postgres would reject updates and deletes under a publication that publishes them.
+    fn conflict(self, root: &Table, publication: &Publication) -> Option<&'static str> {
+        let is_full = self.setting == 'f';
+        if !self.is_usable(root, publication) {
+            return Some(match self.key {
+                None if !is_full => "no column would identify its rows",
+                Some(key) if !key.is_immediate => "its primary key is deferrable",
+                _ => "the identity would have a generated column that is not published",
+            });
+        }
+        let covers = |list: &Vec<String>| {
+            (self.key).is_some_and(|key| key.key_columns().all(|name| list.contains(name)))
+        };
+        publication.members_of(self.table).find_map(|member| {
+            if !member.column_list.as_ref().is_none_or(covers) {
+                Some("its column list would not cover the identity")
+            } else if member.has_row_filter && !is_full {
+                Some("its row filter may use columns outside the identity")
+            } else {
+                None
+            }
+        })
+    }
+
+    fn statement(self) -> String {
+        let clause = match (self.setting, self.key) {
+            ('i', Some(key)) => format!("USING INDEX {}", identifier(&key.name)),
+            ('d', _) => "DEFAULT".to_owned(),
+            ('f', _) => "FULL".to_owned(),
+            _ => "NOTHING".to_owned(),
+        };
+        let table = self.table.qualified();
+        format!("ALTER TABLE ONLY {table} REPLICA IDENTITY {clause}")
+    }
+}
+
+/// Whether Postgres may reject updates or deletes of the table if the publication publishes them.
+pub(super) fn may_reject_writes(table: &Table, publication: &Publication) -> bool {
+    let conflicts = |part: &Table| {
+        let identity = Identity::new(part, part.identity);
+        !part.partitioned && identity.conflict(table, publication).is_some()
+    };
+    lacks_identity(table, publication) || table.with_partitions().any(conflicts)
+}
+
+pub(super) fn lacks_identity(table: &Table, publication: &Publication) -> bool {
+    let mut parts = table.parts_without_identity(publication.generated_columns);
+    parts.next().is_some()
+}
+
+/// How to give an identity to a table that [lacks one](lacks_identity). Any statement comes last.
+pub(super) fn remedy(table: &Table, publication: &Publication) -> String {
+    let cheapest = |part: &Table| {
+        let indexes = (part.keys.iter()).filter_map(|key| Identity::of_index(table, part, key));
+        let mut identities = std::iter::once(Identity::new(part, 'd'))
+            .chain(indexes)
+            .chain([Identity::new(part, 'f')]);
+        let found = identities.find(|it| !part.partitioned && it.is_usable(table, publication))?;
+        Some((found.setting, found.statement()))
+    };
+    let parts = table.parts_without_identity(publication.generated_columns);
+    match parts.map(cheapest).collect::<Option<Vec<_>>>() {
+        Some(found) => {
+            let is_full = found.iter().any(|(setting, _)| *setting == 'f');
+            let statements: Vec<String> = found.into_iter().map(|(_, sql)| sql).collect();
+            let choice = match is_full {
+                true => {
+                    "give it a primary key as its identity, or, to log whole rows at the cost of more WAL, "
+                }
+                false => "",
+            };
+            format!("{choice}run: {}", statements.join("; "))
+        }
+        None if table.partitioned => {
+            "give it a primary key that is neither deferrable nor generated, \
+            because new partitions inherit no other identity, or select only its partitions"
+                .to_owned()
+        }
+        None => "give it a primary key that is neither deferrable nor generated".to_owned(),
+    }
+}
+
+/// An `ALTER TABLE` for a table or partition whose identity differs from the configured one.
+pub(super) struct IdentityChange {
+    pub(super) statement: String,
+    oid: u32,
+    /// Quoted for SQL.
+    table: String,
+    setting: char,
+    index: Option<String>,
+}
+
+impl IdentityChange {
+    /// Makes the model of a selected table what it will be after the statement.
+    pub(super) fn assume(&self, table: &mut Table) {
+        if table.oid == self.oid {
+            table.identity = self.setting;
+            for key in &mut table.keys {
+                key.is_identity = self.setting == 'i' && self.index.as_ref() == Some(&key.name);
+            }
+        }
+        for partition in &mut table.partitions {
+            self.assume(partition);
+        }
+    }
+}
+
+/// Finds the changes that `replica.identity.autoset.values` asks for.
+pub(super) struct Autoset<'c> {
+    connector: &'c SourceConnector,
+    /// Those that publish updates or deletes.
+    publications: Vec<Publication>,
+    /// The connector's publication, also if it does not exist yet.
+    own: Publication,
+}
+
+impl<'c> Autoset<'c> {
+    /// `None` if the property is not set.
+    pub(super) async fn read(
+        session: &Session,
+        connector: &'c SourceConnector,
+    ) -> Result<Option<Self>, Failure> {
+        if (connector.change_events.as_ref()).is_none_or(|it| it.identities.is_empty()) {
+            return Ok(None);
+        }
+        let catalog = Catalog::new(session);
+        let mut publications = catalog.publications(None).await?;
+        publications.retain(|publication| publication.needs_identity);
+        let mut own = catalog.publication_of(connector).await?;
+        own.name.clone_from(&connector.publication.name);
+        Ok(Some(Self {
+            connector,
+            publications,
+            own,
+        }))
+    }
+
+    /// The changes for a selected table and its partitions, or why none is made.
+    pub(super) fn plan(&self, root: &Table) -> Result<Vec<IdentityChange>, String> {
+        let plan_part = |table: &Table| {
+            self.plan_part(root, table).map_err(|reason| {
+                let label = table.label();
+                format!("replica.identity.autoset.values is not applied to {label}: {reason}")
+            })
+        };
+        let changes = root.with_partitions().map(plan_part);
+        changes.filter_map(Result::transpose).collect()
+    }
+
+    fn plan_part(&self, root: &Table, table: &Table) -> Result<Option<IdentityChange>, String> {
+        let Some(identity) = self.wanted(root, table)?.filter(|it| !it.is_set()) else {
+            return Ok(None);
+        };
+        let own = Some(&self.own).filter(|_| needs_identity(self.connector));
+        let others = self.publications.iter().filter(|it| it.includes(table));
+        // Postgres checks only the tables that hold rows.
+        for publication in others.chain(own).filter(|_| !table.partitioned) {
+            if let Some(reason) = identity.conflict(root, publication) {
+                return Err(format!(
+                    "Postgres would reject its updates and deletes under publication \"{}\", because \
+                     {reason}; choose another identity",
+                    publication.name
+                ));
+            }
+        }
+        let statement = identity.statement();
+        if !table.owned {
+            let user = &self.connector.database.user;
+            return Err(format!(
+                "role {user:?} does not own the table; as its owner, run: {statement}"
+            ));
+        }
+        Ok(Some(IdentityChange {
+            statement,
+            oid: table.oid,
+            table: table.qualified(),
+            setting: identity.setting,
+            index: identity.key.map(|key| key.name.clone()),
+        }))
+    }
+
+    /// A partition without an entry of its own follows its root.
+    fn wanted<'t>(&self, root: &Table, table: &'t Table) -> Result<Option<Identity<'t>>, String> {
+        let (entry, owner) = match self.entry(table)? {
+            None => (self.entry(root)?, root),
+            own => (own, table),
+        };
+        let name = match entry {
+            None => return Ok(None),
+            Some(ReplicaIdentity::Default) => return Ok(Some(Identity::new(table, 'd'))),
+            Some(ReplicaIdentity::Full) => return Ok(Some(Identity::new(table, 'f'))),
+            Some(ReplicaIdentity::Nothing) => return Ok(Some(Identity::new(table, 'n'))),
+            Some(ReplicaIdentity::Index(name)) => name,
+        };
+        // Debezium does not quote the name, so Postgres folds it.
+        let named = |name: &str| owner.keys.iter().find(|key| key.name == name);
+        let index = named(name).or_else(|| named(&name.to_lowercase()));
+        let is_it = |key: &&Key| {
+            index.is_some_and(|index| match owner.oid == table.oid {
+                true => key.name == index.name,
+                false => key.key_columns().eq(index.key_columns()),
+            })
+        };
+        let mut keys = table.keys.iter().filter(is_it);
+        let identity = keys.find_map(|key| Identity::of_index(root, table, key));
+        identity.map(Some).ok_or_else(|| {
+            format!(
+                "it has no valid index {name:?} that is unique, neither partial nor deferrable, and only \
+                 on NOT NULL columns"
+            )
+        })
+    }
+
+    fn entry(&self, table: &Table) -> Result<Option<&'c ReplicaIdentity>, String> {
+        let connector = self.connector;
+        let (schema, name) = connector.tables.known_as(&table.name.0, &table.name.1);
+        let label = format!("{schema}.{name}");
+        let entries = (connector.change_events.iter()).flat_map(|it| &it.identities);
+        let matching = entries.filter(|(pattern, _)| pattern.matches(&label));
+        let mut identities = matching.map(|(_, identity)| identity);
+        let first = identities.next();
+        match identities.all(|other| Some(other) == first) {
+            true => Ok(first),
+            false => Err("entries with different identities match it".to_owned()),
+        }
+    }
+}
+
+/// The selected tables as they will be after [`set_identities`].
+pub(crate) async fn with_planned_identities(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<Vec<Table>, Failure> {
+    let (_, mut tables) = Catalog::new(session).own_tables(&connector.tables).await?;
+    if let Some(autoset) = Autoset::read(session, connector).await? {
+        for table in &mut tables {
+            for change in autoset.plan(table).unwrap_or_default() {
+                change.assume(table);
+            }
+        }
+    }
+    Ok(tables)
+}
+
+/// Applies `replica.identity.autoset.values`, and returns why statements failed. The preflight check
+/// reports the changes that are not attempted.
+///
+/// # Errors
+/// The connection broke, or there is no slot yet and a statement failed.
+pub(crate) async fn set_identities(
+    session: &Session,
+    connector: &SourceConnector,
+) -> Result<Vec<String>, Failure> {
+    let Some(autoset) = Autoset::read(session, connector).await? else {
+        return Ok(Vec::new());
+    };
+    let slot = ReplicationSlot::of(session, connector).state().await?;
+    let (_, tables) = Catalog::new(session).own_tables(&connector.tables).await?;
+    let changes: Vec<_> = tables
+        .iter()
+        .flat_map(|it| autoset.plan(it))
+        .flatten()
+        .collect();
+    let mut problems = Vec::new();
+    for IdentityChange {
+        statement, table, ..
+    } in changes
+    {
+        // The weaker lock displaces autovacuum without blocking the application.
+        let sql = format!(
+            "{LOCK_TIMEOUT}; LOCK TABLE ONLY {table} IN SHARE UPDATE EXCLUSIVE MODE; \
+             {EXCLUSIVE_LOCK_TIMEOUT}; {statement}"
+        );
+        let attempt = format!("apply replica.identity.autoset.values with {statement}");
+        match session.run(&attempt, &sql).await {
+            Ok(()) => info!(statement, "changed a replica identity"),
+            Err(failure) if slot.is_some() && is_refusal(&failure) => {
+                problems.push(failure.to_string());
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(problems)
+}
