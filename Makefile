@@ -36,7 +36,7 @@ TEST = $(CARGO) test --profile $(PROFILE) --locked $(FEATURES)
 SABOTAGED = $(TEST) --features sabotage
 TORTURE = $(TEST) --test torture --
 UNIT_AND_INTEGRATION = @tests/run $(TEST) --
-export ROUNDS SEED FROM MODE BROKER_FAULTS RECOVERY EVERY SOAK_SECONDS
+export ROUNDS SEED FROM MODE DELIVERY JOBS BROKER_FAULTS RECOVERY EVERY SOAK_SECONDS
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
@@ -95,23 +95,26 @@ mutants-check: ## verify that every module of `make mutants` exists and has unit
 test-long: ## hours: 200 torture rounds per mode, the injected bugs, fuzzing and mutants
 	$(MAKE) torture ROUNDS=200
 	$(MAKE) torture ROUNDS=200 MODE=sink
+	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=at-least-once
+	$(MAKE) torture ROUNDS=200 MODE=changes DELIVERY=exactly-once
 	$(MAKE) torture MODE=reconcile
 	$(MAKE) torture-check
 	$(MAKE) torture-check MODE=sink
+	$(MAKE) torture-check MODE=changes
 	$(MAKE) fuzz FUZZ_SECONDS=60 mutants
 
-torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink or reconcile
+torture: ## ROUNDS rounds of random faults under load, then TAKEOVERS takeovers; also SEED, FROM, MODE=sink, changes or reconcile
 	$(INSTALL) torture_kafka faketime debezium pgbouncer
 	@$(if $(filter reconcile,$(MODE)),COMPARISONS=$(or $(ROUNDS),100) $(TEST) --test it -- \
 	    --include-ignored reconcile::read_model::what_only_moves,$(TORTURE))
 	@# The takeovers from Debezium concern only a full run of a source.
-	@$(if $(FROM)$(filter sink reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
+	@$(if $(FROM)$(filter sink changes reconcile,$(MODE))$(filter 0,$(TAKEOVERS)),,TAKEOVERS=$(or $(TAKEOVERS),5) $(TEST) --test it -- \
 	    --include-ignored --nocapture takeover::a_cluster takeover::a_killed)
 
 torture-check: ## verify that the tests detect injected bugs (ROUNDS for longer)
 	$(INSTALL) torture_kafka faketime
 	@$(SABOTAGED) --test torture -- check
-	@$(if $(filter sink,$(MODE)),,$(SABOTAGED) --test it -- --nocapture sabotage::)
+	@$(if $(filter sink changes,$(MODE)),,$(SABOTAGED) --test it -- --nocapture sabotage::)
 
 mutants: ## mutation tests of the modules behind the delivery guarantees (MUTANTS="--shard 0/4")
 	@CARGO=$(CARGO) nice tests/mutants/run $(FEATURES) $(MUTANTS)

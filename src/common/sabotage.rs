@@ -68,6 +68,14 @@ pub(crate) fn held() -> Option<Held> {
     HELD.lock().ok()?.take()
 }
 
+/// Drops the tombstone of a delete, or the create of a key change, from the records of a held row.
+pub(crate) fn without_last_record<T>(mut records: Vec<T>) -> Vec<T> {
+    if (records.len() == 2 && is("lose-tombstone")) || (records.len() == 3 && is("lose-create")) {
+        records.pop();
+    }
+    records
+}
+
 /// Gives out a position that Kafka has not acknowledged, each once.
 pub(crate) fn early(end: Option<ResumePoint>) -> Option<ResumePoint> {
     static LAST: AtomicU64 = AtomicU64::new(0);

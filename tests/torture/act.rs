@@ -4,6 +4,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::broker_faults::BrokerFault;
+use crate::changes::Changes;
 use crate::layout::Layout;
 use crate::plan::{Plan, Side};
 use crate::recovery::Recovering;
@@ -82,10 +83,18 @@ pub(crate) trait Act {
 }
 
 /// Opens act `number` as the settings and their seed have it.
-pub(crate) fn open(servers: &Servers, settings: &Settings, number: u64) -> Box<dyn Act> {
+pub(crate) fn open<'a>(
+    servers: &'a Servers,
+    settings: &Settings,
+    number: u64,
+) -> Box<dyn Act + 'a> {
     let seed = settings.seed;
     let promise = match settings.mode {
         Mode::Sink => return Box::new(Sink::open(servers, seed, number, &[])),
+        Mode::Changes => {
+            let promise = settings.delivery.unwrap_or(source::in_turn(number));
+            return Box::new(Changes::open(servers, (seed, number), promise, &[]));
+        }
         Mode::Source(promise) => promise,
         Mode::Both => source::in_turn(number),
     };

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use crate::act::Act;
+use crate::changes::Changes;
 use crate::effects::Versions;
 use crate::layout::{Layout, Table};
 use crate::plan::{Plan, Store};
@@ -16,8 +17,8 @@ use crate::support::checker::Promise::{AtLeastOnce, ExactlyOnce};
 use crate::support::checker::{Promise, Violation};
 use crate::{report, round, support};
 
-use Needs::{Faults, FaultsAndFile, LostSlot, Nothing, RejectedRequest};
-use Tried::{ReadModel, Topics};
+use Needs::{Faults, FaultsAndFile, Kills, LostSlot, Nothing, RejectedRequest};
+use Tried::{ChangeEvents, ReadModel, Topics};
 
 /// Tells the binary, if it was built for that, which promise to break.
 const VARIABLE: &str = "WALPOST_SABOTAGE";
@@ -38,6 +39,8 @@ enum Needs {
     /// And positions in a file. What keeps records from Kafka keeps a position in a topic from it as
     /// well, and only luck shows that it came too early; a file is there at once.
     FaultsAndFile,
+    /// Processes are killed under load.
+    Kills,
     /// A broker without state for the producer rejects one request and accepts the next.
     RejectedRequest,
     /// A recovery in every round, and no other fault.
@@ -51,12 +54,17 @@ enum Tried {
     Topics(Promise),
     /// The sink.
     ReadModel(Versions),
+    /// The source with `change.events=true`.
+    ChangeEvents(Promise),
 }
 
 impl Tried {
-    /// Read models are tried with `MODE=sink`, everything else without it.
     fn is_wanted(self, settings: &Settings) -> bool {
-        matches!(self, ReadModel(_)) == (settings.mode == Mode::Sink)
+        match self {
+            Topics(_) => matches!(settings.mode, Mode::Both | Mode::Source(_)),
+            ReadModel(_) => settings.mode == Mode::Sink,
+            ChangeEvents(_) => settings.mode == Mode::Changes,
+        }
     }
 }
 
@@ -103,6 +111,12 @@ const KINDS: &[(Tried, &str, Needs, &[Breach])] = &[
     ),
     // A version is not waited for.
     (ReadModel(Versions::Delta), "leap", Nothing, &[Reordered]),
+    (ChangeEvents(AtLeastOnce), "lose", Nothing, &[Lost]),
+    (ChangeEvents(AtLeastOnce), "reorder", Nothing, &[Reordered]),
+    (ChangeEvents(ExactlyOnce), "double", Faults, &[Repeated]),
+    // The first row of a topic after a restart lacks its last record.
+    (ChangeEvents(AtLeastOnce), "lose-tombstone", Kills, &[Lost]),
+    (ChangeEvents(ExactlyOnce), "lose-create", Kills, &[Lost]),
 ];
 
 /// First an honest walpost, in which nothing may be found, then each kind of sabotage.
@@ -124,6 +138,8 @@ pub(crate) fn every_breach_is_found(settings: &Settings) -> ExitCode {
         Topics(ExactlyOnce),
         ReadModel(Versions::None),
         ReadModel(Versions::Delta),
+        ChangeEvents(AtLeastOnce),
+        ChangeEvents(ExactlyOnce),
     ] {
         if !tried.is_wanted(settings) {
             continue;
@@ -167,7 +183,7 @@ fn look(
 ) -> Option<(u64, Vec<Violation>, String)> {
     let environment = [(VARIABLE, kind)];
     let seed = settings.seed;
-    let mut opened: Box<dyn Act> = match tried {
+    let mut opened: Box<dyn Act + '_> = match tried {
         Topics(promise) => {
             let store = match needs {
                 FaultsAndFile => Store::File,
@@ -192,6 +208,7 @@ fn look(
             };
             Box::new(Source::open(servers, seed, 0, setup, &environment))
         }
+        ChangeEvents(promise) => Box::new(Changes::open(servers, (seed, 0), promise, &environment)),
         ReadModel(versions) => Box::new(Sink::with(servers, (seed, 0), versions, 3, &environment)),
     };
     let act = opened.as_mut();
@@ -206,8 +223,8 @@ fn look(
         let mut plan = match (needs, tried) {
             (Nothing | LostSlot, _) => plan.calm(),
             (RejectedRequest, _) => plan.first_request_rejected(),
-            (_, Topics(_)) => plan.starved(),
-            (_, ReadModel(_)) => plan.killed(),
+            (Kills, _) | (_, ReadModel(_)) => plan.killed(),
+            (_, Topics(_) | ChangeEvents(_)) => plan.starved(),
         };
         act.adapt(&mut plan);
         round::run(act, servers, &plan);

@@ -1,6 +1,6 @@
 //! `make torture`: random faults under a random load, and after each round the comparison of what
-//! Kafka holds with what was committed, or of a read model with what Kafka holds (`MODE=sink`). With
-//! `check` or `soak`, see these modules.
+//! Kafka holds with what was committed, or of a read model with what Kafka holds (`MODE=sink`), or of
+//! change events with their tables (`MODE=changes`). With `check` or `soak`, see these modules.
 //!
 //! The seed fixes load and faults of every round. A round that fails is printed, with the command
 //! that runs it again.
@@ -18,6 +18,7 @@ mod support;
 mod act;
 mod broker_faults;
 mod brokers;
+mod changes;
 mod check;
 mod effects;
 mod group;
@@ -40,22 +41,20 @@ mod tally;
 mod topics;
 mod verification;
 
+use std::ops::Range;
 use std::process::{Command, ExitCode};
+use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use act::Act;
 use plan::Plan;
 use rustix::process::set_parent_process_death_signal;
-use settings::{Mode, Settings};
+use settings::Settings;
 use stage::Servers;
 use support::checker::{Breach, Violation};
 use support::cleanup;
 use tally::Tally;
-
-/// Rounds that share a database, topics and offsets.
-const SOURCE_ACT: u64 = 25;
-const SINK_ACT: u64 = 50;
 
 /// A longer recovery passes, but is shown with the logs: it may not be reproducible.
 const SLOW: Duration = Duration::from_secs(45);
@@ -124,35 +123,46 @@ fn tortured(settings: &Settings) -> ExitCode {
 
 /// Runs the rounds; the first that finds something ends it.
 fn torture(settings: &Settings) -> Result<Tally, String> {
-    let servers = Servers::start(settings.mode);
-    let mut tally = Tally::default();
-    let mut act: Option<Box<dyn Act>> = None;
-    let length = match settings.mode {
-        Mode::Sink => SINK_ACT,
-        _ => SOURCE_ACT,
+    let acts = settings.acts();
+    let jobs = settings.jobs.clamp(1, acts.len().max(1) as u64);
+    let (acts, tally) = (Mutex::new(acts.into_iter()), Mutex::default());
+    let job = || {
+        let servers = Servers::start(settings.mode);
+        std::iter::from_fn(|| acts.lock().unwrap().next())
+            .take_while(|_| !settings::STOP.load(Ordering::Relaxed))
+            .try_for_each(|rounds| play(&servers, settings, rounds, &tally))
+            .inspect_err(|_| settings::STOP.store(true, Ordering::Relaxed))
     };
-    let end = settings.from + settings.rounds;
-    for number in settings.from..end {
-        if settings::STOP.load(Ordering::Relaxed) {
-            println!("torture: stopped before round {number}");
-            break;
-        }
-        settings::ROUND.store(number, Ordering::Relaxed);
-        if number.is_multiple_of(length)
-            && let Some(over) = act.take()
-        {
-            over.close();
-        }
-        let act = act
-            .get_or_insert_with(|| act::open(&servers, settings, number / length))
-            .as_mut();
+    let reports: String = std::thread::scope(|scope| {
+        let jobs = Vec::from_iter((0..jobs).map(|_| scope.spawn(job)));
+        let results = jobs.into_iter().map(|job| job.join().unwrap());
+        results.filter_map(Result::err).collect()
+    });
+    match reports.is_empty() {
+        true => Ok(tally.into_inner().unwrap()),
+        false => Err(reports),
+    }
+}
+
+/// Plays the `rounds` of one act.
+fn play(
+    servers: &Servers,
+    settings: &Settings,
+    rounds: Range<u64>,
+    tally: &Mutex<Tally>,
+) -> Result<(), String> {
+    settings::ROUND.set(Some(rounds.start));
+    let mut opened = act::open(servers, settings, rounds.start / settings.mode.act_length());
+    let act = opened.as_mut();
+    for number in rounds.clone() {
+        settings::ROUND.set(Some(number));
         let mut plan = Plan::draw(settings.seed, number, act.side(), settings.broker_faults);
         act.adapt(&mut plan);
         let before = act.sums();
         let begun = Instant::now();
-        let recovery = round::run(act, &servers, &plan);
+        let recovery = round::run(act, servers, &plan);
         let mut found = act.findings().take();
-        if found.is_empty() && (number + 1 == end || (number + 1).is_multiple_of(length)) {
+        if found.is_empty() && number + 1 == rounds.end {
             found.extend(act.verify().and_then(Result::err));
             found.extend(act.findings().take());
         }
@@ -164,15 +174,18 @@ fn torture(settings: &Settings) -> Result<Tally, String> {
         }
         let after = act.sums();
         let came = (after.0 - before.0, after.1 - before.1);
+        let mut tally = tally.lock().unwrap();
         tally.add(&plan, begun.elapsed(), recovery, came);
-        if (number + 1).is_multiple_of(settings.every) {
+        if tally.rounds.is_multiple_of(settings.every) {
             println!("{tally}");
         }
+        if settings::STOP.load(Ordering::Relaxed) {
+            println!("torture: stopped after round {number}");
+            break;
+        }
     }
-    if let Some(act) = act {
-        act.close();
-    }
-    Ok(tally)
+    opened.close();
+    Ok(())
 }
 
 /// What a failed round shows.

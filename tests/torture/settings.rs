@@ -1,15 +1,19 @@
 //! What the caller asks for, and how a run is stopped.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::cell::Cell;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support::checker::Promise;
 
-/// Set by the first Ctrl-C; the second ends the process at once.
+/// Set by a failure, and by the first Ctrl-C; the second ends the process at once.
 pub(crate) static STOP: AtomicBool = AtomicBool::new(false);
 
-/// The round that is running.
-pub(crate) static ROUND: AtomicU64 = AtomicU64::new(0);
+thread_local! {
+    /// The round that this thread is playing.
+    pub(crate) static ROUND: Cell<Option<u64>> = const { Cell::new(None) };
+}
 
 /// What is tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,22 +23,35 @@ pub(crate) enum Mode {
     /// The source with one of them.
     Source(Promise),
     Sink,
+    /// A source with `change.events=true`.
+    Changes,
 }
 
 impl Mode {
-    const NAMES: [(Self, &str); 4] = [
+    const NAMES: [(Self, &str); 5] = [
         (Self::Both, "both"),
         (Self::Source(Promise::AtLeastOnce), "at-least-once"),
         (Self::Source(Promise::ExactlyOnce), "exactly-once"),
         (Self::Sink, "sink"),
+        (Self::Changes, "changes"),
     ];
 
     fn named(name: &str) -> Self {
         let known = Self::NAMES.into_iter().find(|(_, known)| *known == name);
         known.map_or_else(
-            || panic!("MODE is at-least-once, exactly-once, both or sink, not {name}"),
+            || panic!("MODE is at-least-once, exactly-once, both, sink or changes, not {name}"),
             |(mode, _)| mode,
         )
+    }
+
+    /// The number of rounds that share a database, topics and offsets.
+    pub(crate) fn act_length(self) -> u64 {
+        match self {
+            Self::Both | Self::Source(_) => 25,
+            Self::Sink => 50,
+            // Only the first round of an act can have an initial snapshot.
+            Self::Changes => 4,
+        }
     }
 
     fn name(self) -> &'static str {
@@ -63,6 +80,10 @@ pub(crate) struct Settings {
     pub(crate) rounds: u64,
     /// `MODE`: the source with both promises in turn, unless it says otherwise.
     pub(crate) mode: Mode,
+    /// `DELIVERY`: the promise of `MODE=changes`; otherwise both in turn.
+    pub(crate) delivery: Option<Promise>,
+    /// `JOBS`: how many acts run at a time, each on servers of its own. 1, or 4 with `MODE=changes`.
+    pub(crate) jobs: u64,
     /// `BROKER_FAULTS`: multiplies the frequency of a source's broker faults, 1.
     pub(crate) broker_faults: u64,
     /// `RECOVERY`: `always` or `never`; otherwise half of the acts.
@@ -77,11 +98,18 @@ impl Settings {
     /// Reads the environment, and has Ctrl-C and panics name the seed. There are `rounds` rounds unless
     /// `ROUNDS` says otherwise.
     pub(crate) fn from_environment(rounds: u64) -> Self {
+        let mode = text("MODE").map_or(Mode::Both, |name| Mode::named(&name));
         let settings = Self {
             seed: number("SEED").unwrap_or_else(|| fastrand::u64(..1 << 32)),
             from: number("FROM").unwrap_or(0),
             rounds: number("ROUNDS").unwrap_or(rounds),
-            mode: text("MODE").map_or(Mode::Both, |name| Mode::named(&name)),
+            mode,
+            delivery: text("DELIVERY").map(|name| match name.as_str() {
+                "at-least-once" => Promise::AtLeastOnce,
+                "exactly-once" => Promise::ExactlyOnce,
+                _ => panic!("DELIVERY is at-least-once or exactly-once, not {name}"),
+            }),
+            jobs: number("JOBS").unwrap_or(if mode == Mode::Changes { 4 } else { 1 }),
             broker_faults: number("BROKER_FAULTS").unwrap_or(1),
             recovery: match text("RECOVERY").as_deref() {
                 None => Recovery::Alternating,
@@ -96,11 +124,23 @@ impl Settings {
         let hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             hook(panic);
-            eprintln!("{}", again.again(ROUND.load(Ordering::Relaxed)));
+            STOP.store(true, Ordering::Relaxed);
+            match ROUND.get() {
+                Some(round) => eprintln!("{}", again.again(round)),
+                None => eprintln!("torture: seed {}", again.seed),
+            }
         }));
         let seed = settings.seed;
         std::thread::spawn(move || listen(seed));
         settings
+    }
+
+    /// The rounds to play, by act.
+    pub(crate) fn acts(&self) -> Vec<Range<u64>> {
+        let (length, end) = (self.mode.act_length(), self.from + self.rounds);
+        let acts = self.from / length..end.div_ceil(length);
+        acts.map(|act| self.from.max(act * length)..end.min((act + 1) * length))
+            .collect()
     }
 
     /// How to run `round` again.
@@ -109,6 +149,9 @@ impl Settings {
             Mode::Both => String::new(),
             mode => format!(" MODE={}", mode.name()),
         };
+        if let Some(promise) = self.delivery {
+            mode += &format!(" DELIVERY={}", Mode::Source(promise).name());
+        }
         if self.broker_faults != 1 {
             mode += &format!(" BROKER_FAULTS={}", self.broker_faults);
         }
@@ -117,14 +160,14 @@ impl Settings {
             Recovery::Always => " RECOVERY=always",
             Recovery::Never => " RECOVERY=never",
         };
+        let from = self.from.max(round - round % self.mode.act_length());
         format!(
             "torture: seed {seed}, round {round}; the same load and faults again:\n    \
              make torture SEED={seed} FROM={round} ROUNDS=1{mode}\n\
-             or with all rounds before it:\n    \
+             or with the earlier rounds on the same database:\n    \
              make torture SEED={seed} FROM={from} ROUNDS={rounds}{mode}",
             seed = self.seed,
-            from = self.from,
-            rounds = round + 1 - self.from.min(round)
+            rounds = round + 1 - from.min(round)
         )
     }
 }
@@ -146,10 +189,7 @@ fn listen(seed: u64) {
         .unwrap();
     runtime.block_on(async {
         while tokio::signal::ctrl_c().await.is_ok() {
-            eprintln!(
-                "torture: stopping in round {}; seed {seed}",
-                ROUND.load(Ordering::Relaxed)
-            );
+            eprintln!("torture: stopping; seed {seed}");
             if STOP.swap(true, Ordering::Relaxed) {
                 std::process::exit(130);
             }

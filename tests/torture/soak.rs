@@ -61,7 +61,7 @@ pub(crate) fn stays_flat(settings: &Settings) -> ExitCode {
     let (mut slices, mut worst) = (0, Duration::ZERO);
     while begun.elapsed() < length && !settings::STOP.load(Ordering::Relaxed) {
         let plan = Plan::steady(&mut generator(settings.seed, slices), slices);
-        settings::ROUND.store(slices, Ordering::Relaxed);
+        settings::ROUND.set(Some(slices));
         worst = worst.max(round::run(act, &servers, &plan));
         let found = act.findings().take();
         if !found.is_empty() {

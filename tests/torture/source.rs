@@ -495,15 +495,36 @@ impl Act for Source {
     }
 }
 
-/// The files of an act's walpost. Waits are short, so that what takes long is walpost.
+/// The files of an act's walpost.
 fn files(
     servers: &Servers,
     stage: &Stage,
     setup: Setup,
     offset_file: &Path,
 ) -> (Worker, Connector) {
+    let (worker, mut connector) =
+        common_files(servers, stage, (setup.promise, setup.store), offset_file);
+    if setup.recovering.is_some() {
+        connector = connector.set("offset.gap.strategy", "recover");
+    } else {
+        connector = streaming::with_messages(connector);
+    }
+    connector = verification::configure(setup.layout.configure(connector));
+    if setup.marks {
+        connector = marking::configure(connector);
+    }
+    (worker, connector)
+}
+
+/// What the files of all sources have. Waits are short, so that what takes long is walpost.
+pub(crate) fn common_files(
+    servers: &Servers,
+    stage: &Stage,
+    (promise, store): (Promise, Store),
+    offset_file: &Path,
+) -> (Worker, Connector) {
     let mut worker = stage.worker(servers);
-    if setup.store == Store::File {
+    if store == Store::File {
         worker = worker.positions_in(offset_file);
     }
     let postgres = servers.relay(Link::Postgres).port().to_string();
@@ -520,16 +541,7 @@ fn files(
         .set("topic.creation.default.partitions", "3")
         .set("topic.creation.default.replication.factor", "1")
         .set("producer.override.request.timeout.ms", "3000");
-    if setup.recovering.is_some() {
-        connector = connector.set("offset.gap.strategy", "recover");
-    } else {
-        connector = streaming::with_messages(connector);
-    }
-    connector = verification::configure(setup.layout.configure(connector));
-    if setup.marks {
-        connector = marking::configure(connector);
-    }
-    if setup.promise == Promise::ExactlyOnce {
+    if promise == Promise::ExactlyOnce {
         worker = worker.set("exactly.once.source.support", "enabled");
         // Small enough that large transactions are cut, with a position inside them.
         connector = connector

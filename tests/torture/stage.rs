@@ -40,8 +40,8 @@ pub(crate) struct Servers {
 
 impl Servers {
     pub(crate) fn start(mode: Mode) -> Self {
-        // The topics of a source move between two brokers.
-        let (kafka, to_kafka, gateways) = brokers::start(if mode == Mode::Sink { 1 } else { 2 });
+        let moves_topics = matches!(mode, Mode::Both | Mode::Source(_));
+        let (kafka, to_kafka, gateways) = brokers::start(if moves_topics { 2 } else { 1 });
         let postgres = Postgres::private(SETTINGS);
         Self {
             to_postgres: Relay::to(postgres.port()),
@@ -129,8 +129,20 @@ impl Stage {
         self.clock = Some(Clock::new());
     }
 
-    /// Starts so many walposts with the same files.
+    /// Starts so many walposts with the same files, and waits until they stream.
     pub(crate) fn start(
+        &mut self,
+        count: usize,
+        worker: &Worker,
+        connector: &Connector,
+        environment: &[(&str, &str)],
+    ) {
+        self.spawn(count, worker, connector, environment);
+        self.walposts.iter_mut().for_each(Walpost::wait_streaming);
+    }
+
+    /// As [`Stage::start`], without waiting.
+    pub(crate) fn spawn(
         &mut self,
         count: usize,
         worker: &Worker,
@@ -145,7 +157,6 @@ impl Stage {
                 Walpost::start_files(self.files.clone(), &environment).allowing_any_warning();
             self.walposts.push(walpost);
         }
-        self.walposts.iter_mut().for_each(Walpost::wait_streaming);
     }
 
     /// Replaces the content of the files, for processes that start from now on.

@@ -9,7 +9,7 @@ use crate::plan::Plan;
 /// What all rounds so far gave.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    rounds: u64,
+    pub(crate) rounds: u64,
     time: Duration,
     events: u64,
     repeats: u64,

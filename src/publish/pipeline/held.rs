@@ -9,7 +9,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
 use crate::deadletter::Letter;
-use crate::outbox::{Conversion, Item, Pending, Poison};
+use crate::outbox::{Conversion, Item, Op, Pending, Poison};
 use crate::publish::dead_letters::Unpublishable;
 use crate::source::row::Boundary;
 
@@ -31,6 +31,8 @@ pub(super) type HeldPart = (Record<'static>, Option<Box<Pending>>);
 pub(super) struct HeldRecord {
     /// Only a change event has more than one.
     parts: Vec<HeldPart>,
+    /// The operations of a change event's records.
+    pub(super) ops: Vec<Op>,
     origin: Origin,
     /// `false` for transaction metadata.
     is_event: bool,
@@ -44,6 +46,8 @@ pub(super) struct HeldRecord {
 impl Pipeline {
     /// Holds the records of an event until their topics and schema ids are known.
     pub(super) fn hold(&mut self, item: &Item<'_>, parts: Vec<HeldPart>, origin: Origin) {
+        #[cfg(feature = "sabotage")]
+        let parts = crate::common::sabotage::without_last_record(parts);
         let letter = self.poison.dead_letters.as_ref().map(|letters| {
             // The reason is not known yet.
             let trouble = Unpublishable::RejectedByKafka(String::new());
@@ -52,6 +56,7 @@ impl Pipeline {
         });
         self.held = Some(HeldRecord {
             parts,
+            ops: Vec::new(),
             origin,
             is_event: true,
             letter,
@@ -69,6 +74,7 @@ impl Pipeline {
             Ok(Conversion::Record(record, pending)) => {
                 self.held = Some(HeldRecord {
                     parts: vec![(record, pending)],
+                    ops: Vec::new(),
                     origin: Origin {
                         committed_us: Some(boundary.commit.time_us),
                         ..self.internal_origin()
@@ -173,7 +179,7 @@ impl Pipeline {
             prepared.and_then(|topics| sender.enqueue_all(&topics, records, origin, Now::read()));
         let is_enqueued = outcome.is_ok();
         match (outcome, held.letter) {
-            (Ok(()), _) => {}
+            (Ok(()), _) => sender.count_operations(held.ops),
             (Err(failure), _) if !self.poison.tolerates(&failure) => return Err(failure),
             (Err(failure), None) => report_skipped(&sender.telemetry, &failure),
             (Err(failure), Some((mut letter, raw_topic))) => {

@@ -18,6 +18,13 @@ impl Tail {
         std::mem::take(&mut self.records)
     }
 
+    /// As [`Tail::drain_to_end`], after waiting for the markers of the Kafka transactions that have records.
+    pub(crate) fn drain_to_high_watermark(&mut self) -> Vec<Record> {
+        self.wait_for_topics();
+        self.take_to_end(Isolation::Committed, Isolation::Uncommitted);
+        std::mem::take(&mut self.records)
+    }
+
     /// As [`Tail::drain_to_end`], and then the records behind those: of transactions that were open.
     pub(crate) fn drain_with_open_transactions(mut self) -> (Vec<Record>, Vec<Record>) {
         self.wait_for_topics();

@@ -1,0 +1,229 @@
+//! Compares the records of each key with the changes that triggers have recorded. The fold alone would miss a
+//! change that a later one overwrites, a duplicate, and a missing tombstone.
+
+use std::collections::{BTreeMap, HashSet};
+
+use serde_json::Value;
+
+use super::event::{self, Columns, Event, Key, Op, PLACEHOLDER};
+use super::tables::{BODY, TABLES};
+use crate::support::checker::{Breach, Findings};
+
+/// Returns the committed changes since the last call, for [`History::new`].
+pub(super) const TAKE: &str = "
+    with taken as (delete from history returning *)
+    select json_build_array(relation, old_row, new_row)::text, xid from taken order by seq";
+
+/// What a round may do besides delivering each change once.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Allowance {
+    /// The changes before the slot are only in a snapshot.
+    pub(super) has_snapshot: bool,
+    /// The snapshot may have started over. Each attempt repeats rows, and the changes before its LSN.
+    pub(super) repeats_snapshot: bool,
+    pub(super) repeats_changes: bool,
+}
+
+/// A record that a committed change calls for.
+#[derive(Debug)]
+struct Expected {
+    op: Op,
+    xid: i64,
+    after: Columns,
+    other_key: Option<Value>,
+    keeps_body: bool,
+}
+
+/// The expected records of each key, in order.
+pub(super) struct History(BTreeMap<Key, Vec<Expected>>);
+
+type Verdict<T> = Result<T, (Breach, String)>;
+
+impl History {
+    pub(super) fn new(changes: &[(String, i64)]) -> Self {
+        let mut history = Self(BTreeMap::new());
+        for (json, xid) in changes {
+            let [table, old, new]: [Value; 3] = serde_json::from_str(json).unwrap();
+            let table = event::table_index(table.as_str().unwrap());
+            history.add(table, *xid, event::columns(old), event::columns(new));
+        }
+        history
+    }
+
+    fn add(&mut self, table: usize, xid: i64, old: Option<Columns>, new: Option<Columns>) {
+        let key = |row: &Option<Columns>| Some(event::key_of(TABLES[table], row.as_ref()?));
+        let (old_key, new_key) = (key(&old), key(&new));
+        let keeps_body =
+            (old.as_ref().zip(new.as_ref())).is_some_and(|it| it.0[BODY] == it.1[BODY]);
+        let mut expect = |op, key: &Option<Value>, other_key: &Option<Value>, after| {
+            let key = key.as_ref().map(Value::to_string).unwrap_or_default();
+            self.0.entry((table, key)).or_default().push(Expected {
+                op,
+                xid,
+                after,
+                other_key: other_key.clone(),
+                keeps_body,
+            });
+        };
+        if old_key.is_some() && old_key != new_key {
+            expect(Op::Delete, &old_key, &new_key, Columns::new());
+            expect(Op::Tombstone, &old_key, &new_key, Columns::new());
+        }
+        match new {
+            Some(new) if old_key == new_key => expect(Op::Update, &new_key, &None, new),
+            Some(new) => expect(Op::Create, &new_key, &old_key, new),
+            None if old.is_none() => expect(Op::Truncate, &None, &None, Columns::new()),
+            None => {}
+        }
+    }
+
+    /// Judges the records of a round, and returns the number of allowed duplicates.
+    pub(super) fn compare(
+        &self,
+        events: &[Event],
+        allowance: Allowance,
+        findings: &mut Findings,
+    ) -> u64 {
+        let mut by_key: BTreeMap<&Key, Vec<&Event>> =
+            self.0.keys().map(|key| (key, vec![])).collect();
+        for event in events {
+            by_key.entry(&event.key).or_default().push(event);
+        }
+        let streamed = events.iter().filter(|event| event.op != Op::Read);
+        let xids: HashSet<i64> = streamed.map(|event| event.xid).collect();
+        let reads = events.iter().filter(|event| event.op == Op::Read);
+        let repeats_before = match (allowance.repeats_changes, allowance.repeats_snapshot) {
+            (true, _) => i64::MAX,
+            (false, true) => reads.map(|event| event.lsn).max().unwrap_or(0),
+            (false, false) => 0,
+        };
+        let mut duplicates = 0;
+        for (key, mut events) in by_key {
+            // Truncates have no key, and so no common partition.
+            if key.1.is_empty() {
+                events.sort_by_key(|event| event.lsn);
+            }
+            let expected = self.0.get(key).map_or(&[][..], Vec::as_slice);
+            match KeyHistory::new(expected).compare(&events, &xids, allowance, repeats_before) {
+                Ok(count) => duplicates += count,
+                Err((breach, text)) => {
+                    let found = Vec::from_iter(events.iter().map(|it| (it.op, it.xid, it.lsn)));
+                    let wanted = Vec::from_iter(expected.iter().map(|it| (it.op, it.xid)));
+                    let key = event::describe(key);
+                    findings.breach(
+                        breach,
+                        format!("{key}: {text}; got {found:?} for {wanted:?}"),
+                    );
+                }
+            }
+        }
+        duplicates
+    }
+}
+
+/// Which of a key's expected records have arrived.
+struct KeyHistory<'a> {
+    expected: &'a [Expected],
+    has_arrived: Vec<bool>,
+    /// For each snapshot row, the index of the change that wrote it.
+    reads: Vec<usize>,
+}
+
+impl<'a> KeyHistory<'a> {
+    fn new(expected: &'a [Expected]) -> Self {
+        Self {
+            expected,
+            has_arrived: vec![false; expected.len()],
+            reads: Vec::new(),
+        }
+    }
+
+    /// `xids` are the transactions of which any table has streamed a record. Changes before the LSN
+    /// `repeats_before` may have duplicates.
+    fn compare(
+        mut self,
+        events: &[&Event],
+        xids: &HashSet<i64>,
+        allowance: Allowance,
+        repeats_before: i64,
+    ) -> Verdict<u64> {
+        let (mut seen, mut duplicates) = (HashSet::new(), 0);
+        // A tombstone has no source block, and belongs to the record before it.
+        let (mut xid, mut lsn) = (0, 0);
+        for event in events {
+            if event.partition != events[0].partition && event.op != Op::Truncate {
+                return Err((Breach::Reordered, "in two partitions".to_owned()));
+            }
+            if event.op != Op::Tombstone {
+                (xid, lsn) = (event.xid, event.lsn);
+            }
+            match event.op == Op::Read || seen.insert((event.op, lsn)) {
+                true => self.first_delivery(event, xid)?,
+                false if lsn < repeats_before => duplicates += 1,
+                false => return Err((Breach::Repeated, format!("{:?} at {lsn}", event.op))),
+            }
+        }
+        let first_streamed = match allowance.has_snapshot {
+            true => self.first_after_snapshot(xids),
+            false => 0,
+        };
+        if let Some(lost) = (first_streamed..self.expected.len()).find(|at| !self.has_arrived[*at])
+        {
+            let Expected { op, xid, .. } = &self.expected[lost];
+            return Err((Breach::Lost, format!("no {op:?} of transaction {xid}")));
+        }
+        let overlaps = self.reads.iter().any(|read| *read >= first_streamed);
+        let repeated_reads = self.reads.len().saturating_sub(usize::from(!overlaps));
+        if repeated_reads > 0 && !allowance.repeats_snapshot {
+            return Err((Breach::Repeated, "by a snapshot".to_owned()));
+        }
+        Ok(duplicates + repeated_reads as u64)
+    }
+
+    /// The stream has every change after a snapshot row, and whole transactions.
+    fn first_after_snapshot(&self, xids: &HashSet<i64>) -> usize {
+        let streamed = self.expected.iter().position(|it| xids.contains(&it.xid));
+        let bounds = self.reads.iter().map(|read| read + 1).chain(streamed);
+        bounds.min().unwrap_or(self.expected.len())
+    }
+
+    fn first_delivery(&mut self, event: &Event, xid: i64) -> Verdict<()> {
+        let (is_read, version) = (event.op == Op::Read, event.after.get("version"));
+        let what = || format!("{:?} of transaction {xid}", event.op);
+        let mut candidates = self.expected.iter().zip(&self.has_arrived);
+        let index = candidates.position(|(it, has_arrived)| {
+            it.after.get("version") == version
+                && (is_read || (it.op == event.op && it.xid == xid && !has_arrived))
+        });
+        let index =
+            index.ok_or_else(|| (Breach::Ghost, format!("{} is not of this round", what())))?;
+        if self.has_arrived[index + 1..].contains(&true) {
+            return Err((
+                Breach::Reordered,
+                format!("{} follows a later change", what()),
+            ));
+        }
+        match is_read {
+            true => self.reads.push(index),
+            false => self.has_arrived[index] = true,
+        }
+        match difference(event, &self.expected[index]) {
+            Some(text) => Err((Breach::Altered, format!("in {}, {text}", what()))),
+            None => Ok(()),
+        }
+    }
+}
+
+fn difference(event: &Event, expected: &Expected) -> Option<String> {
+    if event.op == Op::Read {
+        return event::difference(&event.after, &expected.after, true);
+    }
+    if event.other_key != expected.other_key {
+        return Some(format!("the other key is {:?}", event.other_key));
+    }
+    let mut after = event.after.clone();
+    if expected.keeps_body && after.get(BODY).is_some_and(|body| body == PLACEHOLDER) {
+        after[BODY] = expected.after[BODY].clone();
+    }
+    event::difference(&after, &expected.after, false)
+}

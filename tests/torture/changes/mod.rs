@@ -1,0 +1,397 @@
+//! `MODE=changes`: the change events of tables whose rows and schemas change.
+
+mod event;
+mod fold;
+mod history;
+mod load;
+mod tables;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use event::{Columns, Event, Key};
+use fold::Fold;
+use history::{Allowance, History};
+use load::Load;
+use tables::TABLES;
+
+use crate::act::Act;
+use crate::broker_faults::BrokerFault;
+use crate::plan::{Fault, Link, Plan, Side, Store, generator};
+use crate::source;
+use crate::stage::{Servers, Stage};
+use crate::support::checker::{Breach, Findings, Promise};
+use crate::support::gateway::produce::{ProduceFault, Selection};
+use crate::support::{Connector, Tail, Worker, cleanup, wait};
+
+const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
+
+/// How the first attempt at a snapshot ends, when it has read all tables but the last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Interruption {
+    Kill,
+    Disconnect,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Snapshot {
+    rows_per_table: u32,
+    interruption: Option<Interruption>,
+}
+
+/// How an act's connector is configured.
+#[derive(Debug, Clone, Copy)]
+struct Setup {
+    promise: Promise,
+    store: Store,
+    /// It is taken during the first round.
+    snapshot: Option<Snapshot>,
+    /// A second process is a standby.
+    processes: usize,
+    /// `logical_decoding_work_mem`. The server streams or spills larger transactions.
+    decoding_memory: &'static str,
+}
+
+impl Setup {
+    fn draw(rng: &mut fastrand::Rng, promise: Promise, store: Store) -> Self {
+        let interruptions = [Interruption::Kill, Interruption::Disconnect];
+        let snapshot = Snapshot {
+            // Only the smaller one fits into a Kafka transaction.
+            rows_per_table: if rng.bool() { 30 } else { 150 },
+            interruption: rng.choice(interruptions).filter(|_| rng.bool()),
+        };
+        let has_standby = rng.u8(..3) == 0 && store == Store::Topic;
+        Self {
+            promise,
+            store,
+            snapshot: (rng.u8(..3) > 0).then_some(snapshot),
+            processes: if has_standby { 2 } else { 1 },
+            decoding_memory: if rng.u8(..4) > 0 { "64kB" } else { "64MB" },
+        }
+    }
+}
+
+/// The tables with their walposts and topics.
+pub(crate) struct Changes<'a> {
+    servers: &'a Servers,
+    stage: Stage,
+    setup: Setup,
+    seed: u64,
+    environment: Vec<(&'a str, &'a str)>,
+    tail: Tail,
+    allowance: Allowance,
+    /// The round ends when the connector has confirmed this LSN.
+    goal: i64,
+    fold: Fold,
+    findings: Findings,
+    events: u64,
+    duplicates: u64,
+}
+
+impl<'a> Changes<'a> {
+    /// Opens act `number` of `seed`. Its processes start with the first round.
+    pub(crate) fn open(
+        servers: &'a Servers,
+        (seed, number): (u64, u64),
+        promise: Promise,
+        environment: &[(&'a str, &'a str)],
+    ) -> Self {
+        let mut rng = mixed(seed ^ 0xC4A6, number);
+        let setup = Setup::draw(&mut rng, promise, source::store(seed, number, promise));
+        let mut stage = Stage::new(servers, "true");
+        let (name, memory) = (stage.scene.name.clone(), setup.decoding_memory);
+        stage.scene.sql(&format!(
+            "{} alter role {name} set logical_decoding_work_mem = '{memory}'",
+            tables::schema(&mut rng)
+        ));
+        if let Some(snapshot) = setup.snapshot {
+            stage
+                .scene
+                .sql(&tables::existing_rows(snapshot.rows_per_table));
+        }
+        let topics = topics(&name);
+        servers.gateways.clear_faults();
+        (servers.kafka).create_topics(&topics.clone().map(|topic| (topic, 3)), &[]);
+        let topics = topics.each_ref().map(String::as_str);
+        Self {
+            tail: Tail::new(&servers.kafka.direct_bootstrap(), &topics),
+            servers,
+            stage,
+            setup,
+            seed,
+            environment: environment.to_vec(),
+            allowance: Allowance {
+                has_snapshot: false,
+                repeats_snapshot: false,
+                repeats_changes: false,
+            },
+            goal: 0,
+            fold: Fold::default(),
+            findings: Findings::default(),
+            events: 0,
+            duplicates: 0,
+        }
+    }
+
+    /// The snapshot that the next round takes.
+    fn pending_snapshot(&self) -> Option<Snapshot> {
+        self.setup
+            .snapshot
+            .filter(|_| self.stage.walposts.is_empty())
+    }
+
+    /// Starts the processes, and returns when the writers should begin.
+    fn start(&mut self, rng: &mut fastrand::Rng) {
+        let snapshot = self.pending_snapshot();
+        let interruption = snapshot.and_then(|it| it.interruption);
+        let relay = self.servers.relay(Link::Postgres);
+        relay.go_silent_at(interruption.map(|_| tables::LAST_ROW).as_slice());
+        let (worker, connector) = files(self.servers, &self.stage, self.setup);
+        (self.stage).spawn(self.setup.processes, &worker, &connector, &self.environment);
+        wait::until("the connector starts", wait::SOON, || {
+            let mut walposts = self.stage.walposts.iter_mut();
+            assert!(walposts.all(|it| it.is_running()), "walpost has ended");
+            match (snapshot, interruption) {
+                (None, _) => self.confirmed().is_some(),
+                (_, Some(_)) => relay.unseen_texts().is_empty(),
+                // The slot follows the publication, and is thus created under load.
+                (_, None) => {
+                    self.stage
+                        .ask_surely("select '', count(*) from pg_publication")[0]
+                        .1
+                        > 0
+                }
+            }
+        });
+        if let Some(interruption) = interruption {
+            self.interrupt_snapshot(interruption, rng);
+        }
+    }
+
+    /// Changes rows that the stalled snapshot has published, and ends it.
+    fn interrupt_snapshot(&mut self, interruption: Interruption, rng: &mut fastrand::Rng) {
+        let scene = &self.stage.scene;
+        load::write(&scene.postgres, &scene.name, &load::writer(rng, 12));
+        let killed = match interruption {
+            Interruption::Kill => 0..self.setup.processes,
+            Interruption::Disconnect => 0..0,
+        };
+        killed
+            .clone()
+            .for_each(|which| self.stage.walposts[which].kill());
+        self.servers.relay(Link::Postgres).cut();
+        for which in killed {
+            if let Err(text) = self.stage.start_again(which) {
+                self.findings.breach(Breach::Stuck, text);
+            }
+        }
+    }
+
+    /// What the running stream has confirmed. The slot's own LSN would not show that a snapshot is complete.
+    fn confirmed(&mut self) -> Option<i64> {
+        let sql = format!(
+            "select '', coalesce(flush_lsn - '0/0', 0)::bigint
+             from pg_stat_replication join pg_replication_slots on pid = active_pid
+             where slot_name = '{}' and state in ('catchup', 'streaming')",
+            self.stage.scene.name
+        );
+        self.stage.ask(&sql)?.first().map(|(_, lsn)| *lsn)
+    }
+
+    fn table_rows(&mut self) -> BTreeMap<Key, Columns> {
+        let mut rows = BTreeMap::new();
+        for (index, table) in TABLES.into_iter().enumerate() {
+            let sql = format!("select to_json(t)::text, 0::bigint from {} t", table.name);
+            for (json, _) in self.stage.ask_surely(&sql) {
+                let row = event::columns(serde_json::from_str(&json).unwrap()).unwrap();
+                rows.insert((index, event::key_of(table, &row).to_string()), row);
+            }
+        }
+        rows
+    }
+}
+
+impl Act for Changes<'_> {
+    fn name(&self) -> String {
+        format!("change events, {:?}", self.setup)
+    }
+
+    fn side(&self) -> Side {
+        Side::Source(self.setup.store, self.setup.promise)
+    }
+
+    fn stage(&mut self) -> &mut Stage {
+        &mut self.stage
+    }
+
+    fn findings(&mut self) -> &mut Findings {
+        &mut self.findings
+    }
+
+    fn adapt(&self, plan: &mut Plan) {
+        // The faults of topics and producer ids do not depend on the mode, and take long.
+        plan.faults.retain(|(_, fault)| match fault {
+            Fault::Broker(fault) => matches!(fault, BrokerFault::FailProduce { .. }),
+            fault => !matches!(fault, Fault::Clock(_)),
+        });
+        // The relay answers TCP keepalives, so the session of a lost snapshot would keep its locks for ever.
+        for (_, fault) in plan
+            .faults
+            .iter_mut()
+            .filter(|_| self.pending_snapshot().is_some())
+        {
+            match *fault {
+                Fault::Vanish => *fault = Fault::Kill,
+                Fault::Silence(link, _) => *fault = Fault::Cut(link),
+                _ => {}
+            }
+        }
+    }
+
+    fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
+        let mut rng = mixed(self.seed ^ 0x10AD, plan.round);
+        let load = Load::draw(&mut rng, &Vec::from_iter(plan.writers.iter().map(Vec::len)));
+        let (snapshot, has_faults) = (self.pending_snapshot(), !plan.faults.is_empty());
+        self.allowance = Allowance {
+            has_snapshot: snapshot.is_some(),
+            // A snapshot also starts over if a table is rewritten before it is read.
+            repeats_snapshot: snapshot
+                .is_some_and(|it| it.interruption.is_some() || has_faults || load.has_ddl),
+            repeats_changes: has_faults && self.setup.promise == Promise::AtLeastOnce,
+        };
+        if self.stage.walposts.is_empty() {
+            self.start(&mut rng);
+        }
+        // This lets the slot's restart_lsn advance, which ends an earlier round's fallback to spilling.
+        self.stage.ask_surely("checkpoint");
+        let writers = load.writers.into_iter().map(|transactions| {
+            let scene = &self.stage.scene;
+            let (server, database) = (Arc::clone(&scene.postgres), scene.name.clone());
+            thread::spawn(move || load::write(&server, &database, &transactions))
+        });
+        writers.collect()
+    }
+
+    fn broker_fault(&mut self, fault: BrokerFault, ends: bool) {
+        let BrokerFault::FailProduce {
+            outcome,
+            percent,
+            delay,
+            ..
+        } = fault
+        else {
+            unreachable!("{fault:?} in {}", self.name());
+        };
+        let selection = Selection::Random(percent, generator(self.seed, self.events));
+        let fault = ProduceFault::new(&self.stage.scene.name, selection, outcome).delayed(delay);
+        self.servers
+            .gateways
+            .set_random_fault((!ends).then_some(fault));
+    }
+
+    /// Nothing is judged before the end of the round, so this need not be quick.
+    fn look(&mut self, _patience: Duration) {
+        thread::sleep(wait::POLL);
+    }
+
+    /// An offset that is ahead shows as a loss, once the next process has resumed from it.
+    fn probe(&mut self, _when: &str) {}
+
+    fn finish(&mut self) {
+        // The offset of a change is stored at once, and that of an idle stream only after an interval.
+        self.stage.ask_surely(
+            "insert into accounts (id, n, amount) values (-2, -2, 0)
+             on conflict (id) do update set version = excluded.version",
+        );
+        let position = "select '', (pg_current_wal_lsn() - '0/0')::bigint";
+        self.goal = self.stage.ask_surely(position)[0].1;
+    }
+
+    fn arrived(&mut self) -> Result<(), String> {
+        match self.confirmed() {
+            Some(confirmed) if confirmed >= self.goal => Ok(()),
+            confirmed => Err(format!(
+                "the stream is at {confirmed:?}, not at {}",
+                self.goal
+            )),
+        }
+    }
+
+    fn conclude(&mut self) {
+        self.servers.gateways.without_writes(|| ());
+        let records = self.tail.drain_to_high_watermark();
+        let events = Vec::from_iter(records.iter().map(Event::read));
+        self.events += events.len() as u64;
+        let history = History::new(&self.stage.ask_surely(history::TAKE));
+        self.duplicates += history.compare(&events, self.allowance, &mut self.findings);
+        if self.findings.is_empty() {
+            events.into_iter().for_each(|event| self.fold.apply(event));
+            let rows = self.table_rows();
+            self.fold.compare(rows, &mut self.findings);
+        }
+    }
+
+    fn sums(&self) -> (u64, u64) {
+        (self.events, self.duplicates)
+    }
+
+    fn close(mut self: Box<Self>) {
+        let name = self.stage.scene.name.clone();
+        // A crash of Postgres resets these counters.
+        let large = self.stage.ask_surely(&format!(
+            "select format('%s streamed and %s spilled', sum(stream_txns), sum(spill_txns)), 0::bigint
+             from pg_stat_replication_slots where slot_name = '{name}'"
+        ));
+        println!(
+            "torture: passed {}; {} transactions",
+            self.name(),
+            large[0].0
+        );
+        self.stage.stop();
+        // The sessions of a vanished host.
+        self.servers.relay(Link::Postgres).cut();
+        self.stage.scene.drop_slot();
+        self.stage.scene.reconnect_to("postgres");
+        self.stage
+            .scene
+            .sql(&format!("drop database {name} with (force)"));
+        for topic in topics(&name) {
+            self.servers.kafka.delete_topic(&topic);
+        }
+    }
+}
+
+/// Neighbouring seeds of [`generator`] begin with similar numbers.
+fn mixed(seed: u64, number: u64) -> fastrand::Rng {
+    generator(generator(seed, number).u64(..), number)
+}
+
+fn topics(prefix: &str) -> [String; TABLES.len()] {
+    TABLES.map(|table| format!("{prefix}.public.{}", table.name))
+}
+
+fn files(servers: &Servers, stage: &Stage, setup: Setup) -> (Worker, Connector) {
+    let offset_file = cleanup::folder("offsets").join("offsets");
+    let (worker, connector) =
+        source::common_files(servers, stage, (setup.promise, setup.store), &offset_file);
+    let tables = TABLES.map(|table| format!("public.{}", table.name));
+    let connector = connector
+        .without("transforms")
+        .without("transforms.outbox.type")
+        .without("transforms.outbox.route.topic.replacement")
+        .set("change.events", "true")
+        .set("table.include.list", &tables.join(","))
+        .set("publish.via.partition.root", "true")
+        .set("skipped.operations", "none")
+        .set(
+            "snapshot.mode",
+            setup.snapshot.map_or("no_data", |_| "initial"),
+        )
+        .set("key.converter", JSON_CONVERTER)
+        .set("key.converter.schemas.enable", "false")
+        .set("value.converter", JSON_CONVERTER)
+        .set("value.converter.schemas.enable", "false");
+    (worker, connector)
+}
