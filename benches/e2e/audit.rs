@@ -9,7 +9,7 @@ use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 use crate::backlog::Backlog;
 use crate::support::wait;
-use crate::workload::KEYS;
+use crate::workload::{CHANGES, KEYS};
 
 /// Reads all partitions of a topic from the beginning, and says where each ends.
 fn reader(bootstrap: &str, topic: &str) -> BaseConsumer {
@@ -111,7 +111,57 @@ fn read(bootstrap: &str, topic: &str, mut visit: impl FnMut(&BorrowedMessage<'_>
 
 /// Each row exactly once, each key in the order of commits, each value made from its own row.
 pub(crate) fn records(backlog: &Backlog<'_>, topic: &str) {
-    decoded_records(backlog, topic, <[u8]>::to_vec);
+    match backlog.workload.has_change_events() {
+        true => change_events(backlog, topic),
+        false => decoded_records(backlog, topic, <[u8]>::to_vec),
+    }
+}
+
+/// Each event exactly once, with its operation and the key of its row, and each update after its insert.
+fn change_events(backlog: &Backlog<'_>, topic: &str) {
+    let inserts = backlog.rows - backlog.updates;
+    let insert_op = if backlog.workload.has_snapshot() {
+        "r"
+    } else {
+        "c"
+    };
+    let mut is_seen = vec![false; usize::try_from(backlog.rows).unwrap()];
+    read(&backlog.stage.scene.kafka.bootstrap(), topic, |message| {
+        let n = row_number(message);
+        let (row, op) = if n > inserts {
+            (n - inserts, "u")
+        } else {
+            (n, insert_op)
+        };
+        assert_eq!(
+            last_between(message.payload(), ("\"op\":\"", "\"")),
+            op,
+            "event {n}"
+        );
+        assert_eq!(
+            last_between(message.key(), ("-8000-", "\"")).parse::<u64>(),
+            Ok(row),
+            "event {n}"
+        );
+        assert!(
+            !std::mem::replace(&mut is_seen[n as usize - 1], true),
+            "event {n} comes once"
+        );
+        assert!(
+            is_seen[row as usize - 1],
+            "event {n} follows the insert of its row"
+        );
+    });
+    assert!(!is_seen.contains(&false), "each event is in {topic}");
+}
+
+/// Searches from the end, because a schema may precede the data.
+fn last_between<'a>(bytes: Option<&'a [u8]>, (before, after): (&str, &str)) -> &'a str {
+    let text = std::str::from_utf8(bytes.unwrap_or_default()).unwrap();
+    let found = text
+        .rsplit_once(before)
+        .and_then(|(_, rest)| rest.split_once(after));
+    found.unwrap_or_else(|| panic!("no {before} in {text}")).0
 }
 
 /// As [`records`], for values that `decode` turns into text.
@@ -136,11 +186,16 @@ pub(crate) fn decoded_records(
     assert_eq!(seen, backlog.rows, "each row is one record of {topic}");
 }
 
-/// From the header `id`, whose tail is the row's number.
+/// From the header `id`, whose tail is the row's number, or from the payload of a change event.
 pub(crate) fn row_number(message: &BorrowedMessage<'_>) -> u64 {
-    let headers = message.headers().expect("headers");
-    let id = headers.iter().find(|header| header.key == "id");
-    let id = std::str::from_utf8(id.and_then(|header| header.value).expect("an id")).unwrap();
+    let id =
+        (message.headers()).and_then(|headers| headers.iter().find(|header| header.key == "id"));
+    let Some(id) = id else {
+        return last_between(message.payload(), CHANGES.proof)
+            .parse()
+            .unwrap();
+    };
+    let id = std::str::from_utf8(id.value.expect("an id")).unwrap();
     let digits = id.trim_matches('"').rsplit('-').next().unwrap();
     digits.parse().unwrap_or_else(|_| panic!("id {id:?}"))
 }

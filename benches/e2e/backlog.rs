@@ -14,7 +14,7 @@ use crate::support::postgres::{PASSWORD, Postgres, USER};
 use crate::support::process::Walpost;
 use crate::support::tls::Authority;
 use crate::support::{Connector, DelayRelay, Scene, Worker, command, random, wait};
-use crate::workload::Workload;
+use crate::workload::{self, PLAIN, Workload};
 
 /// The publication of every backlog.
 pub(crate) const PUBLICATION: &str = "bench";
@@ -73,7 +73,10 @@ pub(crate) struct Stage {
 pub(crate) struct Backlog<'a> {
     pub(crate) stage: &'a Stage,
     pub(crate) workload: &'a Workload,
+    /// The number of events.
     pub(crate) rows: u64,
+    /// So many of the last events update the first rows.
+    pub(crate) updates: u64,
     /// Of each topic that it is moved to.
     partitions: i32,
     slots: Vec<String>,
@@ -187,12 +190,12 @@ impl Stage {
 
     /// A new topic prefix with its one topic, created before anybody writes.
     pub(crate) fn topic(&self, stem: &str) -> (String, String) {
-        self.topic_of(stem, PARTITIONS)
+        self.topic_of(&PLAIN, stem, PARTITIONS)
     }
 
-    fn topic_of(&self, stem: &str, partitions: i32) -> (String, String) {
+    fn topic_of(&self, workload: &Workload, stem: &str, partitions: i32) -> (String, String) {
         let prefix = random::name(stem);
-        let topic = format!("{prefix}.order");
+        let topic = workload.topic(&prefix);
         self.scene.kafka.create_topic(&topic, partitions, &[]);
         (prefix, topic)
     }
@@ -223,6 +226,12 @@ impl Stage {
             )
             .router("route.topic.replacement", &replacement);
         connector.name = prefix.to_owned();
+        if workload.has_change_events() {
+            connector = connector
+                .without("transforms")
+                .without("transforms.outbox.type")
+                .without("transforms.outbox.route.topic.replacement");
+        }
         for (property, value) in workload.properties {
             connector = connector.set(property, value);
         }
@@ -329,6 +338,25 @@ impl<'a> Backlog<'a> {
         partitions: i32,
         slots: usize,
     ) -> Self {
+        Self::write_with_updates(
+            stage,
+            workload,
+            (rows, 0),
+            per_transaction,
+            partitions,
+            slots,
+        )
+    }
+
+    /// As [`Backlog::write`], with `updates` of the `rows` events as updates.
+    pub(crate) fn write_with_updates(
+        stage: &'a Stage,
+        workload: &'a Workload,
+        (rows, updates): (u64, u64),
+        per_transaction: u64,
+        partitions: i32,
+        slots: usize,
+    ) -> Self {
         stage.prepare(workload);
         let slots = (0..slots).map(|_| stage.create_slot()).collect();
         let mut client = stage.connect();
@@ -337,9 +365,12 @@ impl<'a> Backlog<'a> {
             .batch_execute("set synchronous_commit = off")
             .unwrap();
         let begun = Instant::now();
-        client
-            .batch_execute(&workload.fill(rows, per_transaction))
-            .unwrap();
+        for sql in [
+            workload.fill(rows - updates, per_transaction),
+            workload::update_rows(rows - updates, updates, per_transaction),
+        ] {
+            client.batch_execute(&sql).unwrap();
+        }
         let end = "select (pg_current_wal_lsn() - '0/0')::bigint";
         let end = client.query_one(end, &[]).unwrap().get(0);
         // So that the first reader does not pay for flushing what the writer left.
@@ -351,6 +382,7 @@ impl<'a> Backlog<'a> {
             stage,
             workload,
             rows,
+            updates,
             partitions,
             slots,
             end,
@@ -359,7 +391,7 @@ impl<'a> Backlog<'a> {
 
     /// See [`Stage::topic`].
     pub(crate) fn topic(&self, stem: &str) -> (String, String) {
-        self.stage.topic_of(stem, self.partitions)
+        self.stage.topic_of(self.workload, stem, self.partitions)
     }
 
     pub(crate) fn slot(&self, index: usize) -> &str {

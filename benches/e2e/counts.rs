@@ -12,8 +12,8 @@ use crate::workload::PLAIN;
 use crate::{audit, contender, report};
 
 #[derive(Debug, Clone, Copy)]
-struct Counts {
-    instructions: f64,
+pub(crate) struct Counts {
+    pub(crate) instructions: f64,
     system_calls: f64,
 }
 
@@ -43,7 +43,7 @@ fn print(name: &str, counts: Counts) {
     );
 }
 
-fn per_event(backlog: &Backlog<'_>, baseline: bool) -> Counts {
+pub(crate) fn per_event(backlog: &Backlog<'_>, baseline: bool) -> Counts {
     let (stage, slot) = (backlog.stage, backlog.slot(usize::from(baseline)));
     let (prefix, topic) = backlog.topic("counts");
     let output = cleanup::folder("counts").join("callgrind.out");

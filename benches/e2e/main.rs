@@ -56,7 +56,9 @@ fn main() {
         return support::cleanup::finish();
     }
     let stage = backlog::Stage::open(&options);
-    if !options.only(&["recovery", "counts", "verify"]) && !cluster::has_own_brokers(&options) {
+    if !options.only(&["recovery", "counts", "verify", "changes"])
+        && !cluster::has_own_brokers(&options)
+    {
         bare::warm_up(&stage, options.warm_up);
     }
     if options.part("throughput") {
@@ -79,6 +81,9 @@ fn main() {
     }
     if options.part("cluster") {
         cluster::measure(&stage, &options);
+    }
+    if options.part("changes") {
+        cluster::measure_changes(&stage, &options);
     }
     if options.part("marking") {
         marking::measure(&stage, &options);

@@ -12,6 +12,7 @@ const PARTS: &[&str] = &[
     "latency",
     "bulk",
     "cluster",
+    "changes",
     "chart",
     "marking",
     "verify",
@@ -35,9 +36,11 @@ pub(crate) struct Options {
     pub(crate) warm_up: Duration,
     /// The rows of `cluster` to run; all if empty.
     pub(crate) cluster_rows: Vec<String>,
+    /// The same for `changes`.
+    pub(crate) change_rows: Vec<String>,
     /// Another walpost binary to compare with.
     pub(crate) baseline: Option<PathBuf>,
-    /// The JSON file with the results of `cluster`.
+    /// The JSON file with the results of `cluster` and `changes`.
     pub(crate) output: PathBuf,
     /// The sizes of the table in `read-back`.
     pub(crate) read_back_rows: [u64; 3],
@@ -73,9 +76,8 @@ impl Options {
             debezium: text("BENCH_DEBEZIUM").is_some_and(|value| value != "0"),
             latency_time: Duration::from_secs(number("BENCH_LATENCY_SECONDS").unwrap_or(10)),
             warm_up: Duration::from_secs(number("BENCH_WARM_UP_SECONDS").unwrap_or(30)),
-            cluster_rows: text("BENCH_CLUSTER").map_or_else(Vec::new, |rows| {
-                rows.split(',').map(str::to_owned).collect()
-            }),
+            cluster_rows: list("BENCH_CLUSTER"),
+            change_rows: list("BENCH_CHANGES"),
             baseline: text("BENCH_BASELINE")
                 .map(|path| std::fs::canonicalize(path).expect("BENCH_BASELINE exists")),
             output: text("BENCH_OUTPUT").map_or("target/cluster.json".into(), PathBuf::from),
@@ -86,7 +88,7 @@ impl Options {
             bulk_rows: number("BENCH_BULK_ROWS").unwrap_or(6_000_000),
             bulk_events: number("BENCH_BULK_EVENTS").unwrap_or(5_000_000),
             fleet: usize::try_from(number("BENCH_FLEET").unwrap_or(20).max(1)).unwrap(),
-            properties: text("BENCH_PROPERTIES").map_or_else(Vec::new, |list| pairs(&list)),
+            properties: text("BENCH_PROPERTIES").map_or_else(Vec::new, |words| pairs(&words)),
         }
     }
 
@@ -137,6 +139,12 @@ fn pairs(list: &str) -> Vec<(String, String)> {
 
 fn text(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn list(name: &str) -> Vec<String> {
+    text(name).map_or_else(Vec::new, |items| {
+        items.split(',').map(str::to_owned).collect()
+    })
 }
 
 fn number(name: &str) -> Option<u64> {

@@ -73,6 +73,41 @@ pub(crate) const POLLED: Workload = Workload {
     ..PLAIN
 };
 
+const CHANGE_EVENTS: (&str, &str) = ("change.events", "true");
+const SNAPSHOT: (&str, &str) = ("snapshot.mode", "initial");
+const JSON_KEY: (&str, &str) = ("key.converter", JSON.1);
+const NO_SCHEMAS: [(&str, &str); 2] = [
+    ("key.converter.schemas.enable", "false"),
+    ("value.converter.schemas.enable", "false"),
+];
+
+/// The rows of [`PLAIN`] as change events. The payload's `n` is the number of the event.
+pub(crate) const CHANGES: Workload = Workload {
+    name: "change events",
+    properties: &[CHANGE_EVENTS, JSON_KEY, JSON, NO_SCHEMAS[0], NO_SCHEMAS[1]],
+    proof: ("{\\\"n\\\": ", ","),
+    ..PLAIN
+};
+
+pub(crate) const CHANGES_WITH_SCHEMAS: Workload = Workload {
+    name: "change events with schemas",
+    properties: &[CHANGE_EVENTS, JSON_KEY, JSON],
+    ..CHANGES
+};
+
+pub(crate) const CHANGE_SNAPSHOT: Workload = Workload {
+    name: "snapshot of change events",
+    properties: &[
+        CHANGE_EVENTS,
+        JSON_KEY,
+        JSON,
+        NO_SCHEMAS[0],
+        NO_SCHEMAS[1],
+        SNAPSHOT,
+    ],
+    ..CHANGES
+};
+
 /// The other ways a row becomes a record.
 pub(crate) const FORMATS: [Workload; 3] = [
     Workload {
@@ -127,6 +162,22 @@ pub(crate) const FORMATS: [Workload; 3] = [
 ];
 
 impl Workload {
+    pub(crate) fn has_change_events(&self) -> bool {
+        self.properties.contains(&CHANGE_EVENTS)
+    }
+
+    pub(crate) fn has_snapshot(&self) -> bool {
+        self.properties.contains(&SNAPSHOT)
+    }
+
+    /// The topic of its records.
+    pub(crate) fn topic(&self, prefix: &str) -> String {
+        match self.has_change_events() {
+            true => format!("{prefix}.public.outbox"),
+            false => format!("{prefix}.order"),
+        }
+    }
+
     /// Creates the table afresh.
     pub(crate) fn create(&self) -> String {
         format!(
@@ -171,4 +222,32 @@ pub(crate) fn spread_insert(topics: usize) -> String {
               lateral (select {}) usual (id, aggregatetype, aggregateid, type, payload)",
         PLAIN.values
     )
+}
+
+fn row_id(n: &str) -> String {
+    format!("('00000000-0000-4000-8000-' || lpad(({n})::text, 12, '0'))::uuid")
+}
+
+/// Updates the rows `first..=last`, and adds `step` to the `n` of their payloads.
+fn update(first: &str, last: &str, step: u64) -> String {
+    format!(
+        "update outbox set payload = jsonb_set(payload, '{{n}}', to_jsonb((payload->>'n')::bigint + {step}))
+         where id between {} and {}",
+        row_id(first),
+        row_id(last)
+    )
+}
+
+/// Updates the first `updates` of `rows` rows, as the events that follow their inserts.
+pub(crate) fn update_rows(rows: u64, updates: u64, per_transaction: u64) -> String {
+    let last = format!("least(low + {per_transaction} - 1, {updates})");
+    format!(
+        "do $fill$ begin for low in 1..{updates} by {per_transaction} loop {}; commit; end loop; end $fill$",
+        update("low", &last, rows)
+    )
+}
+
+/// Writes event `$1` as an update of the row before it.
+pub(crate) fn update_previous_row() -> String {
+    update("$1::bigint - 1", "$1::bigint - 1", 1)
 }

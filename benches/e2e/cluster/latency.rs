@@ -11,7 +11,7 @@ use crate::backlog::{Delivery, Setup, Stage};
 use crate::latency::{self, Latency, Pace};
 use crate::options::Options;
 use crate::support::{random, usage};
-use crate::workload::PLAIN;
+use crate::workload::{self, CHANGES, PLAIN, Workload};
 
 /// Unmeasured time in which a contender connects and reaches its steady state.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -22,6 +22,18 @@ pub(super) struct Load {
     pub(super) partitions: usize,
     pub(super) rate: u64,
     pub(super) brokers: usize,
+    /// Inserts and updates of one table, in place of outbox rows.
+    pub(super) has_change_events: bool,
+}
+
+impl Load {
+    fn workload(self) -> &'static Workload {
+        if self.has_change_events {
+            &CHANGES
+        } else {
+            &PLAIN
+        }
+    }
 }
 
 impl fmt::Display for Load {
@@ -31,6 +43,7 @@ impl fmt::Display for Load {
             partitions,
             rate,
             brokers,
+            has_change_events,
         } = self;
         let (ms, plural) = (setup.round_trip_ms, if *partitions == 1 { "" } else { "s" });
         write!(
@@ -43,6 +56,7 @@ impl fmt::Display for Load {
         match setup.delivery {
             Delivery::ExactlyOnce => write!(f, ", exactly once"),
             _ if setup.secure => write!(f, ", TLS and SCRAM"),
+            _ if *has_change_events => write!(f, ", change events"),
             _ => Ok(()),
         }
     }
@@ -69,7 +83,7 @@ pub(super) fn compare(
     let row = Row::new(stage, load, options);
     // A JVM compiles the paths of each kind of load anew, and new brokers all of theirs.
     let warm_up = SETTLE.max(options.warm_up / 3);
-    if !load.setup.secure {
+    if !load.setup.secure && !load.has_change_events {
         let warm_up = warm_up * load.brokers as u32;
         let measure = |send: &mut dyn FnMut(u64)| row.measure(warm_up, send);
         let latency = bound::with(&stage.bootstrap(load.setup), load, &row.topics, measure);
@@ -85,15 +99,25 @@ pub(super) fn compare(
     }
     // Several rounds, because one stall of a shared machine decides a round's p99.
     for round in 0..options.rounds {
-        options.paired(round, |baseline| row.walpost(baseline, results));
+        // The baseline may predate change events.
+        if load.has_change_events {
+            row.walpost(false, results);
+        } else {
+            options.paired(round, |baseline| row.walpost(baseline, results));
+        }
     }
 }
 
 impl<'a> Row<'a> {
     fn new(stage: &'a Stage, load: Load, options: &'a Options) -> Self {
         let prefix = random::name("cluster");
-        let count = load.partitions.min(8);
-        let topics: Vec<String> = (0..count).map(|n| format!("{prefix}.{n}")).collect();
+        let topics: Vec<String> = match load.has_change_events {
+            true => vec![CHANGES.topic(&prefix)],
+            false => (0..load.partitions.min(8))
+                .map(|n| format!("{prefix}.{n}"))
+                .collect(),
+        };
+        let count = topics.len();
         for topic in &topics {
             stage
                 .scene
@@ -112,7 +136,9 @@ impl<'a> Row<'a> {
 
     fn debezium(&self, debezium: &mut Debezium<'_>, warm_up: Duration, results: &mut Results) {
         let (slot, setup) = (self.stage.create_slot(), self.load.setup);
-        let (worker, connector) = self.stage.files_for(&PLAIN, &slot, &self.prefix, setup);
+        let (worker, connector) =
+            self.stage
+                .files_for(self.load.workload(), &slot, &self.prefix, setup);
         let files = (worker, connector.set("poll.interval.ms", "5"));
         let mut warm_up = match debezium.is_running(setup.delivery) {
             true => warm_up,
@@ -133,7 +159,9 @@ impl<'a> Row<'a> {
             ..self.load.setup
         };
         let slot = self.stage.create_slot();
-        let (worker, connector) = self.stage.files_for(&PLAIN, &slot, &self.prefix, setup);
+        let (worker, connector) =
+            self.stage
+                .files_for(self.load.workload(), &slot, &self.prefix, setup);
         let worker = worker.set("offset.storage.replication.factor", "-1");
         // A name of its own, so that it finds no stored offset.
         let mut walpost = self.stage.start((worker, connector.named(&slot)), setup);
@@ -146,16 +174,21 @@ impl<'a> Row<'a> {
     /// Commits one row per transaction while process `pid` publishes them.
     fn commit(&self, warm_up: Duration, pid: u32) -> Vec<(&'static str, f64)> {
         let mut client = self.stage.connect();
+        let insert = workload::spread_insert(self.topics.len());
         // Every contender gets the same ids.
-        client
-            .batch_execute("alter table outbox drop constraint if exists outbox_pkey")
-            .unwrap();
-        let insert = client
-            .prepare(&crate::workload::spread_insert(self.topics.len()))
-            .unwrap();
+        let (reset, statements) = match self.load.has_change_events {
+            true => ("truncate outbox", [workload::update_previous_row(), insert]),
+            false => (
+                "alter table outbox drop constraint if exists outbox_pkey",
+                [insert.clone(), insert],
+            ),
+        };
+        client.batch_execute(reset).unwrap();
+        let [even, odd] = statements.map(|sql| client.prepare(&sql).unwrap());
         let (began, cpu) = (Instant::now(), usage::cpu(pid));
-        let latency = self.measure(warm_up, &mut |n| {
-            client.execute(&insert, &[&n.cast_signed()]).unwrap();
+        let latency = self.measure(warm_up, &mut |n: u64| {
+            let statement = if n.is_multiple_of(2) { &even } else { &odd };
+            client.execute(statement, &[&n.cast_signed()]).unwrap();
         });
         let busy = (usage::cpu(pid) - cpu).div_duration_f64(began.elapsed());
         let mut figures = figures(&latency);

@@ -2,6 +2,7 @@
 //! librdkafka clients, with the ratios that are targets.
 
 mod bound;
+mod changes;
 mod chart;
 mod debezium;
 mod latency;
@@ -27,11 +28,15 @@ enum Kind {
     /// A backlog into this many partitions, against the ceiling.
     Loopback(i32),
     Idle,
+    ChangeBacklog,
+    ChangeSchemas,
+    ChangeSnapshot,
+    ChangeMemory,
+    OutboxCounts,
 }
 
-fn rows() -> Vec<(&'static str, Kind)> {
-    use Kind::{Backlog, Idle, Latency, Loopback};
-    let load = |round_trip_ms, partitions, rate| Load {
+fn load(round_trip_ms: u64, partitions: usize, rate: u64) -> Load {
+    Load {
         setup: Setup {
             round_trip_ms,
             ..Setup::default()
@@ -39,7 +44,12 @@ fn rows() -> Vec<(&'static str, Kind)> {
         partitions,
         rate,
         brokers: 1,
-    };
+        has_change_events: false,
+    }
+}
+
+fn rows() -> Vec<(&'static str, Kind)> {
+    use Kind::{Backlog, Idle, Latency, Loopback};
     let (mut exactly_once, mut secure, mut replicated) =
         (load(5, 96, 500), load(5, 96, 500), load(2, 96, 200));
     exactly_once.setup.delivery = Delivery::ExactlyOnce;
@@ -77,9 +87,36 @@ pub(crate) fn has_own_brokers(options: &Options) -> bool {
     options.only(&["cluster"]) && !wanted.is_empty() && wanted.iter().all(is_replicated)
 }
 
-/// Measures the selected rows. One that fails does not cost the results of the others.
+/// The part `cluster`.
 pub(crate) fn measure(stage: &Stage, options: &Options) {
-    let (mut rows, wanted) = (rows(), &options.cluster_rows);
+    measure_rows(stage, options, rows(), &options.cluster_rows);
+}
+
+/// The part `changes`.
+pub(crate) fn measure_changes(stage: &Stage, options: &Options) {
+    let latency = Load {
+        has_change_events: true,
+        ..load(5, 96, 500)
+    };
+    let rows = vec![
+        ("changes-backlog", Kind::ChangeBacklog),
+        ("changes-snapshot", Kind::ChangeSnapshot),
+        ("changes-5ms", Kind::Latency(latency)),
+        ("changes-schemas", Kind::ChangeSchemas),
+        ("outbox-counts", Kind::OutboxCounts),
+        // Last, because the kernel is still writing its gigabytes afterwards.
+        ("changes-memory", Kind::ChangeMemory),
+    ];
+    measure_rows(stage, options, rows, &options.change_rows);
+}
+
+/// Measures the `wanted` rows, or else all. One that fails does not cost the results of the others.
+fn measure_rows(
+    stage: &Stage,
+    options: &Options,
+    mut rows: Vec<(&'static str, Kind)>,
+    wanted: &[String],
+) {
     let names: Vec<&str> = rows
         .iter()
         .map(|(name, _)| *name)
@@ -88,7 +125,7 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
     for name in wanted {
         assert!(
             names.contains(&name.as_str()),
-            "BENCH_CLUSTER: {name:?} is none of {names:?}"
+            "the row {name:?} is none of {names:?}"
         );
     }
     rows.retain(|(name, _)| {
@@ -113,6 +150,13 @@ pub(crate) fn measure(stage: &Stage, options: &Options) {
                 }
                 Kind::Loopback(count) => throughput::loopback(stage, options, count, &mut results),
                 Kind::Idle => throughput::idle(stage, options, &mut results),
+                Kind::ChangeBacklog => changes::backlog(stage, options, debezium, &mut results),
+                Kind::ChangeSchemas => {
+                    changes::with_schemas(stage, options, debezium, &mut results)
+                }
+                Kind::ChangeSnapshot => changes::snapshot(stage, options, debezium, &mut results),
+                Kind::ChangeMemory => changes::memory(stage, options, &mut results),
+                Kind::OutboxCounts => changes::outbox_counts(stage, options, &mut results),
             }
             results.finish(&options.output);
         }));
@@ -130,6 +174,11 @@ impl Kind {
             Kind::Backlog(ms) => format!("backlog, {ms} ms round trip, 96 partitions"),
             Kind::Loopback(count) => format!("backlog, loopback, {count}-partition topic"),
             Kind::Idle => "an idle connector after a burst".to_owned(),
+            Kind::ChangeBacklog => "change events, backlog of inserts and updates".to_owned(),
+            Kind::ChangeSchemas => "change events, backlog with schemas".to_owned(),
+            Kind::ChangeSnapshot => "change events, initial snapshot".to_owned(),
+            Kind::ChangeMemory => "change events, ten times the rows".to_owned(),
+            Kind::OutboxCounts => "instructions per event of the outbox path".to_owned(),
         }
     }
 }

@@ -12,6 +12,7 @@ pub(super) const DEBEZIUM: &str = "Debezium";
 pub(super) const BASELINE: &str = "baseline";
 pub(super) const BARE: &str = "bare librdkafka";
 pub(super) const LOOPBACK: &str = "walpost, loopback";
+pub(super) const OUTBOX: &str = "walpost, outbox";
 pub(super) const CEILING: &str = "ceiling";
 pub(super) const LOADED_CEILING: &str = "ceiling, Kafka loaded";
 
@@ -28,6 +29,12 @@ use Bound::{AtLeast, AtMost};
 const LOOPBACKS: &[&str] = &["loopback-1", "loopback-6"];
 const BACKLOGS: &[&str] = &["loopback-1", "loopback-6", "backlog-5ms"];
 const LATENCIES: &[&str] = &["5ms", "5ms-3000", "exactly-once", "3-brokers"];
+const CHANGES: &[&str] = &[
+    "changes-backlog",
+    "changes-snapshot",
+    "changes-5ms",
+    "changes-memory",
+];
 
 /// Rows, walpost's figure, the contender whose figure divides it, and the bound.
 const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
@@ -59,6 +66,40 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     (LOOPBACKS, "peak_mb", None, AtMost(80.0)),
     (&["5ms-3000", "backlog-5ms"], "peak_mb", None, AtMost(80.0)),
     (&["idle"], "sockets", Some(BASELINE), AtMost(1.0)),
+    (
+        &["changes-backlog"],
+        "events_per_s",
+        Some(DEBEZIUM),
+        AtLeast(2.0),
+    ),
+    (
+        &["changes-backlog"],
+        "events_per_s",
+        Some(OUTBOX),
+        AtLeast(0.7),
+    ),
+    (
+        &["changes-snapshot"],
+        "events_per_s",
+        Some(DEBEZIUM),
+        AtLeast(3.0),
+    ),
+    (&["changes-5ms"], "p50_ms", Some(DEBEZIUM), AtMost(1.0)),
+    (&["changes-5ms"], "p99_ms", Some(DEBEZIUM), AtMost(1.0)),
+    (CHANGES, "peak_mb", None, AtMost(100.0)),
+    (&["changes-memory"], "snapshot_peak_mb", None, AtMost(100.0)),
+    (
+        &["outbox-counts"],
+        "instructions_1",
+        Some(BASELINE),
+        AtMost(1.02),
+    ),
+    (
+        &["outbox-counts"],
+        "instructions_100",
+        Some(BASELINE),
+        AtMost(1.02),
+    ),
 ];
 
 pub(super) fn has_target(row: &str) -> bool {
@@ -131,7 +172,7 @@ impl Results {
                 AtLeast(least) => (format!("{ratio} >= {least}"), value >= *least),
             };
             println!(
-                "target {target}: {value:.2}, {}",
+                "target {target}: {value:.3}, {}",
                 if met { "met" } else { "MISSED" }
             );
             self.targets.push(Verdict { target, value, met });

@@ -17,7 +17,7 @@ use crate::throughput::discard;
 use crate::workload::PLAIN;
 
 const ROWS: u64 = 300_000;
-const PER_TRANSACTION: u64 = 100;
+pub(super) const PER_TRANSACTION: u64 = 100;
 
 /// Long enough for the pool to shrink and for tokio's blocking threads to end.
 const IDLE: Duration = Duration::from_secs(14);
@@ -27,7 +27,7 @@ fn backlog<'a>(stage: &'a Stage, options: &Options, partitions: i32) -> Backlog<
     Backlog::write(stage, &PLAIN, rows, PER_TRANSACTION, partitions, slots)
 }
 
-fn figures(run: Run) -> [(&'static str, f64); 3] {
+pub(super) fn figures(run: Run) -> [(&'static str, f64); 3] {
     [
         ("events_per_s", run.rate),
         ("cpu_us_per_event", run.cpu_per_million),
