@@ -5,6 +5,7 @@
 //! startup to its first error; `retry` decides what follows, and the `supervisor` carries that out.
 
 mod attempt;
+mod catch_up;
 pub(crate) mod check;
 mod claim;
 mod commit;
@@ -31,6 +32,7 @@ mod stream;
 mod supervisor;
 mod timer;
 
+pub(crate) use counters::announce_change_events;
 pub(crate) use attempt::producer_options;
 pub(crate) use recovery::Recovered;
 pub(crate) use startup::{combine_failures, identity};

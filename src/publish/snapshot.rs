@@ -160,7 +160,7 @@ async fn produce_rows<R: TableRows>(
     }
 }
 
-fn report_state(context: &Context) {
+pub(super) fn report_state(context: &Context) {
     context.telemetry.state(match context.control.is_paused() {
         true => State::Paused,
         false => State::Snapshotting,

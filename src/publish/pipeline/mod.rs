@@ -297,7 +297,11 @@ impl Pipeline {
                 self.sender.producer.pause_until_acknowledged();
             }
         }
-        end.map_or(Ok(()), |end| self.end_transaction(end))
+        match end {
+            // No offset may precede the end of a snapshot.
+            Some(end) if self.position.reached.is_some() => self.end_transaction(end),
+            _ => Ok(()),
+        }
     }
 
     /// Records that a transaction or a non-transactional message has ended at `end`.

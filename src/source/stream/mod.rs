@@ -17,6 +17,7 @@ use postgres_protocol::message::frontend;
 use tokio::time::Instant;
 
 use self::in_progress::StreamingState;
+use self::parts::EventParts;
 use super::partitions::Partitions;
 use super::relation::Relations;
 use super::replication::{Foreign, StartOptions, Walsender};
@@ -265,6 +266,30 @@ impl Source {
         };
         let details = self.build_details(&parts);
         Ok(Some((self.build_event(parts)?, details)))
+    }
+
+    /// [`Source::next_with_details`] without resume points, until [`Source::has_passed`] `end`.
+    pub(crate) fn next_before(
+        &mut self,
+        end: Lsn,
+    ) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        while !self.has_passed(end)
+            && let Some(parts) = self.decode_next()?
+        {
+            if !self.has_passed(end) && !matches!(parts, EventParts::Commit(_) | EventParts::Idle(_)) {
+                let details = self.build_details(&parts);
+                return Ok(Some((self.build_event(parts)?, details)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a stream that starts at the consistent point `end` has all events that are left.
+    pub(crate) fn has_passed(&self, end: Lsn) -> bool {
+        match self.transactions.open_commit_lsns() {
+            Some((_, commit, _)) => commit >= end,
+            None => self.position.resumable.max(self.position.after_message) >= end,
+        }
     }
 
     /// How many changes of other tables were discarded since the last call.

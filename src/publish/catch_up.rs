@@ -1,0 +1,99 @@
+//! Publishes the change events that a slot has before a new snapshot's LSN, ahead of that snapshot.
+//!
+//! Consumers need their deletes. After the snapshot, they would apply them to rows that are newer: a key
+//! change with a TOAST placeholder would take the value of whichever row has the old key by then.
+//!
+//! They count as a part of the snapshot, so no offset is stored and the slot is not confirmed.
+
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
+use tracing::info;
+
+use super::context::Context;
+use super::pipeline::EventSource;
+use super::snapshot::report_state;
+use super::startup::Prepared;
+use crate::common::error::Failure;
+use crate::common::lsn::Lsn;
+use crate::source::Source;
+use crate::source::row::{Details, Event};
+
+/// The changes of a stream that were committed before `end`.
+struct EarlierChanges {
+    source: Source,
+    end: Lsn,
+}
+
+/// Enqueues the changes of `source` that were committed before `end`, and releases the slot. Returns `false`
+/// on a shutdown request.
+pub(super) async fn publish(
+    context: &Context,
+    ready: &mut Prepared,
+    mut source: Source,
+    end: Lsn,
+) -> Result<bool, Failure> {
+    info!(until = %end, "publishing the slot's earlier changes before the snapshot");
+    source.provide_transaction_metadata(context.connector.routing.transaction_topic.is_some());
+    let enqueued = enqueue(context, ready, EarlierChanges { source, end }).await;
+    if !matches!(enqueued, Ok(true)) {
+        ready.pipeline.sender.abort().await;
+    }
+    enqueued.map_err(|failure| ready.pipeline.with_table_name(failure))
+}
+
+async fn enqueue(
+    context: &Context,
+    ready: &mut Prepared,
+    mut changes: EarlierChanges,
+) -> Result<bool, Failure> {
+    let (pipeline, mut control) = (&mut ready.pipeline, context.control.clone());
+    report_state(context);
+    while pipeline.is_holding_record() || !changes.source.has_passed(changes.end) {
+        // A continuous flow of changes would starve the session that holds the setup lock.
+        yield_now().await;
+        if Instant::now() >= changes.source.status_due() {
+            changes.source.report().await?;
+            pipeline.update_metrics();
+        }
+        let reads = pipeline.has_room() && !control.is_paused();
+        let (holds, status_due) = (pipeline.is_holding_record(), changes.source.status_due());
+        tokio::select! {
+            biased;
+            () = context.control.stop.cancelled() => return Ok(false),
+            () = control.pause_changed() => report_state(context),
+            progress = pipeline.next_progress() => {
+                progress?;
+            }
+            () = sleep_until(status_due) => {}
+            () = std::future::ready(()), if reads && holds => {
+                pipeline.read(&mut changes, &ready.session, false).await?;
+            }
+            filled = changes.source.fill(), if reads => {
+                filled?;
+                pipeline.read(&mut changes, &ready.session, false).await?;
+            }
+        }
+    }
+    changes.source.stop().await?;
+    Ok(true)
+}
+
+impl EventSource for EarlierChanges {
+    fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        self.source.next_before(self.end)
+    }
+
+    async fn with_keepalive<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut work => return done,
+                () = sleep_until(self.source.status_due()) => self.source.report().await?,
+            }
+        }
+    }
+}
