@@ -26,6 +26,17 @@ outbox.time.column=created_at
 mark.sent.statement=UPDATE outbox SET sent = true WHERE id = ANY (:ids)
 mark.unsent.condition=NOT sent";
 
+/// Has transforms that the released enum has no variant for.
+const CHANGES: &str = "\
+database.hostname=db
+database.user=u
+database.dbname=shop
+change.events=true
+transforms=unwrap,mask
+transforms.unwrap.type=io.debezium.transforms.ExtractNewRecordState
+transforms.mask.type=org.apache.kafka.connect.transforms.MaskField$Value
+transforms.mask.fields=email";
+
 const SINK: &str = "\
 connector.class=walpost.Sink
 topics=orders
@@ -33,6 +44,10 @@ connection.url=postgresql://u@db/read?sslmode=require&channel_binding=require&ss
 apply.statement=SELECT :payload";
 
 fn load() -> internal::Config {
+    load_with(SOURCE)
+}
+
+fn load_with(source: &str) -> internal::Config {
     let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
         let path = directory.path().join(format!("{name}.properties"));
@@ -41,7 +56,7 @@ fn load() -> internal::Config {
     };
     let request = LoadRequest {
         worker_file: Some(write("worker", WORKER)),
-        connector_files: vec![write("source", SOURCE), write("sink", SINK)],
+        connector_files: vec![write("source", source), write("sink", SINK)],
         environment: Vec::new(),
     };
     internal::load(&request).unwrap().config
@@ -70,6 +85,19 @@ fn a_configuration_survives_the_round_trip() {
     let expected = format!("{config:?}");
     assert!(expected.contains(r#"headers_column: Some("headers")"#));
 
+    let released = config.clone().convert();
+    assert_eq!(format!("{:?}", released.clone().convert()), expected);
+    assert_eq!(
+        format!("{:?}", Assignment::all(released).convert()),
+        format!("{:?}", ConnectorAssignment::all(config))
+    );
+}
+
+#[test]
+fn the_transforms_of_change_events_survive_the_round_trip() {
+    let config = load_with(CHANGES);
+    let expected = format!("{config:?}");
+    assert!(expected.contains("Change(Unwrap(") && expected.contains("Change(Mask("));
     let released = config.clone().convert();
     assert_eq!(format!("{:?}", released.clone().convert()), expected);
     assert_eq!(
