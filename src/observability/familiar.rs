@@ -116,6 +116,15 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
             Some(events.into()),
         );
     }
+    for (operation, name) in [
+        ("create", "debezium_metrics_TotalNumberOfCreateEventsSeen"),
+        ("update", "debezium_metrics_TotalNumberOfUpdateEventsSeen"),
+        ("delete", "debezium_metrics_TotalNumberOfDeleteEventsSeen"),
+    ] {
+        let help = "Change events of this operation that Kafka acknowledged since the start";
+        let count = reporter.operations().get(operation).copied();
+        add(name, help, "streaming", count.map(MetricValue::from));
+    }
     let running = board.snapshot_now().is_some();
     let completed = !running && reporter.snapshot_completed.load(Relaxed);
     add(

@@ -102,6 +102,7 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
     if reporter.about.slot.is_none() {
         return series.sink(reporter, &board, now);
     }
+    series.operations(reporter);
     series.positions(&board, now);
     series.slot(&board, now);
     series.work(&board);
@@ -261,6 +262,17 @@ impl Series<'_> {
             None,
             reporter.last_delivered_us().map(seconds),
         );
+    }
+
+    fn operations(&mut self, reporter: &Reporter) {
+        for (operation, count) in reporter.operations().iter() {
+            self.counter(
+                "walpost_change_events",
+                "Records of change events that Kafka acknowledged, by operation",
+                Some(("operation", operation)),
+                *count,
+            );
+        }
     }
 
     fn delays(&mut self, reporter: &Reporter) {

@@ -99,6 +99,8 @@ struct ConnectorStatus {
     way: Way,
     offsets: String,
     topics: BTreeMap<String, TopicStatus>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    operations: BTreeMap<&'static str, u64>,
     errors: BTreeMap<&'static str, u64>,
     retries: u64,
     reconnects: u64,
@@ -284,6 +286,7 @@ impl ConnectorStatus {
             way: Way::new(reporter, &board, now),
             offsets: redact(&reporter.about.offsets).into_owned(),
             topics: topics(reporter),
+            operations: reporter.operations().clone(),
             errors: Class::ALL
                 .into_iter()
                 .map(Class::label)

@@ -202,6 +202,14 @@ impl Telemetry {
         }
     }
 
+    /// Adds acknowledged change events by operation (a fixed word, never data).
+    pub(crate) fn change_events(&self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
+        let mut operations = self.reporter.operations();
+        for (operation, count) in counts {
+            *operations.entry(operation).or_default() += count;
+        }
+    }
+
     /// Counts changes of published tables that are not outbox tables. They are not events, and alerts
     /// on [`Telemetry::dropped`] must not fire for them.
     pub(crate) fn other_table_rows(&self, rows: u64) {
@@ -399,6 +407,8 @@ pub(super) struct Reporter {
     comparisons: Mutex<Comparisons>,
     pub(super) verification_request: Notify,
     topics: Mutex<BTreeMap<String, Arc<TopicTotals>>>,
+    /// Empty unless the connector publishes change events.
+    operations: Mutex<BTreeMap<&'static str, u64>>,
     dropped: Mutex<BTreeMap<&'static str, u64>>,
     replaced: Mutex<BTreeMap<&'static str, u64>>,
     dead_letters: Mutex<BTreeMap<&'static str, u64>>,
@@ -436,6 +446,7 @@ impl Reporter {
             comparisons: Mutex::default(),
             verification_request: Notify::new(),
             topics: Mutex::default(),
+            operations: Mutex::default(),
             dropped: Mutex::default(),
             replaced: Mutex::default(),
             dead_letters: Mutex::default(),
@@ -472,6 +483,10 @@ impl Reporter {
 
     pub(super) fn topics(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TopicTotals>>> {
         self.topics.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn operations(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
+        (self.operations.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn dropped(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {

@@ -12,7 +12,7 @@ use crate::common::record::{FastMap, Record};
 use crate::config::InvalidOp;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, TopicCounter};
-use crate::outbox::{Dropped, Item, Outbox, Replaced, unrouted_warning};
+use crate::outbox::{Dropped, Item, Op, Outbox, Replaced, unrouted_warning};
 
 /// The minimum time between two log messages about updates of outbox rows.
 const UPDATE_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -29,6 +29,28 @@ pub(super) struct DeliveryCounters {
     /// Sealed batches, oldest first: the total enqueued at the end of each, and its counts by topic
     /// index.
     sealed: VecDeque<(u64, Vec<(usize, TopicCounts)>)>,
+    /// The open batch's change events.
+    operations: OperationCounts,
+    /// Like `sealed`, for the batches that have change events.
+    sealed_operations: VecDeque<(u64, OperationCounts)>,
+}
+
+type OperationCounts = Vec<(Op, u64)>;
+
+/// The values of the label `operation`.
+const OPERATIONS: [(Op, &str); 7] = [
+    (Op::Read, "read"),
+    (Op::Create, "create"),
+    (Op::Update, "update"),
+    (Op::Delete, "delete"),
+    (Op::Tombstone, "tombstone"),
+    (Op::Truncate, "truncate"),
+    (Op::Message, "message"),
+];
+
+/// Marks a connector as one of change events, with a count of 0 for each operation.
+pub(crate) fn announce_change_events(telemetry: &Telemetry) {
+    telemetry.change_events(OPERATIONS.map(|(_, label)| (label, 0)));
 }
 
 /// One topic's counts in a batch.
@@ -69,6 +91,14 @@ impl DeliveryCounters {
         self.enqueued += 1;
     }
 
+    /// Counts the operation of a record in the open batch.
+    pub(super) fn count_operation(&mut self, op: Op) {
+        match self.operations.iter_mut().find(|(known, _)| *known == op) {
+            Some((_, count)) => *count += 1,
+            None => self.operations.push((op, 1)),
+        }
+    }
+
     /// Closes the open batch, whose counts then wait for its acknowledgement.
     pub(super) fn seal(&mut self) {
         if self.touched.is_empty() {
@@ -79,12 +109,23 @@ impl DeliveryCounters {
             batch.push((topic, std::mem::take(&mut self.topics[topic].1)));
         }
         self.sealed.push_back((self.enqueued, batch));
+        if !self.operations.is_empty() {
+            let operations = std::mem::take(&mut self.operations);
+            self.sealed_operations
+                .push_back((self.enqueued, operations));
+        }
     }
 
     /// Adds the acknowledged batches to the metrics. Only the newest `outstanding` records are
     /// unacknowledged.
-    pub(super) fn acknowledged(&mut self, outstanding: u64) {
+    pub(super) fn acknowledged(&mut self, outstanding: u64, telemetry: &Telemetry) {
         let acknowledged = self.enqueued.saturating_sub(outstanding);
+        let batches = &mut self.sealed_operations;
+        let done = batches.partition_point(|(end, _)| *end <= acknowledged);
+        for (op, count) in batches.drain(..done).flat_map(|(_, counts)| counts) {
+            let label = OPERATIONS.iter().find(|(known, _)| *known == op);
+            telemetry.change_events(label.map(|(_, label)| (*label, count)));
+        }
         while self
             .sealed
             .front()
@@ -148,7 +189,7 @@ impl DropReporter {
             let text = match notice.what {
                 Replaced::Value => {
                     "a value cannot be converted to its column's Connect schema and is published as null, \
-                     see event.converting.failure.handling.mode"
+                     see event.converting.failure.handling.mode; an unchanged TOAST value needs REPLICA IDENTITY FULL"
                 }
                 Replaced::Time => {
                     "an event's timestamp is out of range, record.timestamp applies instead, see \

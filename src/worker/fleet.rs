@@ -422,11 +422,15 @@ impl ConnectorAssignment {
 
     /// Makes the connector visible from outside.
     fn report_to(&self, observability: &Observability) -> Telemetry {
-        observability.connector(match &self.connector {
+        let telemetry = observability.connector(match &self.connector {
             Connector::Source(source) => publish::about(&self.worker, source),
             Connector::Sink(sink) => sink::about(sink),
             Connector::Reconciliation(reconciliation) => schedule::about(reconciliation),
-        })
+        });
+        if matches!(&self.connector, Connector::Source(it) if it.change_events.is_some()) {
+            publish::announce_change_events(&telemetry);
+        }
+        telemetry
     }
 
     fn monitor_dlq(&self, telemetry: &Telemetry) -> Option<Monitor> {

@@ -9,14 +9,14 @@ use super::sender::PreparedTopic;
 use super::{Pipeline, resume_point_after};
 use crate::common::error::Failure;
 use crate::common::record::{Now, Origin};
-use crate::outbox::Item;
+use crate::outbox::{Item, Op};
 use crate::source::row::Details;
 
 enum RowOutcome {
     Dropped,
     Enqueued,
     /// A topic or schema id is not known yet.
-    Hold(Vec<HeldPart>),
+    Hold(Vec<HeldPart>, Vec<Op>),
     /// `errors.tolerance=all` skips all of its records.
     Poison(Failure),
 }
@@ -32,8 +32,11 @@ impl Pipeline {
         let origin = self.tables.origin(item);
         let is_enqueued = match self.enqueue_row(item, details, origin, now)? {
             RowOutcome::Dropped => return Ok(false),
-            RowOutcome::Hold(parts) => {
+            RowOutcome::Hold(parts, ops) => {
                 self.hold(item, parts, origin);
+                if let Some(held) = &mut self.held {
+                    held.ops = ops;
+                }
                 return Ok(true);
             }
             RowOutcome::Enqueued => true,
@@ -76,16 +79,16 @@ impl Pipeline {
             }
         }
         if topics.len() < converted.records.len() {
+            let ops = converted.records.iter().map(|change| change.op).collect();
             let records = converted.into_owned().records.into_iter();
             let parts = records.map(|change| (change.record, change.pending));
-            return Ok(RowOutcome::Hold(parts.collect()));
+            return Ok(RowOutcome::Hold(parts.collect(), ops));
         }
         let records = converted.records.iter().map(|change| &change.record);
-        Ok(
-            match self.sender.enqueue_all(&topics, records, origin, now) {
-                Ok(()) => RowOutcome::Enqueued,
-                Err(failure) => RowOutcome::Poison(failure),
-            },
-        )
+        if let Err(failure) = self.sender.enqueue_all(&topics, records, origin, now) {
+            return Ok(RowOutcome::Poison(failure));
+        }
+        (self.sender).count_operations(converted.records.iter().map(|change| change.op));
+        Ok(RowOutcome::Enqueued)
     }
 }

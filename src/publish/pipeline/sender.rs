@@ -6,6 +6,7 @@ use super::late::LateRecords;
 use crate::common::error::Failure;
 use crate::common::record::{Now, Origin, Record};
 use crate::observability::{Queue, Telemetry, Trouble};
+use crate::outbox::Op;
 use crate::producer::Producer;
 use crate::publish::counters::DeliveryCounters;
 
@@ -61,6 +62,13 @@ impl Sender {
         }
         let mut all = topics.iter().zip(records);
         all.try_for_each(|(topic, record)| self.enqueue(*topic, record, origin, now))
+    }
+
+    /// Counts the operations of the records that were just enqueued.
+    pub(super) fn count_operations(&mut self, ops: impl IntoIterator<Item = Op>) {
+        for op in ops {
+            self.counters.count_operation(op);
+        }
     }
 
     /// The record's topic, unless the record needs [`Sender::prepare`].
@@ -145,7 +153,7 @@ impl Sender {
     pub(super) fn update_metrics(&mut self, waits_for_kafka: bool, kafka_error: Option<String>) {
         let waiting = self.producer.in_flight();
         let open = self.undelivered();
-        self.counters.acknowledged(open);
+        self.counters.acknowledged(open, &self.telemetry);
         // Records in an unfinished commit count as queued, like unacknowledged ones.
         let waits = match self.producer.is_committing() {
             true => open,

@@ -34,12 +34,15 @@ struct Page<'a> {
     row: &'a Row,
     charts: Vec<Chart>,
     has_events: bool,
+    /// Change events have no id, so nothing can search, verify or recover them.
+    has_change_events: bool,
     /// The script lists the dead-letter records again when this changes.
     pending: String,
     missing: Option<Missing<'a>>,
     activity: Vec<Activity>,
     setup: Vec<(&'static str, String)>,
     topics: Pairs,
+    operations: Pairs,
     config: Vec<Fold>,
 }
 
@@ -107,6 +110,8 @@ pub(super) async fn page(
         row,
         charts: figures.map(Chart::all).unwrap_or_default(),
         has_events: figures.is_none_or(|it| it.direction != Direction::Reconciliation),
+        has_change_events: figures.is_some_and(Figures::has_change_events)
+            || matches!(&connector, Some(Connector::Source(it)) if it.change_events.is_some()),
         pending: figures
             .and_then(|it| it.dead_letters.pending)
             .map(count)
@@ -115,6 +120,7 @@ pub(super) async fn page(
         activity: figures.map(activity).unwrap_or_default(),
         setup: setup(connector.as_ref(), &config, figures),
         topics: figures.map(topics).unwrap_or_default(),
+        operations: figures.map(operations).unwrap_or_default(),
         config: folds(config, fleet.may_write),
     })
 }
@@ -230,6 +236,11 @@ fn topics(figures: &Figures) -> Pairs {
             )
         })
         .collect()
+}
+
+fn operations(figures: &Figures) -> Pairs {
+    let counted = |(operation, count): (&String, &u64)| (operation.clone(), many(*count, "record"));
+    figures.operations.iter().map(counted).collect()
 }
 
 fn activity(figures: &Figures) -> Vec<Activity> {

@@ -43,6 +43,8 @@ pub(crate) struct Figures {
     pub(crate) offsets: String,
     pub(crate) topics: BTreeMap<String, Topic>,
     #[serde(default)]
+    pub(crate) operations: BTreeMap<String, u64>,
+    #[serde(default)]
     pub(crate) recent: Vec<Activity>,
     #[serde(default)]
     pub(crate) skipped_events: u64,
@@ -188,6 +190,10 @@ impl Figures {
             let lags = self.lag_records.get_or_insert_default();
             *lags.entry(topic.clone()).or_default() += lag;
         }
+    }
+
+    pub(crate) fn has_change_events(&self) -> bool {
+        !self.operations.is_empty()
     }
 
     pub(crate) fn is_standby(&self) -> bool {

@@ -18,6 +18,10 @@ const LATE: f64 = 60.0;
 /// A slot that reaches its limit within this many seconds needs attention.
 const NEAR: f64 = 4.0 * 3600.0;
 
+/// What is left to do about change events that Kafka lacks.
+const REBUILD: &str = "Change events cannot be resent. If consumers need them, rebuild their state from a \
+                       new snapshot. A restart of the connector clears this.";
+
 const TROUBLESHOOTING: &str = "troubleshooting.md#symptoms";
 
 /// The worst first.
@@ -115,7 +119,7 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
     notes.extend(verification(figures));
     let is_shown = |it: &&LossCause| it.is_current && !figures.obstacles.is_empty();
     let causes = figures.loss_causes.iter().filter(|it| !is_shown(it));
-    notes.extend(causes.map(loss_cause));
+    notes.extend(causes.map(|cause| loss_cause(cause, figures)));
     notes.extend(figures.marking.as_ref().and_then(marking));
     notes.extend(delays(figures));
     notes.extend(paused);
@@ -207,9 +211,15 @@ fn losses(figures: &Figures) -> impl Iterator<Item = Note> {
     const CAVEAT: &str = "A resent event can overwrite the newer state of its key.";
     let (skipped, lost) = (figures.skipped_events, figures.dead_letters.lost);
     let skipped = (skipped > 0).then(|| {
+        let remedy = match figures.has_change_events() {
+            true => REBUILD.to_owned(),
+            false => format!(
+                "Resend the events if needed; a restart of the connector clears this. {CAVEAT}"
+            ),
+        };
         Note::new(
             &format!("{} skipped", many(skipped, "event")),
-            &format!("The log has the cause. Resend the events if needed; a restart of the connector clears this. {CAVEAT}"),
+            &format!("The log has the cause. {remedy}"),
             "alerts.md#walposteventsdropped",
         )
     });
@@ -299,11 +309,12 @@ fn verification(figures: &Figures) -> impl Iterator<Item = Note> {
     missing.into_iter().chain(failing)
 }
 
-fn loss_cause(cause: &LossCause) -> Note {
+fn loss_cause(cause: &LossCause, figures: &Figures) -> Note {
     const COMPARES: &str = "The connector compares the outbox with Kafka, and then clears this or \
                             reports the missing events.";
     let why = cause.why_not.as_deref();
     let remedy = match (cause.clearable, why) {
+        _ if figures.has_change_events() => REBUILD.to_owned(),
         (true, None) => COMPARES.to_owned(),
         (true, Some(error)) => format!("{COMPARES} Its last attempt has failed: {error}."),
         (false, _) => format!(
