@@ -20,7 +20,6 @@ use crate::config::internal::{Config, Connector, Loaded};
 use crate::config::{LoadRequest, Problem, properties};
 use crate::dry_run;
 use crate::observability::{flush_log, init_logging, queue_logs, write_log};
-use crate::outbound::credentials::providers;
 use crate::outbound::traces;
 use crate::worker;
 use crate::worker::cluster;
@@ -55,15 +54,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             })?;
             Ok(0)
         }
-        Command::Init(told) => {
-            let (relay, cut_over) = (told.relay.clone(), told.cut_over.clone());
-            block_on(commands::init_cut_over(
-                &(*told).into(),
-                &relay,
-                &cut_over,
-                answer,
-            ))
-        }
+        Command::Init(told) => block_on(told.run(answer)),
         Command::Validate(files) => with(admin::validate(&files.request()), |loaded| {
             let summaries: String = loaded.config.connectors.iter().map(summary).collect();
             answer(&redact(&summaries))
@@ -77,7 +68,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             let mut config = None;
             let request = files.request();
             let Some(loaded) = stop
-                .run_until_cancelled(providers::load_when_available(&request))
+                .run_until_cancelled(admin::load::load_when_available(&request))
                 .await
             else {
                 return Ok(0);
@@ -302,7 +293,7 @@ fn ignores_hangup() -> bool {
 /// Loads the configuration. What is no file may be the name of a connector in the worker's cluster.
 fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
     let worker = || {
-        block_on(providers::load(&LoadRequest {
+        block_on(admin::load::load(&LoadRequest {
             connector_files: Vec::new(),
             ..request.clone()
         }))
@@ -312,11 +303,11 @@ fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> 
         && let Some(name) = connector.to_str()
         && let Ok(worker) = worker()?
     {
-        let definition = block_on(cluster::survey::definition(&worker.config, name))?;
-        block_on(providers::fetch(&definition))?;
+        let mut definition = block_on(cluster::survey::definition(&worker.config, name))?;
+        block_on(admin::load::prepare(&mut definition))?;
         return Ok(definition.resolve());
     }
-    block_on(providers::load(request))
+    block_on(admin::load::load(request))
 }
 
 /// As [`load`], also for files of separate processes, whose worker properties may differ. The result
@@ -329,7 +320,7 @@ fn load_processes(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>,
     let mut each = Vec::new();
     for file in &request.connector_files {
         let connector_files = vec![file.clone()];
-        match block_on(providers::load(&LoadRequest {
+        match block_on(admin::load::load(&LoadRequest {
             connector_files,
             ..request.clone()
         }))? {

@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::cli::commands::{CutOverOptions, InitRequest, RelayOptions};
+use crate::cli::commands::{
+    CutOverOptions, InitRequest, RelayOptions, init_change_events, init_cut_over,
+};
+use crate::common::error::Failure;
 use clap::Args;
 
 pub(crate) const AFTER_HELP: &str = "\
@@ -10,6 +13,7 @@ Examples:
   walpost init
   walpost init --url postgresql://postgres@localhost/shop --bootstrap-servers localhost:9092 --install
   walpost init --table public.outbox --topic orders --sent-value SENT
+  walpost init --change-events --table public.orders --table public.customers --install
   walpost init --sample --yes --url postgresql://postgres@localhost/shop
   walpost init --print-sql | psql shop
 
@@ -44,9 +48,13 @@ pub(crate) struct Init {
     /// A password from any other source is saved in a separate file that only you can read.
     #[arg(long, value_name = "VARIABLE", help_heading = "Database")]
     password_env: Option<String>,
-    /// Outbox table, as `schema.table`, if there are several candidates.
+    /// Outbox table, as `schema.table`, if there are several candidates. Repeat it with --change-events.
     #[arg(long, value_name = "TABLE", help_heading = "Database")]
-    table: Option<String>,
+    table: Vec<String>,
+    /// Publish the inserts, updates and deletes of each --table, instead of an outbox.
+    #[arg(long, requires = "table", help_heading = "Database")]
+    #[arg(conflicts_with_all = ["sample", "RelayOptions", "CutOverOptions"])]
+    change_events: bool,
     /// Replication slot to take over or create.
     #[arg(long, value_name = "SLOT", help_heading = "Database")]
     slot: Option<String>,
@@ -75,9 +83,28 @@ pub(crate) struct Init {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    pub(crate) relay: RelayOptions,
+    relay: RelayOptions,
     #[command(flatten)]
-    pub(crate) cut_over: CutOverOptions,
+    cut_over: CutOverOptions,
+}
+
+impl Init {
+    /// Returns the exit code.
+    pub(crate) async fn run(
+        self,
+        answer: impl Fn(&str) -> Result<(), Failure>,
+    ) -> Result<u8, Failure> {
+        let request = InitRequest::from(self.clone());
+        match (self.change_events, self.table.len()) {
+            (true, _) => Box::pin(init_change_events(&request, &self.table, answer)).await,
+            (false, 2..) => Err(Failure::config(
+                "an outbox has one --table; for the changes of several tables, add --change-events",
+            )),
+            (false, _) => {
+                Box::pin(init_cut_over(&request, &self.relay, &self.cut_over, answer)).await
+            }
+        }
+    }
 }
 
 impl From<Init> for InitRequest {
@@ -89,7 +116,7 @@ impl From<Init> for InitRequest {
             user: told.user,
             dbname: told.dbname,
             password_env: told.password_env,
-            table: told.table,
+            table: told.table.into_iter().next(),
             slot: told.slot,
             bootstrap_servers: told.bootstrap_servers,
             worker: told.worker,

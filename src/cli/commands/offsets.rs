@@ -9,6 +9,7 @@ use crate::admin::offsets::{self, SourceProgress, no_offsets};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::internal::{Config, Connector, SinkConnector};
+use crate::offset::Mode;
 use crate::postgres::ServerIdentity;
 use crate::sink;
 use crate::source::SlotState;
@@ -36,6 +37,14 @@ pub(crate) async fn show_offset(config: &Config) -> Result<String, Failure> {
     line("connector", connector.name.clone());
     line("store", stored.store);
     line("stored position", or_none(stored.lsn));
+    let configured = Mode::of(connector);
+    match stored.mode {
+        Some(mode) if mode != configured => {
+            line("stored for", format!("{mode}, but the connector publishes {configured}"));
+        }
+        Some(mode @ Mode::ChangeEvents) => line("stored for", mode.to_string()),
+        Some(Mode::Outbox) | None => {}
+    }
     line("slot", describe_slot(&connector.slot.name, slot.as_ref()));
     line("server position", describe_server(&server));
     if let Some(lsn) = stored.lsn {

@@ -162,24 +162,16 @@ pub(super) fn hostname_and_port(database: &Database) -> (String, Option<String>)
     }
 }
 
-/// The properties of the source: what has a default that fits is left out.
-pub(super) fn source(
-    login: &Login,
-    secret: Option<&str>,
-    table: &OutboxTable,
-    stream: &Stream,
-    polled: Option<&Polled>,
-    type_column: Option<&str>,
-) -> Pairs {
+/// The properties that lead to the stream, without those whose default fits.
+pub(super) fn connection(login: &Login, secret: Option<&str>, stream: &Stream) -> Pairs {
     let database = &login.database;
     let (hostname, port) = hostname_and_port(database);
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-    let (tls, columns) = (&database.tls, &table.columns);
+    let tls = &database.tls;
     let mode = Some(tls.mode).filter(|mode| *mode != SslMode::Prefer);
-    let unless = |value: &str, usual: &str| Some(value.to_owned()).filter(|value| value != usual);
     let required = database.requirements.settings();
     let required = |name: &str| Some(required.iter().find(|(it, _)| *it == name)?.1.clone());
-    let mut pairs = vec![
+    given(vec![
         ("database.hostname", Some(hostname)),
         ("database.port", port),
         ("database.user", Some(database.user.clone())),
@@ -193,6 +185,29 @@ pub(super) fn source(
         ("database.requireAuth", required("require_auth")),
         ("slot.name", Some(stream.slot.clone())),
         ("publication.name", unless(&stream.publication, PUBLICATION)),
+    ])
+}
+
+fn unless(value: &str, usual: &str) -> Option<String> {
+    (value != usual).then(|| value.to_owned())
+}
+
+fn given(pairs: Vec<(&str, Option<String>)>) -> Pairs {
+    let pairs = pairs.into_iter();
+    (pairs.filter_map(|(name, value)| Some((name.to_owned(), value?)))).collect()
+}
+
+/// The properties of an outbox's source, without those whose default fits.
+pub(super) fn source(
+    login: &Login,
+    secret: Option<&str>,
+    table: &OutboxTable,
+    stream: &Stream,
+    polled: Option<&Polled>,
+    type_column: Option<&str>,
+) -> Pairs {
+    let columns = &table.columns;
+    let mut pairs = vec![
         ("table.include.list", Some(expression(&table.label()))),
         ("offset.gap.strategy", Some("recover".to_owned())),
     ];
@@ -224,16 +239,13 @@ pub(super) fn source(
         pairs.push(("transforms.outbox.type", Some(router.to_owned())));
         pairs.extend(named);
     }
-    let given = pairs
-        .into_iter()
-        .filter_map(|(name, value)| Some((name.to_owned(), value?)));
-    let more = polled.iter().flat_map(|polled| polled.properties.clone());
-    given.chain(more).collect()
+    let more = polled.map_or(Pairs::new(), |polled| polled.properties.clone());
+    [connection(login, secret, stream), given(pairs), more].concat()
 }
 
 /// A name as the expressions of `table.include.list` take it; the dot is left alone, as everybody writes
 /// it.
-fn expression(name: &str) -> String {
+pub(super) fn expression(name: &str) -> String {
     let mut expression = String::with_capacity(name.len());
     for c in name.chars() {
         match c {

@@ -7,6 +7,7 @@ use super::survey::{PUBLICATION, Rights, Stream};
 use crate::common::error::Failure;
 use crate::postgres::{Session, identifier, literal, qualified};
 use crate::source::OutboxTable;
+use crate::source::catalog::Table;
 
 const OUTBOX: &str = include_str!("../../../../sql/outbox.sql");
 const PUBLICATION_SQL: &str = include_str!("../../../../sql/publication.sql");
@@ -45,13 +46,14 @@ pub(super) struct Plan {
     /// The role only gets privileges.
     is_reused: bool,
     sample: bool,
-    /// The statement that creates the publication of a polled table.
-    polled: Option<String>,
+    /// The statement that creates the publication, unless [`PUBLICATION_SQL`] does.
+    statement: Option<String>,
     /// What the role needs to mark sent rows.
     marking: Option<String>,
-    schema: String,
-    /// `"schema"."table"`.
-    outbox: String,
+    /// Quoted.
+    schemas: Vec<String>,
+    /// Each as `"schema"."table"`.
+    tables: Vec<String>,
 }
 
 impl Plan {
@@ -76,11 +78,40 @@ impl Plan {
             role,
             is_reused: rights.is_reused,
             sample,
-            polled: polled.map(|polled| polled.publication(&stream.publication)),
+            statement: polled.map(|polled| polled.publication(&stream.publication)),
             marking,
-            schema: schema.clone(),
-            outbox: table.map_or_else(|| qualified(schema, "outbox"), OutboxTable::qualified),
+            schemas: vec![identifier(schema)],
+            tables: vec![table.map_or_else(|| qualified(schema, "outbox"), OutboxTable::qualified)],
         }
+    }
+
+    pub(super) fn for_change_events(tables: &[Table], stream: &Stream, rights: &Rights) -> Self {
+        let mut schemas: Vec<String> = tables.iter().map(|it| identifier(&it.name.0)).collect();
+        schemas.sort();
+        schemas.dedup();
+        let tables: Vec<String> = tables.iter().map(Table::qualified).collect();
+        let statement = format!(
+            "CREATE PUBLICATION {} FOR TABLE {} WITH (publish_via_partition_root = true)",
+            identifier(&stream.publication),
+            tables.join(", ")
+        );
+        Self {
+            table: false,
+            publication: (!stream.published && rights.can_publish)
+                .then(|| stream.publication.clone()),
+            role: rights.can_create_role.then(|| rights.role.clone()),
+            is_reused: rights.is_reused,
+            sample: false,
+            statement: Some(statement),
+            marking: None,
+            schemas,
+            tables,
+        }
+    }
+
+    /// The statement for the publication, if this plan does not run it.
+    pub(super) fn left_to_owner(&self) -> Option<&str> {
+        (self.statement.as_deref()).filter(|_| self.publication.is_none())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -89,12 +120,12 @@ impl Plan {
 
     /// Whether the connector cannot do without it.
     pub(super) fn is_needed(&self) -> bool {
-        self.table || self.sample || (self.polled.is_some() && self.publication.is_some())
+        self.table || self.sample || (self.statement.is_some() && self.publication.is_some())
     }
 
     /// How to install it without `init`. `--print-sql` knows no polled table.
     pub(super) fn by_hand(&self, user: &str) -> String {
-        match self.polled.is_some() {
+        match self.statement.is_some() {
             true => format!("run:\n{}", self.shown(user)),
             false => "run what --print-sql prints".to_owned(),
         }
@@ -111,15 +142,19 @@ impl Plan {
 
     /// In a few words.
     pub(super) fn summary(&self) -> String {
+        let tables = match self.tables.len() {
+            1 => "that table",
+            _ => "those tables",
+        };
         let may = match &self.marking {
-            Some(privilege) => format!("has SELECT and {privilege} on that table"),
-            None if self.is_reused => "may also read that table".to_owned(),
-            None => "may read that table and nothing else".to_owned(),
+            Some(privilege) => format!("has SELECT and {privilege} on {tables}"),
+            None if self.is_reused => format!("may also read {tables}"),
+            None => format!("may read {tables} and nothing else"),
         };
         let only = if self.is_reused { "privileges of " } else { "" };
         let parts = [
             self.table
-                .then(|| format!("table {}", self.outbox.replace('"', ""))),
+                .then(|| format!("table {}", self.tables.concat().replace('"', ""))),
             self.publication
                 .as_ref()
                 .map(|name| format!("publication {name}")),
@@ -134,27 +169,24 @@ impl Plan {
 
     /// The statements; `user` is whom the connector will log in as.
     fn sql(&self, user: &str) -> String {
-        let mut sql = String::new();
+        let (mut sql, tables) = (String::new(), self.tables.join(", "));
         if self.table {
             sql.push_str(OUTBOX);
         }
-        if let (Some(_), Some(statement)) = (&self.publication, &self.polled) {
+        if let (Some(_), Some(statement)) = (&self.publication, &self.statement) {
             sql.push_str(&format!("{statement};\n"));
         } else if let Some(name) = &self.publication {
-            let outbox = format!("FOR TABLE {}", self.outbox);
+            let outbox = format!("FOR TABLE {tables}");
             let text = PUBLICATION_SQL.replace(PUBLICATION, name);
             sql.push_str(&text.replace("FOR TABLE outbox", &outbox));
         }
         if let Some(role) = &self.role {
-            let schema = format!("ON SCHEMA {}", identifier(&self.schema));
+            let schema = format!("ON SCHEMA {}", self.schemas.join(", "));
             let text = ROLE_SQL.replace(ROLE, role);
             let text = text.replace("ON SCHEMA public", &schema);
-            sql.push_str(&text.replace("ON outbox", &format!("ON {}", self.outbox)));
+            sql.push_str(&text.replace("ON outbox", &format!("ON {tables}")));
             if let Some(privilege) = &self.marking {
-                sql.push_str(&format!(
-                    "GRANT {privilege} ON {} TO {role};\n",
-                    self.outbox
-                ));
+                sql.push_str(&format!("GRANT {privilege} ON {tables} TO {role};\n"));
             }
         }
         if self.sample {
@@ -162,8 +194,7 @@ impl Plan {
             sql.push_str(&format!(
                 "GRANT SELECT, INSERT, UPDATE, DELETE\n    \
                  ON inbox, inbox_aggregate, inbox_waiting, order_view TO {user};\n\
-                 GRANT INSERT ON {} TO {user};\n",
-                self.outbox,
+                 GRANT INSERT ON {tables} TO {user};\n",
                 user = identifier(user)
             ));
         }
@@ -212,10 +243,10 @@ mod tests {
             role: Some("walpost_2".to_owned()),
             is_reused: false,
             sample: false,
-            polled: None,
+            statement: None,
             marking: None,
-            schema: "Sales".to_owned(),
-            outbox: "\"Sales\".\"Events\"".to_owned(),
+            schemas: vec!["\"Sales\"".to_owned()],
+            tables: vec!["\"Sales\".\"Events\"".to_owned()],
         };
         let sql = plan.shown("walpost_2");
         for part in [

@@ -3,6 +3,7 @@
 //! Asks first and acts then: until every question has its answer, neither the database nor a file is
 //! changed. `check` has the last word on what was written.
 
+mod change_events;
 mod cut_over;
 mod dialogue;
 mod files;
@@ -14,13 +15,14 @@ mod role;
 mod sample;
 mod server;
 mod survey;
+mod trial;
 mod verification;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use uuid::Uuid;
 
+pub(crate) use self::change_events::init_change_events;
 pub(crate) use self::cut_over::CutOverOptions;
 use self::dialogue::Dialogue;
 use self::files::{Pairs, Place};
@@ -28,21 +30,15 @@ use self::install::Plan;
 use self::outbox::Outbox;
 pub use self::polled::RelayOptions;
 use self::server::Login;
-use self::survey::Stream;
-use crate::admin::check_order::check_recovery_order;
+use self::survey::{Rights, Stream};
+use self::trial::{Probe, probe_kafka, try_out};
 use crate::admin::shell::program;
-use crate::common::check_result::{Checks, Outcome, Subject};
-use crate::common::error::{Class, Failure};
+use crate::common::error::Failure;
 use crate::common::shell::quoted;
-use crate::config::internal::{Connector, SourceConnector, load};
+use crate::config::internal::{Connector, SourceConnector};
 use crate::config::{LoadRequest, Secret, Worker, load_unwritten};
 use crate::postgres::Session;
-use crate::publish::check::{check_source, probe};
-use crate::recovery::outbox_tables;
 use crate::source::{OutboxTable, Server};
-
-/// A broker that is there answers much sooner.
-const KAFKA: Duration = Duration::from_secs(5);
 
 /// What was said on the command line; the rest is asked for, or has a default.
 #[derive(Clone, Default)]
@@ -177,14 +173,7 @@ pub(crate) async fn init_cut_over(
     let plan = Plan::new(table.as_ref(), &stream, &rights, request.sample, polled);
     let login = install(&session, request, dialogue, &plan, login).await;
     let login = login.map_err(|failure| cut_over.explain(failure))?;
-    if login.database.user != rights.role {
-        dialogue.tell(format!(
-            "warning: no dedicated role was created, so the file uses your own credentials (role \
-             {:?}); for least privilege, have an administrator who can grant REPLICATION run \
-             sql/role.sql (see --print-sql), then change database.user and database.password",
-            login.database.user
-        ));
-    }
+    warn_of_own_credentials(&login, &rights, dialogue);
     let table = match table {
         Some(table) => table,
         None => OutboxTable::named(&session, &format!("{}.outbox", rights.schema)).await?,
@@ -261,6 +250,12 @@ impl InitRequest {
         Ok(vec![(PROPERTY.to_owned(), servers)])
     }
 
+    /// For the commands that `init` suggests.
+    fn worker_option(&self) -> String {
+        let worker = self.worker.as_ref();
+        worker.map_or(String::new(), |path| format!("-w {} ", shown(path)))
+    }
+
     fn files(&self, connector: &Path) -> LoadRequest {
         LoadRequest {
             worker_file: self.worker.clone(),
@@ -322,6 +317,17 @@ fn tell_found(dialogue: &Dialogue, outbox: &Outbox, stream: &Stream) {
     }
 }
 
+fn warn_of_own_credentials(login: &Login, rights: &Rights, dialogue: &Dialogue) {
+    if login.database.user != rights.role {
+        dialogue.tell(format!(
+            "warning: no dedicated role was created, so the file uses your own credentials (role \
+             {:?}); for least privilege, have an administrator who can grant REPLICATION run \
+             sql/role.sql (see --print-sql), then change database.user and database.password",
+            login.database.user
+        ));
+    }
+}
+
 /// Installs what is missing if somebody wants it; returns whom the connector logs in as.
 async fn install(
     session: &Session,
@@ -365,69 +371,6 @@ async fn install(
     Ok(login)
 }
 
-/// Whether a broker responds.
-type Probe = Result<String, Failure>;
-
-async fn probe_kafka(worker: &Worker, source: &SourceConnector) -> Probe {
-    let answer = tokio::time::timeout(KAFKA, probe(worker, source)).await;
-    answer.unwrap_or_else(|_| Err(Failure::retriable("timed out")))
-}
-
-/// Lets `check` look at the file, and tells what is still to be done. Kafka may be out of reach from here:
-/// that is told, and no fault of the file.
-async fn try_out(
-    request: &InitRequest,
-    file: &Path,
-    mut probed: Option<Probe>,
-    dialogue: &Dialogue,
-) -> u8 {
-    let config = match load(&request.files(file)) {
-        Ok(loaded) => loaded.config,
-        Err(problems) => {
-            for problem in problems {
-                dialogue.tell(format!("still to do: {problem}"));
-            }
-            return Class::Config.exit_code();
-        }
-    };
-    let mut code = None;
-    for connector in &config.connectors {
-        let Connector::Source(source) = connector else {
-            continue;
-        };
-        let kafka = match probed.take() {
-            Some(probe) => probe,
-            None => probe_kafka(&config.worker, source).await,
-        };
-        let is_unreachable = matches!(&kafka, Err(failure) if failure.class() == Class::Retriable);
-        if is_unreachable && let Err(failure) = &kafka {
-            dialogue.tell(format!(
-                "Kafka cannot be reached from here ({failure}); the file is written anyway, and `run` waits \
-                 for it"
-            ));
-        }
-        let mut checks = Checks::new(&source.name);
-        checks.add(Subject::Kafka, kafka);
-        if let Some((session, source, _)) = check_source(&config.worker, source, &mut checks).await
-        {
-            // The preflight has reported a catalog that cannot be read.
-            let tables = outbox_tables(&session, &source).await.unwrap_or_default();
-            check_recovery_order(&session, &source, &tables, &mut checks).await;
-        }
-        for (subject, outcome) in checks.results {
-            match outcome {
-                Outcome::Warning(_) => dialogue.tell(outcome.to_string()),
-                Outcome::Failed(failure) if !(subject == Subject::Kafka && is_unreachable) => {
-                    dialogue.tell(format!("still to do: {}: {failure}", subject.label()));
-                    code.get_or_insert(failure.class().exit_code());
-                }
-                _ => {}
-            }
-        }
-    }
-    code.unwrap_or(0)
-}
-
 /// What to type next.
 fn next(
     request: &InitRequest,
@@ -436,11 +379,7 @@ fn next(
     polled: Option<&polled::Polled>,
     verification: &str,
 ) -> String {
-    let worker = request
-        .worker
-        .as_ref()
-        .map(|path| format!("-w {} ", shown(path)));
-    let (program, worker) = (program(), worker.unwrap_or_default());
+    let (program, worker) = (program(), request.worker_option());
     let file = shown(&place.connector);
     let mut properties = polled.iter().flat_map(|polled| &polled.properties);
     let assumption = match properties.any(|(name, _)| name == "mark.unsent.condition") {

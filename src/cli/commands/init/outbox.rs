@@ -153,7 +153,7 @@ fn name_among_several(database: &str, label: &str) -> String {
 }
 
 /// The connector's name, which is also its `topic.prefix`.
-fn connector_name(dbname: &str) -> String {
+pub(super) fn connector_name(dbname: &str) -> String {
     let plain = |c: char| match c {
         c if c.is_ascii_alphanumeric() || "._-".contains(c) => c,
         _ => '_',

@@ -245,13 +245,16 @@ pub(super) fn tagged(name: &str, tag: &str) -> String {
 
 /// What a slot may be called, made of the connector's name.
 fn slot_name(name: &str) -> String {
+    format!("{}_outbox", plain_name(name).trim_end_matches("_outbox"))
+}
+
+/// The start of a slot's name. 63 bytes are allowed, and a word and a number may follow.
+pub(super) fn plain_name(name: &str) -> String {
     let plain = |c: char| match c.to_ascii_lowercase() {
         c if c.is_ascii_alphanumeric() => c,
         _ => '_',
     };
-    // 63 bytes are allowed, and a number may follow.
-    let name: String = name.chars().map(plain).take(50).collect();
-    format!("{}_outbox", name.trim_end_matches("_outbox"))
+    name.chars().map(plain).take(50).collect()
 }
 
 #[cfg(test)]

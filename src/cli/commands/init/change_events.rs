@@ -1,0 +1,213 @@
+//! `walpost init --change-events`: a connector file for the change events of named tables.
+
+use super::dialogue::Dialogue;
+use super::files::{self, Pairs};
+use super::install::Plan;
+use super::outbox::connector_name;
+use super::survey::{self, Rights, Stream};
+use super::trial::try_out;
+use super::{InitRequest, install, role, shown, warn_of_own_credentials};
+use crate::admin::shell::program;
+use crate::common::error::Failure;
+use crate::postgres::{Session, literal};
+use crate::source::catalog::{Catalog, Table};
+use crate::source::{ReplicationSlot, Server};
+
+const JSON_CONVERTER: &str = "org.apache.kafka.connect.json.JsonConverter";
+
+/// As [`super::init`], for the tables with these `names`.
+pub(crate) async fn init_change_events(
+    request: &InitRequest,
+    names: &[String],
+    answer: impl Fn(&str) -> Result<(), Failure>,
+) -> Result<u8, Failure> {
+    let dialogue = &mut Dialogue::new(request.yes);
+    if !request.print_sql {
+        request.must_be_complete(dialogue)?;
+    }
+    let (session, login) = request.connect(dialogue).await?;
+    let unchanged = |failure: Failure| failure.within("nothing was changed");
+    if let Some(problem) = Server::new(&session).wal_level_problem().await? {
+        return Err(unchanged(problem));
+    }
+    let tables = find(&session, names).await.map_err(unchanged)?;
+    let members = with_children(&session, &tables).await.map_err(unchanged)?;
+    let stream = stream(&session, request, &login.database.dbname, &members).await;
+    let (name, stream) = stream.map_err(unchanged)?;
+    let mut rights = survey::rights(&session, None, &stream).await?;
+    if request.print_sql {
+        // An administrator will run it.
+        (rights.can_publish, rights.can_create_role) = (true, true);
+        let plan = Plan::for_change_events(&members, &stream, &rights);
+        return answer(&format!("{}\n", plan.shown(&rights.role))).map(|()| 0);
+    }
+    limit_to_owner(&mut rights, &members);
+    let kafka = request.kafka(dialogue)?;
+    let place = request.place(&name, dialogue)?;
+    let login = role::choose(&session, &place, None, &mut rights, login, dialogue).await?;
+    let plan = Plan::for_change_events(&members, &stream, &rights);
+    let login = install(&session, request, dialogue, &plan, login).await?;
+    warn_of_own_credentials(&login, &rights, dialogue);
+    if let Some(statement) = plan.left_to_owner().filter(|_| !stream.published) {
+        dialogue.tell(format!(
+            "still to do: as the tables' owner, run: {statement}"
+        ));
+    }
+    let secret = place.keep_secret(&login)?;
+    let mut pairs = kafka;
+    pairs.extend(files::connection(&login, secret.as_deref(), &stream));
+    pairs.extend(properties(&name, &tables));
+    place.write(&place.connector, &files::connector(&name, pairs))?;
+    let code = try_out(request, &place.connector, None, dialogue).await;
+    let (program, file) = (program(), shown(&place.connector));
+    let files = format!("{}{file}", request.worker_option());
+    let labels: Vec<String> = tables.iter().map(Table::label).collect();
+    answer(&format!(
+        "wrote {file} for the change events of {}\nthe topics are {name}.SCHEMA.TABLE, and the first \
+         start publishes all existing rows\n\nNext:\n  {program} preview {files}\n  {program} check \
+         {files}\n  {program} run {files}\n",
+        labels.join(", ")
+    ))?;
+    Ok(code)
+}
+
+/// The tables in the order of their names, which is that of the snapshot.
+async fn find(session: &Session, names: &[String]) -> Result<Vec<Table>, Failure> {
+    let mut tables: Vec<Table> = Vec::new();
+    for name in names {
+        let Some(table) = Catalog::new(session).table_named(name).await? else {
+            return Err(Failure::config(format!(
+                "there is no table {name:?}; give --table as schema.table, without quotes, and name \
+                 a partitioned table instead of its partitions"
+            )));
+        };
+        if tables.iter().all(|earlier| earlier.oid != table.oid) {
+            tables.push(table);
+        }
+    }
+    Ok(tables)
+}
+
+/// The tables, and those that inherit from them: a publication gets these too. Fails unless all of their
+/// changes can be published.
+async fn with_children(session: &Session, tables: &[Table]) -> Result<Vec<Table>, Failure> {
+    let catalog = Catalog::new(session);
+    let is_named = |oid: &u32| tables.iter().any(|table| table.oid == *oid);
+    let mut children = catalog.all_tables().await?;
+    children.retain(|table| !is_named(&table.oid) && table.parents.iter().any(is_named));
+    let children: Vec<u32> = children.iter().map(|table| table.oid).collect();
+    let members = [tables.to_vec(), catalog.tables(&children).await?].concat();
+    let problems: Vec<String> = members.iter().filter_map(problem).collect();
+    match problems.is_empty() {
+        true => Ok(members),
+        false => Err(Failure::config(problems.join("; "))),
+    }
+}
+
+fn problem(table: &Table) -> Option<String> {
+    let label = table.label();
+    if table.with_partitions().any(|it| it.is_unpublishable) {
+        return Some(format!(
+            "Postgres cannot publish table {label}, because it or a partition is unlogged or foreign"
+        ));
+    }
+    let statement = table.identity_statement();
+    let or_run = statement.map_or(String::new(), |statement| format!(", or run: {statement}"));
+    table.lacks_identity().then(|| {
+        format!(
+            "table {label} has no usable replica identity, so its updates and deletes would fail \
+             once it is published; give it a primary key{or_run}"
+        )
+    })
+}
+
+/// The connector's name, slot and publication. Other tables get another connector, because an
+/// existing one would take no snapshot of them.
+async fn stream(
+    session: &Session,
+    request: &InitRequest,
+    database: &str,
+    members: &[Table],
+) -> Result<(String, Stream), Failure> {
+    let stem = format!("{}_changes", survey::plain_name(database));
+    let has_slot = async |name: &str| {
+        let state = ReplicationSlot::new(session, name).state().await;
+        state.map(|state| state.is_some())
+    };
+    let mut number = 0;
+    let (suffix, published) = loop {
+        number += 1;
+        let suffix = match number {
+            1 => String::new(),
+            _ => format!("_{number}"),
+        };
+        let name = format!("{stem}{suffix}");
+        match has_exactly(session, &name, members).await? {
+            Some(true) => break (suffix, true),
+            None if !has_slot(&name).await? => break (suffix, false),
+            _ => {}
+        }
+    };
+    let publication = format!("{stem}{suffix}");
+    let slot = request.slot.clone().unwrap_or_else(|| publication.clone());
+    let taken_over = has_slot(&slot).await?;
+    if taken_over && !published {
+        return Err(Failure::config(format!(
+            "slot {slot:?} exists, and cannot read a publication that is newer than itself; name \
+             another one, or to replace Debezium, add change.events=true to Debezium's file"
+        )));
+    }
+    let stream = Stream {
+        slot,
+        publication,
+        taken_over,
+        is_foreign: false,
+        published,
+    };
+    let name = format!("{}.changes{suffix}", connector_name(database));
+    Ok((name, stream))
+}
+
+/// Whether the publication has all changes of these tables, and no others; `None` if it does not exist.
+async fn has_exactly(
+    session: &Session,
+    name: &str,
+    members: &[Table],
+) -> Result<Option<bool>, Failure> {
+    let Some(publication) = Catalog::new(session).publication(name).await? else {
+        return Ok(None);
+    };
+    let sql = format!(
+        "SELECT pubinsert AND pubupdate AND pubdelete FROM pg_publication WHERE pubname = {}",
+        literal(name)
+    );
+    let operations = session.row("read the publication", &sql).await?;
+    let is_member = |table: &Table| publication.tables.contains_key(&table.oid);
+    Ok(Some(
+        operations.get(0) == Some("t")
+            && publication.tables.len() == members.len()
+            && members.iter().all(is_member),
+    ))
+}
+
+/// Only the owner can publish a table, or grant access to it.
+fn limit_to_owner(rights: &mut Rights, tables: &[Table]) {
+    let owns_all = tables.iter().all(|table| table.owned);
+    rights.can_publish &= owns_all;
+    rights.can_create_role &= owns_all;
+}
+
+fn properties(name: &str, tables: &[Table]) -> Pairs {
+    let expressions = tables.iter().map(|it| files::expression(&it.label()));
+    let list = expressions.collect::<Vec<_>>().join(",");
+    let pairs = [
+        ("change.events", "true"),
+        ("topic.prefix", name),
+        ("table.include.list", list.as_str()),
+        ("key.converter", JSON_CONVERTER),
+        ("key.converter.schemas.enable", "false"),
+        ("value.converter", JSON_CONVERTER),
+        ("value.converter.schemas.enable", "false"),
+    ];
+    Vec::from(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())))
+}

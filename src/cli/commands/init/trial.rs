@@ -1,0 +1,81 @@
+//! Tests a file that `init` has written.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::InitRequest;
+use super::dialogue::Dialogue;
+use crate::admin::check_order::check_recovery_order;
+use crate::common::check_result::{Checks, Outcome, Subject};
+use crate::common::error::{Class, Failure};
+use crate::config::Worker;
+use crate::config::internal::{Connector, SourceConnector, load};
+use crate::publish::check::{check_source, probe};
+use crate::recovery::outbox_tables;
+
+/// A broker that is there answers much sooner.
+const KAFKA: Duration = Duration::from_secs(5);
+
+/// Whether a broker responds.
+pub(super) type Probe = Result<String, Failure>;
+
+pub(super) async fn probe_kafka(worker: &Worker, source: &SourceConnector) -> Probe {
+    let answer = tokio::time::timeout(KAFKA, probe(worker, source)).await;
+    answer.unwrap_or_else(|_| Err(Failure::retriable("timed out")))
+}
+
+/// Lets `check` look at the file, and tells what is still to be done. Kafka may be out of reach from here:
+/// that is told, and no fault of the file.
+pub(super) async fn try_out(
+    request: &InitRequest,
+    file: &Path,
+    mut probed: Option<Probe>,
+    dialogue: &Dialogue,
+) -> u8 {
+    let config = match load(&request.files(file)) {
+        Ok(loaded) => loaded.config,
+        Err(problems) => {
+            for problem in problems {
+                dialogue.tell(format!("still to do: {problem}"));
+            }
+            return Class::Config.exit_code();
+        }
+    };
+    let mut code = None;
+    for connector in &config.connectors {
+        let Connector::Source(source) = connector else {
+            continue;
+        };
+        let kafka = match probed.take() {
+            Some(probe) => probe,
+            None => probe_kafka(&config.worker, source).await,
+        };
+        let is_unreachable = matches!(&kafka, Err(failure) if failure.class() == Class::Retriable);
+        if is_unreachable && let Err(failure) = &kafka {
+            dialogue.tell(format!(
+                "Kafka cannot be reached from here ({failure}); the file is written anyway, and `run` waits \
+                 for it"
+            ));
+        }
+        let mut checks = Checks::new(&source.name);
+        checks.add(Subject::Kafka, kafka);
+        if let Some((session, source, _)) = check_source(&config.worker, source, &mut checks).await
+            && source.change_events.is_none()
+        {
+            // The preflight has reported a catalog that cannot be read.
+            let tables = outbox_tables(&session, &source).await.unwrap_or_default();
+            check_recovery_order(&session, &source, &tables, &mut checks).await;
+        }
+        for (subject, outcome) in checks.results {
+            match outcome {
+                Outcome::Warning(_) => dialogue.tell(outcome.to_string()),
+                Outcome::Failed(failure) if !(subject == Subject::Kafka && is_unreachable) => {
+                    dialogue.tell(format!("still to do: {}: {failure}", subject.label()));
+                    code.get_or_insert(failure.class().exit_code());
+                }
+                _ => {}
+            }
+        }
+    }
+    code.unwrap_or(0)
+}

@@ -1,0 +1,78 @@
+//! `walpost init --change-events`.
+
+use std::fs;
+
+use super::{ORDERS, summary};
+use crate::commands::init::{file, fresh, init, start};
+
+#[test]
+fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
+    let mut scene = fresh();
+    scene.sql(&format!(
+        "{ORDERS}; insert into orders values (1, 'old');
+         create schema \"Sales\"; create table \"Sales\".\"Items\" (id int primary key);
+         create table keyless (n int); create unlogged table scratch (id int primary key);
+         create table parent (id int primary key); create table child () inherits (parent);
+         select 1"
+    ));
+    let both = [
+        "--change-events",
+        "--table",
+        "orders",
+        "--table",
+        "Sales.Items",
+    ];
+    let with = |more: &[&'static str]| [&both[..], more].concat();
+    for (table, texts) in [
+        ("keyless", ["public.keyless", "REPLICA IDENTITY FULL"]),
+        ("parent", ["public.child", "replica identity"]),
+        ("scratch", ["public.scratch", "unlogged"]),
+        ("absent", ["absent", "no table"]),
+    ] {
+        let refused = init(&scene, &with(&["--install", "--table", table]));
+        refused.expect(2).says(&texts);
+    }
+    init(&scene, &both[1..])
+        .expect(2)
+        .says(&["--change-events"]);
+    init(&scene, &both[..1]).expect(2).says(&["--table"]);
+    init(&scene, &with(&["--topic", "t"])).expect(2);
+    init(&scene, &both).expect(2).says(&["--install"]);
+    let sql = init(&scene, &with(&["--print-sql"])).expect(0).stdout;
+    assert!(sql.contains("CREATE PUBLICATION") && !sql.contains("outbox"));
+    let objects = "select (select count(*) from pg_publication)
+        + (select count(*) from pg_roles where rolname ~ '^walpost(_2)?$' and rolname <> user)
+        + (select count(*) from pg_class where relname ~ 'outbox')";
+    assert_eq!(scene.number(objects), Some(0));
+    assert!(!file(&scene).exists());
+
+    init(&scene, &with(&["--install"])).expect(0);
+    assert_eq!(scene.number(objects), Some(2));
+    let written = fs::read_to_string(file(&scene)).unwrap();
+    assert!(
+        written.contains(r#""database.user": "walpost""#),
+        "{written}"
+    );
+    let topics = ["public.orders", "Sales.Items"].map(|it| format!("{}.changes.{it}", scene.name));
+    let mut walpost = start(&scene);
+    scene.sql(
+        "update orders set note = 'new'; delete from orders;
+         insert into \"Sales\".\"Items\" values (7); insert into keyless values (1); delete from keyless",
+    );
+    assert_eq!(
+        summary(scene.follow(&[&topics[0]]).at_least(4)),
+        "r1 u1 d1 -1"
+    );
+    assert_eq!(summary(scene.follow(&[&topics[1]]).at_least(1)), "c7");
+    walpost.stop();
+
+    init(&scene, &with(&["--install", "--force"])).expect(0);
+    assert_eq!(fs::read_to_string(file(&scene)).unwrap(), written);
+    // Other tables must not share the slot or the offsets.
+    let other = ["--change-events", "--table", "orders", "--yes", "--force"];
+    scene.sql("select pg_create_logical_replication_slot('older', 'pgoutput')");
+    init(&scene, &[&other[..], &["--slot", "older"]].concat())
+        .expect(2)
+        .says(&["\"older\" exists"]);
+    init(&scene, &other).expect(0).says(&[".changes_2.SCHEMA"]);
+}
