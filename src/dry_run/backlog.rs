@@ -2,8 +2,10 @@
 //! they need. A row that was deleted or corrected is still in the WAL, so only the slot can tell.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::rows::Rows;
 use super::{Router, Verdict, poison_reason};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -17,7 +19,7 @@ use crate::producer::{BatchSize, RecordLimits};
 use crate::publish::producer_options;
 use crate::recovery::Facts;
 use crate::registry::NOT_REGISTERED_YET;
-use crate::source::row::Event;
+use crate::source::row::{Details, Event};
 use crate::source::{Server, SnapshotReader, TemporaryStream};
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -37,6 +39,10 @@ pub(crate) struct Backlog {
     pub(crate) has_unknown_limit: bool,
     /// The first one. Nothing is read behind it, unless the connector tolerates it.
     pub(crate) poison: Option<PoisonEvent>,
+    /// The size of the largest poison row or message.
+    poison_bytes: usize,
+    /// Why the dead-letter topic may reject a poison event.
+    pub(crate) dead_letter_warning: Option<String>,
     pub(crate) topics: BTreeSet<String>,
     /// Those of the wanted ids that the connector would reach.
     pub(crate) reached: BTreeSet<String>,
@@ -98,22 +104,31 @@ impl Backlog {
         };
         let read = tokio::time::timeout(TIME_LIMIT, reading).await;
         read.unwrap_or(Ok(()))?;
+        if let (Some(letters), Some(_)) = (connector.errors.letters_in_use(), &scan.found.poison) {
+            scan.found.dead_letter_warning = scan.dead_letter_warning(&letters.topic).await;
+        }
         Ok(scan.found)
     }
 
     /// The poison event, what it does to the connector, and the remedy.
     pub(crate) fn describe_poison(&self, connector: &SourceConnector) -> Option<String> {
         let PoisonEvent { id, reason } = self.poison.as_ref()?;
-        let event = id.as_ref().map_or_else(
-            || "an event without a readable id".to_owned(),
-            |id| format!("event {id:?}"),
-        );
+        let is_change = connector.change_events.is_some();
+        let event = match id {
+            Some(id) => format!("event {id:?}"),
+            None if is_change => "a change event".to_owned(),
+            None => "an event without a readable id".to_owned(),
+        };
         let fix = match self.is_snapshot {
             true => "correct or delete the row, or fix the cause",
             false => "it is in the WAL, so changing its row does not help; fix the cause",
         };
         let effect = match (connector.errors.tolerate, connector.errors.letters_in_use()) {
             (_, Some(letters)) => format!("it will go to topic {:?}", letters.topic),
+            (true, None) if is_change => format!("errors.tolerance=all will skip it; {fix}"),
+            (false, None) if is_change => {
+                format!("the connector stops there; {fix}, or skip it with errors.tolerance=all")
+            }
             (true, None) => format!(
                 "errors.tolerance=all will skip it; {fix}, or set \
                  errors.deadletterqueue.topic.name to keep the event"
@@ -149,6 +164,7 @@ impl Scan {
         let mut reader = SnapshotReader::start(&database, connector, None, at).await?;
         reader.yield_to_locks(&self.router.session).await?;
         reader.ignores_rewrites = true;
+        let mut reader = Rows::new(reader, connector).await?;
         // Routing a table costs a catalog query, which an empty one does not need.
         let mut table = None;
         while reader.ask().await? {
@@ -156,13 +172,14 @@ impl Scan {
                 return Ok(());
             }
             match reader.next_event()? {
-                Some(Event::Relation(relation)) => table = Some(relation),
-                Some(row) => {
-                    if let Some(relation) = table.take() {
-                        self.route(Event::Relation(relation)).await?;
+                Some((Event::Change(row), details)) => {
+                    if table.replace(row.relation.oid) != Some(row.relation.oid) {
+                        let relation = Event::Relation(Arc::clone(row.relation));
+                        self.route(relation, &details).await?;
                     }
-                    self.route(row).await?;
+                    self.route(Event::Change(row), &details).await?;
                 }
+                Some(_) => {}
                 None => reader.fill().await?,
             }
         }
@@ -185,8 +202,8 @@ impl Scan {
         let mut stream =
             TemporaryStream::copy(session, connector, route_table, delivered, tables).await?;
         while stream.position() < end && !self.has_stopped() {
-            match stream.next_event() {
-                Ok(Some(event)) => self.route(event).await?,
+            match stream.next_with_details() {
+                Ok(Some((event, details))) => self.route(event, &details).await?,
                 Ok(None) => stream.fill(Duration::from_millis(100)).await?,
                 // Postgres cannot send the event, so no tolerance gets past it.
                 Err(failure) if failure.class() == Class::Poison && !self.tolerates => {
@@ -208,36 +225,56 @@ impl Scan {
         self.found.poison.get_or_insert(PoisonEvent { id, reason });
     }
 
-    async fn route(&mut self, event: Event<'_>) -> Result<(), Failure> {
-        let id = match self.router.route(event).await? {
-            Some(Verdict::Publish(mut record, origin, _)) => {
-                // The connector renews a commit time that is too old for the topic.
-                if record.timestamp_ms == origin.committed_us.map(|us| us / 1000) {
-                    record.timestamp_ms = None;
+    async fn route(&mut self, event: Event<'_>, details: &Details<'_>) -> Result<(), Failure> {
+        let bytes = size(&event);
+        for verdict in self.router.route(event, details).await? {
+            let (id, poison) = match verdict {
+                Verdict::Publish(mut record, origin, _) => {
+                    // The connector renews a commit time that is too old for the topic.
+                    if record.timestamp_ms == origin.committed_us.map(|us| us / 1000) {
+                        record.timestamp_ms = None;
+                    }
+                    let why = self.rejection(&record).await;
+                    let reason = why.map(|why| format!("topic {:?}: {why}", record.topic));
+                    (record.event_id(), reason)
                 }
-                if let Some(why) = self.rejection(&record).await {
-                    self.add_poison(
-                        record.event_id(),
-                        format!("topic {:?}: {why}", record.topic),
-                    );
+                Verdict::Poison(poison) if poison.reason.contains(NOT_REGISTERED_YET) => {
+                    self.found.has_new_schema = true;
+                    (poison.event_id, None)
                 }
-                record.event_id()
+                Verdict::Poison(poison) | Verdict::Rejected(poison) => {
+                    let table = poison.table.as_ref().filter(|_| poison.event_id.is_none());
+                    let table = table.map_or(String::new(), |table| format!("table {table}, "));
+                    let reason = table + &poison_reason(&poison);
+                    (poison.event_id, Some(reason))
+                }
+                Verdict::Filtered(id) => (id, None),
+                Verdict::Unread(_) | Verdict::Omitted(_) | Verdict::Skipped => continue,
+            };
+            if let Some(reason) = poison {
+                self.add_poison(id.clone(), reason);
+                self.found.poison_bytes = self.found.poison_bytes.max(bytes);
             }
-            Some(Verdict::Poison(poison) | Verdict::Rejected(poison)) => {
-                match poison.reason.contains(NOT_REGISTERED_YET) {
-                    true => self.found.has_new_schema = true,
-                    false => self.add_poison(poison.event_id.clone(), poison_reason(&poison)),
-                }
-                poison.event_id
+            self.found.events += 1;
+            if !self.has_stopped() {
+                (self.found.reached).extend(id.filter(|id| self.wanted.contains(id)));
             }
-            Some(Verdict::Filtered(id)) => id,
-            Some(Verdict::Unread(_) | Verdict::Omitted(_)) | None => return Ok(()),
-        };
-        self.found.events += 1;
-        if !self.has_stopped() {
-            (self.found.reached).extend(id.filter(|id| self.wanted.contains(id)));
         }
         Ok(())
+    }
+
+    /// A topic that walpost creates has room for large records; one that was created by hand may not.
+    async fn dead_letter_warning(&mut self, topic: &str) -> Option<String> {
+        self.leaders.get(topic)?;
+        let settings = self.inspector.topic_settings(topic).await.ok()?;
+        let (limit, bytes) = (settings.max_message_bytes?, self.found.poison_bytes);
+        // A dead-letter record escapes the row, and adds the cause.
+        (2 * bytes + 2048 > limit).then(|| {
+            format!(
+                "that topic has max.message.bytes={limit}, and a poison event has {bytes} bytes; the \
+                 connector stops if its dead-letter record does not fit, so raise max.message.bytes"
+            )
+        })
     }
 
     /// Why the producer or the broker would reject the record.
@@ -261,5 +298,17 @@ impl Scan {
             Some(bytes) => self.limits.assume_limit(topic, bytes),
             None => self.found.has_unknown_limit = true,
         }
+    }
+}
+
+/// The bytes of a new row or a message.
+fn size(event: &Event<'_>) -> usize {
+    match event {
+        Event::Change(change) => {
+            let cells = (0..change.relation.columns.len()).filter_map(|at| change.new_text(at));
+            cells.map(<[u8]>::len).sum()
+        }
+        Event::Message(message) => message.content.len(),
+        _ => 0,
     }
 }

@@ -1,6 +1,7 @@
 //! Why two records differ, and the property that removes the difference.
 
 use super::fingerprint::{Encoding, Fingerprint};
+use super::{Verdict, poison_reason};
 
 const CONTEXT: &str = "__debezium.context.";
 pub(super) const RUN_ID: &str = "__debezium.context.runId";
@@ -23,11 +24,33 @@ impl Cause {
     }
 }
 
-/// All differences but the partition's. `router` is the prefix of the Event Router's properties.
-pub(super) fn between(ours: &Fingerprint, live: &Fingerprint, router: &str) -> Vec<Cause> {
+/// The cause for a poison event that the connector does not tolerate.
+pub(super) fn would_stop(verdict: &Verdict) -> Option<Cause> {
+    let (poison, remedy) = match verdict {
+        Verdict::Poison(poison) => (
+            poison,
+            "for an Avro schema, use the live key.converter.* and value.converter.* options; \
+             for a value that cannot be converted, event.converting.failure.handling.mode=warn \
+             publishes NULL as Debezium does; errors.tolerance=all continues without the event",
+        ),
+        Verdict::Rejected(poison) => (
+            poison,
+            "raise the limit that the cause names, or use the live producer.override.compression.type; \
+             for a partition, check COLUMN:partition in table.fields.additional.placement",
+        ),
+        _ => return None,
+    };
+    let cause = format!("poison, walpost would stop: {}", poison_reason(poison));
+    Some(Cause::new(cause, remedy))
+}
+
+/// All differences but the partition's. `router` is the prefix of the Event Router's properties, and
+/// `None` for change events.
+pub(super) fn between(ours: &Fingerprint, live: &Fingerprint, router: Option<&str>) -> Vec<Cause> {
     let mut causes = Vec::new();
     let (our_layout, live_layout) = (&ours.layout, &live.layout);
-    if our_layout.topic != live_layout.topic {
+    // Change events are paired only within a topic.
+    if let Some(router) = router.filter(|_| our_layout.topic != live_layout.topic) {
         causes.push(Cause::new(
             format!(
                 "topic: live {:?}, walpost {:?}",
@@ -61,7 +84,12 @@ pub(super) fn between(ours: &Fingerprint, live: &Fingerprint, router: &str) -> V
     if !ours.time.allows(live.time) {
         causes.push(Cause::new(
             "timestamp: live records have another timestamp",
-            format!("check {router}table.field.event.timestamp, and the clocks of the servers"),
+            match router {
+                Some(router) => format!(
+                    "check {router}table.field.event.timestamp, and the clocks of the servers"
+                ),
+                None => "check the clocks of the servers".to_owned(),
+            },
         ));
     }
     of_headers(ours, live, router, &mut causes);
@@ -78,7 +106,11 @@ fn is_schema_header(name: &str) -> bool {
     name.starts_with("apicurio.") || matches!(name, "__key_schema_id" | "__value_schema_id")
 }
 
-fn of_part(part: &str, (ours, live): (Encoding, Encoding), router: &str) -> Cause {
+pub(super) fn of_part(
+    part: &str,
+    (ours, live): (Encoding, Encoding),
+    router: Option<&str>,
+) -> Cause {
     if ours != live {
         return Cause::new(
             format!(
@@ -89,9 +121,10 @@ fn of_part(part: &str, (ours, live): (Encoding, Encoding), router: &str) -> Caus
             encoding_remedy(part, ours, live, router),
         );
     }
-    let columns = match part {
-        "key" => format!("{router}table.field.event.key"),
-        _ => {
+    let columns = match (router, part) {
+        (None, _) => "the column.* properties, transforms".to_owned(),
+        (Some(router), "key") => format!("{router}table.field.event.key"),
+        (Some(router), _) => {
             format!("{router}table.field.event.payload, {router}table.fields.additional.placement")
         }
     };
@@ -121,20 +154,26 @@ fn describe(encoding: Encoding) -> &'static str {
     }
 }
 
-fn encoding_remedy(part: &str, ours: Encoding, live: Encoding, router: &str) -> String {
+fn encoding_remedy(part: &str, ours: Encoding, live: Encoding, router: Option<&str>) -> String {
     use Encoding::{AvroFrame, CompactJson, JsonString, Null, Raw, StructText, WithSchema};
     let json = |schemas| {
         format!("set {part}.converter={JSON} and {part}.converter.schemas.enable={schemas}")
     };
     let mut remedy = match (ours, live) {
-        (Null, _) | (_, Null) if part == "value" => {
-            return format!(
-                "set {router}route.tombstone.on.empty.payload={}, or check value.converter",
-                live == Null
-            );
-        }
         (Null, _) | (_, Null) => {
-            return format!("check {router}table.field.event.key and {part}.converter");
+            return match (router, part) {
+                (Some(router), "value") => format!(
+                    "set {router}route.tombstone.on.empty.payload={}, or check value.converter",
+                    live == Null
+                ),
+                (Some(router), _) => {
+                    format!("check {router}table.field.event.key and {part}.converter")
+                }
+                (None, "value") => {
+                    "check tombstones.on.delete, transforms and value.converter".to_owned()
+                }
+                (None, _) => format!("check message.key.columns, transforms and {part}.converter"),
+            };
         }
         (_, AvroFrame) => {
             return format!(
@@ -152,7 +191,10 @@ fn encoding_remedy(part: &str, ours: Encoding, live: Encoding, router: &str) -> 
             WithSchema { structured: true } | CompactJson | StructText
         )
     };
-    if part == "value" && structured(ours) != structured(live) {
+    if let Some(router) = router
+        && part == "value"
+        && structured(ours) != structured(live)
+    {
         remedy += &format!(
             ", with {router}table.expand.json.payload={} or the live connector's envelope fields in \
              {router}table.fields.additional.placement",
@@ -178,12 +220,20 @@ fn headers(record: &Fingerprint) -> impl Iterator<Item = (&str, Encoding, u64)> 
     })
 }
 
-fn of_headers(ours: &Fingerprint, live: &Fingerprint, router: &str, causes: &mut Vec<Cause>) {
+fn of_headers(
+    ours: &Fingerprint,
+    live: &Fingerprint,
+    router: Option<&str>,
+    causes: &mut Vec<Cause>,
+) {
     if headers(ours).eq(headers(live)) {
         return;
     }
     let before = causes.len();
-    let placement = format!("{router}table.fields.additional.placement");
+    let placement = match router {
+        Some(router) => format!("{router}table.fields.additional.placement"),
+        None => "add.headers".to_owned(),
+    };
     let has_context = |record| headers(record).any(|(name, ..)| name.starts_with(CONTEXT));
     for (one, other, is_live) in [(live, ours, true), (ours, live, false)] {
         let side = if is_live {
@@ -206,10 +256,11 @@ fn of_headers(ours: &Fingerprint, live: &Fingerprint, router: &str, causes: &mut
                 ),
                 None => Cause::new(
                     format!("headers: only {side} have {name:?}"),
-                    match (name, is_live) {
-                        ("traceparent" | "tracestate" | "baggage", _) => format!("set {router}tracing.propagate={is_live}"),
-                        (_, true) => format!("add COLUMN:header:{name} to {placement}, or an InsertHeader transform"),
-                        (_, false) => format!("remove it from {placement}, or add a DropHeaders transform"),
+                    match (router, name, is_live) {
+                        (None, ..) => "check add.headers of ExtractNewRecordState, and the other transforms".to_owned(),
+                        (Some(router), "traceparent" | "tracestate" | "baggage", _) => format!("set {router}tracing.propagate={is_live}"),
+                        (.., true) => format!("add COLUMN:header:{name} to {placement}, or an InsertHeader transform"),
+                        (.., false) => format!("remove it from {placement}, or add a DropHeaders transform"),
                     },
                 ),
                 Some(_) if !is_live => continue,

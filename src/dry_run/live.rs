@@ -34,7 +34,9 @@ pub(super) fn may_be_outbox(
 ) -> bool {
     let (ids, routes) = router_columns(connector);
     let has_any = |names: &[String]| names.iter().any(|name| table.column(name).is_some());
-    has_any(&ids) && (has_any(&routes) || !publication.all_tables)
+    connector.change_events.is_none()
+        && has_any(&ids)
+        && (has_any(&routes) || !publication.all_tables)
 }
 
 /// For each table that the publication sends: its OID, that of its root, and its row filter.

@@ -5,6 +5,7 @@
 
 pub(crate) mod backlog;
 mod causes;
+mod changes;
 mod checks;
 mod display;
 mod fingerprint;
@@ -14,6 +15,8 @@ mod pairing;
 pub(crate) mod preview;
 pub(crate) mod relay;
 mod report;
+mod rows;
+mod setup;
 pub(crate) mod shadow;
 mod topics;
 
@@ -24,13 +27,13 @@ pub use shadow::ShadowRequest;
 use std::time::Duration;
 
 use crate::common::error::Failure;
-use crate::common::record::{Origin, Record, TableIndex, wall_clock_ms};
+use crate::common::record::{Origin, Record, TableIndex, wall_clock_ms, wall_clock_us};
 use crate::config::internal::SourceConnector;
 use crate::outbox::{Conversion, Dropped, Item, Outbox, Outcome, Poison};
 use crate::postgres::Session;
 use crate::registry::Resolver;
 use crate::source::Catalog;
-use crate::source::row::{Boundary, Event, Operation};
+use crate::source::row::{Boundary, Details, Event, Operation};
 use fingerprint::Time;
 use omitted::{OmittedRow, OmittedTables};
 
@@ -46,6 +49,8 @@ enum Verdict {
     Unread(String),
     /// The file omits the row's table.
     Omitted(OmittedRow),
+    /// The file asks for no change event of this kind.
+    Skipped,
 }
 
 /// Turns events into verdicts.
@@ -53,6 +58,8 @@ struct Router {
     session: Session,
     outbox: Outbox,
     resolver: Resolver,
+    run_id: String,
+    publishes_changes: bool,
     wants_messages: bool,
     omitted: OmittedTables,
     /// Where BEGIN and END records would have gone so far.
@@ -66,53 +73,91 @@ impl Router {
         purpose: &str,
         patience: Duration,
     ) -> Result<Self, Failure> {
+        let run_id = uuid::Uuid::new_v4().to_string();
         Ok(Self {
             session: Session::open(&connector.database, purpose).await?,
-            outbox: Outbox::for_run(connector, &uuid::Uuid::new_v4().to_string()).with_marking(),
+            outbox: Outbox::for_run(connector, &run_id).with_marking(),
             resolver: Resolver::read_only(&connector.routing.converters, patience),
+            run_id,
+            publishes_changes: connector.change_events.is_some(),
             wants_messages: connector.wants_messages(),
             omitted: OmittedTables::default(),
             metadata_topic: None,
         })
     }
 
-    /// `None` for anything that is no outbox event, such as a commit or a delete.
-    async fn route(&mut self, event: Event<'_>) -> Result<Option<Verdict>, Failure> {
+    /// One verdict for each record of a change event, and otherwise at most one.
+    async fn route(
+        &mut self,
+        event: Event<'_>,
+        details: &Details<'_>,
+    ) -> Result<Vec<Verdict>, Failure> {
+        match self.item(event).await? {
+            None => Ok(Vec::new()),
+            Some(item) if self.publishes_changes => {
+                self.change_event(&item, details, wall_clock_us()).await
+            }
+            Some(item) => Ok(Vec::from_iter(self.outbox_event(item).await?)),
+        }
+    }
+
+    /// Takes note of any event, and returns those that may become records.
+    async fn item<'e>(&mut self, event: Event<'e>) -> Result<Option<Item<'e>>, Failure> {
         self.outbox.count(&event);
-        let item = match event {
+        match event {
             Event::Relation(relation) => {
                 if self.omitted.recognize(&self.session, &relation).await? {
                     return Ok(None);
                 }
-                let facts = Catalog::new(&self.session).facts(&relation).await?;
-                return self.outbox.bind(&relation, &facts).map(|()| None);
+                let change_events = self.outbox.has_change_events();
+                let facts = Catalog::new(&self.session).facts_for(&relation, change_events).await?;
+                self.outbox.bind(&relation, &facts).map(|()| None)
             }
-            Event::Boundary(boundary) => return self.boundary(boundary).map(|()| None),
-            Event::Commit(_) | Event::Idle(_) | Event::Skipped(_) => return Ok(None),
-            Event::Change(change) if self.omitted.contains(change.relation) => {
+            Event::Boundary(boundary) => self.boundary(boundary).map(|()| None),
+            Event::Commit(_) | Event::Idle(_) | Event::Skipped(_) => Ok(None),
+            Event::Change(change) => Ok(Some(Item::Change(change))),
+            Event::Message(message) => Ok(Some(Item::Message(message))),
+        }
+    }
+
+    /// Never empty.
+    async fn change_event(
+        &mut self,
+        item: &Item<'_>,
+        details: &Details<'_>,
+        now_us: i64,
+    ) -> Result<Vec<Verdict>, Failure> {
+        let converted = (self.resolver).change_records_of(&mut self.outbox, item, details, now_us);
+        let converted = match converted.await? {
+            Ok(converted) => converted,
+            Err(poison) => return Ok(vec![Verdict::Poison(poison)]),
+        };
+        if converted.records.is_empty() {
+            return Ok(vec![match converted.dropped {
+                Some(Dropped::Filtered | Dropped::NotRouted) => Verdict::Filtered(None),
+                _ => Verdict::Skipped,
+            }]);
+        }
+        let records = converted.records.into_iter();
+        Ok((records.map(|change| publish(change.record, item, now_us / 1000))).collect())
+    }
+
+    /// `None` for a change that is no outbox event, such as a delete.
+    async fn outbox_event(&mut self, item: Item<'_>) -> Result<Option<Verdict>, Failure> {
+        match item {
+            Item::Change(change) if self.omitted.contains(change.relation) => {
                 return Ok(self.omitted.row(&change).map(Verdict::Omitted));
             }
-            Event::Message(message) if !self.wants_messages => {
-                return Ok(self
-                    .omitted
-                    .message_id(message.content)
-                    .map(Verdict::Unread));
+            Item::Message(message) if !self.wants_messages => {
+                let id = self.omitted.message_id(message.content);
+                return Ok(id.map(Verdict::Unread));
             }
-            Event::Change(change) => Item::Change(change),
-            Event::Message(message) => Item::Message(message),
-        };
-        let origin = Origin {
-            lsn: item.lsn(),
-            table: TableIndex(0),
-            committed_us: item.commit().map(|commit| commit.time_us),
-        };
+            _ => {}
+        }
         let now_ms = wall_clock_ms();
         let outcome = self.resolver.record_of(&mut self.outbox, &item, now_ms);
         Ok(match outcome.await? {
-            Ok(Outcome::Record(record)) => {
-                let time = Time::of_event(&record, origin, now_ms);
-                Some(Verdict::Publish(Box::new(record), origin, time))
-            }
+            Ok(Outcome::Record(record)) => Some(publish(record, &item, now_ms)),
             Err(poison) => Some(Verdict::Poison(poison)),
             Ok(Outcome::Dropped(Dropped::Filtered | Dropped::NotRouted)) => {
                 Some(Verdict::Filtered(self.outbox.subject(&item).event_id))
@@ -134,6 +179,17 @@ impl Router {
         }
         Ok(())
     }
+}
+
+/// `now_ms` is the processing time with which `record` was built.
+fn publish(record: Record<'static>, item: &Item<'_>, now_ms: i64) -> Verdict {
+    let origin = Origin {
+        lsn: item.lsn(),
+        table: TableIndex(0),
+        committed_us: item.commit().map(|commit| commit.time_us),
+    };
+    let time = Time::of_event(&record, origin, now_ms);
+    Verdict::Publish(Box::new(record), origin, time)
 }
 
 fn poison_reason(poison: &Poison) -> String {

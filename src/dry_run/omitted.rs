@@ -98,6 +98,10 @@ impl OmittedTables {
         tables
     }
 
+    pub(super) fn is_listed(&self, oid: u32) -> bool {
+        self.listed.contains_key(&oid)
+    }
+
     pub(super) fn contains(&self, relation: &Relation) -> bool {
         self.tables.contains_key(&relation.oid)
     }

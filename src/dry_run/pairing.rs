@@ -7,34 +7,34 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
+use super::Verdict;
 use super::causes::{self, Cause, RUN_ID};
 use super::fingerprint::{Fingerprint, Fingerprinter, Placement, Time};
 use super::omitted::OmittedRow;
 use super::report::{Report, sample};
 use super::topics::Topics;
-use super::{Verdict, poison_reason};
 use crate::common::lsn::Lsn;
 use crate::common::record::Record;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::kafka::KeyPartitioner;
 use crate::outbox::Poison;
 
-const EVENT_BYTES: usize = 32 << 20;
-const RECORD_BYTES: usize = 6 << 20;
+pub(super) const EVENT_BYTES: usize = 32 << 20;
+pub(super) const RECORD_BYTES: usize = 6 << 20;
 
 /// `--show-values` keeps records up to this size, while less than [`RECORD_BYTES`] of events wait.
-const CONTENT_MAX: usize = 1 << 20;
+pub(super) const CONTENT_MAX: usize = 1 << 20;
 
 /// Digests in one generation of [`Recent`]: just under the size at which the table would double.
 const GENERATION: usize = 229_000;
 
 /// A set that forgets its older half when it is full.
 #[derive(Default)]
-struct Recent([HashSet<u64>; 2]);
+pub(super) struct Recent([HashSet<u64>; 2]);
 
 impl Recent {
     /// Returns how many digests were forgotten.
-    fn insert(&mut self, digest: u64) -> usize {
+    pub(super) fn insert(&mut self, digest: u64) -> usize {
         let mut forgotten = 0;
         if self.0[0].len() >= GENERATION {
             self.0.swap(0, 1);
@@ -45,7 +45,7 @@ impl Recent {
         forgotten
     }
 
-    fn contains(&self, digest: u64) -> bool {
+    pub(super) fn contains(&self, digest: u64) -> bool {
         self.0.iter().any(|set| set.contains(&digest))
     }
 }
@@ -162,22 +162,23 @@ impl Pairing {
                 }
                 topics.expect(&record.topic);
                 let keep = self.shows(&record) && self.event_bytes < RECORD_BYTES;
-                let event = Fingerprint { time, ..self.fingerprinter.take(&record, keep) };
+                let event = Fingerprint {
+                    time,
+                    ..self.fingerprinter.take(&record, keep)
+                };
                 let read_ns = self.next_ns();
                 self.event_bytes += event.memory();
                 self.events.insert((event.identity, read_ns), event);
             }
-            Verdict::Poison(poison) if !self.tolerates_poison => self.would_stop(
-                &poison,
-                "for an Avro schema, use the live key.converter.* and value.converter.* options; \
-                 for a value that cannot be converted, event.converting.failure.handling.mode=warn \
-                 publishes NULL as Debezium does; errors.tolerance=all continues without the event",
-            ),
-            Verdict::Rejected(poison) if !self.tolerates_poison => self.would_stop(
-                &poison,
-                "raise the limit that the cause names, or use the live producer.override.compression.type; \
-                 for a partition, check COLUMN:partition in table.fields.additional.placement",
-            ),
+            Verdict::Poison(ref poison) | Verdict::Rejected(ref poison)
+                if !self.tolerates_poison =>
+            {
+                self.report.different += 1;
+                if let Some(cause) = causes::would_stop(&verdict) {
+                    let id = poison.event_id.as_deref().unwrap_or("(no id)");
+                    self.report.explain(cause, id, None);
+                }
+            }
             Verdict::Poison(Poison { event_id: id, .. })
             | Verdict::Rejected(Poison { event_id: id, .. })
             | Verdict::Filtered(id) => {
@@ -189,17 +190,8 @@ impl Pairing {
             }
             Verdict::Unread(id) => self.unpublished(&id, topics),
             Verdict::Omitted(row) => self.omitted(&row, topics),
+            Verdict::Skipped => {}
         }
-    }
-
-    fn would_stop(&mut self, poison: &Poison, remedy: &str) {
-        self.report.different += 1;
-        let cause = Cause::new(
-            format!("poison, walpost would stop: {}", poison_reason(poison)),
-            remedy,
-        );
-        self.report
-            .explain(cause, poison.event_id.as_deref().unwrap_or("(no id)"), None);
     }
 
     fn next_ns(&mut self) -> u64 {
@@ -380,48 +372,7 @@ impl Pairing {
         self.paired.insert(self.in_topic(live));
         self.live_lacks_ids |= !live.has_id();
         topics.found(&ours.layout.topic);
-        let mut causes = causes::between(&ours, live, &self.router);
-        let report = &mut self.report;
-        let same_partition = match (ours.placement, live.placement) {
-            (Placement::Any, _) => {
-                report
-                    .ignored
-                    .insert("the partition of records without a key");
-                true
-            }
-            // Another key explains another partition.
-            (Placement::KeyHash(hash), Placement::Partition(partition)) => {
-                ours.key != live.key || topics.hashes_to(&live.layout.topic, hash, partition)
-            }
-            (ours, live) => ours == live,
-        };
-        if !same_partition {
-            causes.push(Cause::new(
-                "partition: live records are in another partition",
-                format!(
-                    "check producer.override.partitioner, and COLUMN:partition in \
-                     {}table.fields.additional.placement; a custom partitioner.class is not supported",
-                    self.router
-                ),
-            ));
-        }
-        if !matches!(ours.time, Time::Exact(_)) {
-            report
-                .ignored
-                .insert("the record timestamp, by default the processing time in Debezium");
-        }
-        if live.layout.headers.iter().any(|(name, _)| name == RUN_ID) {
-            report
-                .ignored
-                .insert("the run id (__debezium.context.runId)");
-        }
-        match causes.is_empty() {
-            true => report.identical += 1,
-            false => report.different += 1,
-        }
-        for cause in causes {
-            report.explain(cause, &ours.id, Some([&ours, live]));
-        }
+        compare(&mut self.report, [&ours, live], Some(&self.router), topics);
     }
 
     /// Events that have waited for `grace` are missing.
@@ -458,5 +409,56 @@ impl Pairing {
             self.report.explain(cause, &event.id, None);
         }
         self.report
+    }
+}
+
+/// Counts a pair as identical, or explains its differences. For `router`, see [`causes::between`].
+pub(super) fn compare(
+    report: &mut Report,
+    [ours, live]: [&Fingerprint; 2],
+    router: Option<&str>,
+    topics: &mut Topics,
+) {
+    let mut causes = causes::between(ours, live, router);
+    let same_partition = match (ours.placement, live.placement) {
+        (Placement::Any, _) => {
+            report
+                .ignored
+                .insert("the partition of records without a key");
+            true
+        }
+        // Another key explains another partition.
+        (Placement::KeyHash(hash), Placement::Partition(partition)) => {
+            ours.key != live.key || topics.hashes_to(&live.layout.topic, hash, partition)
+        }
+        (ours, live) => ours == live,
+    };
+    if !same_partition {
+        causes.push(Cause::new(
+            "partition: live records are in another partition",
+            format!(
+                "check producer.override.partitioner{}; a custom partitioner.class is not supported",
+                router.map_or(String::new(), |router| format!(
+                    ", and COLUMN:partition in {router}table.fields.additional.placement"
+                ))
+            ),
+        ));
+    }
+    if !matches!(ours.time, Time::Exact(_)) {
+        report
+            .ignored
+            .insert("the record timestamp, by default the processing time in Debezium");
+    }
+    if live.layout.headers.iter().any(|(name, _)| name == RUN_ID) {
+        report
+            .ignored
+            .insert("the run id (__debezium.context.runId)");
+    }
+    match causes.is_empty() {
+        true => report.identical += 1,
+        false => report.different += 1,
+    }
+    for cause in causes {
+        report.explain(cause, &ours.id, Some([ours, live]));
     }
 }

@@ -1,17 +1,18 @@
-//! `walpost preview`: prints the records that rows of the outbox would become.
+//! `walpost preview`: prints the records that rows would become.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::display::{self, text};
+use super::rows::Rows;
 use super::{Router, Verdict, poison_reason};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::text::line;
 use crate::config::internal::{Config, SourceConnector};
 use crate::outbox::route_table;
-use crate::source::{SnapshotReader, TemporaryStream};
+use crate::source::{Server, SnapshotReader, TemporaryStream};
 
 const DEFAULT_ROWS: u64 = 10;
 
@@ -59,10 +60,14 @@ async fn read_tables(
     router: &mut Router,
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
-    // No record shows its row's LSN, and asking for one needs logical replication on Aurora.
-    let unused = Lsn::new(1).ok_or_else(|| Failure::internal("make an LSN"))?;
-    let at = ResumePoint::slot_start(unused);
-    let mut reader = SnapshotReader::start(&connector.database, connector, None, at).await?;
+    // Only a change event shows its row's LSN, and asking for one needs logical replication on Aurora.
+    let lsn = match connector.change_events {
+        Some(_) => Server::new(&router.session).flushed_position().await.ok(),
+        None => None,
+    };
+    let at = ResumePoint::slot_start(lsn.unwrap_or(Lsn::MIN));
+    let reader = SnapshotReader::start(&connector.database, connector, None, at).await?;
+    let mut reader = Rows::new(reader, connector).await?;
     if reader.progress().tables_total == 0 {
         return Err(Failure::config(format!(
             "no table of database {:?} matches table.include.list; for logical messages use --follow",
@@ -71,12 +76,12 @@ async fn read_tables(
     }
     while printer.remaining > 0 && reader.ask().await? {
         match reader.next_event()? {
-            Some(event) => printer.print(router.route(event).await?)?,
+            Some((event, details)) => printer.print(router.route(event, &details).await?)?,
             None => reader.fill().await?,
         }
     }
     if reader.progress().rows == 0 {
-        tracing::info!("the outbox is empty; if its rows are deleted at once, use --follow");
+        tracing::info!("there are no rows; if they are deleted at once, use --follow");
     }
     reader.close().await;
     Ok(())
@@ -90,8 +95,8 @@ async fn follow(
     let mut stream =
         TemporaryStream::open(&router.session, connector, route_table, "preview", None).await?;
     while printer.remaining > 0 {
-        match stream.next_event()? {
-            Some(event) => printer.print(router.route(event).await?)?,
+        match stream.next_with_details()? {
+            Some((event, details)) => printer.print(router.route(event, &details).await?)?,
             None => stream.fill(Duration::from_millis(500)).await?,
         }
     }
@@ -105,23 +110,30 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    fn print(&mut self, verdict: Option<Verdict>) -> Result<(), Failure> {
-        let object = match verdict {
-            Some(Verdict::Publish(record, ..)) => display::record(&record),
-            Some(Verdict::Poison(poison) | Verdict::Rejected(poison)) => {
-                json!({ "id": poison.event_id, "table": poison.table, "poison": poison_reason(&poison) })
-            }
-            Some(Verdict::Filtered(id)) => {
-                json!({ "id": id, "dropped": "by a Filter or a predicate in transforms" })
-            }
-            Some(Verdict::Unread(_) | Verdict::Omitted(_)) | None => return Ok(()),
-        };
-        self.remaining -= 1;
-        (self.output)(&match self.json {
-            true => line(&object.to_string()),
-            false => paragraph(&object),
+    /// Prints all records of one row.
+    fn print(&mut self, verdicts: Vec<Verdict>) -> Result<(), Failure> {
+        let objects: Vec<Value> = verdicts.into_iter().filter_map(object).collect();
+        self.remaining -= u64::from(!objects.is_empty());
+        objects.iter().try_for_each(|object| {
+            (self.output)(&match self.json {
+                true => line(&object.to_string()),
+                false => paragraph(object),
+            })
         })
     }
+}
+
+fn object(verdict: Verdict) -> Option<Value> {
+    Some(match verdict {
+        Verdict::Publish(record, ..) => display::record(&record),
+        Verdict::Poison(poison) | Verdict::Rejected(poison) => {
+            json!({ "id": poison.event_id, "table": poison.table, "poison": poison_reason(&poison) })
+        }
+        Verdict::Filtered(id) => {
+            json!({ "id": id, "dropped": "by a Filter, a predicate or another of the transforms" })
+        }
+        Verdict::Unread(_) | Verdict::Omitted(_) | Verdict::Skipped => return None,
+    })
 }
 
 fn paragraph(object: &Value) -> String {

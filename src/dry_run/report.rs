@@ -53,16 +53,27 @@ pub(super) fn sample(names: &BTreeSet<String>) -> String {
 }
 
 impl Report {
-    /// Adds an event to the group of `cause`; `pair` is our record and the live one.
-    pub(super) fn explain(&mut self, mut cause: Cause, id: &str, pair: Option<[&Fingerprint; 2]>) {
+    /// Adds `events` to the group of `cause`, with one sample.
+    fn group(&mut self, mut cause: Cause, id: &str, events: u64) -> &mut Group {
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&cause) {
             cause = Cause::new("further causes", "fix the others and run again");
         }
         let group = self.groups.entry(cause).or_default();
-        group.events += 1;
+        group.events += events;
         if group.ids.len() < SAMPLES {
             group.ids.push(id.to_owned());
         }
+        group
+    }
+
+    /// Adds events of which only their place is known.
+    pub(super) fn explain_many(&mut self, cause: Cause, place: &str, events: u64) {
+        self.group(cause, place, events);
+    }
+
+    /// Adds an event to the group of `cause`; `pair` is our record and the live one.
+    pub(super) fn explain(&mut self, cause: Cause, id: &str, pair: Option<[&Fingerprint; 2]>) {
+        let group = self.group(cause, id, 1);
         if group.example.is_none()
             && let Some([Some(ours), Some(live)]) =
                 pair.map(|pair| pair.map(|one| one.content.as_deref()))

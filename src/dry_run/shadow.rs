@@ -7,39 +7,38 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::causes::Cause;
-use super::checks::{self, RecordChecks};
-use super::live;
+use super::checks::RecordChecks;
 use super::omitted::OmittedTables;
 use super::pairing::Pairing;
+use super::report::Report;
 use super::topics::Topics;
-use super::{Router, Verdict};
+use super::{Router, Verdict, changes, live, setup};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::{Config, SourceConnector};
 use crate::outbox::route_table;
-use crate::publish::check::broker::topic_creation_warning;
 use crate::source::row::Event;
 use crate::source::{Server, TemporaryStream};
 
 /// Events or records that one side reads before it is the other's turn.
-const BURST: usize = 2_000;
-const WAL_PAGE: u64 = 8192;
-const IDLE: Duration = Duration::from_millis(10);
-const TICK: Duration = Duration::from_millis(100);
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const BURST: usize = 2_000;
+pub(super) const WAL_PAGE: u64 = 8192;
+pub(super) const IDLE: Duration = Duration::from_millis(10);
+pub(super) const TICK: Duration = Duration::from_millis(100);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A live connector that has delivered nothing for this long is not waited for.
-const STALLED: Duration = Duration::from_secs(5);
+pub(super) const STALLED: Duration = Duration::from_secs(5);
 
 /// A side that has been silent for this long has nothing more for now.
-const QUIET: Duration = Duration::from_secs(2);
+pub(super) const QUIET: Duration = Duration::from_secs(2);
 
 /// The grace time after Ctrl-C.
-const INTERRUPTED_GRACE: Duration = Duration::from_secs(5);
+pub(super) const INTERRUPTED_GRACE: Duration = Duration::from_secs(5);
 
 /// A topic that returns no record for this long cannot be read.
-const UNREADABLE: Duration = Duration::from_secs(10);
+pub(super) const UNREADABLE: Duration = Duration::from_secs(10);
 
 /// The options of `walpost shadow`.
 #[derive(Debug, Clone)]
@@ -69,18 +68,47 @@ pub(crate) async fn shadow(
 ) -> Result<u8, Failure> {
     let connector = config.single_source("shadow")?;
     let router = Router::connect(connector, "shadow", Duration::from_secs(10)).await?;
+    let worker = &config.worker;
+    let (report, outcome) = match connector.change_events {
+        Some(_) => Box::pin(changes::compare(worker, connector, router, request, stop)).await?,
+        None => Box::pin(compare_outbox(worker, connector, router, request, stop)).await?,
+    };
+    output(&if request.json {
+        report.json()
+    } else {
+        report.text()
+    })?;
+    match outcome {
+        Err(failure) if report.has_findings() => {
+            tracing::error!(error = %failure, "the comparison ended early")
+        }
+        other => other?,
+    }
+    Ok(report.exit_code())
+}
+
+/// What was compared, and whether the comparison reached its end.
+pub(super) type Compared = (Report, Result<(), Failure>);
+
+async fn compare_outbox(
+    worker: &Worker,
+    connector: &SourceConnector,
+    router: Router,
+    request: &ShadowRequest,
+    stop: &CancellationToken,
+) -> Result<Compared, Failure> {
     let mut run = Run {
         // Before the slot exists, so that no record of the window precedes the start offsets.
         topics: Topics::open(connector)?,
         pairing: Pairing::new(connector, request.show_values),
-        checks: RecordChecks::open(&config.worker, connector)?,
+        checks: RecordChecks::open(worker, connector)?,
         connector,
         router,
         request,
         events: 0,
         position: None,
         awaits_commit: false,
-        worker: &config.worker,
+        worker,
         omits_stored_table: false,
         ticked: Instant::now(),
         logged: Instant::now(),
@@ -98,18 +126,7 @@ pub(crate) async fn shadow(
     } else {
         Duration::MAX
     });
-    output(&if request.json {
-        report.json()
-    } else {
-        report.text()
-    })?;
-    match outcome {
-        Err(failure) if report.has_findings() => {
-            tracing::error!(error = %failure, "the comparison ended early")
-        }
-        other => other?,
-    }
-    Ok(report.exit_code())
+    Ok((report, outcome))
 }
 
 struct Run<'a> {
@@ -135,17 +152,9 @@ struct Run<'a> {
 impl Run<'_> {
     async fn compare(&mut self) -> Result<(), Failure> {
         let (session, worker, connector) = (&self.router.session, self.worker, self.connector);
-        self.pairing.report.unchecked = Box::pin(checks::startup(worker, connector)).await?;
         let report = &mut self.pairing.report;
-        live::compare_publications(session, connector, report).await?;
-        let (omitted, lost_tables) = OmittedTables::find(session, worker, connector).await?;
-        self.omits_stored_table = lost_tables.is_some();
-        for cause in lost_tables
-            .into_iter()
-            .chain(checks::snapshot_difference(connector))
-        {
-            report.note(cause);
-        }
+        let (omitted, has_lost) = setup::compare(session, worker, connector, report).await?;
+        self.omits_stored_table = has_lost;
         let also = Some(omitted.streamed());
         let following = connector.following(omitted.renamed.clone());
         self.router.omitted = omitted;
@@ -255,7 +264,7 @@ impl Run<'_> {
             if self.has_enough() || self.waits_for_room() {
                 break;
             }
-            let Some(event) = stream.next_event()? else {
+            let Some((event, details)) = stream.next_with_details()? else {
                 break;
             };
             if let Event::Commit(point) | Event::Idle(point) = &event
@@ -263,7 +272,7 @@ impl Run<'_> {
             {
                 self.position = Some(point.lsn());
             }
-            if let Some(verdict) = self.router.route(event).await? {
+            for verdict in self.router.route(event, &details).await? {
                 self.awaits_commit = true;
                 self.take(verdict).await?;
             }
@@ -360,9 +369,8 @@ impl Run<'_> {
             .extend(self.router.omitted.unchecked());
         if self.pairing.report.identical > 0 {
             self.find_new_omitted_tables().await?;
-            self.compare_heartbeat_topic();
-            self.compare_transaction_metadata();
-            self.compare_topic_creation().await;
+            let report = &mut self.pairing.report;
+            setup::compare_other_topics(self.connector, &self.router, &self.topics, report).await;
             self.find_change_events().await?;
         }
         Ok(())
@@ -379,42 +387,6 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// BEGIN and END records have no id to pair them by, so only their presence is compared.
-    fn compare_transaction_metadata(&mut self) {
-        let connector = self.connector;
-        let default =
-            [&connector.topic_prefix, "transaction"].join(&connector.routing.topic_delimiter);
-        let ours = self.router.metadata_topic.as_ref();
-        let topic = ours.unwrap_or(&default);
-        if !self.topics.is_wanted(topic) && self.topics.was_written(topic) == Some(ours.is_none()) {
-            let who = ours.map_or("the live connector", |_| "walpost");
-            self.pairing.report.note(Cause::new(
-                format!("transaction metadata: only {who} publishes BEGIN and END records to topic {topic:?}"),
-                format!("provide.transaction.metadata={}", ours.is_none()),
-            ));
-        }
-    }
-
-    /// Heartbeats can be rarer than the window is long, so only their topic's existence is compared.
-    fn compare_heartbeat_topic(&mut self) {
-        let (heartbeat, report) = (&self.connector.heartbeat, &mut self.pairing.report);
-        let topic = &heartbeat.topic;
-        if heartbeat.interval.is_none() || self.topics.exists(topic) {
-            return;
-        }
-        match self.topics.was_written(topic) {
-            Some(_) => report.note(Cause::new(
-                format!(
-                    "heartbeats: only walpost publishes to topic {topic:?}, which does not exist"
-                ),
-                "create the topic, or remove heartbeat.interval.ms",
-            )),
-            None => report
-                .unchecked
-                .push(format!("whether heartbeat topic {topic:?} exists")),
-        }
-    }
-
     async fn find_change_events(&mut self) -> Result<(), Failure> {
         let candidates = live::change_event_topics(&self.router.session, self.connector).await?;
         let mut topics = self.topics.written_by_others();
@@ -422,22 +394,11 @@ impl Run<'_> {
         if !topics.is_empty() {
             self.pairing.report.note(Cause::new(
                 format!("change events: only the live connector publishes to {topics:?}"),
-                "walpost publishes only outbox events; extend the router's predicate, or capture these \
+                "set change.events=true to publish them too, extend the router's predicate, or capture these \
                  tables and messages with another connector",
             ));
         }
         Ok(())
-    }
-
-    async fn compare_topic_creation(&mut self) {
-        let created = self.topics.created();
-        if !created.is_empty() && topic_creation_warning(self.connector).await.is_some() {
-            self.pairing.report.note(Cause::new(
-                format!("missing topics: walpost would wait for {created:?}, which neither it nor the broker creates"),
-                "set topic.creation.default.partitions and topic.creation.default.replication.factor to values \
-                 that the broker accepts; walpost check shows its objection",
-            ));
-        }
     }
 
     /// Periodic work; returns whether it was due.
@@ -449,16 +410,23 @@ impl Run<'_> {
         self.ticked = Instant::now();
         if self.logged.elapsed() >= PROGRESS_INTERVAL {
             self.logged = self.ticked;
-            let report = &self.pairing.report;
-            info!(
-                events = self.events,
-                identical = report.identical,
-                different = report.different,
-                waiting = self.pairing.waiting_events(),
-                not_compared = report.not_compared,
-                "comparing"
+            log_progress(
+                &self.pairing.report,
+                self.events,
+                self.pairing.waiting_events(),
             );
         }
         Ok(true)
     }
+}
+
+pub(super) fn log_progress(report: &Report, events: u64, waiting: usize) {
+    info!(
+        events,
+        identical = report.identical,
+        different = report.different,
+        waiting,
+        not_compared = report.not_compared,
+        "comparing"
+    );
 }

@@ -59,6 +59,8 @@ pub(super) struct Topics {
     inspector: Inspector,
     main: Reader,
     search: Option<Reader>,
+    /// The search needs event ids.
+    may_search: bool,
     /// The search covers the whole window.
     searches_to_the_end: bool,
     starts: Offsets,
@@ -120,6 +122,7 @@ impl Topics {
             main: Reader::new(&settings)?,
             settings,
             search: None,
+            may_search: connector.change_events.is_none(),
             searches_to_the_end: false,
             starts: Offsets::new(),
             ends: None,
@@ -307,7 +310,7 @@ impl Topics {
         }
         if !self.searches_to_the_end && silent.is_none_or(|time| time < SEARCH_AFTER) {
             self.search = None;
-        } else if self.search.is_none() {
+        } else if self.search.is_none() && self.may_search {
             self.search = Some(Reader::new(&self.settings)?);
         }
         for (topic, counts) in &self.counts {

@@ -58,6 +58,10 @@ impl ChangeSnapshot {
         self.reader.fill().await
     }
 
+    pub(crate) async fn close(self) {
+        self.reader.close().await;
+    }
+
     /// See [`SnapshotReader::ask`].
     pub(crate) async fn ask(&mut self) -> Result<bool, Failure> {
         self.has_read_all = !self.reader.ask().await?;

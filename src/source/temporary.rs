@@ -23,9 +23,47 @@ const SENDER_TIMEOUT: Duration = Duration::from_secs(60);
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
+const SPILL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
 pub(crate) struct TemporaryStream {
     source: Source,
     read: ResumePoint,
+    /// `None` once it has warned, and for a copy, which is read only briefly.
+    spill_watch: Option<SpillWatch>,
+}
+
+/// A temporary slot cannot reconnect, so it cannot stream in-progress transactions, and the server
+/// writes large ones to its disk.
+struct SpillWatch {
+    session: Session,
+    slot: String,
+    due: Instant,
+}
+
+impl SpillWatch {
+    /// Returns whether it has warned. A failed query is no reason to stop reading.
+    async fn warn_if_spilling(&mut self) -> bool {
+        if Instant::now() < self.due {
+            return false;
+        }
+        self.due = Instant::now() + SPILL_CHECK_INTERVAL;
+        let sql = format!(
+            "SELECT coalesce(max(spill_bytes), 0) FROM pg_stat_replication_slots WHERE slot_name = {}",
+            literal(&self.slot)
+        );
+        let spilled = self.session.number("read the slot's statistics", &sql);
+        let bytes: u64 = spilled.await.unwrap_or(0);
+        if bytes > 0 {
+            tracing::warn!(
+                slot = self.slot,
+                bytes,
+                "the temporary slot spills a large transaction to pg_replslot on the server's disk, \
+                 whichever tables it changes, until that transaction ends; if disk space is short, \
+                 stop this command"
+            );
+        }
+        bytes > 0
+    }
 }
 
 impl TemporaryStream {
@@ -56,7 +94,16 @@ impl TemporaryStream {
         let mut source = replication.start(options).await?;
         source.provide_transaction_metadata(connector.routing.transaction_topic.is_some());
         tracing::info!(slot = slot.name, lsn = %read.lsn(), "reading new events from a temporary slot");
-        Ok(Self { source, read })
+        let spill_watch = Some(SpillWatch {
+            session: session.clone(),
+            slot: slot.name,
+            due: Instant::now() + SPILL_CHECK_INTERVAL,
+        });
+        Ok(Self {
+            source,
+            read,
+            spill_watch,
+        })
     }
 
     /// Reads what the connector has yet to deliver, from a copy of its slot, so that the slot itself stays
@@ -85,8 +132,11 @@ impl TemporaryStream {
         };
         let mut source = replication.start(options).await?;
         source.skip_recovered(recovered);
-        let read = ResumePoint::slot_start(at);
-        Ok(Self { source, read })
+        Ok(Self {
+            source,
+            read: ResumePoint::slot_start(at),
+            spill_watch: None,
+        })
     }
 
     /// Ends the stream without an error in the server's log. A broken connection drops the slot too.
@@ -97,11 +147,6 @@ impl TemporaryStream {
     /// Every commit up to here has been handed out.
     pub(crate) fn position(&self) -> Lsn {
         self.read.lsn()
-    }
-
-    /// See [`Source::next_event`].
-    pub(crate) fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
-        Ok(self.next_with_details()?.map(|(event, _)| event))
     }
 
     /// See [`Source::next_with_details`].
@@ -126,6 +171,11 @@ impl TemporaryStream {
         if Instant::now() >= self.source.status_due() {
             self.source.confirm_at(self.read).await?;
             self.source.report().await?;
+        }
+        if let Some(watch) = &mut self.spill_watch
+            && watch.warn_if_spilling().await
+        {
+            self.spill_watch = None;
         }
         Ok(())
     }
@@ -158,9 +208,13 @@ async fn require_stream(
 ) -> Result<(), Failure> {
     let name = &connector.publication.name;
     if Catalog::new(session).publication(name).await?.is_none() {
+        let tables = match connector.change_events {
+            Some(_) => "the selected tables, which need a replica identity",
+            None => "the outbox table (sql/publication.sql)",
+        };
         return Err(Failure::config(format!(
             "publication {name:?} does not exist, and this command creates none; check \
-             publication.name, or create it for the outbox table (sql/publication.sql)"
+             publication.name, or create it for {tables}"
         )));
     }
     if let Some(problem) = publication_problems(session, connector, routing).await? {

@@ -23,6 +23,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::kafka::KeyPartitioner;
 use crate::kafka::sample::{KeySample, Samples, sample_records, topic_names};
+use crate::outbox::Item;
 use crate::postgres::row::Cell;
 use crate::recovery::outbox_tables;
 use crate::source::row::{Change, Event, Operation};
@@ -53,6 +54,7 @@ impl RelayRows {
         let statement = connector.recovery.mark_statement.as_ref();
         let verb = statement.and_then(|it| it.sql.split_whitespace().next());
         let sent = match &unsent {
+            _ if connector.change_events.is_some() => return None,
             _ if verb.is_some_and(|it| it.eq_ignore_ascii_case("delete")) => None,
             Some(unsent) => Some(format!("{unsent} IS NOT TRUE")),
             None if connector.snapshot.select_overrides.is_empty() => return None,
@@ -157,11 +159,11 @@ async fn route_rows(
     let (mut rows, mut read) = (Vec::new(), 0);
     while reader.ask().await? {
         match reader.next_row()? {
-            Some(RowEvent::Relation(it)) => drop(router.route(Event::Relation(it)).await?),
+            Some(RowEvent::Relation(it)) => drop(router.item(Event::Relation(it)).await?),
             Some(RowEvent::Row(change, _)) => {
                 read += 1;
                 if let Some(Verdict::Publish(record, ..)) =
-                    router.route(Event::Change(change)).await?
+                    router.outbox_event(Item::Change(change)).await?
                 {
                     rows.push(Row {
                         record: Message::new(&record),

@@ -15,7 +15,10 @@ use crate::outbox::value::{Struct, Value};
 use crate::source::row::{Details, LogicalMessage, Relation, SnapshotPlace};
 
 /// `source.version`.
-pub(super) const VERSION: &str = concat!("walpost-", env!("CARGO_PKG_VERSION"));
+pub(crate) const VERSION: &str = concat!("walpost-", env!("CARGO_PKG_VERSION"));
+
+/// The schema name of `source`.
+pub(in crate::outbox) const SOURCE_SCHEMA: &str = "io.debezium.connector.postgresql.Source";
 
 /// What a record says of its change besides the row.
 #[derive(Debug, Clone, Copy)]
@@ -101,10 +104,7 @@ impl Blocks {
             ("total_order", number()),
             ("data_collection_order", number()),
         ];
-        let source = Arc::new(Schema::record(
-            "io.debezium.connector.postgresql.Source",
-            source,
-        ));
+        let source = Arc::new(Schema::record(SOURCE_SCHEMA, source));
         let transaction = Arc::new(Schema::record("event.block", transaction).or_null());
         Self {
             message: message::Schemas::new(connector, &source, &transaction),
@@ -200,7 +200,7 @@ impl<'a> Envelope<'_, 'a> {
             let Some(row) = row else {
                 return Ok(Value::Null);
             };
-            let values = table.columns.iter().map(|column| column.read(row));
+            let values = table.columns.iter().map(|column| column.read_change(row));
             let values = values.collect::<Result<_, RowProblem>>();
             values.map(|values| Part::of_struct(&schemas.row, values).value)
         };

@@ -16,12 +16,12 @@ use std::cell::RefCell;
 use smallvec::SmallVec;
 
 pub(crate) use envelope::VERSION as SOURCE_VERSION;
-pub(super) use envelope::{Blocks, Body, Envelope, Metadata, TableSchemas};
+pub(super) use envelope::{Blocks, Body, Envelope, Metadata, SOURCE_SCHEMA, TableSchemas};
 pub(super) use key::with_record_key;
 use template::Template;
 
 use super::bound::BoundTable;
-use super::columns::{Row, Table};
+use super::columns::{BoundColumn, Row, Table};
 use super::draft::{DraftHeader, Part};
 use super::problem::RowProblem;
 use super::transform::{self, Raw, RawContent};
@@ -33,7 +33,7 @@ use super::{
 };
 use crate::common::record::Record;
 use crate::config::internal::SourceConnector;
-use crate::postgres::row::{Cell, Tuple};
+use crate::postgres::row::Tuple;
 use crate::source::row::{Change, Details, Operation, Relation};
 
 /// What a record reports: its `op`, or the tombstone after a delete.
@@ -128,13 +128,19 @@ pub(super) fn operations(
     let all: &[Op] = match *operation {
         Operation::Insert { .. } => &[Op::Create],
         Operation::Read { .. } => &[Op::Read],
-        Operation::Update { old, new } if table.key_changed(old, new) => {
-            &[Op::Delete, Op::Tombstone, Op::Create]
-        }
         Operation::Update {
             old: Some(old),
             new,
-        } if is_skipped_as_unchanged(connector, table, old, new) => &[],
+        } => {
+            let skips = (connector.change_events.as_ref()).is_some_and(|it| it.skips_unchanged);
+            if differs(connector, &table.key, old, new) {
+                &[Op::Delete, Op::Tombstone, Op::Create]
+            } else if skips && !differs(connector, &table.columns, old, new) {
+                &[]
+            } else {
+                &[Op::Update]
+            }
+        }
         Operation::Update { .. } => &[Op::Update],
         Operation::Delete => &[Op::Delete, Op::Tombstone],
         Operation::Truncate => &[Op::Truncate],
@@ -153,18 +159,40 @@ pub(super) fn operations(
     })
 }
 
-fn is_skipped_as_unchanged(
-    connector: &SourceConnector,
-    table: &Table,
-    old: Tuple<'_>,
-    new: Tuple<'_>,
+/// Whether an update changes what is published of these columns. Different texts may be one value, such
+/// as the numbers 1.0 and 1.00, or anything behind a mask.
+fn differs<'a>(
+    connector: &'a SourceConnector,
+    columns: &'a [BoundColumn],
+    old: Tuple<'a>,
+    new: Tuple<'a>,
 ) -> bool {
-    let is_same = |index: usize| match (old.cell(index), new.cell(index)) {
-        (Cell::Text(old), Cell::Text(new)) => table.shown(index, old) == table.shown(index, new),
-        (old, new) => new == Cell::Unchanged || old == new,
-    };
-    (connector.change_events.as_ref()).is_some_and(|it| it.skips_unchanged)
-        && table.columns.iter().all(|column| is_same(column.index))
+    let before = image(connector, old, None, ValueSource::Stream);
+    let after = image(connector, new, Some(old), ValueSource::Stream);
+    let mut edited = (columns.iter()).filter(|it| old.cell(it.index) != new.cell(it.index));
+    edited.any(|column| match (column.read(&before), column.read(&after)) {
+        // 0 equals -0, but is written differently.
+        (Ok(Value::Float32(old)), Ok(Value::Float32(new))) => old.to_bits() != new.to_bits(),
+        (Ok(Value::Float64(old)), Ok(Value::Float64(new))) => old.to_bits() != new.to_bits(),
+        (Ok(before), Ok(after)) => before != after,
+        _ => true,
+    })
+}
+
+fn image<'a>(
+    connector: &'a SourceConnector,
+    new: Tuple<'a>,
+    old: Option<Tuple<'a>>,
+    origin: ValueSource,
+) -> Row<'a> {
+    Row {
+        new,
+        old,
+        origin,
+        placeholder: &connector.routing.values.unavailable_placeholder,
+        failure: connector.routing.values.converting_failure,
+        replaced: RefCell::default(),
+    }
 }
 
 /// The row before and after a change, as far as the server has sent them.
@@ -182,17 +210,9 @@ impl<'a> Images<'a> {
             Operation::Delete => (details.deleted, None, ValueSource::Stream),
             Operation::Truncate => (None, None, ValueSource::Stream),
         };
-        let row = |new, old| Row {
-            new,
-            old,
-            origin,
-            placeholder: &connector.routing.values.unavailable_placeholder,
-            failure: connector.routing.values.converting_failure,
-            replaced: RefCell::default(),
-        };
         Self {
-            before: before.map(|old| row(old, None)),
-            after: after.map(|new| row(new, before)),
+            before: before.map(|old| image(connector, old, None, origin)),
+            after: after.map(|new| image(connector, new, before, origin)),
         }
     }
 
@@ -218,14 +238,20 @@ impl<'a> Images<'a> {
 
 /// A table without a key, and a truncate, have Kafka's null key.
 fn key_part<'a>(table: &'a Table, row: Option<&Row<'a>>) -> Result<Part<'a>, RowProblem> {
-    let (schema, value) = match row.filter(|_| !table.key.is_empty()) {
-        Some(row) => table.key_of(row).map(|(schema, key)| (Some(schema), key))?,
-        None => (None, Value::Null),
+    let Some(row) = row.filter(|_| table.is_keyed) else {
+        return Ok(Part::NULL);
     };
-    Ok(Part { schema, value })
+    let values = table.key.iter().map(|column| column.read_change(row));
+    let values = values.collect::<Result<_, RowProblem>>()?;
+    Ok(Part::of_struct(&table.key_schema, values))
 }
 
 impl Outbox {
+    /// Whether `change.events` is true.
+    pub(crate) fn has_change_events(&self) -> bool {
+        self.connector.change_events.is_some()
+    }
+
     /// The records of an item under `change.events`. [`Outbox::count`] must have seen its event.
     /// `now_us` is the wall clock.
     ///

@@ -442,6 +442,22 @@ fn a_letter_too_large_for_its_own_topic_stops() {
 }
 
 #[test]
+fn check_warns_if_a_poison_event_may_not_fit_into_the_dead_letter_topic() {
+    let mut scene = Scene::new("letters");
+    for topic in [scene.topic("order"), topic(&scene)] {
+        let settings = [("max.message.bytes", "100000"), ("retention.ms", "-1")];
+        scene.kafka.create_topic(&topic, 1, &settings);
+    }
+    scene.sql(&large(20_000));
+    let (worker, connector) = (scene.worker(), tolerant(&scene));
+    let check = || crate::support::command::run_files(&["check"], &worker, &[&connector]).expect(0);
+    check().warns(&["will go to topic", "but that topic has max.message.bytes=100000"]);
+    (scene.kafka).set_topic(&topic(&scene), &[("max.message.bytes", "104857600")]);
+    let passed = check().says(&["will go to topic"]);
+    assert!(!passed.warnings().contains("will go to topic"), "{passed:?}");
+}
+
+#[test]
 fn what_the_sink_cannot_send_goes_to_the_topic() {
     let mut scene = Scene::new("letters");
     scene.sql("alter table outbox add part int, add at timestamp");

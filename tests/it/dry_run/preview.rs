@@ -119,3 +119,16 @@ fn follow_prints_rows_that_are_deleted_at_once() {
     );
     assert_eq!(follow.report(0)["key"], "new");
 }
+
+#[test]
+fn it_warns_when_its_slot_spills_a_transaction_of_another_table() {
+    let mut scene = Scene::new("preview");
+    scene.sql(&format!(
+        "create publication {0} for table outbox; create table backfill (n int);
+         alter database {0} set logical_decoding_work_mem = '64kB'",
+        scene.name
+    ));
+    let mut follow = DryRun::start("preview --follow", &scene.worker(), &scene.connector());
+    scene.sql("insert into backfill select generate_series(1, 5000)");
+    follow.wait_log("spills a large transaction");
+}
