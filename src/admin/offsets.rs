@@ -9,7 +9,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::{Connector, SourceConnector};
-use crate::offset::{OffsetStore, Ownership, StoredOffset};
+use crate::offset::{Mode, OffsetStore, Ownership, StoredOffset};
 use crate::postgres::{ServerIdentity, Session};
 use crate::producer::{BatchSize, Producer};
 use crate::publish::{identity, producer_options};
@@ -34,6 +34,8 @@ pub(crate) struct StoredLsn {
     /// The topic or file that holds it.
     pub(crate) store: String,
     pub(crate) lsn: Option<Lsn>,
+    /// `None` unless walpost has stored it.
+    pub(crate) mode: Option<Mode>,
 }
 
 /// A source's stored LSN beside its slot and server.
@@ -140,7 +142,7 @@ pub(crate) async fn source_progress(
     source: &SourceConnector,
 ) -> Result<SourceProgress, Failure> {
     let mut store = OffsetStore::open_or_create(worker, source).await?;
-    let stored = store.load().await?;
+    let stored = store.load_in_any_mode().await?;
     let session = Session::open(&source.database, "offsets").await?;
     Ok(SourceProgress {
         stored: StoredLsn::new(&store, stored),
@@ -169,7 +171,7 @@ pub(crate) async fn delete_lsn(
     source: &SourceConnector,
 ) -> Result<StoredLsn, Failure> {
     let (mut store, check) = free_store(worker, source, "reset").await?;
-    let previous = store.load().await?;
+    let previous = store.load_in_any_mode().await?;
     store.reset(false).await?;
     check.warn(source, &mut store).await;
     Ok(StoredLsn::new(&store, previous))
@@ -221,6 +223,7 @@ impl StoredLsn {
     fn new(store: &OffsetStore, stored: Option<StoredOffset>) -> Self {
         Self {
             store: store.describe(),
+            mode: store.loaded_mode(),
             lsn: stored.and_then(|stored| stored.position).map(|at| at.lsn()),
         }
     }

@@ -18,6 +18,7 @@ pub(crate) async fn recover(
     options: RecoverOptions,
 ) -> Result<Recovered, Failure> {
     let connector = config.single_source("recover")?;
+    connector.require_outbox("recover")?;
     publish::recover(&config.worker, connector, &config.definition, options).await
 }
 
@@ -45,6 +46,7 @@ pub(super) async fn connect(
     connector: &SourceConnector,
     purpose: &str,
 ) -> Result<(Session, Arc<SourceConnector>), Failure> {
+    connector.require_outbox(purpose)?;
     crate::recovery::id_header(connector)?;
     let session = Session::open(&connector.database, purpose).await?;
     let pinned = connector.at(session.host());

@@ -6,13 +6,12 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::offset::{Decision, Gap, OffsetStore, Policy, SlotFate, SnapshotState};
+use crate::offset::{
+    Decision, Gap, MUST_REBUILD, Mode, OffsetStore, Policy, SlotFate, SnapshotState,
+};
 use crate::postgres::ServerIdentity;
 use crate::recovery::Facts;
 use crate::source::SlotState;
-
-const REMEDY: &str = "to publish the rows that Kafka lacks, run \"walpost recover\" before starting \
-                      the connector";
 
 /// The facts from before a change. The change does not depend on them, since it is also the remedy for
 /// an offset that cannot be read.
@@ -34,7 +33,7 @@ impl SkipCheck {
         slot: Option<SlotState>,
         server: ServerIdentity,
     ) -> Self {
-        Self(match store.load().await {
+        Self(match store.load_in_any_mode().await {
             Ok(stored) => {
                 Facts::new(connector, (stored, store.loaded_horizon()), slot, server).await
             }
@@ -45,11 +44,17 @@ impl SkipCheck {
     /// Call it once `store` has the new offset.
     pub(super) async fn warn(self, connector: &SourceConnector, store: &mut OffsetStore) {
         let name = connector.name.as_str();
+        let remedy = match Mode::of(connector) {
+            Mode::Outbox => {
+                "to publish the rows that Kafka lacks, run \"walpost recover\" before starting the connector"
+            }
+            Mode::ChangeEvents => MUST_REBUILD,
+        };
         match self.skipped(connector, store).await {
             Ok(None) => {}
-            Ok(Some(what)) => warn!(connector = name, "{what}; {REMEDY}"),
+            Ok(Some(what)) => warn!(connector = name, "{what}; {remedy}"),
             Err(failure) => {
-                warn!(connector = name, error = %failure, "the next start may skip events; {REMEDY}");
+                warn!(connector = name, error = %failure, "the next start may skip events; {remedy}");
             }
         }
     }

@@ -45,14 +45,14 @@ pub fn database_at(url: &str, user: &str) -> Result<Database, String> {
 pub async fn load_with_providers(
     request: &LoadRequest,
 ) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
-    credentials::providers::load(request)
+    admin::load::load(request)
         .await
         .map(|loaded| loaded.map(Convert::convert))
 }
 
 /// Loads a configuration, and waits for remote config providers that are unreachable.
 pub async fn load_when_available(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
-    credentials::providers::load_when_available(request)
+    admin::load::load_when_available(request)
         .await
         .map(Convert::convert)
 }

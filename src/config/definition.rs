@@ -76,7 +76,7 @@ pub(crate) struct Loaded {
 }
 
 /// Loads a configuration: connector file before worker file before environment. Stays offline:
-/// [`crate::outbound::credentials::load`] also fetches the values of remote config providers.
+/// `admin::load` also fetches the values of remote config providers, and reads offsets.
 ///
 /// # Errors
 /// Every problem found, none of which shows a secret.
@@ -91,15 +91,16 @@ pub(crate) fn load_unwritten(request: &LoadRequest, pairs: Pairs) -> Result<Load
     Definition::read(request, Some(connector), &mut findings)?.resolve_with(findings)
 }
 
-/// [`load`], with a call to `fetch` before the placeholders are resolved.
+/// [`load`], with a call to `prepare` before the placeholders are resolved.
 pub(crate) async fn load_with<E>(
     request: &LoadRequest,
-    fetch: impl AsyncFnOnce(&Definition) -> Result<(), E>,
+    prepare: impl AsyncFnOnce(&mut Definition) -> Result<(), E>,
 ) -> Result<Result<Loaded, Vec<Problem>>, E> {
     let mut findings = Findings::default();
-    let definition = Definition::read(request, None, &mut findings);
-    if let Ok(definition) = &definition {
-        fetch(definition).await?;
+    let mut definition = Definition::read(request, None, &mut findings);
+    if let Ok(definition) = &mut definition {
+        prepare(definition).await?;
+        definition.skip_exported_outboxes(&mut findings);
     }
     Ok(definition.and_then(|definition| definition.resolve_with(findings)))
 }
@@ -113,13 +114,15 @@ pub(crate) struct Definition {
     /// For `${env:…}`.
     environment: Vec<(String, String)>,
     /// The worker's properties, the weakest first.
-    worker: Vec<Written>,
+    pub(super) worker: Vec<Written>,
     /// How many of the last of them come from the files of other connectors.
     borrowed_layers: usize,
-    connectors: Vec<Written>,
+    pub(super) connectors: Vec<Written>,
     worker_file: Option<PathBuf>,
     /// The connectors' files, by origin.
-    files: BTreeMap<String, PathBuf>,
+    pub(super) files: BTreeMap<String, PathBuf>,
+    /// By origin, whether a connector that the worker's `change.events` may cover has an outbox offset.
+    pub(super) outbox_offsets: BTreeMap<String, bool>,
     /// Origins of the connectors that are named after their file.
     unnamed: Vec<String>,
     /// Connectors come from a Connect cluster's topic: whoever may write them has no say over the
@@ -152,36 +155,38 @@ impl Definition {
             let pairs = files::worker(path, findings);
             (path.display().to_string(), pairs)
         }));
-        let (mut connectors, mut unnamed) = (Vec::from_iter(unwritten), Vec::new());
-        let mut files = BTreeMap::new();
+        let mut definition = Self {
+            environment: request.environment.clone(),
+            worker,
+            borrowed_layers: 0,
+            connectors: Vec::from_iter(unwritten),
+            worker_file: request.worker_file.clone(),
+            files: BTreeMap::new(),
+            outbox_offsets: BTreeMap::new(),
+            unnamed: Vec::new(),
+            clustered: false,
+            remote: RemoteValues::default(),
+        };
         for path in &request.connector_files {
-            for (origin, mut pairs) in files::connectors(path, &request.environment, findings) {
+            let runs = |it: &Properties| it.is_supported() || definition.may_publish_changes(it);
+            for (origin, mut pairs) in files::connectors(path, &request.environment, runs, findings)
+            {
                 if !pairs.iter().any(|(name, _)| name == "name")
                     && let Some(stem) = path.file_stem()
                 {
                     pairs.push(("name".to_owned(), stem.to_string_lossy().into_owned()));
-                    unnamed.push(origin.clone());
+                    definition.unnamed.push(origin.clone());
                 }
-                files.insert(origin.clone(), path.clone());
-                connectors.push((origin, pairs));
+                definition.files.insert(origin.clone(), path.clone());
+                definition.connectors.push((origin, pairs));
             }
         }
-        precedence::drop_leftover_offset_file(&mut worker, &mut connectors, findings);
-        let clustered = connectors.is_empty();
-        if clustered {
-            worker.insert(0, as_connect(&worker));
+        let (worker, connectors) = (&mut definition.worker, &mut definition.connectors);
+        precedence::drop_leftover_offset_file(worker, connectors, findings);
+        definition.clustered = connectors.is_empty();
+        if definition.clustered {
+            worker.insert(0, as_connect(worker));
         }
-        let definition = Self {
-            environment: request.environment.clone(),
-            worker,
-            borrowed_layers: 0,
-            connectors,
-            worker_file: request.worker_file.clone(),
-            files,
-            unnamed,
-            clustered,
-            remote: RemoteValues::default(),
-        };
         match findings.problems.is_empty() {
             true => Ok(definition),
             // Half a file would only raise problems that are not there.
@@ -193,11 +198,15 @@ impl Definition {
     /// too.
     #[must_use]
     pub(crate) fn only(&self, connector: &Connector) -> Self {
+        self.only_from(connector.origin())
+    }
+
+    pub(super) fn only_from(&self, own_origin: &str) -> Self {
         let (own, others) = self
             .connectors
             .iter()
             .cloned()
-            .partition::<Vec<Written>, _>(|(origin, _)| origin == connector.origin());
+            .partition::<Vec<Written>, _>(|(origin, _)| origin == own_origin);
         let borrowed_layers = self.borrowed_layers + others.len();
         let of_worker = others.into_iter().map(|(origin, mut pairs)| {
             pairs.retain(|(name, _)| belongs_to_worker(name));
@@ -210,6 +219,7 @@ impl Definition {
             connectors: own,
             worker_file: self.worker_file.clone(),
             files: self.files.clone(),
+            outbox_offsets: self.outbox_offsets.clone(),
             unnamed: self.unnamed.clone(),
             clustered: self.clustered,
             remote: self.remote.detached(),
@@ -235,6 +245,7 @@ impl Definition {
         pairs.push(("name".to_owned(), name.to_owned()));
         Self {
             connectors: vec![(format!("connector {name:?}"), pairs)],
+            outbox_offsets: BTreeMap::new(),
             clustered: true,
             remote: self.remote.detached(),
             ..self.clone()
@@ -261,7 +272,11 @@ impl Definition {
 
     /// What applies to its first connector.
     pub(crate) fn effective(&self) -> EffectiveConfig {
-        let connector = self.connector().0.into_iter().collect();
+        let mut connector = self.connector().0;
+        if self.why_no_change_events().is_none() {
+            connector.insert("change.events".to_owned(), "true".to_owned());
+        }
+        let connector = connector.into_iter().collect();
         EffectiveConfig::new(&self.worker, &connector, self.clustered)
     }
 
@@ -320,7 +335,7 @@ impl Definition {
     }
 
     /// The providers of the worker and those of the connectors.
-    fn placeholders(&self) -> [Placeholders; 2] {
+    pub(super) fn placeholders(&self) -> [Placeholders; 2] {
         let all = |written: &[Written]| -> Pairs {
             written
                 .iter()
@@ -363,7 +378,8 @@ impl Definition {
         if self.clustered && connectors.is_empty() {
             require_cluster(&worker, &mut findings);
         }
-        for settings in &mut connectors {
+        for (settings, (_, pairs)) in connectors.iter_mut().zip(&self.connectors) {
+            self.inherit_mode(pairs, settings, &mut findings);
             legacy::upgrade(settings, &worker, self.clustered, &mut findings);
             if self.clustered {
                 leave_out_worker(settings, &mut findings);

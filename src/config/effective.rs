@@ -9,7 +9,7 @@ use super::properties::{KAFKA, LIBRDKAFKA, Status, WORKER, families};
 use super::settings::{Setting, Settings};
 use super::validated::Transform;
 use super::written::{MASK, hides};
-use super::{legacy, value};
+use super::{ChangeEvents, legacy, value};
 
 /// The worker properties that a connector inherits begin with one of these.
 const OF_EVERY_WORKER: [&str; 3] = ["bootstrap.servers", "security.protocol", "producer."];
@@ -84,7 +84,7 @@ fn masked(settings: &Settings) -> Pairs {
 /// The defaults of the properties that are unset, and that validation would look up for this connector.
 fn defaults(mut set: Settings, inherits: impl Fn(&str) -> bool) -> Vec<(&'static str, Pairs)> {
     let mut aliases = value::list(set.get("transforms").unwrap_or_default());
-    if aliases.is_empty() && is_source(&set) {
+    if aliases.is_empty() && is_source(&set) && !ChangeEvents::is_enabled(&set) {
         let alias = Transform::DEFAULT_ALIAS;
         let class = (format!("transforms.{alias}.type"), "EventRouter");
         for (name, value) in [("transforms".to_owned(), alias), class] {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use super::connector::is_sink;
 use super::problem::Findings;
 use super::properties::{CONNECTOR, FRAMEWORK, OWN};
 use super::settings::Settings;
 use super::validated::{DeadLetters, ErrorPolicy};
-use super::value;
+use super::{ChangeEvents, value};
 
 /// Reads `errors.*`.
 pub(super) fn read(settings: &Settings, findings: &mut Findings) -> ErrorPolicy {
@@ -35,6 +36,9 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> ErrorPolicy 
 fn dead_letters(settings: &Settings, findings: &mut Findings) -> Option<DeadLetters> {
     const TOPIC: &str = "errors.deadletterqueue.topic.name";
     const FACTOR: &str = "errors.deadletterqueue.topic.replication.factor";
+    if !is_sink(settings) && ChangeEvents::is_enabled(settings) {
+        return None;
+    }
     let framework = settings.view("", &FRAMEWORK);
     let own = settings.view("", &OWN);
     let by_aggregate = own.choice("errors.deadletterqueue.order") == "aggregate";

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use super::marking;
 use super::properties::OWN;
 use super::settings::Settings;
 use super::statement::Statement;
-use super::{ChangeEvents, marking};
 use crate::common::hash::fnv1a;
 
 #[derive(Debug, Clone)]
@@ -29,8 +29,7 @@ impl RecoveryOptions {
         let column = |property| own.optional(property).map(|name| name.trim().to_owned());
         Self {
             recovers_gaps: own.choice("offset.gap.strategy") == "recover",
-            verify_interval: Some(own.millis("verify.interval.ms"))
-                .filter(|time| !time.is_zero() && !ChangeEvents::is_enabled(settings)),
+            verify_interval: Some(own.millis("verify.interval.ms")).filter(|time| !time.is_zero()),
             routing_checksum: routing_checksum(settings),
             version_column: column("outbox.version.column"),
             sequence_column: column("outbox.sequence.column"),

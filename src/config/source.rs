@@ -51,6 +51,9 @@ pub(super) fn read(
         (worker, &name, &producer),
         findings,
     );
+    if ChangeEvents::is_enabled(settings) {
+        super::outbox_only::reject(settings, findings);
+    }
     let marks_rows = super::marking::validate(&own, findings);
     let skipped = view.list("skipped.operations");
     let skips = |operation: &str| {

@@ -104,9 +104,10 @@ fn every_example_loads() {
             "kubernetes-secrets.json" => Some("kubernetes.worker.properties"),
             "keystores.json" => Some("keystores.worker.properties"),
             "tls-scram.json" => Some("tls-scram.worker.properties"),
-            "debezium-migration.json" | "strimzi.yaml" | "connect-export.json" => {
-                Some("worker.properties")
-            }
+            "debezium-migration.json"
+            | "strimzi.yaml"
+            | "connect-export.json"
+            | "change-events.json" => Some("worker.properties"),
             _ => None,
         };
         let request = LoadRequest {

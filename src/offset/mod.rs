@@ -7,6 +7,7 @@ mod file;
 mod gap;
 mod horizon;
 mod kafka;
+mod mode;
 mod ownership;
 mod startup;
 mod takeover;
@@ -18,16 +19,17 @@ use std::sync::OnceLock;
 use serde_json::{Map, Value};
 
 use file::FileStore;
-pub(crate) use gap::Gap;
+pub(crate) use gap::{Gap, MUST_REBUILD, invalidating_setting};
 pub(crate) use horizon::{
     Checkpoint, DeleteCounts, Horizon, HorizonTracker, LateJoin, MissingEvents, OpenCause, ReadLog,
     ReadPartition, RecoveryMark, Sample, Scope, Unverified, Updates, Verified, Witness, XidRanges,
 };
 use kafka::KafkaStore;
+pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
 pub(crate) use ownership::is_complete;
 pub use ownership::{Own, OwnTables, Ownership};
 pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
-pub(crate) use startup::{decide_without_publication, find_gap};
+pub(crate) use startup::{decide_in_mode, decide_without_publication, find_gap};
 pub(crate) use takeover::verify_takeover;
 use value::OffsetMetadata;
 pub use value::{OffsetIdentity, Partial, SnapshotState, StoredOffset};
@@ -113,7 +115,10 @@ impl OffsetStore {
     fn new(connector: &SourceConnector, backend: Backend) -> Self {
         Self {
             connector: connector.name.clone(),
-            metadata: OffsetMetadata::default(),
+            metadata: OffsetMetadata {
+                mode: Mode::of(connector),
+                ..OffsetMetadata::default()
+            },
             loaded: None,
             recovery_offset: OnceLock::new(),
             backend,
@@ -198,8 +203,25 @@ impl OffsetStore {
     /// Reads the offset that an earlier run stored.
     ///
     /// # Errors
-    /// `Gap` if the stored offset is invalid.
+    /// `Gap` if the stored offset is invalid, `Config` if it was stored with another `change.events`.
     pub async fn load(&mut self) -> Result<Option<StoredOffset>, Failure> {
+        let mut stored = self.load_in_any_mode().await?;
+        let mode = self.metadata.mode;
+        mode.verify(self.loaded_mode(), &self.connector)?;
+        if let (Mode::ChangeEvents, Some(stored), Some(members)) = (mode, &mut stored, &self.loaded)
+        {
+            stored.partial = stored.partial.and_then(|it| value::whole_rows(it, members));
+        }
+        Ok(stored)
+    }
+
+    /// The mode of the offset that was loaded; `None` unless walpost has stored it.
+    pub(crate) fn loaded_mode(&self) -> Option<Mode> {
+        self.loaded.as_ref().and_then(Mode::of_offset)
+    }
+
+    /// [`OffsetStore::load`], to show or delete the offset.
+    pub(crate) async fn load_in_any_mode(&mut self) -> Result<Option<StoredOffset>, Failure> {
         self.loaded = self.written().await?;
         (self.loaded.as_ref())
             .map(|members| {
@@ -375,6 +397,7 @@ impl OffsetStore {
     pub async fn put(&mut self, mut members: Map<String, Value>) -> Result<(), Failure> {
         let offset = StoredOffset::decode(&members)
             .map_err(|problem| Failure::config(format!("invalid offset: {problem}")))?;
+        (self.metadata.mode).verify(Mode::of_offset(&members), &self.connector)?;
         // An offset that was read from this server and edited keeps the part of its horizon that holds.
         if offset.identity == self.metadata.identity {
             let at = offset.position.map(ResumePoint::lsn);

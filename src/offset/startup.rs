@@ -3,8 +3,8 @@
 //! The decision is pure: it uses no connection and no clock. Each row of the table in
 //! docs/architecture.md has a test here.
 
-use super::gap::Gap;
-use super::{Partial, SnapshotState, StoredOffset};
+use super::gap::{Gap, MUST_REBUILD};
+use super::{Mode, Partial, SnapshotState, StoredOffset};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
@@ -159,11 +159,23 @@ pub fn decide(
     server: &ServerFacts,
     policy: &Policy,
 ) -> Decision {
+    decide_in_mode(stored, slot, server, policy, Mode::Outbox)
+}
+
+/// [`decide`] for either mode.
+pub(crate) fn decide_in_mode(
+    stored: Option<&StoredOffset>,
+    slot: Option<&SlotFacts>,
+    server: &ServerFacts,
+    policy: &Policy,
+    mode: Mode,
+) -> Decision {
     let case = StartupState {
         stored,
         slot,
         server,
         policy,
+        mode,
     };
     case.decide().unwrap_or_else(Decision::Stop)
 }
@@ -175,12 +187,14 @@ pub(crate) fn find_gap(
     slot: Option<&SlotFacts>,
     server: &ServerFacts,
     policy: &Policy,
+    mode: Mode,
 ) -> Result<(Option<Gap>, SlotFate), Failure> {
     let case = StartupState {
         stored,
         slot,
         server,
         policy,
+        mode,
     };
     case.verify_slot_kind()?;
     let gap = stored.and_then(|stored| {
@@ -199,12 +213,14 @@ pub(crate) fn decide_without_publication(
     stored: Option<&StoredOffset>,
     server: &ServerFacts,
     policy: &Policy,
+    mode: Mode,
 ) -> Decision {
     let case = StartupState {
         stored,
         slot: None,
         server,
         policy,
+        mode,
     };
     let at = stored.and_then(|stored| stored.position);
     match case.snapshot_or_fail(Gap::NoPublication, at) {
@@ -221,6 +237,7 @@ struct StartupState<'a> {
     slot: Option<&'a SlotFacts>,
     server: &'a ServerFacts,
     policy: &'a Policy,
+    mode: Mode,
 }
 
 impl StartupState<'_> {
@@ -230,7 +247,7 @@ impl StartupState<'_> {
             let connector = &self.policy.connector;
             return Err(Failure::gap(format!(
                 "connector {connector:?}: {what}; {}",
-                gap.remedy()
+                gap.remedy(self.mode)
             )));
         }
         self.verify_slot_kind()?;
@@ -363,6 +380,15 @@ impl StartupState<'_> {
             )));
         }
         if self.policy.over_existing_slot && self.takes_snapshot() {
+            // Earlier records may have rows whose deletes only the slot still has.
+            if self.mode == Mode::ChangeEvents {
+                return Ok(Decision::SnapshotAgain {
+                    slot: SlotFate::Keep(self.confirmed_lsn(slot)?),
+                    reason: "the slot exists and no offset is stored: publishing the existing rows first \
+                             (snapshot.existing.slot)"
+                        .to_owned(),
+                });
+            }
             return Ok(Decision::SnapshotAgain {
                 slot: SlotFate::PassOver,
                 reason: "the slot exists and no offset is stored: publishing the existing rows first \
@@ -387,10 +413,14 @@ impl StartupState<'_> {
 
     fn decide_after_unfinished_snapshot(&self, stored: &StoredOffset) -> Result<Decision, Failure> {
         if self.takes_snapshot() {
-            return Ok(Decision::SnapshotAgain {
-                slot: self.slot_fate(),
-                reason: "the last snapshot did not finish; it starts again".to_owned(),
-            });
+            let slot = self.slot_fate();
+            let mut reason = "the last snapshot did not finish; it starts again".to_owned();
+            // A slot that is kept provides the deletes of rows that the first try has published.
+            if self.mode == Mode::ChangeEvents && !matches!(slot, SlotFate::Keep(_)) {
+                reason += " with a new slot; if it had published rows, their deletes and key changes since \
+                           then are missing, so consumers must rebuild their state";
+            }
+            return Ok(Decision::SnapshotAgain { slot, reason });
         }
         // `snapshot.mode` has been changed to `no_data` since the snapshot began.
         match self.slot {
@@ -484,12 +514,14 @@ impl StartupState<'_> {
         }
         let what = gap.explain(&self.policy.slot, self.server.wal_position, at);
         if self.policy.snapshot == SnapshotMode::WhenNeeded || self.always_snapshots() {
-            return Ok(Decision::SnapshotAgain {
-                slot: self.slot_fate(),
-                reason: format!("{what}; taking a new snapshot (snapshot.mode)"),
-            });
+            let mut reason = format!("{what}; taking a new snapshot (snapshot.mode)");
+            if self.mode == Mode::ChangeEvents {
+                reason = format!("{reason}; {MUST_REBUILD}");
+            }
+            let slot = self.slot_fate();
+            return Ok(Decision::SnapshotAgain { slot, reason });
         }
-        Err(Failure::gap(format!("{what}; {}", gap.remedy())))
+        Err(Failure::gap(format!("{what}; {}", gap.remedy(self.mode))))
     }
 }
 

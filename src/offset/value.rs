@@ -7,6 +7,7 @@
 use serde_json::{Map, Value, json};
 
 use super::horizon::{Horizon, HorizonTracker};
+use super::mode::Mode;
 use super::ownership;
 use super::ownership::{OwnTables, Ownership};
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
@@ -64,10 +65,6 @@ pub struct StoredOffset {
     pub tables: OwnTables,
 }
 
-const SYSTEM_ID: &str = "walpost_system_id";
-const TIMELINE: &str = "walpost_timeline";
-const SLOT: &str = "walpost_slot";
-const DATABASE: &str = "walpost_database";
 /// The member for the part of a transaction that precedes the poison event that stopped the
 /// connector.
 const STOPPED_BEHIND: &str = "walpost_stopped_behind";
@@ -77,6 +74,7 @@ pub(super) const HORIZON: &str = "walpost_horizon";
 /// What walpost stores with each offset in addition to Debezium's members.
 #[derive(Debug, Default)]
 pub(super) struct OffsetMetadata {
+    pub(super) mode: Mode,
     pub(super) identity: Option<OffsetIdentity>,
     pub(super) ownership: Ownership,
     pub(super) horizon: HorizonTracker,
@@ -216,10 +214,11 @@ pub(super) fn add_metadata(
     at: Option<ResumePoint>,
 ) {
     if let Some(identity) = &metadata.identity {
-        members.insert(SYSTEM_ID.to_owned(), json!(identity.system_id));
-        members.insert(TIMELINE.to_owned(), json!(identity.timeline));
-        members.insert(SLOT.to_owned(), json!(identity.slot));
-        members.insert(DATABASE.to_owned(), json!(identity.database));
+        let [system_id, timeline, slot, database] = metadata.mode.identity_members();
+        members.insert(system_id.to_owned(), json!(identity.system_id));
+        members.insert(timeline.to_owned(), json!(identity.timeline));
+        members.insert(slot.to_owned(), json!(identity.slot));
+        members.insert(database.to_owned(), json!(identity.database));
     }
     if let Some(tables) = metadata
         .ownership
@@ -227,7 +226,8 @@ pub(super) fn add_metadata(
     {
         members.insert(TABLES.to_owned(), json!(tables));
     }
-    match at.and_then(|at| metadata.horizon.encode_for_offset(at.lsn())) {
+    let horizon = at.and_then(|at| metadata.horizon.encode_for_offset(at.lsn()));
+    match horizon.filter(|_| metadata.mode == Mode::Outbox) {
         Some(horizon) => members.insert(HORIZON.to_owned(), json!(horizon)),
         // An operator's offset may have been copied from another one, with its horizon.
         None => members.shift_remove(HORIZON),
@@ -313,6 +313,23 @@ impl StoredOffset {
     }
 }
 
+/// What is certainly delivered of a transaction of change events.
+///
+/// Debezium gives a delete, its tombstone and the create of a key change the same offset, and Connect can
+/// store it after the first of them. Only an insert is known to have one record, so any other last change is
+/// repeated. walpost's own offsets cover whole rows, and always say `INSERT`.
+pub(super) fn whole_rows(partial: Partial, members: &Map<String, Value>) -> Option<Partial> {
+    if members.get("messageType").and_then(Value::as_str) == Some("INSERT") {
+        return Some(partial);
+    }
+    // WAL records are aligned, so no change has this LSN.
+    Some(Partial {
+        xid: partial.xid,
+        lsn: Lsn::new(partial.lsn.as_u64() - 1)?,
+        events: None,
+    })
+}
+
 /// Whether Debezium 1.x stored this after a row. At a commit its two LSNs differ. With transaction
 /// metadata, whose BEGIN shares the LSN of the first row, `transaction_id` is not null.
 fn is_debezium_1_row_offset(members: &Map<String, Value>) -> bool {
@@ -364,22 +381,22 @@ fn decode_tables(members: &Map<String, Value>) -> Result<OwnTables, String> {
 }
 
 fn decode_identity(members: &Map<String, Value>) -> Result<Option<OffsetIdentity>, String> {
-    let Some(system_id) = members.get(SYSTEM_ID) else {
+    let Some(mode) = Mode::of_offset(members) else {
         return Ok(None);
     };
-    let text = |name: &str, value: Option<&Value>| -> Result<String, String> {
-        value
-            .and_then(Value::as_str)
+    let [system_id, timeline, slot, database] = mode.identity_members();
+    let text = |name: &str| -> Result<String, String> {
+        (members.get(name).and_then(Value::as_str))
             .map(str::to_owned)
             .ok_or_else(|| format!("{name} is not a string"))
     };
     Ok(Some(OffsetIdentity {
-        system_id: text(SYSTEM_ID, Some(system_id))?,
-        timeline: integer_member(members, TIMELINE)?
+        system_id: text(system_id)?,
+        timeline: integer_member(members, timeline)?
             .and_then(|timeline| u32::try_from(timeline).ok())
-            .ok_or_else(|| format!("{TIMELINE} is not a timeline"))?,
-        slot: text(SLOT, members.get(SLOT))?,
-        database: text(DATABASE, members.get(DATABASE))?,
+            .ok_or_else(|| format!("{timeline} is not a timeline"))?,
+        slot: text(slot)?,
+        database: text(database)?,
     }))
 }
 

@@ -225,7 +225,7 @@ static RULES: &[Rule] = &[
         Class::Retriable,
         "the publication or the slot does not exist at the slot's LSN. Changes written before the \
          publication was created cannot be decoded, even if it exists now: stop the connector and \
-         run \"walpost recover\", or drop the slot and take a new snapshot",
+         run \"walpost recover\" for an outbox, or drop the slot and take a new snapshot",
     ),
     during(
         Doing::Streaming,

@@ -232,7 +232,9 @@ impl<'c> Attempt<'c> {
     ) -> Result<Started<'c>, Failure> {
         let connector = self.context.connector.clone();
         let (slot, catch_up_from) = match slot {
-            SlotFate::Keep(from) if connector.change_events.is_some() => (SlotFate::PassOver, Some(from)),
+            SlotFate::Keep(from) if connector.change_events.is_some() => {
+                (SlotFate::PassOver, Some(from))
+            }
             _ => (slot, None),
         };
         if with_snapshot {

@@ -352,7 +352,9 @@ async fn needs_publication_probe(
     // A prepared slot that is older than its publication has no delivered event to continue from.
     let position = facts.stored.as_ref().and_then(|stored| stored.position);
     let has_delivered = match Mode::of(&context.connector) {
-        Mode::Outbox => position.and_then(ResumePoint::commit).is_some() || !horizon.samples.is_empty(),
+        Mode::Outbox => {
+            position.and_then(ResumePoint::commit).is_some() || !horizon.samples.is_empty()
+        }
         Mode::ChangeEvents => position.is_some(),
     };
     let has_failed = learned.lacked_publication && has_delivered;
@@ -385,7 +387,13 @@ fn prefer_invalidation_error(
         snapshot: SnapshotState::None,
         tables: OwnTables::new(),
     });
-    match decide_in_mode(stored.as_ref(), Some(&slot), &server_facts(server), policy, mode) {
+    match decide_in_mode(
+        stored.as_ref(),
+        Some(&slot),
+        &server_facts(server),
+        policy,
+        mode,
+    ) {
         Decision::Stop(gap) => gap.caused_by(failure),
         _ => failure,
     }

@@ -17,7 +17,7 @@ use super::outage;
 use super::retry::{Next, Reason, Remedy, Situation, decide};
 use super::slot_monitor::{DropOutcome, SlotMonitor};
 use crate::common::control::{Control, SlotPermits};
-use crate::common::error::{Failure, Restart};
+use crate::common::error::{Class, Failure, Restart};
 use crate::config::internal::{Definition, SourceConnector};
 use crate::config::{OffsetStorage, Worker};
 use crate::observability::{About, Direction, Observability, State, Telemetry};
@@ -269,7 +269,15 @@ async fn report_stopped(context: &mut Context) {
 
 /// Reports the connector as failed and returns `failure`.
 fn give_up(context: &Context, failure: Failure) -> Failure {
-    let text = context.connector.errors.explain(&failure);
+    let errors = &context.connector.errors;
+    let text = match context.connector.change_events {
+        None => errors.explain(&failure),
+        Some(_) if failure.class() == Class::Poison && !errors.tolerate => format!(
+            "{failure}; errors.tolerance=all skips a row that cannot be converted, but no record that \
+             Kafka rejects"
+        ),
+        Some(_) => failure.to_string(),
+    };
     context.telemetry.failed(failure.class(), text);
     failure
 }

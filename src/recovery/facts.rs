@@ -5,8 +5,8 @@ use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
-    Decision, Gap, Horizon, OffsetStore, Ownership, Policy, ServerFacts, SlotFacts, SlotFate,
-    StoredOffset, decide, decide_without_publication, find_gap, verify_takeover,
+    Decision, Gap, Horizon, Mode, OffsetStore, Ownership, Policy, ServerFacts, SlotFacts, SlotFate,
+    StoredOffset, decide_in_mode, decide_without_publication, find_gap, verify_takeover,
 };
 use crate::postgres::{ServerIdentity, Session};
 use crate::source::{Replication, ReplicationSlot, Server, SlotState, slot_lacks_publication};
@@ -20,6 +20,7 @@ pub(crate) struct Facts {
     past_timelines: Vec<(u32, Lsn)>,
     /// See [`Facts::probe_publication`].
     lacks_publication: bool,
+    mode: Mode,
 }
 
 impl Facts {
@@ -45,6 +46,7 @@ impl Facts {
             server,
             past_timelines,
             lacks_publication: false,
+            mode: Mode::of(connector),
         })
     }
 
@@ -87,16 +89,12 @@ impl Facts {
     }
 
     pub(crate) fn decide(&self, policy: &Policy) -> Decision {
+        let (stored, server) = (self.stored.as_ref(), self.server_facts());
         if self.lacks_publication {
-            return decide_without_publication(self.stored.as_ref(), &self.server_facts(), policy);
+            return decide_without_publication(stored, &server, policy, self.mode);
         }
         let slot = self.slot.clone().map(slot_facts);
-        decide(
-            self.stored.as_ref(),
-            slot.as_ref(),
-            &self.server_facts(),
-            policy,
-        )
+        decide_in_mode(stored, slot.as_ref(), &server, policy, self.mode)
     }
 
     /// Why resuming could skip events, and what a recovery has to do with the slot.
@@ -107,6 +105,7 @@ impl Facts {
             slot.as_ref(),
             &self.server_facts(),
             policy,
+            self.mode,
         )?;
         // A running connector has confirmed the slot since its offset was read.
         let is_real = |gap: &Gap| !(matches!(gap, Gap::SlotAhead(_)) && self.is_slot_active());

@@ -63,6 +63,9 @@ impl<'c> Queue<'c> {
     /// The queue of the only connector in `config`.
     pub(crate) fn of(config: &'c Config) -> Result<Self, Failure> {
         let connector = config.single()?;
+        if let Connector::Source(source) = connector {
+            source.require_outbox("the dead-letter queue (dlq)")?;
+        }
         let name = connector.name();
         let queue = log_of(connector).and_then(|(log, topics)| {
             let owner = match connector {

@@ -40,7 +40,10 @@ pub(crate) async fn show_offset(config: &Config) -> Result<String, Failure> {
     let configured = Mode::of(connector);
     match stored.mode {
         Some(mode) if mode != configured => {
-            line("stored for", format!("{mode}, but the connector publishes {configured}"));
+            line(
+                "stored for",
+                format!("{mode}, but the connector publishes {configured}"),
+            );
         }
         Some(mode @ Mode::ChangeEvents) => line("stored for", mode.to_string()),
         Some(Mode::Outbox) | None => {}

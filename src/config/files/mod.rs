@@ -12,27 +12,30 @@ use std::path::Path;
 
 pub(super) use text::{Pairs, limit, properties};
 
-use super::connector::is_connector_property;
+use super::connector::{POSTGRES_CLASSES, is_connector_property};
 use super::problem::Findings;
 use super::written::Properties;
 use documents::Entry;
 
 const MAX_CONNECTORS: usize = 1000;
 
+const ADD_LINE: &str = "add change.events=true to it or to the worker file";
+
 const UNRECOGNIZED: &str = "unrecognized format: no connector found; expected Kafka Connect JSON or \
     .properties, a Strimzi KafkaConnector, Debezium Server's application.properties, or the output \
     of GET /connectors?expand=info";
 
-/// The connectors in a file, each with its origin for messages.
+/// The connectors in a file, each with its origin for messages. Of several, those that `runs` accepts.
 pub(super) fn connectors(
     path: &Path,
     environment: &[(String, String)],
+    runs: impl Fn(&Properties) -> bool,
     findings: &mut Findings,
 ) -> Vec<(String, Pairs)> {
     let origin = path.display().to_string();
     let entries = read(path).and_then(|bytes| entries(&origin, &bytes, environment, findings));
     entries
-        .and_then(|entries| select(&origin, entries, findings))
+        .and_then(|entries| select(&origin, entries, runs, findings))
         .unwrap_or_else(|text| {
             findings.problem_of_file(&origin, text);
             Vec::new()
@@ -111,6 +114,7 @@ fn is_yaml(origin: &str, text: &str) -> bool {
 fn select(
     origin: &str,
     entries: Vec<Entry>,
+    runs: impl Fn(&Properties) -> bool,
     findings: &mut Findings,
 ) -> Result<Vec<(String, Pairs)>, String> {
     let several = match entries.len() {
@@ -134,12 +138,14 @@ fn select(
             false => origin.to_owned(),
         };
         match entry.halted_by {
-            _ if several && !properties.is_supported() => {
-                findings.warn(
-                    &origin,
-                    "connector.class",
-                    "skipped: not a Postgres connector with the Event Router",
-                );
+            _ if several && !runs(&properties) => {
+                let text = match POSTGRES_CLASSES.contains(&properties.class().trim()) {
+                    true => format!(
+                        "skipped: it has no Event Router; to publish its change events, {ADD_LINE}"
+                    ),
+                    false => "skipped: not a Postgres connector".to_owned(),
+                };
+                findings.warn(&origin, "connector.class", text);
             }
             Some(key) if several => {
                 findings.warn(&origin, key, "skipped: the connector is paused or stopped")
@@ -157,7 +163,9 @@ fn select(
         }
     }
     if several && selected.is_empty() {
-        return Err("contains no running Postgres connector with the Event Router".to_owned());
+        return Err(format!(
+            "contains no running Postgres connector with the Event Router; for one without it, {ADD_LINE}"
+        ));
     }
     Ok(selected)
 }

@@ -23,7 +23,8 @@ pub(in super::super) static OWN: Family = Family {
             Kind::Flag,
             "false",
             "Publish whatever no router takes as Debezium's [change events](change-events.md), and run \
-             `transforms` exactly as written, without a default router.",
+             `transforms` exactly as written, without a default router. In a worker file it covers the connectors \
+             with Debezium's class that have no declared router and no outbox offset.",
         ),
         works(
             "database.target.session.attrs",

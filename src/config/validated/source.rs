@@ -84,6 +84,12 @@ impl SourceConnector {
         following
     }
 
+    /// Whether rows can be compared with Kafka. Otherwise no horizon is kept: nothing is sampled, witnessed,
+    /// verified or recovered.
+    pub(crate) fn has_event_ids(&self) -> bool {
+        self.change_events.is_none()
+    }
+
     /// Whether logical messages are published: as change events, or decoded for a router.
     pub(crate) fn wants_messages(&self) -> bool {
         self.change_events.is_some() || self.decodes_messages()

@@ -10,7 +10,7 @@ use tokio::task::{JoinError, JoinHandle};
 use crate::common::error::{Class, Failure};
 
 /// Failures are cached too, so that many connectors do not flood an issuer that is struggling.
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the caller that starts a renewal waits for it, if the current value is still valid.
 const RENEWAL_WAIT: Duration = Duration::from_millis(500);

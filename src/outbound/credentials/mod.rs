@@ -13,6 +13,5 @@ pub use crate::compat::functions::{fetch, load_when_available, load_with_provide
 pub(crate) use aws::msk::{MskIam, Token};
 pub(crate) use aws::rds::with_iam_token;
 pub(crate) use aws::{AssumeRole, AwsIdentity, StaticKeys};
-pub(crate) use cache::spawn;
-pub(crate) use providers::resolve;
+pub(crate) use cache::{RETRY_INTERVAL, spawn};
 pub(crate) use source::{CredentialSource, Credentials, POLL_INTERVAL};

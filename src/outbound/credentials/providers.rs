@@ -7,52 +7,18 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::aws::secrets;
-use super::cache::{Cache, Lease, RETRY_INTERVAL};
+use super::cache::{Cache, Lease};
 use super::kubernetes;
 use crate::common::error::{Class, Failure};
-use crate::config::internal::{Definition, Loaded};
+use crate::config::Secret;
+use crate::config::internal::Definition;
 use crate::config::remote::{Reference, Resource, Service};
-use crate::config::{self, LoadRequest, Problem, Secret};
 
 /// How long a response is reused. Values are only requested when a connection is opened or fails.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(5);
 
 /// `None` stands for a resource that does not exist.
 static RESPONSES: Cache<Resource, Option<Arc<Value>>> = Cache::new();
-
-/// [`config::load`] with the values of remote providers.
-///
-/// # Errors
-/// `Retriable`: a provider is unavailable.
-pub(crate) async fn load(request: &LoadRequest) -> Result<Result<Loaded, Vec<Problem>>, Failure> {
-    config::load_with(request, fetch).await
-}
-
-/// [`load`] that waits for unavailable providers.
-///
-/// # Errors
-/// Every problem of the configuration.
-pub(crate) async fn load_when_available(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
-    let Ok(loaded) = config::load_with(request, async |definition: &Definition| {
-        let mut logged = String::new();
-        while let Err(failure) = fetch(definition).await {
-            if logged != failure.to_string() {
-                logged = failure.to_string();
-                tracing::warn!("{logged}; retrying until the config provider is available");
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        Ok::<_, std::convert::Infallible>(())
-    })
-    .await;
-    loaded
-}
-
-/// [`Definition::resolve`] with the values of remote providers; an outage is one of the problems.
-pub(crate) async fn resolve(definition: &Definition) -> Result<Loaded, Vec<Problem>> {
-    drop(fetch(definition).await);
-    definition.resolve()
-}
 
 /// Records a value or an error for each remote placeholder. An outage keeps an earlier value.
 ///

@@ -85,6 +85,9 @@ pub(super) fn start(context: &Context, has_run: Arc<Notify>) -> DropGuard {
 impl Verifier {
     /// Starts the thread once there is work for it.
     async fn launch(self) {
+        if !self.connector.has_event_ids() {
+            return;
+        }
         let has_missing = |stored: Verified| stored.missing.is_some();
         if self.interval.is_none() && !self.horizon.current().1.verified.is_some_and(has_missing) {
             self.horizon.update(|horizon| horizon.verified = None);

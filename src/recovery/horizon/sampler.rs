@@ -49,6 +49,9 @@ impl LateTables {
 
     /// Adds them to the horizon. The stream awaits this, so it must not wait behind a migration.
     pub(crate) async fn find(&self, session: &Session) -> Result<(), Failure> {
+        if !self.connector.has_event_ids() {
+            return Ok(());
+        }
         let members = Catalog::new(session)
             .publication_checksum(&self.connector.publication.name, self.version);
         self.find_if_changed(session, members.await?).await
@@ -177,9 +180,13 @@ impl Sampler {
         }
     }
 
-    /// Adds a sample to the horizon. `None` if the server refuses the query: delivery does not depend on it.
+    /// Adds a sample to the horizon. `None` without a horizon, or if the server refuses the query: delivery
+    /// does not depend on it.
     pub(crate) async fn sample(&mut self, session: &Session) -> Result<Option<Reading>, Failure> {
         let late = &self.late_tables;
+        if !late.connector.has_event_ids() {
+            return Ok(None);
+        }
         let reading = async {
             let reading = Reading::take(session, &late.connector.publication.name, late.version);
             let reading = reading.await?;

@@ -73,7 +73,8 @@ impl Witnesses {
     }
 
     fn find_columns(&mut self, relation: &Relation) -> Option<Columns> {
-        let label = self.ownership.label(relation.oid)?;
+        let label = self.ownership.label(relation.oid);
+        let label = label.filter(|_| self.connector.has_event_ids())?;
         let router = router_of(&self.connector, &relation.schema, &relation.table).ok()?;
         let typed: Vec<_> = (relation.columns.iter())
             .map(|column| (column.name.as_str(), column.type_oid))

@@ -190,7 +190,8 @@ impl Configs {
     /// Has the connector run, wait or stop.
     pub(crate) fn aim(&self, name: &str, target: Target) -> Vec<Record> {
         let properties = self.get(name).map(|entry| &entry.properties);
-        let runs_here = properties.is_some_and(|properties| taken::refusal(properties).is_none());
+        let runs_here =
+            properties.is_some_and(|properties| taken::class_refusal(properties).is_none());
         match target {
             Target::Stopped if runs_here => vec![commit(name, 0), aim_at(name, target)],
             Target::Running => {
@@ -200,6 +201,11 @@ impl Configs {
             }
             _ => vec![aim_at(name, target)],
         }
+    }
+
+    /// As [`Configs::aim`], for a connector whose tasks are left to Connect's workers.
+    pub(super) fn aim_without_tasks(name: &str, target: Target) -> Vec<Record> {
+        vec![aim_at(name, target)]
     }
 
     /// Has the connector started anew, everywhere.
@@ -233,7 +239,7 @@ impl Configs {
 
     /// The one task of a connector with these properties, unless it is known already.
     fn tasks(&self, name: &str, properties: &Properties) -> Vec<Record> {
-        if taken::refusal(properties).is_some() {
+        if taken::class_refusal(properties).is_some() {
             return Vec::new();
         }
         let task = task(properties);

@@ -163,11 +163,8 @@ fn a_connector_that_only_java_runs_gets_no_tasks() {
     assert_eq!(write(&mut configs, records), ["connector-f"]);
     let records = configs.aim("f", Target::Stopped);
     assert_eq!(write(&mut configs, records), ["target-state-f"]);
-    let mut raw = outbox(&[]);
-    raw.0.remove("transforms");
-    assert!(taken::refusal(&raw).unwrap().contains("raw change events"));
     assert_eq!(
-        taken::refusal(&outbox(&[("connector.class", "Postgres")])),
+        taken::class_refusal(&outbox(&[("connector.class", "Postgres")])),
         None
     );
 }

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::configs::{Configs, Entry};
 use super::{Cluster, Target, Verdict, taken};
-use crate::common::error::Failure;
+use crate::admin::load::decide_modes;
 use crate::config::Problem;
 use crate::config::internal::Definition;
 use crate::kafka::Materialized;
@@ -84,8 +84,7 @@ impl ConnectorController {
             if before.as_ref() != Some(&now) {
                 let outcome = self.follow(&name, before.as_ref(), &now).await;
                 let was_waiting = std::mem::replace(&mut is_waiting, outcome.is_err());
-                let verdict = outcome.unwrap_or_else(|outage| {
-                    let text = format!("{outage}; retrying until the config provider is available");
+                let verdict = outcome.unwrap_or_else(|text| {
                     if !was_waiting {
                         tracing::warn!(connector = name, "{text}");
                     }
@@ -109,22 +108,30 @@ impl ConnectorController {
         name
     }
 
-    /// Does what is asked of a connector now and was not before. Fails while a config provider is
-    /// unavailable.
+    /// Does what is asked of a connector now and was not before. Fails while a config provider, or
+    /// the offset that decides its mode, is unavailable.
     async fn follow(
         &self,
         name: &str,
         before: Option<&Entry>,
         now: &Entry,
-    ) -> Result<Verdict, Failure> {
-        if let Some(reason) = taken::refusal(&now.properties) {
+    ) -> Result<Verdict, String> {
+        let state = self.fleet.state(name);
+        let changed = before.is_none_or(|before| before.properties != now.properties);
+        let starts = changed || state.is_none() || is_restarted(before, now, state.as_ref());
+        let mut definition = self.definition.with(name, &now.properties.0);
+        if starts && definition.has_undecided() {
+            fetch(&definition).await?;
+            let decided = decide_modes(&mut definition).await;
+            decided.map_err(|failure| format!("{failure}; retrying"))?;
+        }
+        if let Some(reason) = taken::refusal(&definition) {
             self.remove(name).await;
-            if before.is_none_or(|before| before.properties != now.properties) {
+            if changed {
                 tracing::info!(connector = name, "ignored: {reason}");
             }
             return Ok(Verdict::Left(reason));
         }
-        let state = self.fleet.state(name);
         let paused = now.target == Target::Paused;
         // Created or stopped before it was paused, it has nothing to wait with.
         let rests = paused && state.is_none() && now.tasks.is_empty();
@@ -132,10 +139,8 @@ impl ConnectorController {
             self.remove(name).await;
             return Ok(Verdict::Taken);
         }
-        let changed = before.is_none_or(|before| before.properties != now.properties);
-        if changed || state.is_none() || is_restarted(before, now, state.as_ref()) {
-            let definition = self.definition.with(name, &now.properties.0);
-            credentials::providers::fetch(&definition).await?;
+        if starts {
+            fetch(&definition).await?;
             let assignment = match Self::assign(name, definition, changed) {
                 Ok(assignment) => assignment,
                 Err(problems) => {
@@ -191,6 +196,11 @@ impl ConnectorController {
         // It may not be there.
         let _ = self.fleet.remove(name).await;
     }
+}
+
+async fn fetch(definition: &Definition) -> Result<(), String> {
+    let fetched = credentials::providers::fetch(definition).await;
+    fetched.map_err(|outage| format!("{outage}; retrying until the config provider is available"))
 }
 
 /// Whether a restart was ordered that concerns a connector in this state.

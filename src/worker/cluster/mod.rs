@@ -25,7 +25,7 @@ pub use configs::{Configs, Entry, Restart, task};
 pub use states::{Known, States, StatusRecord, StatusRecord as Said};
 
 use crate::common::error::{Class, Failure};
-use crate::config::internal::Config;
+use crate::config::internal::{Config, Definition};
 use crate::config::{OffsetStorage, Properties};
 use crate::kafka::{CompactedTopic, Inspector, Record, SharedCredentials, StorageKind};
 use crate::outbound::credentials::{CredentialSource, Credentials};
@@ -230,7 +230,10 @@ impl Cluster {
 
     /// Has a connector run, wait or stop.
     pub async fn aim(&self, name: &str, target: Target) -> Result<(), Failure> {
-        let records = self.0.configs.borrow().aim(name, target);
+        let records = match self.has_tasks_here(name) {
+            true => self.0.configs.borrow().aim(name, target),
+            false => Configs::aim_without_tasks(name, target),
+        };
         self.0.configs.write(&records).await
     }
 
@@ -269,8 +272,16 @@ impl Cluster {
     }
 
     /// Why the connector does not run here, if it is left to others.
-    pub(crate) fn refusal(properties: &Properties) -> Option<String> {
-        taken::refusal(properties)
+    pub(crate) fn refusal(definition: &Definition) -> Option<String> {
+        taken::refusal(definition)
+    }
+
+    /// Whether walpost runs the connector. Without a declared router, only its verdict says so.
+    fn has_tasks_here(&self, name: &str) -> bool {
+        matches!(
+            self.verdict(name),
+            Some(Verdict::Taken | Verdict::Invalid(_))
+        ) || (self.entry(name)).is_some_and(|entry| entry.properties.is_supported())
     }
 
     /// Java's workers in the cluster's group.
@@ -283,7 +294,10 @@ impl Cluster {
 
     /// The records that Connect's leader adds for a connector that runs, where they are not there.
     fn missing_tasks(&self, name: &str) -> Vec<Record> {
-        self.0.configs.borrow().missing_tasks(name)
+        match self.has_tasks_here(name) {
+            true => self.0.configs.borrow().missing_tasks(name),
+            false => Vec::new(),
+        }
     }
 
     async fn say(&self, records: &[Record]) -> Result<(), Failure> {

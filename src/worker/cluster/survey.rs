@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use super::{CONFIGS, access, taken};
-use super::{Configs, Entry, Target};
+use super::{Configs, Target};
 use crate::admin::check::check_connectors;
+use crate::admin::load;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::config::internal::{Config, Definition};
@@ -31,22 +32,26 @@ pub(crate) async fn check_cluster(config: &Config) -> Vec<Checks> {
         checks.add(Subject::Connectors, text.to_owned());
         return vec![checks];
     };
-    let connectors = connectors.borrow();
-    let taken = |(_, entry): &(&str, &Entry)| taken::refusal(&entry.properties).is_none();
-    let (all, ours) = (
-        connectors.iter().count(),
-        connectors.iter().filter(taken).count(),
-    );
-    let text = format!("{ours} of {all} would run here");
-    checks.add(Subject::Connectors, text);
-    let entries = connectors.iter();
-    let entries: Vec<_> = entries
-        .map(|(name, entry)| (name.to_owned(), entry.clone()))
+    let mut entries: Vec<_> = (connectors.borrow().iter())
+        .map(|(name, entry)| {
+            (
+                config.definition.with(name, &entry.properties.0),
+                entry.target,
+            )
+        })
         .collect();
-    drop(connectors);
+    for (definition, _) in &mut entries {
+        if definition.has_undecided() {
+            // The connector's own check reports a failure.
+            drop(load::prepare(definition).await);
+        }
+    }
+    let ours = (entries.iter()).filter(|(definition, _)| taken::refusal(definition).is_none());
+    let text = format!("{} of {} would run here", ours.count(), entries.len());
+    checks.add(Subject::Connectors, text);
     let mut report = vec![checks];
-    for (name, entry) in entries {
-        report.extend(check_entry(&config.definition, &name, &entry).await);
+    for (definition, target) in entries {
+        report.extend(check_entry(definition, target).await);
     }
     report
 }
@@ -103,17 +108,13 @@ async fn workers(worker: &Worker) -> Result<String, Failure> {
 }
 
 /// One connector: whether it would run here, and what stands in its way.
-async fn check_entry(worker: &Definition, name: &str, entry: &Entry) -> Vec<Checks> {
-    let mut checks = Checks::new(name);
-    if let Some(reason) = taken::refusal(&entry.properties) {
+async fn check_entry(definition: Definition, target: Target) -> Vec<Checks> {
+    let mut checks = Checks::new(definition.connector().name());
+    if let Some(reason) = taken::refusal(&definition) {
         checks.add(Subject::Takeover, format!("would be ignored: {reason}"));
         return vec![checks];
     }
-    let loaded = match crate::outbound::credentials::resolve(
-        &worker.with(name, &entry.properties.0),
-    )
-    .await
-    {
+    let loaded = match load::resolve(definition).await {
         Ok(loaded) => loaded,
         Err(problems) => {
             for text in problems.iter().map(Problem::to_string) {
@@ -125,7 +126,7 @@ async fn check_entry(worker: &Definition, name: &str, entry: &Entry) -> Vec<Chec
     for notice in &loaded.notices {
         notice.log();
     }
-    let would = match entry.target {
+    let would = match target {
         Target::Running => "would run",
         Target::Paused => "would be paused, as it is",
         Target::Stopped => "would be stopped, as it is",

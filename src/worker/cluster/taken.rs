@@ -1,27 +1,28 @@
 //! Which connectors of a cluster run here. Pure.
 
+use crate::config::internal::Definition;
 use crate::config::{POSTGRES_CLASSES, Properties, RECONCILIATION_CLASS, SINK_CLASS};
 
 /// Our own classes.
 const OWN: [&str; 2] = [SINK_CLASS, RECONCILIATION_CLASS];
 
-/// Why a connector with these properties does not run here; `None` if it does.
-pub(crate) fn refusal(properties: &Properties) -> Option<String> {
+/// Why the connector of this definition does not run here; `None` if it does.
+pub(crate) fn refusal(definition: &Definition) -> Option<String> {
+    class_refusal(&definition.connector()).or_else(|| {
+        let why = definition.why_no_change_events()?;
+        (!definition.is_supported())
+            .then(|| format!("it has no Event Router among its transforms; {why}"))
+    })
+}
+
+/// Why no connector of this class runs here.
+pub(super) fn class_refusal(properties: &Properties) -> Option<String> {
     let class = properties.class().trim();
-    if OWN.contains(&class) {
-        return None;
-    }
-    if !POSTGRES_CLASSES.contains(&class) {
-        return Some(format!(
-            "connector.class {class:?} is not supported; walpost runs Debezium's Postgres connector \
-             with the Event Router, {}",
+    (!OWN.contains(&class) && !POSTGRES_CLASSES.contains(&class)).then(|| {
+        format!(
+            "connector.class {class:?} is not supported; walpost runs Debezium's Postgres connector, {}",
             OWN.join(" and ")
-        ));
-    }
-    (!properties.is_supported()).then(|| {
-        "it has no Event Router among its transforms, so it publishes raw change events, which \
-         walpost does not do"
-            .to_owned()
+        )
     })
 }
 

@@ -132,7 +132,8 @@ impl Herder {
 }
 
 pub(super) async fn resolved(definition: &Definition) -> Result<Config, Failure> {
-    crate::outbound::credentials::providers::fetch(definition).await?;
+    let mut definition = definition.clone();
+    crate::admin::load::prepare(&mut definition).await?;
     let resolved = definition.resolve().map_err(|problems| {
         let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
         Failure::config(problems.join("; "))

@@ -117,7 +117,7 @@ async fn search(
         let written = other.connector();
         match resolved(other).await {
             Ok(config) => configs.push(config),
-            Err(_) if written.is_supported() || written.class().is_empty() => {
+            Err(_) if other.is_supported() || written.class().is_empty() => {
                 omissions.push(format!("{} has an invalid configuration", written.name()));
             }
             Err(_) => {}

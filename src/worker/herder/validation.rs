@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use super::{Herder, Refusal, offsets::apart};
 use crate::common::error::Failure;
-use crate::config::internal::Connector;
+use crate::config::internal::{Config, Connector, Definition};
 use crate::config::{Field, Plugin, Problem, Properties, Validation, Worker, plugins};
 use crate::postgres::Session;
 use crate::worker::cluster::Cluster;
@@ -65,29 +65,40 @@ impl Herder {
         &self,
         config: &Properties,
     ) -> Result<(Worker, Connector), Vec<Problem>> {
-        let definition = self.definition.with(config.name(), &config.0);
-        let resolved =
-            apart(async move { Ok(crate::outbound::credentials::resolve(&definition).await) })
-                .await;
-        let resolved = resolved.map_err(|refusal| vec![problem(config, "name", &refusal)])?;
-        let mut config = resolved?.config;
+        let mut config = self.load(config).await?;
         // One went in.
         Ok((config.worker, config.connectors.remove(0)))
     }
 
+    async fn load(&self, config: &Properties) -> Result<Config, Vec<Problem>> {
+        let definition = self.definition.with(config.name(), &config.0);
+        let resolved =
+            apart(async move { Ok(crate::admin::load::resolve(definition).await) }).await;
+        let resolved = resolved.map_err(|refusal| vec![problem(config, "name", &refusal)])?;
+        Ok(resolved?.config)
+    }
+
     async fn problems(&self, config: &Properties) -> Vec<Problem> {
-        if let Some(reason) = Cluster::refusal(config) {
-            return vec![problem(
+        let taken = |definition: &Definition| match Cluster::refusal(definition) {
+            Some(reason) => Err(vec![problem(
                 config,
                 "connector.class",
                 &Refusal::Invalid(reason),
-            )];
-        }
-        let (database, property) = match self.resolve(config).await {
+            )]),
+            None => Ok(()),
+        };
+        let connector = async {
+            taken(&self.definition.with(config.name(), &config.0))?;
+            let mut loaded = self.load(config).await?;
+            // The stored offset may exclude it from the worker's `change.events`.
+            taken(&loaded.definition)?;
+            Ok::<_, Vec<Problem>>(loaded.connectors.remove(0))
+        };
+        let (database, property) = match connector.await {
             Err(problems) => return problems,
-            Ok((_, Connector::Source(source))) => (source.database.clone(), "database.hostname"),
-            Ok((_, Connector::Sink(sink))) => (sink.database.clone(), "connection.url"),
-            Ok((_, Connector::Reconciliation(_))) => return Vec::new(),
+            Ok(Connector::Source(source)) => (source.database.clone(), "database.hostname"),
+            Ok(Connector::Sink(sink)) => (sink.database.clone(), "connection.url"),
+            Ok(Connector::Reconciliation(_)) => return Vec::new(),
         };
         let login = apart(async move {
             let login = timeout(LOGIN, Session::open(&database, "validation")).await;

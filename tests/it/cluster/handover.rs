@@ -17,7 +17,14 @@ pub(crate) struct Page {
 
 impl Page {
     pub(crate) fn new(part: &str, folder: PathBuf, connect: &str, name: &str) -> Self {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/migrating-from-debezium.md");
+        Self::of("migrating-from-debezium.md", part, folder, connect, name)
+    }
+
+    /// A part of another page.
+    pub(crate) fn of(page: &str, part: &str, folder: PathBuf, connect: &str, name: &str) -> Self {
+        let file = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("docs")
+            .join(page);
         let text = std::fs::read_to_string(file).unwrap();
         let part = text.split(&format!("\n## {part}\n")).nth(1).unwrap();
         let part = part.split("\n## ").next().unwrap();

@@ -92,6 +92,16 @@ pub(super) const ALL: &[Case] = &[
         ..PLAIN
     },
     Case {
+        files: &["worker.properties", "change-events.json"],
+        setup: "create table customers (id int primary key, name text)",
+        write: "insert into customers values (7, 'Ada')",
+        topic: "$NAME.public.customers",
+        key: br#"{"id":7}"#,
+        value: br#"{"id":7,"name":"Ada","__op":"c"}"#,
+        headers: "",
+        ..SHOP
+    },
+    Case {
         files: &["dead-letters.json"],
         setup: "alter table outbox drop constraint outbox_aggregatetype_check",
         write: r#"insert into outbox (id, aggregatetype, aggregateid, type, payload)
