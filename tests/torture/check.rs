@@ -12,7 +12,7 @@ use crate::settings::{Mode, Settings};
 use crate::sink::Sink;
 use crate::source::{self, Setup, Source};
 use crate::stage::Servers;
-use crate::support::checker::Breach::{self, Ahead, Lost, Reordered, Repeated};
+use crate::support::checker::Breach::{self, Ahead, Ghost, Lost, Reordered, Repeated};
 use crate::support::checker::Promise::{AtLeastOnce, ExactlyOnce};
 use crate::support::checker::{Promise, Violation};
 use crate::{report, round, support};
@@ -111,8 +111,14 @@ const KINDS: &[(Tried, &str, Needs, &[Breach])] = &[
     ),
     // A version is not waited for.
     (ReadModel(Versions::Delta), "leap", Nothing, &[Reordered]),
-    (ChangeEvents(AtLeastOnce), "lose", Nothing, &[Lost]),
-    (ChangeEvents(AtLeastOnce), "reorder", Nothing, &[Reordered]),
+    // A tombstone that does not follow its delete is a ghost.
+    (ChangeEvents(AtLeastOnce), "lose", Nothing, &[Lost, Ghost]),
+    (
+        ChangeEvents(AtLeastOnce),
+        "reorder",
+        Nothing,
+        &[Reordered, Ghost],
+    ),
     (ChangeEvents(ExactlyOnce), "double", Faults, &[Repeated]),
     // The first row of a topic after a restart lacks its last record.
     (ChangeEvents(AtLeastOnce), "lose-tombstone", Kills, &[Lost]),
