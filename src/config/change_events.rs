@@ -51,8 +51,14 @@ impl ChangeEvents {
 
 fn reject_for_outbox(view: &View<'_>, findings: &mut Findings) {
     for (name, remedy) in [
-        (PROPAGATED_TYPES, "name the columns in column.propagate.source.type"),
-        (SNAPSHOT_TABLES, "use snapshot.select.statement.overrides with a statement that returns nothing"),
+        (
+            PROPAGATED_TYPES,
+            "name the columns in column.propagate.source.type",
+        ),
+        (
+            SNAPSHOT_TABLES,
+            "use snapshot.select.statement.overrides with a statement that returns nothing",
+        ),
     ] {
         if view.optional(name).is_some() {
             let text = format!("is not supported without change.events=true: {remedy}");

@@ -32,6 +32,8 @@ pub(super) struct Table {
     /// Key columns, whether or not the router may see them.
     pub(super) key: Vec<BoundColumn>,
     pub(super) key_schema: Arc<Schema>,
+    /// It has a key, although `key` omits the columns of unknown types.
+    pub(super) is_keyed: bool,
 }
 
 /// A column.
@@ -69,6 +71,12 @@ pub(super) struct Row<'a> {
 }
 
 impl Row<'_> {
+    /// Whether the column is an unchanged TOAST value that the old row does not have either.
+    fn lacks(&self, index: usize) -> bool {
+        self.new.cell(index) == Cell::Unchanged
+            && !matches!(self.old.map(|old| old.cell(index)), Some(Cell::Text(_)))
+    }
+
     pub(super) fn replaced(&self, what: Replaced, column: &Arc<str>) {
         self.replaced.borrow_mut().push((what, Arc::clone(column)));
     }
@@ -95,6 +103,7 @@ impl Table {
             let path = format!("{name}.{}", described.name);
             let source = Candidate {
                 index,
+                table: &name,
                 name: &described.name,
                 modifier: described.type_modifier,
                 facts,
@@ -128,6 +137,7 @@ impl Table {
             shown,
             key,
             key_schema: Arc::new(key_schema),
+            is_keyed: facts.columns.iter().any(|column| column.key.is_some()),
         }
     }
 
@@ -187,6 +197,8 @@ impl Table {
 /// A column before it is known whether it can be read.
 struct Candidate<'s> {
     index: usize,
+    /// `schema.table`.
+    table: &'s str,
     name: &'s str,
     modifier: i32,
     facts: &'s ColumnFacts,
@@ -253,7 +265,9 @@ impl Candidate<'_> {
                 Mapping::None
             };
         }
-        if matches(&rules.propagate_source_type) {
+        let type_path = format!("{}.{}", self.table, self.facts.pg_type.name);
+        let mut types = (connector.change_events.iter()).flat_map(|it| &it.propagated_types);
+        if matches(&rules.propagate_source_type) || types.any(|it| it.matches(&type_path)) {
             let type_name = self.facts.pg_type.name.to_uppercase();
             parameter("__debezium.source.column.type", type_name);
             let length = measure.length.to_string();
@@ -313,6 +327,30 @@ impl BoundColumn {
         self.read_as(row, row.origin)
     }
 
+    /// The value in a change event. As in Debezium, an unchanged TOAST value is NULL if its type has no
+    /// placeholder: the update is an ordinary one, and must not stop the connector.
+    pub(super) fn read_change<'a>(&'a self, row: &Row<'a>) -> Result<Value<'a>, RowProblem> {
+        let lacks_placeholder = row.lacks(self.index)
+            && !matches!(self.mapping, Mapping::Mask(_))
+            && self.convert(row, row.origin).is_err();
+        if !lacks_placeholder {
+            return self.read(row);
+        }
+        if !self.schema.optional {
+            let reason = format!(
+                "the update omits an unchanged TOAST value, type {} has no placeholder, and the column is \
+                 NOT NULL; set REPLICA IDENTITY FULL for later updates, and pass this one by dropping \
+                 NOT NULL for a while, which publishes null, or with column.exclude.list",
+                self.type_name
+            );
+            return Err(RowProblem::column(&self.name, reason));
+        }
+        if row.failure != FailureMode::Skip {
+            row.replaced(Replaced::Value, &self.name);
+        }
+        Ok(Value::Null)
+    }
+
     pub(super) fn read_as<'a>(
         &'a self,
         row: &Row<'a>,
@@ -331,6 +369,7 @@ impl BoundColumn {
             (Mapping::Truncate(length), Value::String(text)) => {
                 Value::String(java::truncate_utf16(text, *length))
             }
+            (_, placeholder @ Value::Buffer(_)) if row.lacks(self.index) => placeholder,
             (Mapping::Truncate(length), Value::Buffer(bytes)) => Value::Buffer(match bytes {
                 Cow::Borrowed(bytes) => Cow::Borrowed(&bytes[..bytes.len().min(*length)]),
                 Cow::Owned(mut bytes) => {

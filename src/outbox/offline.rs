@@ -61,7 +61,8 @@ impl Outbox {
     /// `Config` when a converter cannot write it, or needs a schema id.
     pub fn heartbeat(&self, now_ms: i64) -> Result<Record<'static>, Failure> {
         let mut avro = AvroWriters::new(&self.connector.routing.converters);
-        match heartbeat::record(&self.connector, &mut avro, now_ms)? {
+        let draft = heartbeat::draft(&self.connector, now_ms);
+        match heartbeat::convert(&self.connector, draft, &mut avro, now_ms)? {
             (record, None) => Ok(record),
             (_, Some(_)) => Err(Failure::config(NO_REGISTRY)),
         }

@@ -101,7 +101,8 @@ impl Publisher {
                 return;
             };
             let heartbeat = match outbox.convert_heartbeat(wall_clock_ms()) {
-                Ok(heartbeat) => heartbeat,
+                Ok(Some(heartbeat)) => heartbeat,
+                Ok(None) => continue,
                 Err(failure) => return permit.send(Err(failure)),
             };
             let published = self.publish(&mut clients, &mut outbox, heartbeat).await;

@@ -11,10 +11,12 @@ use std::sync::Arc;
 
 use super::catalog::changes::rewritten;
 use super::catalog::{Catalog, Publication, Table};
+use super::projection::Projection;
 use super::replication::first;
 use super::row::{Change, Event, Operation, Relation};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::config::Pattern;
 use crate::config::internal::{Database, SourceConnector};
 use crate::postgres::protocol::{parse_data_row, parse_row_description};
 use crate::postgres::row::{Span, Tuple};
@@ -31,6 +33,9 @@ pub struct SnapshotReader {
     waiting: VecDeque<(Table, String)>,
     state: State,
     spans: Vec<Span>,
+    /// The OIDs of the tables whose rows need a projection, and that of the table being read.
+    projected: Vec<u32>,
+    projection: Option<Projection>,
     progress: SnapshotProgress,
     /// The OID of the table that was read last, until it has been checked for a rewrite.
     unchecked: Option<u32>,
@@ -87,6 +92,11 @@ impl SnapshotReader {
         let session = Session::open(db, "snapshot catalog").await?;
         let tables = tables_to_read(&session, connector).await?;
         let estimated_rows = estimate(&tables);
+        if connector.change_events.is_some() {
+            let overridden =
+                (tables.iter()).filter(|it| select_override(connector, &it.0).is_some());
+            reader.projected = overridden.map(|(table, _)| table.oid).collect();
+        }
         reader.queue(tables);
         reader.progress.estimated_rows = estimated_rows;
         Ok(reader)
@@ -134,6 +144,8 @@ impl SnapshotReader {
             waiting: VecDeque::new(),
             state: State::Between,
             spans: Vec::new(),
+            projected: Vec::new(),
+            projection: None,
             progress: SnapshotProgress::default(),
             unchecked: None,
             releases_locks: false,
@@ -311,7 +323,8 @@ impl SnapshotReader {
     }
 
     fn row(&mut self, body: Range<usize>) -> Result<(), Failure> {
-        let columns = self.reading()?.columns.len();
+        let described = self.reading()?.columns.len();
+        let columns = self.projection.as_ref().map_or(described, |it| it.width);
         self.spans.clear();
         let bytes = self.connection.buffer.bytes(body);
         let parsed = parse_data_row(bytes, &mut self.spans);
@@ -322,6 +335,9 @@ impl SnapshotReader {
                 self.attempt(),
                 self.spans.len()
             )));
+        }
+        if let Some(projection) = &self.projection {
+            projection.apply(&mut self.spans);
         }
         self.progress.rows += 1;
         Ok(())
@@ -337,6 +353,11 @@ impl SnapshotReader {
                 self.attempt()
             )));
         };
+        self.projection = None;
+        if self.projected.contains(&table.oid) {
+            let (projection, of_table) = Projection::new(table, &columns)?;
+            (self.projection, columns) = (Some(projection), of_table);
+        }
         for column in &mut columns {
             column.key = table.column(&column.name).is_some()
                 && table.is_in_identity(table.identity, &column.name);
@@ -396,13 +417,15 @@ async fn tables_to_read(
     let publication = catalog.publication_of(connector).await?;
     let (_, mut tables) = catalog.own_tables(&connector.tables).await?;
     let is_for_changes = connector.change_events.is_some();
-    if is_for_changes {
-        // Consumers may rely on Debezium's order, for example to see parents before their children.
-        let listed = &connector.tables.tables.include;
-        tables.sort_by_cached_key(|table| {
+    if let Some(options) = &connector.change_events {
+        let position = |patterns: &[Pattern], table: &Table| {
             let (schema, name) = table.configured_name(&connector.tables);
-            (listed.iter()).position(|pattern| pattern.matches(&format!("{schema}.{name}")))
-        });
+            (patterns.iter()).position(|pattern| pattern.matches(&format!("{schema}.{name}")))
+        };
+        let wanted = &options.snapshot_tables;
+        tables.retain(|table| wanted.is_empty() || position(wanted, table).is_some());
+        // Consumers may rely on Debezium's order, for example to see parents before their children.
+        tables.sort_by_cached_key(|table| position(&connector.tables.tables.include, table));
     }
     let by_leaves = |table: &Table| {
         table.partitioned && !publication.via_root && select_override(connector, table).is_none()

@@ -113,9 +113,9 @@ impl Template {
             return None;
         }
         let row = images.after.as_ref().or(images.before.as_ref())?;
-        let key = match table.key.is_empty() {
-            true => None,
-            false => Some(self.key(table, row)?),
+        let key = match table.is_keyed {
+            true => Some(self.key(table, row)?),
+            false => None,
         };
         let value = match op {
             Op::Tombstone => None,
@@ -255,10 +255,20 @@ impl Object {
                     let text = std::str::from_utf8(cell).ok()?;
                     match column.codec {
                         Codec::Text => write_string(out, text),
-                        _ => out.push_str(text),
+                        _ if cell.iter().all(|it| matches!(it, b'0'..=b'9' | b'-')) => {
+                            out.push_str(text);
+                        }
+                        // A snapshot statement may select any type for the column.
+                        _ => return None,
                     }
                 }
-                _ => write_json(self.options, out, &column.schema, &column.read(row).ok()?).ok()?,
+                _ => write_json(
+                    self.options,
+                    out,
+                    &column.schema,
+                    &column.read_change(row).ok()?,
+                )
+                .ok()?,
             }
         }
         out.push('}');

@@ -4,9 +4,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use openssl::hash::{MessageDigest, hash};
+
 use super::{Codec, Precision, Unconvertible, calendar, decode, literal};
 use crate::config::{BinaryMode, DecimalMode, IntervalMode, TimeMode};
-use crate::outbox::java::Decimal;
+use crate::outbox::java::{Decimal, put};
 use crate::outbox::schema::Schema;
 use crate::outbox::value::Value;
 
@@ -110,8 +112,11 @@ impl Codec {
         let text = || Value::String(String::from_utf8_lossy(placeholder));
         match self {
             Codec::Text => Ok(text()),
-            Codec::Bytea(BinaryMode::Bytes) => Ok(Value::Buffer(Cow::Borrowed(placeholder))),
-            Codec::Bytea(BinaryMode::Hex) => Ok(text()),
+            Codec::Bytea(mode) | Codec::Opaque(mode) | Codec::OpaqueShape(mode) => match mode {
+                BinaryMode::Bytes => Ok(Value::Buffer(Cow::Borrowed(placeholder))),
+                BinaryMode::Hex => Ok(text()),
+                BinaryMode::Base64 | BinaryMode::Base64UrlSafe => Err(Unconvertible),
+            },
             Codec::Hstore(mode) => {
                 let text = String::from_utf8_lossy(placeholder).into_owned();
                 Ok(decode::hstore(*mode, vec![(text.clone(), Some(text))]))
@@ -138,6 +143,7 @@ fn unavailable_array<'a>(
         "_text" | "_varchar" | "_bpchar" | "_json" | "_jsonb" => {
             vec![Value::String(String::from_utf8_lossy(placeholder))]
         }
+        "_uuid" => vec![Value::String(name_based_uuid(placeholder)?.into())],
         "_bytea" if *item == Codec::Bytea(BinaryMode::Bytes) => {
             vec![Value::Bytes(placeholder.to_vec())]
         }
@@ -152,4 +158,21 @@ fn unavailable_array<'a>(
         _ => return Err(Unconvertible),
     };
     Ok(Value::List(items))
+}
+
+/// The version 3 UUID of `name`, without a namespace.
+fn name_based_uuid(name: &[u8]) -> Result<String, Unconvertible> {
+    let mut bytes = hash(MessageDigest::md5(), name).map_err(|_| Unconvertible)?;
+    bytes[6] = bytes[6] & 0x0f | 0x30;
+    bytes[8] = bytes[8] & 0x3f | 0x80;
+    let mut text = String::new();
+    for (at, byte) in bytes.iter().enumerate() {
+        let dash = if matches!(at, 4 | 6 | 8 | 10) {
+            "-"
+        } else {
+            ""
+        };
+        put(&mut text, format_args!("{dash}{byte:02x}"));
+    }
+    Ok(text)
 }

@@ -125,9 +125,9 @@ impl Pipeline {
         while let Some(needed) = self.process_buffered(events, to_commit)? {
             match needed {
                 Lookup::Binding(relation) => {
-                    let facts = events
-                        .with_keepalive(Catalog::new(session).facts(&relation))
-                        .await?;
+                    let change_events = self.outbox.has_change_events();
+                    let facts = Catalog::new(session).facts_for(&relation, change_events);
+                    let facts = events.with_keepalive(facts).await?;
                     self.outbox.bind(&relation, &facts)?;
                     let is_streaming = self.position.is_streaming();
                     let observed = self.observer.on_relation(&relation, session, is_streaming);

@@ -63,7 +63,8 @@ impl Pipeline {
                 Event::Commit(_) => return Ok(NextEvent::Harmless),
                 Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {}
                 Event::Relation(relation) => {
-                    let facts = Catalog::new(session).facts(&relation).await?;
+                    let change_events = self.outbox.has_change_events();
+                    let facts = Catalog::new(session).facts_for(&relation, change_events).await?;
                     self.outbox.bind(&relation, &facts)?;
                 }
                 Event::Change(change) => break (Item::Change(change), details),

@@ -18,6 +18,19 @@ impl Catalog<'_> {
     /// # Errors
     /// A query fails.
     pub(crate) async fn facts(self, relation: &Relation) -> Result<TableFacts, Failure> {
+        self.facts_for(relation, false).await
+    }
+
+    /// As [`Catalog::facts`]. For `change_events`, a table without a primary key has the key that Debezium
+    /// chooses: all columns of the unique index whose name sorts first.
+    ///
+    /// # Errors
+    /// A query fails.
+    pub(crate) async fn facts_for(
+        self,
+        relation: &Relation,
+        change_events: bool,
+    ) -> Result<TableFacts, Failure> {
         let attempt = format!(
             "read the catalog for {}.{}",
             relation.schema, relation.table
@@ -29,12 +42,17 @@ impl Catalog<'_> {
         let (fields, oid) = (format!("{KEYS}, {COLUMNS}"), relation.oid);
         let sql = select(&fields, &format!("c.oid = {oid}"));
         let table: Table = self.json(&attempt, &sql).await?.pop().unwrap_or_default();
-        let key = (table.keys.iter()).find(|key| !key.is_partial && !key.has(""));
+        let mut keys = table.keys.iter().filter(|key| !key.has(""));
+        let key = match change_events {
+            true => keys.min_by_key(|key| (!key.is_primary, key.name.clone())),
+            false => keys.find(|key| !key.is_partial),
+        };
         let columns = relation.columns.iter().enumerate().map(|(index, column)| {
             let known = table.column(&column.name);
             let name = known.or_else(|| renamed_to(relation, index, &table));
             let place = key.zip(name).and_then(|(key, now)| {
-                (key.columns.iter().take(key.key_count)).position(|it| *it == now.name)
+                let place = key.columns.iter().position(|it| *it == now.name)?;
+                (place < key.key_count || (change_events && !key.is_primary)).then_some(place)
             });
             let is_primary = place.and(key).is_some_and(|key| key.is_primary);
             Ok(ColumnFacts {

@@ -3,6 +3,7 @@
 use super::names;
 use crate::avro::{Datum, Record, Shape, TimeUnit};
 use crate::config::{AvroConverter, NameAdjustment};
+use crate::outbox::changes::SOURCE_SCHEMA;
 use crate::outbox::convert::json::{DATE, MILLIS_PER_DAY};
 use crate::outbox::document;
 use crate::outbox::java::Decimal;
@@ -87,8 +88,10 @@ impl<'d> Source<'d> {
 
     fn member(self, members: &'d Struct<'d>, index: usize) -> Content<'d> {
         let schema = &*members.schema.fields()[index].schema;
-        let replaces_null = !schema.optional
-            || (self.options.null_to_default && !super::uses_registered_schema(self.options));
+        // With a registered schema, a column's NULL stays null. `source.snapshot` is no column.
+        let keeps_null = super::uses_registered_schema(self.options)
+            && members.schema.name.as_deref() != Some(SOURCE_SCHEMA);
+        let replaces_null = !schema.optional || (self.options.null_to_default && !keeps_null);
         match (&members.values[index], &schema.default) {
             (Value::Null, Some(default)) if replaces_null => Content::Connect(schema, default),
             (value, _) => Content::Connect(schema, value),

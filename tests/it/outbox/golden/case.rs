@@ -89,13 +89,14 @@ impl Expected {
                 (&self.topic, self.partition)
             ));
         }
-        let mut masked = |found: &Option<Vec<u8>>, expected: &Option<Bytes>| {
-            match (found.as_deref().map(Bytes::of), expected) {
-                (Some(Bytes::Utf8(found)), Some(Bytes::Utf8(expected))) => {
-                    Some(Bytes::Utf8(run.mask(expected, &found)))
-                }
-                (found, _) => found,
+        let mut masked = |found: &Option<Vec<u8>>, expected: &Option<Bytes>| match (
+            found.as_deref().map(Bytes::of),
+            expected,
+        ) {
+            (Some(Bytes::Utf8(found)), Some(Bytes::Utf8(expected))) => {
+                Some(Bytes::Utf8(run.mask(expected, &found)))
             }
+            (found, _) => found,
         };
         for (part, found, expected) in [
             ("key", &found.key, &self.key),

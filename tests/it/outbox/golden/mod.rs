@@ -46,7 +46,13 @@ fn cases() -> Vec<Case> {
     let words: Vec<&str> = filter.split(',').filter(|word| !word.is_empty()).collect();
     let parse = |line: &str| serde_json::from_str::<serde_json::Value>(line).expect("JSON");
     let corrected: Vec<_> = file("corrected.jsonl").lines().map(parse).collect();
-    (file("cases.jsonl") + &file("own.jsonl") + &file("changes.jsonl"))
+    let files = [
+        "cases.jsonl",
+        "own.jsonl",
+        "changes.jsonl",
+        "own-changes.jsonl",
+    ];
+    (files.map(file).concat())
         .lines()
         .map(|line| {
             let mut case = parse(line);

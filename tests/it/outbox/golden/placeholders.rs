@@ -99,10 +99,16 @@ impl Placeholders {
     /// Checks that each ranked value has its place among the distinct values of its kind.
     pub(super) fn check_ranks(&self) -> Result<(), String> {
         for (kind, value, rank) in &self.ranked {
-            let lower = self.ranked.iter().filter(|it| it.0 == *kind && it.1 <= *value);
+            let lower = self
+                .ranked
+                .iter()
+                .filter(|it| it.0 == *kind && it.1 <= *value);
             let found = lower.map(|it| it.1).collect::<BTreeSet<_>>().len();
             if found != *rank {
-                return Err(format!("<{kind}#{rank}> has rank {found}: {:?}", self.ranked));
+                return Err(format!(
+                    "<{kind}#{rank}> has rank {found}: {:?}",
+                    self.ranked
+                ));
             }
         }
         Ok(())
@@ -125,7 +131,10 @@ fn a_value_out_of_range_or_out_of_order_is_a_difference() {
     };
     let mut run = Placeholders::new("shop".to_owned(), progress(10), progress(20));
     let expected = r#"<a> <db> <ms> [<last>,"<lsn#1>"] <lsn#2>"#;
-    assert_eq!(run.mask(expected, r#"<a> shop 10 ["11","12"] 20"#), expected);
+    assert_eq!(
+        run.mask(expected, r#"<a> shop 10 ["11","12"] 20"#),
+        expected
+    );
     assert_eq!(run.check_ranks(), Ok(()));
     assert_eq!(run.mask("<ms>,<us>", "20,20"), "<ms>,20");
     assert_eq!(run.mask("<txid>", "null"), "null");
