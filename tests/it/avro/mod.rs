@@ -1,6 +1,7 @@
 //! Avro with a real schema registry. Confluent's Python client is the independent reader and writer.
 
 mod access;
+mod changes;
 mod evolution;
 mod gateway;
 mod golden;
