@@ -1,6 +1,6 @@
 //! What the golden cases cannot show of transforms: removed options, warnings and rejections.
 
-use super::{connector, scene, tail, topic};
+use super::{connector, scene, summary, tail, topic};
 use crate::config::files::{MINIMAL, assert_warns, debezium, validate};
 use crate::support::Walpost;
 
@@ -69,6 +69,24 @@ fn the_removed_options_of_unwrapping_keep_their_old_effect() {
         let values = values.map(|value| str::from_utf8(value.unwrap_or(b"-")).unwrap());
         assert_eq!(values.collect::<Vec<_>>(), expected, "{mode} {drops}");
     }
+    walpost.stop();
+}
+
+/// Debezium's change events have no timestamp, so there the transform fails.
+#[test]
+fn the_timestamp_router_renames_the_topic_of_envelopes_and_tombstones() {
+    let mut scene = scene("dated");
+    scene
+        .kafka
+        .create_topic(&topic(&scene, "orders-UTC"), 1, &[]);
+    let connector = connector(&scene)
+        .set("transforms", "t")
+        .set("transforms.t.type", "TimestampRouter")
+        .set("transforms.t.timestamp.format", "z");
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
+    walpost.wait_streaming();
+    scene.sql("insert into orders values (1); delete from orders");
+    assert_eq!(summary(tail(&scene, "orders-UTC").complete()), "c1 d1 -1");
     walpost.stop();
 }
 
