@@ -53,7 +53,8 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
             Ok(offered) => {
                 if !has_router && offered.name() == "ExtractNewRecordState" {
                     let text = "ExtractNewRecordState needs change events, or an Event Router before it; to \
-                                keep Debezium's records, add change.events=true";
+                                keep Debezium's records, add change.events=true; adding or moving a router \
+                                changes the topic, key and value of every record";
                     findings.problem(settings.origin(), &type_name, text);
                 }
                 has_router |= offered.name() == "EventRouter";

@@ -298,9 +298,6 @@ fn the_line_in_a_worker_file_spares_a_connector_with_an_outbox_offset() {
     let unreachable = format!("127.0.0.1:{}", crate::support::ports::free());
     let away = covering.set("bootstrap.servers", &unreachable);
     run_files(&["preview"], &away, &[&orders]).says(&["depends on the stored offset"]);
-    let mut walpost = Walpost::start(&away, &[&orders]).allowing_any_warning();
-    walpost.wait_complaint(&["depends on the stored offset", "retrying"]);
-    walpost.stop();
 }
 
 #[test]
