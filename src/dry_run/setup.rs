@@ -6,8 +6,10 @@ use super::report::Report;
 use super::topics::Topics;
 use super::{Router, checks, live};
 use crate::common::error::Failure;
+use crate::common::record::wall_clock_ms;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
+use crate::outbox::Outbox;
 use crate::postgres::Session;
 use crate::publish::check::broker::topic_creation_warning;
 
@@ -64,9 +66,13 @@ fn compare_transaction_metadata(
 
 /// Heartbeats can be rarer than the window is long, so only their topic's existence is compared.
 fn compare_heartbeat_topic(connector: &SourceConnector, topics: &Topics, report: &mut Report) {
-    let heartbeat = &connector.heartbeat;
-    let topic = &heartbeat.topic;
-    if heartbeat.interval.is_none() || topics.exists(topic) {
+    // Transforms may rename or drop them. The startup checks report an error.
+    let heartbeat = Outbox::for_run(connector, "").convert_heartbeat(wall_clock_ms());
+    let Ok(Some((heartbeat, _))) = heartbeat else {
+        return;
+    };
+    let topic = &*heartbeat.topic;
+    if connector.heartbeat.interval.is_none() || topics.exists(topic) {
         return;
     }
     match topics.was_written(topic) {
