@@ -264,7 +264,7 @@ fn troubles(board: &Board, now: Now) -> Vec<Obstacle> {
     let known = [
         (
             Trouble::Publication,
-            "the publication does not cover the outbox tables",
+            "the publication does not cover the selected tables",
             "fix the publication as described; streaming resumes automatically",
         ),
         (
