@@ -152,9 +152,7 @@ impl Topics {
 
     fn caveat(&self) -> &'static str {
         match self.is_guessed {
-            true => {
-                " (without rows, topics are found by name and may not be the connector's)"
-            }
+            true => " (without rows, topics are found by name and may not be the connector's)",
             false => "",
         }
     }

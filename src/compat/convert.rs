@@ -12,7 +12,8 @@ use super::types::{
 };
 use crate::config::internal::NoticeKind;
 use crate::config::{
-    ChangeEvents, FieldAction, FieldTransform, Place, Placement, RecoveryOptions, Requirements, TlsVersion, internal,
+    ChangeEvents, FieldAction, FieldTransform, Place, Placement, RecoveryOptions, Requirements,
+    TlsVersion, internal,
 };
 use crate::worker::fleet::ConnectorAssignment;
 

@@ -110,7 +110,9 @@ impl Router {
                     return Ok(None);
                 }
                 let change_events = self.outbox.has_change_events();
-                let facts = Catalog::new(&self.session).facts_for(&relation, change_events).await?;
+                let facts = Catalog::new(&self.session)
+                    .facts_for(&relation, change_events)
+                    .await?;
                 self.outbox.bind(&relation, &facts).map(|()| None)
             }
             Event::Boundary(boundary) => self.boundary(boundary).map(|()| None),

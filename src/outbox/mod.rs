@@ -48,11 +48,14 @@ mod tests;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-pub(crate) use changes::{SOURCE_VERSION, ChangeRecords, Op};
+pub(crate) use changes::{ChangeRecords, Op, SOURCE_VERSION};
 pub(crate) use convert::avro::Pending;
 pub(crate) use names::is_topic;
 pub use poison::Poison;
-pub(crate) use table_router::{ChangeColumns, fixed_change_topic, raw_topic, route_table, routed_topic, router_of, unrouted_warning};
+pub(crate) use table_router::{
+    ChangeColumns, fixed_change_topic, raw_topic, route_table, routed_topic, router_of,
+    unrouted_warning,
+};
 pub(crate) use types::calendar::timestamp_micros;
 
 use bound::{Admitted, BoundTable};
@@ -351,13 +354,7 @@ impl Outbox {
             .iter()
             .map(|(name, value)| context_header(name, value, context_schema));
         let (draft, replaced) = bound
-            .run(
-                admitted,
-                connector,
-                chain,
-                context,
-                time_ms,
-            )
+            .run(admitted, connector, chain, context, time_ms)
             .map_err(poison)?;
         for (what, column) in replaced {
             notices.add(Notice {
@@ -418,7 +415,8 @@ impl Outbox {
             envelope: envelope.as_ref(),
         };
         let (chain, avro, altered) = (&mut self.chain, &mut self.avro, &mut self.altered);
-        let mut routed = transform::run(connector, chain, raw(form != emitted::PayloadForm::Struct));
+        let mut routed =
+            transform::run(connector, chain, raw(form != emitted::PayloadForm::Struct));
         if routed.is_err() && form == emitted::PayloadForm::TextIfPossible {
             routed = transform::run(connector, chain, raw(false));
         }

@@ -32,8 +32,8 @@ mod stream;
 mod supervisor;
 mod timer;
 
-pub(crate) use counters::announce_change_events;
 pub(crate) use attempt::producer_options;
+pub(crate) use counters::announce_change_events;
 pub(crate) use recovery::Recovered;
 pub(crate) use startup::{combine_failures, identity};
 pub(crate) use supervisor::{about, recover, run};

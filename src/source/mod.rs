@@ -6,7 +6,6 @@
 pub(crate) mod catalog;
 mod change_publication;
 mod change_snapshot;
-mod projection;
 mod coverage;
 mod holder;
 mod lock;
@@ -16,6 +15,7 @@ mod ownership;
 mod partitions;
 pub mod pgoutput;
 mod preflight;
+mod projection;
 mod publication;
 mod publication_probe;
 mod relation;

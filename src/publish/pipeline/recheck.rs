@@ -64,7 +64,9 @@ impl Pipeline {
                 Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {}
                 Event::Relation(relation) => {
                     let change_events = self.outbox.has_change_events();
-                    let facts = Catalog::new(session).facts_for(&relation, change_events).await?;
+                    let facts = Catalog::new(session)
+                        .facts_for(&relation, change_events)
+                        .await?;
                     self.outbox.bind(&relation, &facts)?;
                 }
                 Event::Change(change) => break (Item::Change(change), details),

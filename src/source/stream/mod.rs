@@ -276,7 +276,9 @@ impl Source {
         while !self.has_passed(end)
             && let Some(parts) = self.decode_next()?
         {
-            if !self.has_passed(end) && !matches!(parts, EventParts::Commit(_) | EventParts::Idle(_)) {
+            if !self.has_passed(end)
+                && !matches!(parts, EventParts::Commit(_) | EventParts::Idle(_))
+            {
                 let details = self.build_details(&parts);
                 return Ok(Some((self.build_event(parts)?, details)));
             }

@@ -451,10 +451,16 @@ fn check_warns_if_a_poison_event_may_not_fit_into_the_dead_letter_topic() {
     scene.sql(&large(20_000));
     let (worker, connector) = (scene.worker(), tolerant(&scene));
     let check = || crate::support::command::run_files(&["check"], &worker, &[&connector]).expect(0);
-    check().warns(&["will go to topic", "but that topic has max.message.bytes=100000"]);
+    check().warns(&[
+        "will go to topic",
+        "but that topic has max.message.bytes=100000",
+    ]);
     (scene.kafka).set_topic(&topic(&scene), &[("max.message.bytes", "104857600")]);
     let passed = check().says(&["will go to topic"]);
-    assert!(!passed.warnings().contains("will go to topic"), "{passed:?}");
+    assert!(
+        !passed.warnings().contains("will go to topic"),
+        "{passed:?}"
+    );
 }
 
 #[test]
