@@ -11,7 +11,12 @@ pub(crate) fn counted(number: impl Display, one: &str, many: &str) -> String {
 /// One line of output, with control characters and bidirectional overrides as `\uXXXX`. Compact
 /// JSON keeps its meaning.
 pub(crate) fn line(text: &str) -> String {
-    escape(text, &[]) + "\n"
+    escape_line(text) + "\n"
+}
+
+/// As [`line()`], without the final line break.
+pub(crate) fn escape_line(text: &str) -> String {
+    escape(text, &[])
 }
 
 /// As [`line()`], for output that has its own line breaks and tabs.

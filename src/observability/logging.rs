@@ -3,7 +3,9 @@
 use std::io::IsTerminal;
 
 use tracing::{Level, Metadata};
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{EnvFilter, filter_fn};
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
@@ -12,7 +14,8 @@ use super::log_queue::LogWriter;
 use super::log_targets::parse_filter;
 use super::loggers;
 use crate::common::error::Failure;
-use crate::common::redact::RedactedLines;
+use crate::common::redact::{RedactedLines, redact};
+use crate::common::text::escape_line;
 
 /// Holds a filter in the syntax of `tracing`; wins over `--log-level`.
 const FILTER_VARIABLE: &str = "WALPOST_LOG";
@@ -40,6 +43,7 @@ pub fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failur
     let lines: Box<dyn Layer<Registry> + Send + Sync> = match format {
         LogFormat::Text => Box::new(
             fmt::layer()
+                .fmt_fields(EscapedFields)
                 .with_writer(|| RedactedLines(LogWriter))
                 .with_ansi(std::io::stderr().is_terminal()),
         ),
@@ -64,6 +68,23 @@ pub fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failur
     };
     loggers::begin(&initial, Box::new(reload));
     Ok(())
+}
+
+/// Escapes control characters in the message and the fields, so that a name can neither forge a log
+/// line nor control a terminal.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'writer>,
+        fields: R,
+    ) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        // A secret with a line break would not be recognized once it is escaped.
+        writer.write_str(&escape_line(&redact(&text)))
+    }
 }
 
 /// A bare level concerns our own lines and librdkafka's; libraries below stay at `warn`, since

@@ -1,5 +1,6 @@
-//! A log whose pipe is not read.
+//! The log: a pipe that is not read, and names with control characters.
 
+use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Lines, PipeReader, Read as _};
 use std::process::Stdio;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 use walpost::observability::{flush_log, queue_logs, write_log};
 
-use crate::support::cleanup::{Service, Signal};
+use crate::support::cleanup::{self, Service, Signal};
 use crate::support::command::binary;
 use crate::support::connector::write_files;
 use crate::support::http::{self, Metrics};
@@ -140,4 +141,27 @@ fn a_panic_is_logged_and_does_not_wait_for_a_blocked_log() {
         }
         assert!(child.wait("the exit", wait::SOON).success());
     }
+}
+
+#[test]
+fn a_table_name_cannot_forge_a_text_line_or_control_the_terminal() {
+    let mut scene = Scene::new("escapes");
+    scene.create_slot();
+    scene.sql("create table \"out\nforged\r\u{1b}[2J\" (like outbox including all)");
+    let connector = (scene.connector()).set("table.include.list", r"public\.out[\s\S]*");
+    let log = cleanup::folder("log").join("stderr");
+    let _process = Service::start(
+        plain(binary())
+            .arg("run")
+            .args(write_files(&scene.worker(), &[&connector]))
+            .stderr(File::create(&log).unwrap()),
+        "KILL",
+    );
+    let line = wait::value("the table is added", wait::SOON, || {
+        let text = fs::read_to_string(&log).unwrap();
+        let (_, rest) = text.split_once("changed the publication")?;
+        Some(rest.split_once('\n')?.0.to_owned())
+    });
+    assert!(line.contains(r"out\u000aforged\u000d"), "{line:?}");
+    assert!(!line.contains(char::is_control), "{line:?}");
 }
