@@ -4,8 +4,9 @@
 #   install.sh [PART...]     build tools, Postgres, Java, Kafka, and the named optional components:
 #
 #       torture_kafka        the Kafka version of the torture tests
-#       debezium             Debezium, to run on Kafka Connect
+#       debezium             Debezium, to run on Kafka Connect; DEBEZIUM_VERSION selects another version
 #       old_debezium         Debezium 1.9 and 2.7, Kafka Connect 3.7, and the decoderbufs plugin
+#       mirror_maker         MirrorMaker 2
 #       registry             Apicurio Registry, its Avro converter, and Confluent's Python client
 #       pgbouncer            a pooler between walpost and Postgres
 #       aws                  moto, which imitates STS, Secrets Manager and SSM
@@ -35,7 +36,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 cache=${WALPOST_CACHE:-${XDG_CACHE_HOME:-~/.cache}/walpost}
 kafka_version=4.3.1
 torture_kafka_version=4.2.2
-debezium_version=3.6.1.Final
+debezium_version=${DEBEZIUM_VERSION:-3.6.1.Final}
 apicurio_registry_version=2.3.1.Final
 apicurio_converter_version=2.6.13.Final
 axe_version=4.11.1
@@ -171,6 +172,12 @@ torture_kafka() {
 debezium() {
     fetch "Debezium $debezium_version" "$cache/debezium-$debezium_version" \
         "io.debezium:debezium-connector-postgres:$debezium_version"
+}
+
+mirror_maker() {
+    fetch "MirrorMaker $kafka_version" "$cache/mirror-maker-$kafka_version" \
+        "org.apache.kafka:connect-mirror:$kafka_version" "org.apache.kafka:connect-runtime:$kafka_version" \
+        org.slf4j:slf4j-simple:1.7.36
 }
 
 old_debezium() {
@@ -470,9 +477,9 @@ kafka
 for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
-        old_debezium | aws | kubernetes | patroni | pg_upgrade) "$part" ;;
+        old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade) "$part" ;;
         registry | semver | watermill | torture_kafka) "$part" ;;
         [0-9]*) postgres "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
     esac
 done

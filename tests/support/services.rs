@@ -44,6 +44,11 @@ pub(crate) fn watermill() -> PathBuf {
     installed("watermill").join("watermill")
 }
 
+/// The directory with the jars of MirrorMaker 2.
+pub(crate) fn mirror_maker() -> PathBuf {
+    installed(&format!("mirror-maker-{}", super::kafka::VERSION))
+}
+
 /// The directory with the libraries of a language or tool.
 pub(crate) fn drivers(name: &str) -> PathBuf {
     installed(&format!("drivers/{name}"))

@@ -3,6 +3,7 @@
 
 mod failover;
 mod getting_started;
+mod mirror_maker;
 mod polling;
 mod steps;
 mod upgrades;

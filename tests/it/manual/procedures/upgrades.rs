@@ -2,14 +2,9 @@
 
 use std::path::Path;
 
-use rdkafka::ClientConfig;
-use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
-
 use super::{Procedure, create_role, shop, shop_on, write_to};
-use crate::support::kafka::Options;
+use crate::support::Postgres;
 use crate::support::postgres::{DEBIAN_BIN, upgrade_bin};
-use crate::support::{Kafka, Postgres, consumer, wait};
 
 const PAGE: &str = "docs/upgrades.md";
 
@@ -81,48 +76,5 @@ fn another_postgres_server() {
     let _walpost = page.start(5, &outbox);
     page.run(6, &outbox);
     page.run(7, &outbox);
-    outbox.assert_exactly(1..=9);
-}
-
-/// Imitates MirrorMaker 2: copies a topic's records with their partitions, headers and timestamps.
-fn mirror(from: &Kafka, to: &Kafka, topic: &str, settings: &[(&str, &str)]) {
-    to.create_topic(topic, from.topics()[topic] as i32, settings);
-    let producer: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", to.bootstrap())
-        .set("max.in.flight", "1")
-        .create()
-        .unwrap();
-    for record in consumer::read(&from.bootstrap(), &[topic]) {
-        let mut headers = OwnedHeaders::new();
-        for (key, value) in &record.headers {
-            let value = value.as_ref();
-            headers = headers.insert(Header { key, value });
-        }
-        let mut copy = BaseRecord::<[u8], [u8]>::to(topic).headers(headers);
-        (copy.key, copy.payload) = (record.key.as_deref(), record.value.as_deref());
-        (copy.partition, copy.timestamp) = (Some(record.partition), record.timestamp);
-        producer.send(copy).map_err(|(error, _)| error).unwrap();
-    }
-    producer.flush(wait::SOON).unwrap();
-}
-
-#[test]
-#[ignore = "extended: needs the tools that the manual names"]
-fn another_kafka_cluster() {
-    let mut page = Procedure::open(PAGE, "Move to another Kafka cluster");
-    let mut outbox = shop();
-    let (old, new) = (Kafka::shared(), Kafka::start(&Options::default()));
-    // Both copies lag, and that of the events lags further.
-    outbox.deliver(1..=6);
-    mirror(&old, &new, &outbox.topic(), &[]);
-    outbox.deliver(7..=8);
-    let compacted = [("cleanup.policy", "compact")];
-    mirror(&old, &new, &outbox.scene.offset_topic(), &compacted);
-    outbox.deliver(9..=9);
-    outbox.scene.kafka = new;
-    outbox.worker = outbox.scene.worker();
-    page.run(4, &outbox);
-    let _walpost = page.start(5, &outbox);
-    page.run(6, &outbox);
     outbox.assert_exactly(1..=9);
 }
