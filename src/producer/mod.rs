@@ -415,6 +415,14 @@ impl Producer {
         self.client.fail();
     }
 
+    /// Fails the producer, and drops the records that have not been written to a broker's connection.
+    /// [`Producer::progressed`] still returns the positions that are already acknowledged.
+    pub(crate) fn discard(&mut self) {
+        self.dispatcher.fail(Failure::retriable(
+            "discarded the unsent records, because another process may have taken the slot",
+        ));
+    }
+
     /// Checks, with a timeout, that a broker is reachable and accepts the credentials.
     ///
     /// # Errors

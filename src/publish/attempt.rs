@@ -20,6 +20,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::config::{Slot, SnapshotMode, Worker};
 use crate::offset::{Decision, Horizon, MUST_REBUILD, Mode, Partial, Scope, SlotFate, Stored};
+use crate::outbox::route_table;
 use crate::postgres::{ServerIdentity, is_missing_publication};
 use crate::producer::{BatchSize, Producer, ProducerOptions};
 use crate::source::{
@@ -315,7 +316,8 @@ impl<'c> Attempt<'c> {
     async fn catch_up(&self, ready: &mut Prepared, from: Lsn, end: Lsn) -> Result<bool, Failure> {
         let replication = self.connect_replication(&ready.server).await?;
         let options = self.start_options(ResumePoint::slot_start(from), None, ready.foreign);
-        let source = replication.start(options).await?;
+        let mut source = replication.start(options).await?;
+        source.set_routing(self.context.connector.clone(), route_table);
         catch_up::publish(self.context, ready, source, end).await
     }
 
@@ -387,6 +389,7 @@ impl<'c> Attempt<'c> {
         let replication = self.connect_replication(&ready.server).await?;
         let options = self.start_options(at, Some(behind), ready.foreign);
         let mut source = replication.start(options).await?;
+        source.set_routing(self.context.connector.clone(), route_table);
         ready.pipeline.sender.producer.precheck_records();
         ready
             .pipeline
@@ -450,6 +453,7 @@ impl<'c> Attempt<'c> {
         } else {
             replication.start(options).await?
         };
+        source.set_routing(self.context.connector.clone(), route_table);
         let name = &connector.slot.name;
         let slot = ReplicationSlot::new(&ready.session, name)
             .verify_has_not_moved(expected)

@@ -55,6 +55,7 @@ async fn enqueue(
             changes.source.report().await?;
             pipeline.update_metrics();
         }
+        pipeline.verify_slot(&mut changes, &ready.session).await?;
         let reads = pipeline.has_room() && !control.is_paused();
         let (holds, status_due) = (pipeline.is_holding_record(), changes.source.status_due());
         tokio::select! {
@@ -80,7 +81,7 @@ async fn enqueue(
 
 impl EventSource for EarlierChanges {
     fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
-        self.source.next_before(self.end)
+        self.source.next_before(Some(self.end))
     }
 
     async fn with_keepalive<T>(

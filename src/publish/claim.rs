@@ -1,6 +1,7 @@
 //! Coordinates instances that share a slot: waiting for the slot, and excluding other instances
 //! until the stream has made it active.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -45,6 +46,7 @@ impl<'c> SlotWait<'c> {
         &mut self,
         session: &Session,
         holder: String,
+        holder_pid: Option<i32>,
     ) -> Result<(), Failure> {
         self.slot_active_at = Some(Instant::now());
         if self.logged_reason.as_ref() == Some(&holder) {
@@ -63,6 +65,10 @@ impl<'c> SlotWait<'c> {
             SlotHolder::SameConnector => {}
             SlotHolder::Unidentified => warn!(slot, %holder, "{UNIDENTIFIED_HOLDER}"),
         }
+        // After a broken connection, the holder can be this process's own walsender.
+        if holder_pid != Some(self.context.walsender.load(Ordering::Relaxed)) {
+            self.warn_if_unfenced();
+        }
         info!(slot, %holder, "waiting as standby while the slot is in use");
         self.context.monitor.set_standby(true);
         self.context.telemetry.state(State::Standby {
@@ -70,6 +76,19 @@ impl<'c> SlotWait<'c> {
         });
         self.logged_reason = Some(holder);
         Ok(())
+    }
+
+    fn warn_if_unfenced(&self) {
+        let connector = &self.context.connector;
+        if connector.change_events.is_some() && connector.delivery.exactly_once.is_none() {
+            self.context.unfenced_standby_warning.call_once(|| {
+                warn!(
+                    "standby without exactly-once delivery: after a takeover, a process that was frozen \
+                     or cut off can overwrite newer change events with older ones; set \
+                     exactly.once.source.support=enabled, so that Kafka fences it"
+                );
+            });
+        }
     }
 
     /// Reports that another instance holds the setup lock. This is not the standby state, because

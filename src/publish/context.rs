@@ -1,6 +1,7 @@
 //! What the attempts of a connector share: its setup, and what they have learned.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::AtomicI32;
+use std::sync::{Arc, Once, OnceLock};
 
 use tokio::time::Instant;
 
@@ -36,6 +37,9 @@ pub(crate) struct Context {
     /// Shutdown and pause requests.
     pub(super) control: Control,
     shutdown_deadline: OnceLock<Instant>,
+    /// The pid of the connector's latest walsender; 0 before the first stream.
+    pub(super) walsender: AtomicI32,
+    pub(super) unfenced_standby_warning: Once,
     /// A run id for Debezium's context headers.
     pub(super) run_id: String,
     /// The connector's outbox tables.
@@ -99,6 +103,8 @@ impl Context {
             monitor: handle,
             control,
             shutdown_deadline: OnceLock::new(),
+            walsender: AtomicI32::new(0),
+            unfenced_standby_warning: Once::new(),
             run_id: uuid::Uuid::new_v4().to_string(),
             ownership: Ownership::default(),
             observers,

@@ -13,6 +13,7 @@ use crate::config::InvalidOp;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, TopicCounter};
 use crate::outbox::{Dropped, Item, Op, Outbox, Replaced, unrouted_warning};
+use crate::source::row::Operation;
 
 /// The minimum time between two log messages about updates of outbox rows.
 const UPDATE_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -226,6 +227,17 @@ impl DropReporter {
             let (schema, table) = (&change.relation.schema, &change.relation.table);
             self.table_log
                 .warn_once(&unrouted_warning(&self.connector, schema, table));
+        }
+        if let (Dropped::Skipped, Item::Change(change)) = (dropped, item)
+            && matches!(change.operation, Operation::Truncate)
+            && self.connector.change_events.is_some()
+            && !self.connector.routing.truncate_events
+        {
+            self.table_log.warn_once(&format!(
+                "a TRUNCATE of {}.{} is not published, so consumers keep its rows; use DELETE, or set \
+                 skipped.operations=none if the topic is not compacted",
+                change.relation.schema, change.relation.table
+            ));
         }
         let Dropped::Update(how) = dropped else {
             return;

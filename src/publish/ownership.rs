@@ -2,16 +2,17 @@
 
 use tracing::{info, warn};
 
+use super::publication::TableLog;
 use super::startup::identity;
 use crate::common::error::Failure;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
 use crate::observability::Telemetry;
-use crate::offset::{ModeMismatch, OffsetStore, Ownership};
+use crate::offset::{ModeMismatch, OffsetStore, Own, OwnTables, Ownership};
 use crate::outbox::route_table;
 use crate::postgres::Session;
-use crate::source::{Inventory, Preflight, Server};
+use crate::source::{Deselected, Inventory, Preflight, Server, follow_outboxes, is_change_table};
 
 /// Updates `ownership` from the catalog and logs renamed tables. Returns the connector with the
 /// current table names.
@@ -24,8 +25,10 @@ pub(super) async fn track_renames(
     let known = ownership.all();
     let (found, ordinary, until) = Inventory::read_with_kinds(session, connector, &known).await?;
     ownership.add_unpartitioned(ordinary);
+    warn_of_removed_partitions(connector, ownership, &found.own, &found.former);
     ownership.settle(&known, found.own, found.former, until);
-    telemetry.renamed_tables(found.renamed.len());
+    let following = follow_outboxes(connector, route_table, found.renamed.clone());
+    telemetry.renamed_tables(following.tables.renamed.len());
     for (schema, table) in &found.given_up {
         info!(
             schema,
@@ -35,7 +38,7 @@ pub(super) async fn track_renames(
         );
     }
     for table in &found.renamed {
-        if ownership.warn_of(table.oid) {
+        if ownership.warn_of(table.oid) && following.tables.renamed.contains(table) {
             warn!(
                 before = %format_args!("{}.{}", table.before.0, table.before.1),
                 now = %format_args!("{}.{}", table.now.0, table.now.1),
@@ -44,7 +47,45 @@ pub(super) async fn track_renames(
             );
         }
     }
-    Ok(connector.following(found.renamed))
+    Ok(following)
+}
+
+fn warn_of_removed_partitions(
+    connector: &SourceConnector,
+    ownership: &Ownership,
+    own: &OwnTables,
+    former: &OwnTables,
+) {
+    for (oid, was) in former {
+        if let Own::PartitionOf(root) = was
+            && let Some(Own::Table(schema, table)) = own.get(root)
+            && is_change_table(connector, route_table, &(schema.clone(), table.clone()))
+            && ownership.warn_of(*oid)
+        {
+            warn!(
+                "a partition of {schema}.{table} was dropped or detached; Postgres sends no deletes for \
+                 its rows, so they stay in Kafka"
+            );
+        }
+    }
+}
+
+/// Reports the tables whose change events have ended with a rename. Returns the problems among them.
+pub(super) async fn report_deselected(
+    session: &Session,
+    connector: &SourceConnector,
+    ownership: &Ownership,
+    log: &TableLog,
+) -> Result<Vec<String>, Failure> {
+    if connector.change_events.is_none() {
+        return Ok(Vec::new());
+    }
+    let (inventory, _) = Inventory::read(session, connector, &ownership.all()).await?;
+    let found = Deselected::find(connector, route_table, &inventory);
+    for text in &found.warnings {
+        log.warn_once(text);
+    }
+    Ok(found.problems)
 }
 
 /// Returns the connector with the current names of the tables in its stored offset. Changes
@@ -67,7 +108,7 @@ pub(crate) async fn resolve_stored_renames(
     ));
     store.recall(ownership.clone(), stored.as_ref());
     let (found, _) = Inventory::read(session, connector, &ownership.all()).await?;
-    Ok(connector.following(found.renamed))
+    Ok(follow_outboxes(connector, route_table, found.renamed))
 }
 
 /// Runs the preflight check. If it finds problems, repeats it with the current names of renamed

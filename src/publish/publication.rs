@@ -11,7 +11,7 @@ use tracing::warn;
 use super::context::Context;
 use super::heartbeat::LastWarning;
 use super::observers::LossCauses;
-use super::ownership::track_renames;
+use super::ownership::{report_deselected, track_renames};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, Trouble};
@@ -170,9 +170,13 @@ pub(super) async fn prepare(
     with_snapshot: bool,
 ) -> Result<PublicationReport, Failure> {
     let (connector, horizon) = (&context.connector, &context.observers.horizon);
+    // First, because the next step may remove these tables from the publication.
+    let deselected =
+        report_deselected(session, connector, &context.ownership, &context.table_log).await?;
     let (report, mut coverage) = prepare_publication(session, connector, route_table).await?;
     coverage.add_problems(postpone_recovery(session, connector, horizon).await?);
     let (log, telemetry) = (&context.table_log, &context.telemetry);
+    coverage.add_problems(deselected);
     if with_snapshot && log.has_change_events {
         // The snapshot has the rows of every table that the publication has by now.
         coverage.forget_added_late();
@@ -273,6 +277,7 @@ impl PublicationCheck {
         let connector = track_renames(session, &self.connector, ownership, telemetry).await?;
         let identity_problems = set_identities(session, &connector).await?;
         let mut coverage = read_coverage(session, &connector, route_table).await?;
+        coverage.add_problems(report_deselected(session, &connector, ownership, &self.log).await?);
         coverage.add_problems(identity_problems);
         coverage.add_problems(postpone_recovery(session, &connector, &self.horizon).await?);
         let altered = coverage.alter_publication(session).await;

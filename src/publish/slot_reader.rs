@@ -1,11 +1,12 @@
 //! The Postgres side of the stream: reads events, sends status updates and confirms offsets.
 
 use std::future::Future;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::sleep_until;
 
 use super::context::Context;
-use super::pipeline::{BatchEnd, EventSource};
+use super::pipeline::{BatchEnd, EventSource, Exclusion};
 use super::progress::StageProgress;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
@@ -20,8 +21,6 @@ pub(super) struct SlotReader<'c> {
     context: &'c Context,
     pub(super) source: Source,
     progress: StageProgress,
-    /// The pid that the slot monitor knows.
-    walsender: i32,
     /// The connector's newest stored offset.
     stored: &'c mut Option<Lsn>,
 }
@@ -35,9 +34,9 @@ impl<'c> SlotReader<'c> {
     ) -> Self {
         source.provide_transaction_metadata(context.connector.routing.transaction_topic.is_some());
         context.observers.horizon.set_stored(at);
+        context.walsender.store(source.backend_pid(), Relaxed);
         Self {
             context,
-            walsender: source.backend_pid(),
             source,
             progress: StageProgress::starting_at(at),
             stored,
@@ -55,7 +54,7 @@ impl<'c> SlotReader<'c> {
     /// Tells the slot monitor if a change of protocol has started another walsender.
     pub(super) fn report_walsender(&mut self, session: &Session) {
         let pid = self.source.backend_pid();
-        if std::mem::replace(&mut self.walsender, pid) != pid {
+        if self.context.walsender.swap(pid, Relaxed) != pid {
             self.context.monitor.set_stream(Some((pid, session)));
         }
     }
@@ -109,6 +108,13 @@ impl EventSource for SlotReader<'_> {
 
     fn unfinished(&self) -> Unfinished {
         self.source.unfinished()
+    }
+
+    fn exclusion(&self) -> Exclusion {
+        match self.source.is_reconnecting() {
+            true => Exclusion::Reconnect,
+            false => Exclusion::Walsender(self.source.backend_pid()),
+        }
     }
 
     fn on_batch_enqueued(&mut self, batch: BatchEnd) {

@@ -118,6 +118,7 @@ async fn produce_rows<R: TableRows>(
         // A continuous flow of rows would starve other tasks, including the session that holds the
         // setup lock.
         yield_now().await;
+        pipeline.verify_slot(snapshot, &ready.session).await?;
         let reads = pipeline.has_room() && !control.is_paused();
         let holds = pipeline.is_holding_record();
         tokio::select! {

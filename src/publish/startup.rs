@@ -93,7 +93,8 @@ pub(super) async fn prepare(
     let (mut slot_wait, mut claim) = (SlotWait::new(context), Claim::default());
     let (start, observed) = loop {
         let slot = ReplicationSlot::of(&session, connector).state().await?;
-        let held = slot.as_ref().is_some_and(|slot| slot.active_pid.is_some());
+        let active_pid = slot.as_ref().and_then(|slot| slot.active_pid);
+        let held = active_pid.is_some();
         let absent = slot.is_none();
         match claim.acquire(context, learned, &session, held).await? {
             ClaimOutcome::Recheck => continue,
@@ -125,7 +126,9 @@ pub(super) async fn prepare(
                     }
                     (Start::Decided(Decision::Stop(failure)), _) => return Err(failure),
                     (Start::Decided(Decision::Wait { holder }), _) => {
-                        slot_wait.report_standby(&session, holder).await?
+                        slot_wait
+                            .report_standby(&session, holder, active_pid)
+                            .await?
                     }
                     (
                         Start::Decided(Decision::Create { .. } | Decision::SnapshotAgain { .. })

@@ -20,6 +20,7 @@ use crate::common::control::{Control, SlotPermits};
 use crate::common::error::{Class, Failure, Restart};
 use crate::config::internal::{Definition, SourceConnector};
 use crate::config::{OffsetStorage, Worker};
+use crate::kafka::missing_key_advice;
 use crate::observability::{About, Direction, Observability, State, Telemetry};
 use crate::outbound::backoff::Backoff;
 use crate::recovery::RecoverOptions;
@@ -272,9 +273,10 @@ fn give_up(context: &Context, failure: Failure) -> Failure {
     let errors = &context.connector.errors;
     let text = match context.connector.change_events {
         None => errors.explain(&failure),
-        Some(_) if failure.class() == Class::Poison && !errors.tolerate => format!(
-            "{failure}; errors.tolerance=all skips a row that cannot be converted, but no record that \
-             Kafka rejects"
+        Some(_) if failure.class() == Class::Poison => format!(
+            "{failure}{}; errors.tolerance=all skips a row only if walpost finds the fault before sending \
+             it: a failed conversion, or a violation of the topic's settings",
+            missing_key_advice(&failure.to_string())
         ),
         Some(_) => failure.to_string(),
     };

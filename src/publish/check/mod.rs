@@ -19,8 +19,8 @@ use crate::producer::{BatchSize, RecordLimits};
 use crate::recovery::horizon::LateTables;
 use crate::recovery::{Comparison, Facts, Recovery, State};
 use crate::source::{
-    Inventory, Preflight, Replication, ReplicationSlot, SYNCHRONOUS_STANDBY, Server, SlotHolder,
-    UNIDENTIFIED_HOLDER, check_snapshot,
+    Deselected, Inventory, Preflight, Replication, ReplicationSlot, SYNCHRONOUS_STANDBY, Server,
+    SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot, follow_outboxes,
 };
 use broker::{check_transaction_timeout, topic_creation_warning};
 
@@ -60,7 +60,14 @@ pub(crate) async fn check_startup(
     if let Some(Ok(facts)) = &facts {
         let known = facts.stored_tables().all();
         if let Ok((found, _)) = Inventory::read(&session, &connector, &known).await {
-            connector = connector.following(found.renamed);
+            let deselected = Deselected::find(&connector, route_table, &found);
+            for text in deselected.warnings {
+                checks.warn(Subject::Records, text);
+            }
+            for text in deselected.problems {
+                checks.add(Subject::Records, Outcome::Failed(Failure::config(text)));
+            }
+            connector = follow_outboxes(&connector, route_table, found.renamed);
         }
     }
     check_objects(worker, &session, &connector, checks).await;

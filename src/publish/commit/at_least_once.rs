@@ -84,7 +84,11 @@ impl Committer for AtLeastOnce {
             return None;
         };
         let lsn = delivered.resume_point().lsn();
-        let partial = match position.closing && producer.in_flight().records == 0 {
+        let is_drained = producer.in_flight().records == 0;
+        let is_checkpoint = is_drained
+            && position.lsn() == Some(lsn)
+            && std::mem::take(&mut position.is_checkpoint_due);
+        let partial = match is_checkpoint || (position.closing && is_drained) {
             true => position.unfinished.read_but_last,
             false => position.unfinished.left_out,
         };

@@ -42,6 +42,8 @@ pub(super) struct Position {
     pub(super) closing: bool,
     /// Nothing more is read until the complete transactions are committed.
     pub(super) is_commit_forced: bool,
+    /// The read part of the open transaction is stored as soon as it is delivered.
+    pub(super) is_checkpoint_due: bool,
 }
 
 impl Position {

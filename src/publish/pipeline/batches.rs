@@ -105,13 +105,19 @@ impl Pipeline {
         let to_commit = to_commit || self.committer.must_stop_at_commit();
         self.sender.producer.expire_lookups();
         let outcome = self.process_with_lookups(events, session, to_commit).await;
+        if let Err(failure) = &outcome {
+            self.discard_after(failure);
+        }
+        let outcome = outcome.and(self.verify_slot(events, session).await);
         // Seal the batch after a failure too, to keep the transactions before it.
         let mut unfinished = events.unfinished();
         if self.is_holding_event() {
             unfinished.read = unfinished.read_but_last;
         }
         self.position.unfinished = unfinished;
-        events.on_batch_enqueued(self.seal());
+        let batch = self.seal();
+        self.checkpoint_if_due(batch.last.is_some());
+        events.on_batch_enqueued(batch);
         outcome
     }
 
@@ -128,13 +134,17 @@ impl Pipeline {
                     let change_events = self.outbox.has_change_events();
                     let facts = Catalog::new(session).facts_for(&relation, change_events);
                     let facts = events.with_keepalive(facts).await?;
-                    self.outbox.bind(&relation, &facts)?;
+                    self.bind(&relation, &facts)?;
                     let is_streaming = self.position.is_streaming();
                     let observed = self.observer.on_relation(&relation, session, is_streaming);
                     events.with_keepalive(observed).await?;
                 }
                 Lookup::Topic if self.position.is_commit_forced => break,
-                Lookup::Topic => self.resolve_held(events).await?,
+                Lookup::Topic => {
+                    // Earlier records are sent during the lookup.
+                    self.verify_slot(events, session).await?;
+                    self.resolve_held(events).await?;
+                }
             }
         }
         Ok(())

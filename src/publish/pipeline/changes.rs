@@ -1,7 +1,10 @@
 //! Change events. A row can have several records, and an offset counts rows. So all records of a row are
 //! enqueued without yielding, after everything that could reject one of them.
 
+use std::sync::Arc;
+
 use smallvec::SmallVec;
+use tracing::warn;
 
 use super::held::HeldPart;
 use super::poison::report_skipped;
@@ -10,7 +13,7 @@ use super::{Pipeline, resume_point_after};
 use crate::common::error::Failure;
 use crate::common::record::{Now, Origin};
 use crate::outbox::{Item, Op};
-use crate::source::row::Details;
+use crate::source::row::{Details, Relation, TableFacts};
 
 enum RowOutcome {
     Dropped,
@@ -22,6 +25,29 @@ enum RowOutcome {
 }
 
 impl Pipeline {
+    /// Binds a table's new layout, and warns if its change events get another key.
+    pub(super) fn bind(
+        &mut self,
+        relation: &Arc<Relation>,
+        facts: &TableFacts,
+    ) -> Result<(), Failure> {
+        let before = self.outbox.change_key(relation.oid);
+        self.outbox.bind(relation, facts)?;
+        if let Some((before, now)) = before.zip(self.outbox.change_key(relation.oid))
+            && before != now
+        {
+            warn!(
+                "the key columns of {}.{} have changed from ({}) to ({}); records with the old key stay in \
+                 the topic, and no later delete removes them",
+                relation.schema,
+                relation.table,
+                before.join(", "),
+                now.join(", ")
+            );
+        }
+        Ok(())
+    }
+
     /// Enqueues, drops, skips or holds the records of one row or message. Returns whether they are held.
     pub(super) fn process_change(
         &mut self,

@@ -7,6 +7,7 @@ mod late;
 mod poison;
 mod recheck;
 mod sender;
+mod slot_guard;
 mod table_names;
 
 use std::sync::Arc;
@@ -18,6 +19,8 @@ pub(super) use batches::OffsetProgress;
 use held::HeldRecord;
 use poison::PoisonHandler;
 use sender::Sender;
+pub(super) use slot_guard::Exclusion;
+use slot_guard::SlotGuard;
 use table_names::TableNames;
 
 use super::commit::{Committer, Position, committer};
@@ -48,6 +51,11 @@ pub(super) trait EventSource {
             is_open: true,
             ..Unfinished::default()
         }
+    }
+
+    /// What keeps other processes from publishing while these events are read.
+    fn exclusion(&self) -> Exclusion {
+        Exclusion::SetupLock
     }
 
     /// Called after the events read so far were passed to the producer as one batch.
@@ -97,6 +105,7 @@ pub(super) struct Pipeline {
     poison: PoisonHandler,
     held: Option<HeldRecord>,
     pub(super) sender: Sender,
+    slot_guard: Option<SlotGuard>,
     batch: BatchEnd,
     /// The number of events enqueued from the Postgres transaction being read.
     open_transaction_events: u64,
@@ -144,6 +153,7 @@ impl Pipeline {
             poison: PoisonHandler::new(context, &learned.plan),
             held: None,
             sender: Sender::new(producer, context.telemetry.clone()),
+            slot_guard: SlotGuard::new(&context.connector),
             batch: BatchEnd::default(),
             open_transaction_events: 0,
             position: Position::default(),

@@ -112,6 +112,7 @@ impl PoisonHandler {
     }
 
     /// The reason why Kafka rejected this event's record in an earlier attempt, if it did.
+    #[inline]
     pub(super) fn earlier_rejection(
         &self,
         item: &Item<'_>,

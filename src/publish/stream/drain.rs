@@ -79,6 +79,7 @@ impl RunningStream<'_> {
         failure: Failure,
     ) -> (Failure, Option<Aborted>) {
         let mut failure = self.pipeline.with_table_name(failure);
+        self.pipeline.discard_after(&failure);
         // Stale credentials cannot store an offset either.
         if failure.class() == Class::Internal || self.has_stale_credentials() {
             self.pipeline.sender.abort().await;
@@ -110,6 +111,11 @@ impl RunningStream<'_> {
         self.pipeline.close();
         let mut flushed: Result<(), Failure> = Ok(());
         while !self.pipeline.is_flushed() {
+            match timeout_at(deadline, self.verify_slot()).await {
+                // The offsets of acknowledged records can still be stored.
+                Ok(verified) => flushed = flushed.and(verified),
+                Err(_) => break,
+            }
             let outcome = match timeout_at(deadline, self.pipeline.next_progress()).await {
                 Ok(Ok(reached)) => self.apply_progress(reached).await,
                 Ok(Err(failure)) => Err(failure),

@@ -102,7 +102,12 @@ impl RunningStream<'_> {
             source.report().await?;
             self.update_metrics();
         }
+        self.verify_slot().await?;
         Ok(self.reader.source.status_due())
+    }
+
+    async fn verify_slot(&mut self) -> Result<(), Failure> {
+        (self.pipeline.verify_slot(&mut self.reader, &self.session)).await
     }
 
     /// Passes the buffered events to the producer. `to_commit` stops at the first commit.

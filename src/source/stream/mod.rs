@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use self::in_progress::StreamingState;
 use self::parts::EventParts;
+use super::RouteTable;
 use super::partitions::Partitions;
 use super::relation::Relations;
 use super::replication::{Foreign, StartOptions, Walsender};
@@ -26,7 +27,7 @@ use super::streaming::{ProtocolSwitch, Replay};
 use super::transaction::{TransactionState, Unfinished};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
-use crate::config::internal::Database;
+use crate::config::internal::{Database, SourceConnector};
 use crate::offset::Stored;
 use crate::postgres::protocol::status_update;
 use crate::postgres::row::Span;
@@ -160,9 +161,20 @@ impl Source {
         self.backend_pid
     }
 
+    /// Whether a change of protocol is replacing the walsender.
+    pub(crate) fn is_reconnecting(&self) -> bool {
+        self.connection.is_none() && self.is_waiting_for_task()
+    }
+
     /// Whether to yield [`Event::Boundary`] and [`Event::Skipped`].
     pub fn provide_transaction_metadata(&mut self, provide: bool) {
         self.metadata = provide;
+    }
+
+    /// Keeps change events under the names that the stream gives their tables. Call this before the first
+    /// event.
+    pub(crate) fn set_routing(&mut self, connector: Arc<SourceConnector>, routing: RouteTable) {
+        self.relations.routing = Some((connector, routing));
     }
 
     /// Skips the changes of these outbox tables that were committed before the given LSNs.
@@ -251,34 +263,29 @@ impl Source {
     /// # Errors
     /// The server reported an error or sent an invalid message.
     pub fn next_event(&mut self) -> Result<Option<Event<'_>>, Failure> {
-        match self.decode_next()? {
-            Some(parts) => self.build_event(parts).map(Some),
-            None => Ok(None),
-        }
+        Ok(self.next_with_details()?.map(|(event, _)| event))
     }
 
     /// [`Source::next_event`] with what a change event needs besides.
     pub(crate) fn next_with_details(
         &mut self,
     ) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
-        let Some(parts) = self.decode_next()? else {
-            return Ok(None);
-        };
-        let details = self.build_details(&parts);
-        Ok(Some((self.build_event(parts)?, details)))
+        self.next_before(None)
     }
 
-    /// [`Source::next_with_details`] without resume points, until [`Source::has_passed`] `end`.
+    /// [`Source::next_with_details`]. With an `end`, it yields no resume points, and no events once
+    /// [`Source::has_passed`] it.
+    ///
+    /// This is the only caller of `decode_next`, so that the compiler inlines it.
     pub(crate) fn next_before(
         &mut self,
-        end: Lsn,
+        end: Option<Lsn>,
     ) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
-        while !self.has_passed(end)
+        while !end.is_some_and(|end| self.has_passed(end))
             && let Some(parts) = self.decode_next()?
         {
-            if !self.has_passed(end)
-                && !matches!(parts, EventParts::Commit(_) | EventParts::Idle(_))
-            {
+            let is_resume_point = || matches!(parts, EventParts::Commit(_) | EventParts::Idle(_));
+            if !end.is_some_and(|end| self.has_passed(end) || is_resume_point()) {
                 let details = self.build_details(&parts);
                 return Ok(Some((self.build_event(parts)?, details)));
             }

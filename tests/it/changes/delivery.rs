@@ -1,11 +1,14 @@
 //! The guarantees of delivery, for rows with several records.
 
 use std::io::Write as _;
+use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::{ORDERS, connector, json, scene, summary, tail, topic};
-use crate::support::{Kafka, Postgres, Scene, Walpost};
+use crate::support::relay::Weather;
+use crate::support::{Kafka, Postgres, Relay, Scene, Tail, Walpost, wait};
 
 /// Random, so that compression does not make it fit.
 const LARGE: &str = "(select string_agg(md5(random()::text), '') from generate_series(1, 2000))";
@@ -84,7 +87,7 @@ fn a_key_column_that_was_renamed_since_stays_in_the_key() {
         "insert into orders values (1); alter table orders replica identity full;
          update orders set id = 2; alter table orders rename id to number; delete from orders",
     );
-    let mut walpost = walpost.again();
+    let mut walpost = walpost.again().allowing("from (id) to (number)");
     walpost.wait_streaming();
     let mut tail = tail(&scene, "orders");
     let records = tail.exactly(6);
@@ -127,4 +130,137 @@ fn large_transactions_have_the_same_source_block_as_small_ones() {
     assert!(sequences.is_sorted(), "{sequences:?}");
     assert!(sequences[2][0] < sequences[3][0] && sequences[3][0] < sequences[4][0]);
     walpost.stop();
+}
+
+/// An active process that reaches Postgres through a relay, and its standby.
+struct Takeover {
+    active: Walpost,
+    standby: Walpost,
+    relay: Relay,
+    tail: Tail,
+    scene: Scene,
+}
+
+impl Takeover {
+    /// Returns once the active process has published `first`, and is frozen.
+    fn start() -> Self {
+        let mut scene = scene("takeover");
+        scene.sql("create table notes (id int primary key)");
+        scene.kafka.create_topic(&topic(&scene, "notes"), 1, &[]);
+        let relay = Relay::to(scene.postgres.port());
+        let direct = connector(&scene).set("table.include.list", "public.orders,public.notes");
+        let relayed = (direct.clone()).set("database.port", &relay.port().to_string());
+        let mut active = Walpost::start(&scene.worker(), &[&relayed]).allowing_any_warning();
+        active.wait_streaming();
+        let mut standby = Walpost::start(&scene.worker(), &[&direct]).allowing(FENCING);
+        standby.wait_log("waiting as standby");
+        scene.sql("insert into orders values (1, 'first')");
+        let position = scene.position();
+        scene.wait_confirmed(position);
+        active.signal(Signal::STOP);
+        Self {
+            active,
+            standby,
+            relay,
+            tail: tail(&scene, "orders"),
+            scene,
+        }
+    }
+
+    /// Commits `sql`, and waits until the walsender has sent it.
+    fn send(&mut self, sql: &str) {
+        self.scene.sql(sql);
+        let (position, pid) = (self.scene.position(), self.scene.walsender().unwrap());
+        let sent =
+            format!("select (sent_lsn - '0/0')::bigint from pg_stat_replication where pid = {pid}");
+        wait::until("the change is sent", wait::SOON, || {
+            self.scene.number(&sent) >= Some(position)
+        });
+    }
+
+    /// The standby takes the slot from the frozen process, and publishes `new`.
+    fn take_over(&mut self) {
+        let pid = self.scene.walsender().unwrap();
+        (self.scene).sql(&format!("select pg_terminate_backend({pid})"));
+        self.scene.sql("update orders set note = 'new'");
+        self.tail.at_least(3);
+    }
+
+    fn assert_nothing_follows(mut self) {
+        self.active.wait_log("waiting as standby");
+        let notes = self.tail.so_far().iter();
+        let notes = Vec::from_iter(notes.map(|record| record.json()["after"]["note"].clone()));
+        assert_eq!(notes, ["first", "old", "new"]);
+        self.active.stop();
+        assert_eq!(self.standby.log().matches(FENCING).count(), 1);
+    }
+}
+
+const FENCING: &str = "exactly.once.source.support=enabled";
+
+#[test]
+fn a_process_that_loses_the_slot_during_a_lookup_discards_its_queue() {
+    let mut it = Takeover::start();
+    let oid = it.scene.number("select 'notes'::regclass::oid::bigint");
+    (it.relay).go_silent_at(&[format!("c.oid = {}", oid.unwrap()).leak()]);
+    it.send("update orders set note = 'old'; insert into notes values (1)");
+    it.active.signal(Signal::CONT);
+    wait::until("the lookup begins", wait::SOON, || {
+        it.relay.unseen_texts().is_empty()
+    });
+    it.active.signal(Signal::STOP);
+    it.take_over();
+    it.relay.cut();
+    it.active.signal(Signal::CONT);
+    it.assert_nothing_follows();
+}
+
+#[test]
+fn a_process_that_has_lost_the_slot_publishes_nothing_from_its_read_buffer() {
+    for shuts_down in [false, true] {
+        let mut it = Takeover::start();
+        it.send("update orders set note = 'old'");
+        it.take_over();
+        // Longer than the process trusts its last check of the slot.
+        wait::throughout("it is frozen", Duration::from_secs(1), || {
+            it.active.is_running()
+        });
+        if shuts_down {
+            it.active.signal(Signal::TERM);
+        }
+        it.active.signal(Signal::CONT);
+        if shuts_down {
+            it.active.wait_exit(wait::SOON);
+            assert_eq!(summary(it.tail.so_far()), "c1 u1 u1");
+        } else {
+            it.assert_nothing_follows();
+        }
+    }
+}
+
+#[test]
+#[ignore = "extended"]
+fn a_large_transaction_is_completed_over_a_connection_that_keeps_breaking() {
+    let mut scene = scene("changes");
+    let relay = Relay::to(scene.postgres.port());
+    let connector = connector(&scene).set("database.port", &relay.port().to_string());
+    let mut walpost = Walpost::start(&scene.worker(), &[&connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    relay.set(Weather::Throttle(100_000));
+    scene.sql("insert into orders select n, repeat('x', 1000) from generate_series(1, 500) n");
+    let (mut tail, mut cut_at) = (tail(&scene, "orders"), 0);
+    wait::until("the last row arrives", 2 * wait::SOON, || {
+        let records = tail.now();
+        if records.len() >= cut_at + 350 {
+            cut_at = records.len();
+            relay.cut();
+        }
+        records.iter().any(|it| json(&it.key)["id"] == 500)
+    });
+    let ids = tail.now().iter().map(|it| json(&it.key)["id"].as_i64());
+    assert_eq!(std::collections::BTreeSet::from_iter(ids).len(), 500);
+    assert!(
+        !walpost.log().contains(FENCING),
+        "it is not its own standby"
+    );
 }

@@ -236,6 +236,9 @@ impl Act for Changes<'_> {
             Fault::Broker(fault) => matches!(fault, BrokerFault::FailProduce { .. }),
             fault => !matches!(fault, Fault::Clock(_)),
         });
+        if self.setup.processes > 1 && self.setup.promise == Promise::AtLeastOnce {
+            plan.faults.retain(|(_, fault)| !can_delay_records(*fault));
+        }
         // The relay answers TCP keepalives, so the session of a lost snapshot would keep its locks for ever.
         for (_, fault) in plan
             .faults
@@ -361,6 +364,23 @@ impl Act for Changes<'_> {
             self.servers.kafka.delete_topic(&topic);
         }
     }
+}
+
+/// Whether a fault can hold up records that a process has already passed to its Kafka client or its kernel.
+/// Only a transactional producer is fenced, so without one they can follow the newer records of a standby.
+fn can_delay_records(fault: Fault) -> bool {
+    matches!(
+        fault,
+        Fault::Freeze(_)
+            // It also silences the Kafka connections of the other process.
+            | Fault::Vanish
+            | Fault::Cut(Link::Kafka)
+            | Fault::Storm(Link::Kafka, ..)
+            | Fault::Silence(Link::Kafka, _)
+            | Fault::FreezeKafka(_)
+            | Fault::RestartKafka { .. }
+            | Fault::Broker(_)
+    )
 }
 
 /// Neighbouring seeds of [`generator`] begin with similar numbers.
