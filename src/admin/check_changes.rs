@@ -9,7 +9,7 @@ use crate::config::{ChangeTransform, SnapshotMode};
 use crate::outbox::{ChangeColumns, fixed_change_topic, route_table};
 use crate::postgres::Session;
 use crate::postgres::row::Column;
-use crate::source::catalog::{Publication, Storage, Table, TableName};
+use crate::source::catalog::{Key, Publication, Storage, Table, TableName};
 use crate::source::row::Relation;
 use crate::source::{Catalog, ReplicationSlot, TableRouting, with_planned_identities};
 
@@ -43,11 +43,20 @@ pub(super) async fn check_change_events(
         let Some(columns) = ChangeColumns::of(connector, &relation, &facts) else {
             continue;
         };
-        for (surprise, names) in surprises(connector, table, &columns, &storage) {
-            let entry = match names.is_empty() {
+        let mut surprises = surprises(connector, table, &columns, &storage);
+        let generated = unsent_generated(connector, table, name, &publication);
+        surprises.extend((!generated.is_empty()).then_some((Surprise::Generated, generated)));
+        for (surprise, names) in surprises {
+            let mut entry = match names.is_empty() {
                 true => table.label(),
                 false => format!("{} ({})", table.label(), names.join(", ")),
             };
+            if matches!(
+                surprise,
+                Surprise::Placeholder | Surprise::KeyOutsideIdentity
+            ) {
+                entry += &partitions_to_alter(table);
+            }
             found.entry(surprise).or_default().push(entry);
         }
     }
@@ -99,10 +108,55 @@ fn relation(table: &Table, name: &TableName, publication: &Publication) -> Relat
     }
 }
 
+/// The selected generated columns that a snapshot has, but the stream does not.
+fn unsent_generated<'t>(
+    connector: &SourceConnector,
+    table: &'t Table,
+    (schema, name): &TableName,
+    publication: &Publication,
+) -> Vec<&'t str> {
+    let (sent, filter) = (
+        publication.columns(table),
+        &connector.routing.columns.filter,
+    );
+    let read = publication.columns_with(table, true).into_iter();
+    read.map(|column| column.name.as_str())
+        .filter(|column| !sent.iter().any(|it| it.name == *column))
+        .filter(|column| filter.takes(&format!("{schema}.{name}.{column}")))
+        .collect()
+}
+
+/// Postgres logs a row under the replica identity of its partition, which `ALTER TABLE` on the root leaves
+/// as it is.
+fn partitions_to_alter(table: &Table) -> String {
+    let leaves = table.leaves().filter(|leaf| leaf.identity != 'f');
+    match list(leaves.map(Table::label).collect()) {
+        names if names.is_empty() => names,
+        names => format!(" (set the identity on each partition: {names})"),
+    }
+}
+
+fn list(mut tables: Vec<String>) -> String {
+    if tables.len() > NAMED_TABLES {
+        let more = tables.split_off(NAMED_TABLES).len();
+        tables.push(format!("and {more} more"));
+    }
+    tables.join(", ")
+}
+
+/// Whether only a deferrable constraint makes the key unique.
+fn is_deferrable(table: &Table, key: &[String]) -> bool {
+    let is_within = |it: &&Key| !it.is_partial && it.key_columns().all(|name| key.contains(name));
+    let unique = || table.keys.iter().filter(is_within);
+    unique().next().is_some() && unique().all(|it| !it.is_immediate)
+}
+
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Surprise {
     NoKey,
     KeyOutsideIdentity,
+    DeferrableKey,
+    Generated,
     UnknownType,
     Placeholder,
     /// The table has rows, but no value is stored out of line.
@@ -149,6 +203,9 @@ fn surprises<'c>(
     if columns.key.is_empty() {
         found.push((Surprise::NoKey, Vec::new()));
     }
+    if routing.delete_events && is_deferrable(table, &columns.key) {
+        found.push((Surprise::DeferrableKey, Vec::new()));
+    }
     if replaces_keys(connector) {
         found.retain(|it| !matches!(it.0, Surprise::NoKey | Surprise::KeyOutsideIdentity));
     }
@@ -167,13 +224,9 @@ fn replaces_keys(connector: &SourceConnector) -> bool {
 }
 
 impl Surprise {
-    fn outcome(self, mut tables: Vec<String>) -> Outcome {
+    fn outcome(self, tables: Vec<String>) -> Outcome {
         const FULL: &str = "use REPLICA IDENTITY FULL, which writes more WAL";
-        if tables.len() > NAMED_TABLES {
-            let more = tables.split_off(NAMED_TABLES).len();
-            tables.push(format!("and {more} more"));
-        }
-        let tables = tables.join(", ");
+        let tables = list(tables);
         Outcome::Warning(match self {
             Self::NoKey => format!(
                 "the change events of {tables} have a null key, so they have no order across partitions, \
@@ -182,6 +235,16 @@ impl Surprise {
             Self::KeyOutsideIdentity => format!(
                 "key columns are outside the replica identity in {tables}, so deletes and tombstones get \
                  an invented key, such as 0 or \"\"; choose a key within the identity, or {FULL}"
+            ),
+            Self::DeferrableKey => format!(
+                "the key of {tables} is deferrable, so a row can take a key before another has left it, \
+                 and the other row's delete then removes it from consumers; make the key NOT DEFERRABLE, \
+                 or name another unique key in message.key.columns"
+            ),
+            Self::Generated => format!(
+                "generated columns are in a snapshot, but not in the inserts and updates of {tables}; name \
+                 them in column.exclude.list, or, for stored ones from Postgres 18, set the publication's \
+                 publish_generated_columns = stored"
             ),
             Self::UnknownType => format!(
                 "columns of unknown types are left out of the change events of {tables}; set \

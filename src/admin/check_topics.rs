@@ -6,7 +6,7 @@ use crate::common::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::common::error::Failure;
 use crate::common::text::counted;
 use crate::config::internal::{SourceConnector, TransformKind};
-use crate::config::{OffsetStorage, Place, Worker};
+use crate::config::{ChangeTransform, OffsetStorage, Place, Worker};
 use crate::kafka::sample::{Evidence, KeySample, Samples, sample_keys};
 use crate::kafka::{Inspector, KeyPartitioner, Leaders, RequestError, spawn_detached};
 use crate::outbox::{routed_topic, router_of};
@@ -43,6 +43,9 @@ pub(super) async fn check_topics(
             name_topics(&topics.hidden)
         );
         checks.add(Subject::Topics, Outcome::NotChecked(text));
+    }
+    if let Some(outcome) = topics.rejected_truncates(connector).await {
+        checks.add(Subject::Topics, outcome);
     }
     let is_exactly_once = connector.delivery.exactly_once.is_some();
     checks.warn_of_single_replicas(&topics.unreplicated, is_exactly_once);
@@ -147,6 +150,29 @@ impl Topics {
             false => Outcome::NotChecked(format!(
                 "{missing}; whether the broker creates topics needs DESCRIBE_CONFIGS on the cluster"
             )),
+        })
+    }
+
+    /// `None` also if the topics' settings cannot be read.
+    async fn rejected_truncates(&self, connector: &SourceConnector) -> Option<Outcome> {
+        let (routing, producer) = (&connector.routing, &connector.delivery.producer);
+        let unwraps = (routing.transforms.iter())
+            .any(|it| matches!(it.kind, TransformKind::Change(ChangeTransform::Unwrap(_))));
+        if connector.change_events.is_none() || !routing.truncate_events || unwraps {
+            return None;
+        }
+        let topics: Vec<String> = self.leaders.keys().cloned().collect();
+        let admin = Inspector::open(producer).ok()?;
+        let settings = admin.settings_of_topics(&topics).await.ok()?;
+        let compacted = (topics.into_iter().zip(settings))
+            .filter_map(|(topic, it)| it.is_compacted()?.then_some(topic));
+        let compacted: Vec<String> = compacted.collect();
+        (!compacted.is_empty()).then(|| {
+            Outcome::Warning(format!(
+                "a truncate has no key, so it is poison in the compacted {}; set skipped.operations=t{}",
+                name_topics(&compacted),
+                self.caveat()
+            ))
         })
     }
 

@@ -12,7 +12,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::Record;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
-use crate::kafka::{Inspector, Leaders};
+use crate::kafka::{Inspector, Leaders, missing_key_advice};
 use crate::offset::{Decision, Policy};
 use crate::outbox::route_table;
 use crate::producer::{BatchSize, RecordLimits};
@@ -138,7 +138,14 @@ impl Backlog {
                  errors.deadletterqueue.topic.name"
             ),
         };
-        Some(format!("{event} is poison ({reason}), and {effect}"))
+        let advice = if is_change {
+            missing_key_advice(reason)
+        } else {
+            ""
+        };
+        Some(format!(
+            "{event} is poison ({reason}{advice}), and {effect}"
+        ))
     }
 }
 

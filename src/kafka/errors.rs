@@ -6,6 +6,17 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use crate::common::error::{Class, Failure};
 
+/// How a change event comes to lack the key that a compacted topic needs, if `error` is about that.
+pub(crate) fn missing_key_advice(error: &str) -> &'static str {
+    match error.contains("a compacted topic needs a key") {
+        true => {
+            "; a truncate has no key, so skip it with skipped.operations=t; a table without a primary key \
+             needs message.key.columns"
+        }
+        false => "",
+    }
+}
+
 pub(super) const GRANT_WRITE: &str =
     "grant the producer's principal WRITE and DESCRIBE on the topic";
 

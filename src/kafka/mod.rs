@@ -42,6 +42,7 @@ pub(crate) use context::{
 };
 pub(crate) use creation::{Creation, TopicSpec};
 use credentials::{ClientCredentials, KafkaClient};
+pub(crate) use errors::missing_key_advice;
 pub(crate) use errors::{
     UNCONFIRMED, classify, code_of, describe, failed, failed_with, failure_for_code,
     mark_missing_acl, offset_write_failure,

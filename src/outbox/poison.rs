@@ -26,7 +26,7 @@ impl fmt::Display for Poison {
         f.write_str("route ")?;
         match &self.event_id {
             Some(id) => write!(f, "event {id:?}")?,
-            None => f.write_str("an event without a readable id")?,
+            None => f.write_str("an event")?,
         }
         match &self.table {
             Some(table) => write!(f, " of table {table}")?,

@@ -6,6 +6,7 @@
 pub(crate) mod catalog;
 mod change_publication;
 mod change_snapshot;
+mod change_tables;
 mod coverage;
 mod holder;
 mod lock;
@@ -35,6 +36,7 @@ mod transaction;
 
 pub(crate) use catalog::{Catalog, LateTable};
 pub(crate) use change_snapshot::ChangeSnapshot;
+pub(crate) use change_tables::{Deselected, follow_outboxes, is_change_table};
 pub(crate) use coverage::Coverage;
 pub(crate) use holder::{SlotHolder, UNIDENTIFIED_HOLDER};
 pub use lock::SetupLock;

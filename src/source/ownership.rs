@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use super::catalog::{Catalog, Publication, Table};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
-use crate::config::internal::SourceConnector;
+use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{Renamed, TableFilter};
 use crate::offset::{Own, OwnTables};
 use crate::postgres::Session;
@@ -47,7 +47,12 @@ impl Inventory {
     ) -> Result<(Self, BTreeSet<u32>, Lsn), Failure> {
         let mut catalog = Catalog::new(session).all_tables().await?;
         catalog.retain(|table| !table.is_unpublishable);
-        let publication = Catalog::new(session).publication_of(connector).await?;
+        let mut publication = Catalog::new(session).publication_of(connector).await?;
+        // A start may remove a renamed table of change events from the publication, which must not end
+        // the report of its rename.
+        let mut transforms = connector.routing.transforms.iter();
+        publication.all_tables |= connector.change_events.is_some()
+            && !transforms.any(|it| matches!(it.kind, TransformKind::EventRouter(_)));
         // After the catalog: what it no longer shows was committed before.
         let until = session.number("read the server's position", END).await?;
         let inventory = take_inventory(&connector.tables, known, &catalog, &publication);

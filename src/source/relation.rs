@@ -2,19 +2,22 @@
 
 use std::sync::Arc;
 
-use super::catalog::Table;
+use super::catalog::{Table, TableName};
 use super::row::Relation;
+use super::{RouteTable, is_change_table};
 use crate::common::error::Failure;
 use crate::common::record::FastMap;
 use crate::config::TableFilter;
+use crate::config::internal::SourceConnector;
 use crate::offset::{Own, Ownership};
 
 /// The tables that the stream has described in this session.
-#[derive(Debug)]
 pub(super) struct Relations {
     filter: TableFilter,
     ownership: Ownership,
     known: FastMap<u32, Known>,
+    /// Tells the tables of change events from outbox tables.
+    pub(super) routing: Option<(Arc<SourceConnector>, RouteTable)>,
 }
 
 #[derive(Debug)]
@@ -40,6 +43,7 @@ impl Relations {
             filter,
             ownership,
             known: FastMap::default(),
+            routing: None,
         }
     }
 
@@ -52,12 +56,13 @@ impl Relations {
     ) -> Described {
         let oid = relation.oid;
         let named = self.filter.names(&relation.schema, &relation.table);
-        let own = match self.ownership.find(oid) {
+        let is_allowed = |own: &Own| named || !self.borrows_change_topic(&relation, own);
+        let own = match self.ownership.find(oid).filter(is_allowed) {
             Some(own) => Some(own),
             None if named => Some(Own::Table(relation.schema.clone(), relation.table.clone())),
             None if !self.filter.partitions => None,
             None => match ancestors {
-                Some(ancestors) => self.inherited(&relation, ancestors),
+                Some(ancestors) => self.inherited(&relation, ancestors).filter(is_allowed),
                 None => return Described::AskCatalog(relation),
             },
         };
@@ -65,20 +70,33 @@ impl Relations {
             self.known.insert(oid, Known::Foreign);
             return Described::Foreign;
         };
-        // The rest of the file knows it by this name. A partition keeps its own, because
-        // `publish_via_partition_root` chooses that; Postgres has no such option for `INHERITS`.
-        let configured = match &own {
-            _ if named => None,
-            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
-            Own::PartitionOf(parent) => self.ownership.unpartitioned_name(*parent),
-        };
-        if let Some(name) = configured {
+        if let Some(name) = self.configured_name(&own).filter(|_| !named) {
             (relation.schema, relation.table) = name;
         }
         self.ownership.learn(oid, own);
         let relation = Arc::new(relation);
         self.known.insert(oid, Known::Ours(Arc::clone(&relation)));
         Described::Ours(relation)
+    }
+
+    /// The name by which the rest of the file knows a table. A partition keeps its own, because
+    /// `publish_via_partition_root` chooses that; Postgres has no such option for `INHERITS`.
+    fn configured_name(&self, own: &Own) -> Option<TableName> {
+        match own {
+            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
+            Own::PartitionOf(parent) => self.ownership.unpartitioned_name(*parent),
+        }
+    }
+
+    /// Whether its rows would become change events under another name than the stream gives it.
+    fn borrows_change_topic(&self, relation: &Relation, own: &Own) -> bool {
+        let Some((connector, routing)) = &self.routing else {
+            return false;
+        };
+        self.configured_name(own).is_some_and(|name| {
+            (name.0 != relation.schema || name.1 != relation.table)
+                && is_change_table(connector, *routing, &name)
+        })
     }
 
     /// Whether [`Relations::describe`] could find that the table is ours, without remembering
@@ -120,7 +138,10 @@ impl Relations {
 
     /// Why a table is ours that the file does not name: by its present name, or by an ancestor.
     fn inherited(&self, relation: &Relation, ancestors: &[Table]) -> Option<Own> {
-        let root = ancestors.iter().find(|ancestor| self.is_outbox(ancestor))?;
+        // A known table gets here if it has lost its name. It may have become a partition since.
+        let is_known = self.ownership.find(relation.oid).is_some();
+        let mut candidates = (ancestors.iter()).filter(|it| !is_known || it.oid != relation.oid);
+        let root = candidates.find(|ancestor| self.is_outbox(ancestor))?;
         let table = Own::Table(root.name.0.clone(), root.name.1.clone());
         if root.oid == relation.oid {
             return Some(table);

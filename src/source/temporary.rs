@@ -92,6 +92,7 @@ impl TemporaryStream {
             ..start_options(connector, &slot.name, read.lsn(), ownership)
         };
         let mut source = replication.start(options).await?;
+        source.set_routing(connector.clone().into(), routing);
         source.provide_transaction_metadata(connector.routing.transaction_topic.is_some());
         tracing::info!(slot = slot.name, lsn = %read.lsn(), "reading new events from a temporary slot");
         let spill_watch = Some(SpillWatch {
@@ -131,6 +132,7 @@ impl TemporaryStream {
             ..start_options(connector, &name, at, tables)
         };
         let mut source = replication.start(options).await?;
+        source.set_routing(connector.clone().into(), routing);
         source.skip_recovered(recovered);
         Ok(Self {
             source,

@@ -31,7 +31,7 @@ use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::outbox::{Item, fixed_change_topic, message_topic, raw_topic, route_table};
 use crate::source::row::{Details, Event};
-use crate::source::{Catalog, Server, TemporaryStream};
+use crate::source::{Catalog, Server, TemporaryStream, follow_outboxes};
 use mask::Volatile;
 use pairing::Pairing;
 
@@ -125,7 +125,7 @@ impl Run<'_> {
         let (mut omitted, _) = setup::compare(session, self.worker, self.connector, report).await?;
         // Their topics show whether the live connector reads them.
         omitted.tables.clear();
-        let following = self.connector.following(omitted.renamed.clone());
+        let following = follow_outboxes(&self.connector, route_table, omitted.renamed.clone());
         let also = Some(omitted.streamed());
         TemporaryStream::open(session, &following, route_table, "shadow", also).await
     }

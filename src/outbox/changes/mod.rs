@@ -12,6 +12,7 @@ mod tests;
 
 use std::borrow::Cow;
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use smallvec::SmallVec;
 
@@ -250,6 +251,12 @@ impl Outbox {
     /// Whether `change.events` is true.
     pub(crate) fn has_change_events(&self) -> bool {
         self.connector.change_events.is_some()
+    }
+
+    /// The names of the key columns in the change events of a table that has been bound.
+    pub(crate) fn change_key(&self, oid: u32) -> Option<Vec<Arc<str>>> {
+        let bound = described(&self.tables, &self.by_oid, oid).filter(|it| it.changes.is_some())?;
+        Some(bound.table.key.iter().map(|it| it.name.clone()).collect())
     }
 
     /// The records of an item under `change.events`. [`Outbox::count`] must have seen its event.

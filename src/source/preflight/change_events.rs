@@ -7,9 +7,32 @@ use crate::config::Autocreate;
 use crate::postgres::identifier;
 use crate::source::catalog::{Catalog, Publication, Table};
 use crate::source::change_publication::{Operations, is_left_out, needs_identity};
+use crate::source::is_change_table;
 use crate::source::replica_identity::{Autoset, lacks_identity, may_reject_writes, remedy};
 
 impl Check<'_> {
+    /// Removes the tables that are selected only because they inherit from a table of change events. This
+    /// prevents every start, because a snapshot would publish their rows in the parent's topic.
+    pub(super) fn reject_children(&mut self, tables: &mut Vec<Table>) {
+        let (connector, routing) = (self.connector, self.routing);
+        let is_child = |table: &mut Table| {
+            table.listed_parent.is_some()
+                && is_change_table(
+                    connector,
+                    routing,
+                    &table.configured_name(&connector.tables),
+                )
+        };
+        let children: Vec<Table> = tables.extract_if(.., is_child).collect();
+        if !children.is_empty() {
+            self.problem(format!(
+                "a child by INHERITS is not published in its parent's topic, where their keys could \
+                 collide: {}; select it by its own name, or set include.partitions=false to leave it out",
+                labels(&Vec::from_iter(&children))
+            ));
+        }
+    }
+
     /// Reports what `replica.identity.autoset.values` will do, and what it cannot.
     pub(super) async fn plan_identities(&mut self, tables: &mut [Table]) -> Result<(), Failure> {
         let Some(autoset) = Autoset::read(self.session, self.connector).await? else {

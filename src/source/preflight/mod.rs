@@ -257,6 +257,7 @@ impl<'a> Check<'a> {
     async fn tables(&mut self) -> Result<Vec<Table>, Failure> {
         let catalog = Catalog::new(self.session);
         let (selection, mut tables) = catalog.own_tables(&self.connector.tables).await?;
+        self.reject_children(&mut tables);
         self.plan_identities(&mut tables).await?;
         let settings = &self.connector.publication;
         let publication = catalog.publication(&settings.name).await?;

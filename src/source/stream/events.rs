@@ -323,7 +323,7 @@ impl Source {
             Described::Ours(relation) => Ok(Handled::Event(EventParts::Relation(relation))),
             Described::Foreign if self.foreign == Foreign::Stop => Err(Failure::config(format!(
                 "table.include.list matches no existing table, and the slot has rows of {name}; \
-                 add that table to the list if it is an outbox, otherwise remove it from the \
+                 add that table to the list if it is wanted, otherwise remove it from the \
                  publication"
             ))),
             Described::Foreign => Ok(Handled::Nothing),

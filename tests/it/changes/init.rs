@@ -75,4 +75,10 @@ fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
         .expect(2)
         .says(&["\"older\" exists"]);
     init(&scene, &other).expect(0).says(&[".changes_2.SCHEMA"]);
+    // A child is listed, because it needs a topic of its own.
+    scene.sql("alter table child add primary key (id)");
+    let family = ["--change-events", "--table", "parent", "--yes", "--force"];
+    init(&scene, &[&family[..], &["--install"]].concat())
+        .expect(0)
+        .says(&["public.parent, public.child"]);
 }

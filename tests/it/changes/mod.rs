@@ -5,6 +5,7 @@ mod dry_run;
 mod init;
 mod publication;
 mod records;
+mod schema_changes;
 mod status;
 mod switch;
 mod takeover;

@@ -56,12 +56,12 @@ pub(crate) async fn init_change_events(
     let secret = place.keep_secret(&login)?;
     let mut pairs = kafka;
     pairs.extend(files::connection(&login, secret.as_deref(), &stream));
-    pairs.extend(properties(&name, &tables));
+    pairs.extend(properties(&name, &members));
     place.write(&place.connector, &files::connector(&name, pairs))?;
     let code = try_out(request, &place.connector, None, dialogue).await;
     let (program, file) = (program(), shown(&place.connector));
     let files = format!("{}{file}", request.worker_option());
-    let labels: Vec<String> = tables.iter().map(Table::label).collect();
+    let labels: Vec<String> = members.iter().map(Table::label).collect();
     answer(&format!(
         "wrote {file} for the change events of {}\nthe topics are {name}.SCHEMA.TABLE, and the first \
          start publishes all existing rows\n\nNext:\n  {program} preview {files}\n  {program} check \

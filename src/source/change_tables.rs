@@ -1,0 +1,81 @@
+//! Change events are published only under the name that their table had when they were written. Two
+//! tables in one topic would overwrite and delete each other's records, so neither a renamed table nor a
+//! child by `INHERITS` takes another table's name, as it does for an outbox.
+
+use super::catalog::TableName;
+use super::{Inventory, RouteTable, TableRouting};
+use crate::config::internal::SourceConnector;
+use crate::config::{Pattern, Renamed};
+use crate::offset::Own;
+
+/// Whether the connector has change events, and no router takes the table of this name.
+pub(crate) fn is_change_table(
+    connector: &SourceConnector,
+    routing: RouteTable,
+    (schema, table): &TableName,
+) -> bool {
+    connector.change_events.is_some()
+        && !matches!(routing(connector, schema, table), TableRouting::Routed(_))
+}
+
+/// The connector with the current names of its renamed outbox tables.
+pub(crate) fn follow_outboxes(
+    connector: &SourceConnector,
+    routing: RouteTable,
+    mut renamed: Vec<Renamed>,
+) -> SourceConnector {
+    renamed.retain(|table| !is_change_table(connector, routing, &table.before));
+    connector.following(renamed)
+}
+
+/// The tables that a rename has taken out of the lists, although those still select the old name.
+#[derive(Default)]
+pub(crate) struct Deselected {
+    pub(crate) warnings: Vec<String>,
+    /// An entry of `table.include.list` is left without a table.
+    pub(crate) problems: Vec<String>,
+}
+
+impl Deselected {
+    pub(crate) fn find(
+        connector: &SourceConnector,
+        routing: RouteTable,
+        inventory: &Inventory,
+    ) -> Self {
+        let mut found = Self::default();
+        let label = |schema: &str, table: &str| format!("{schema}.{table}");
+        let is_renamed = |oid: u32| inventory.renamed.iter().any(|table| table.oid == oid);
+        let selected = inventory.own.iter().filter_map(|(oid, own)| match own {
+            Own::Table(schema, table) if !is_renamed(*oid) => Some(label(schema, table)),
+            _ => None,
+        });
+        let selected: Vec<String> = selected.collect();
+        for Renamed { before, now, .. } in &inventory.renamed {
+            if !is_change_table(connector, routing, before)
+                || !connector.tables.names(&before.0, &before.1)
+            {
+                continue;
+            }
+            let (before, now) = (label(&before.0, &before.1), label(&now.0, &now.1));
+            let text = format!(
+                "table {before} was renamed to {now}, which is not selected, so it is no longer published"
+            );
+            let is_vacant = |entry: &Pattern| {
+                entry.matches(&before) && !selected.iter().any(|name| entry.matches(name))
+            };
+            if connector.tables.tables.include.iter().any(is_vacant) {
+                found.problems.push(format!(
+                    "{text}; replace or remove the old name in table.include.list"
+                ));
+            } else if selected.contains(&before) {
+                found.warnings.push(format!(
+                    "{text}; the new {before} continues its topic, where rows that only the old table \
+                     had are not deleted"
+                ));
+            } else {
+                found.warnings.push(text);
+            }
+        }
+        found
+    }
+}
