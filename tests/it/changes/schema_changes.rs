@@ -78,8 +78,8 @@ fn a_rename_out_of_the_list_fails_readiness_until_the_list_follows() {
     walpost.stop();
     // That start has removed the table from the publication.
     check(&scene, &before).expect(2).says(&[RENAMED]);
-    let wide = check(&scene, &listing("public.o[rt].*"));
-    wide.expect(0).warns(&[RENAMED]);
+    let wide = before.set("table.include.list", "public.o[rt].*");
+    check(&scene, &wide).expect(0).warns(&[RENAMED]);
 
     let mut walpost = start(&scene, &after);
     scene.sql("insert into old values (4)");
