@@ -125,7 +125,7 @@ impl Run<'_> {
         let (mut omitted, _) = setup::compare(session, self.worker, self.connector, report).await?;
         // Their topics show whether the live connector reads them.
         omitted.tables.clear();
-        let following = follow_outboxes(&self.connector, route_table, omitted.renamed.clone());
+        let following = follow_outboxes(self.connector, route_table, omitted.renamed.clone());
         let also = Some(omitted.streamed());
         TemporaryStream::open(session, &following, route_table, "shadow", also).await
     }

@@ -93,7 +93,7 @@ impl Pipeline {
         }
         let mut topics = SmallVec::<[PreparedTopic; 3]>::new();
         for change in &mut converted.records {
-            // The rows of a COPY share an LSN, so the rejected one is not known and cannot be skipped.
+            // The rows of a COPY share an LSN, so this may not be the rejected row. It is never skipped for that.
             if let Some(reason) = self.poison.earlier_rejection(item, &change.record)
                 && !self.poison.tolerate
             {
