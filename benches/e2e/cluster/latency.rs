@@ -165,6 +165,9 @@ impl<'a> Row<'a> {
         let worker = worker.set("offset.storage.replication.factor", "-1");
         // A name of its own, so that it finds no stored offset.
         let mut walpost = self.stage.start((worker, connector.named(&slot)), setup);
+        if self.load.has_change_events {
+            walpost.allow("a TRUNCATE of");
+        }
         walpost.wait_streaming();
         results.add(build_name(baseline), &self.commit(SETTLE, walpost.pid()));
         walpost.stop();
