@@ -98,6 +98,10 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             let (text, code) = block_on(commands::status::status(&url, format.into()))?;
             answer(&text).map(|()| code)
         }
+        Command::Snapshot(options) => {
+            let (text, code) = block_on(commands::snapshot::snapshot(&options))?;
+            answer(&text).map(|()| code)
+        }
         Command::Offsets { action } => match action {
             Offsets::Show(file) => with(load(&file.request())?, |loaded| {
                 answer(&block_on(commands::offsets::show_offset(&loaded.config))?)

@@ -7,6 +7,7 @@ mod dispatch;
 mod dry_run;
 mod init;
 mod manual;
+mod snapshot;
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -168,6 +169,11 @@ pub(crate) enum Command {
         #[arg(long, default_value = "text")]
         format: LetterFormat,
     },
+    /// Publish the rows of tables again while their change events keep flowing.
+    ///
+    /// Asks a running walpost to start, stop or list incremental snapshots.
+    #[command(after_help = snapshot::CODES)]
+    Snapshot(snapshot::Snapshot),
     /// Validate the configuration without connecting.
     ///
     /// Reports all problems at once. Placeholders are resolved, so the files and variables that they

@@ -4,7 +4,8 @@ use super::problem::Findings;
 use super::properties::{CONNECTOR, OWN};
 use super::replica_identity::{self, ReplicaIdentity};
 use super::settings::{Settings, View};
-use super::validated::Pattern;
+use super::signals::{SIGNAL_TABLE, SignalTable};
+use super::validated::{Pattern, TableFilter};
 use super::value;
 
 const PROPAGATED_TYPES: &str = "datatype.propagate.source.type";
@@ -21,6 +22,10 @@ pub(crate) struct ChangeEvents {
     pub(crate) propagated_types: Vec<Pattern>,
     /// `snapshot.include.collection.list`; empty for all tables.
     pub(crate) snapshot_tables: Vec<Pattern>,
+    /// `signal.data.collection`.
+    pub(crate) signals: Option<SignalTable>,
+    /// `incremental.snapshot.chunk.size`.
+    pub(crate) chunk_rows: usize,
     /// `tombstones.on.delete`.
     pub(crate) tombstones: bool,
     /// `skip.messages.without.change`.
@@ -32,7 +37,8 @@ impl ChangeEvents {
         settings.view("", &OWN).flag("change.events")
     }
 
-    pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Option<Self> {
+    /// Adds the signal table to `tables`.
+    pub(super) fn read(settings: &Settings, tables: &mut TableFilter, findings: &mut Findings) -> Option<Self> {
         let view = settings.view("", &CONNECTOR);
         if !Self::is_enabled(settings) {
             replica_identity::reject(&view, findings);
@@ -43,6 +49,8 @@ impl ChangeEvents {
             identities: replica_identity::read(&view, findings),
             propagated_types: view.patterns(PROPAGATED_TYPES),
             snapshot_tables: view.patterns(SNAPSHOT_TABLES),
+            signals: SignalTable::read(&view, tables, findings),
+            chunk_rows: view.number("incremental.snapshot.chunk.size"),
             tombstones: view.flag("tombstones.on.delete"),
             skips_unchanged: view.flag("skip.messages.without.change"),
         })
@@ -59,6 +67,7 @@ fn reject_for_outbox(view: &View<'_>, findings: &mut Findings) {
             SNAPSHOT_TABLES,
             "use snapshot.select.statement.overrides with a statement that returns nothing",
         ),
+        (SIGNAL_TABLE, "an outbox has no incremental snapshots; remove it"),
     ] {
         if view.optional(name).is_some() {
             let text = format!("is not supported without change.events=true: {remedy}");

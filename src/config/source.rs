@@ -43,7 +43,8 @@ pub(super) fn read(
     let name = connector::name(settings, findings);
     let topic_prefix = topic_prefix(settings, &name, findings);
     let transforms = transforms::read(settings, findings);
-    let tables = tables(&view, &transforms, settings, findings);
+    let mut tables = tables(&view, &transforms, settings, findings);
+    let change_events = ChangeEvents::read(settings, &mut tables, findings);
     let producer = kafka::producer(settings, worker_settings, &worker.client, findings);
     let exactly_once = exactly_once::read(
         settings,
@@ -104,7 +105,7 @@ pub(super) fn read(
         errors: errors::read(settings, findings),
         recovery: super::RecoveryOptions::read(settings),
         streaming: own.flag("slot.streaming"),
-        change_events: ChangeEvents::read(settings, findings),
+        change_events,
         provenance: Provenance {
             default_value_converter: differences::is_unset(
                 "value.converter",

@@ -103,6 +103,7 @@ fn connector(families: &mut Families, reporter: &Reporter, now: Now) {
         return series.sink(reporter, &board, now);
     }
     series.operations(reporter);
+    series.incremental_snapshots(reporter, &board);
     series.positions(&board, now);
     series.slot(&board, now);
     series.work(&board);
@@ -271,6 +272,35 @@ impl Series<'_> {
                 "Records of change events that Kafka acknowledged, by operation",
                 Some(("operation", operation)),
                 *count,
+            );
+        }
+    }
+
+    fn incremental_snapshots(&mut self, reporter: &Reporter, board: &Board) {
+        for snapshot in reporter.table_snapshots(board) {
+            let table = Some(("table", snapshot.table.as_str()));
+            self.gauge(
+                "walpost_incremental_snapshot_rows",
+                "Rows that the table's current or last incremental snapshot has published",
+                table,
+                Some(snapshot.rows),
+            );
+            self.gauge(
+                "walpost_incremental_snapshot_estimated_rows",
+                "Rows that the incremental snapshot will read, by the server's statistics",
+                table,
+                snapshot.estimated_rows,
+            );
+            let labels = vec![
+                ("connector", self.connector.to_owned()),
+                ("table", snapshot.table),
+                ("state", snapshot.state.label().to_owned()),
+            ];
+            self.families.add(
+                "walpost_incremental_snapshot_state",
+                "1 for the state of the table's current or last incremental snapshot",
+                labels,
+                Sample::Gauge(1_u64.into()),
             );
         }
     }

@@ -101,6 +101,8 @@ struct ConnectorStatus {
     topics: BTreeMap<String, TopicStatus>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     operations: BTreeMap<&'static str, u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    incremental_snapshots: Vec<super::TableSnapshot>,
     errors: BTreeMap<&'static str, u64>,
     retries: u64,
     reconnects: u64,
@@ -287,6 +289,7 @@ impl ConnectorStatus {
             offsets: redact(&reporter.about.offsets).into_owned(),
             topics: topics(reporter),
             operations: reporter.operations().clone(),
+            incremental_snapshots: reporter.table_snapshots(&board),
             errors: Class::ALL
                 .into_iter()
                 .map(Class::label)

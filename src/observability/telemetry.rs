@@ -11,6 +11,7 @@ use super::board::{Board, Reconciled};
 use super::clock::{Now, seconds};
 use super::comparisons::Comparisons;
 use super::delays::Delays;
+use super::incremental::Snapshots;
 use super::proof::{LossCause, Proof};
 use super::reports::{
     About, Awaited, Backlog, Progress, Queue, ServerHealth, SnapshotView, State, Trouble,
@@ -35,7 +36,7 @@ const OTHER_TOPICS: &str = "(other)";
 /// never per record.
 #[derive(Debug, Clone)]
 pub struct Telemetry {
-    reporter: Arc<Reporter>,
+    pub(super) reporter: Arc<Reporter>,
 }
 
 impl Telemetry {
@@ -405,6 +406,7 @@ pub(super) struct Reporter {
     born: Instant,
     board: Mutex<Board>,
     comparisons: Mutex<Comparisons>,
+    snapshots: Mutex<Snapshots>,
     pub(super) verification_request: Notify,
     topics: Mutex<BTreeMap<String, Arc<TopicTotals>>>,
     /// Empty unless the connector publishes change events.
@@ -444,6 +446,7 @@ impl Reporter {
             born: now.monotonic,
             board: Mutex::new(Board::new(now)),
             comparisons: Mutex::default(),
+            snapshots: Mutex::default(),
             verification_request: Notify::new(),
             topics: Mutex::default(),
             operations: Mutex::default(),
@@ -479,6 +482,10 @@ impl Reporter {
         self.comparisons
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
+        (self.snapshots.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn topics(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TopicTotals>>> {

@@ -9,6 +9,7 @@ mod horizon;
 mod kafka;
 mod mode;
 mod ownership;
+mod snapshots;
 mod startup;
 mod takeover;
 mod value;
@@ -28,6 +29,7 @@ use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
 pub(crate) use ownership::is_complete;
 pub use ownership::{Own, OwnTables, Ownership};
+pub(crate) use snapshots::{SnapshotLog, SnapshotMembers};
 pub use startup::{Decision, Policy, ServerFacts, SlotFacts, SlotFate, decide};
 pub(crate) use startup::{decide_in_mode, decide_without_publication, find_gap};
 pub(crate) use takeover::verify_takeover;
@@ -155,6 +157,23 @@ impl OffsetStore {
         let tables = stored.filter(same).map(|stored| stored.tables.clone());
         ownership.recall(tables.unwrap_or_default());
         self.metadata.ownership = ownership;
+        let members = stored.and(self.loaded.as_ref());
+        self.metadata.snapshots = SnapshotLog::recalled(members, stored.filter(same).is_some());
+    }
+
+    /// The state of incremental snapshots, from [`OffsetStore::recall`] on.
+    pub(crate) fn snapshots(&self) -> &SnapshotLog {
+        &self.metadata.snapshots
+    }
+
+    /// The same, unless the connector publishes an outbox.
+    pub(crate) fn snapshots_if_any(&self) -> Option<&SnapshotLog> {
+        (self.metadata.mode == Mode::ChangeEvents).then_some(&self.metadata.snapshots)
+    }
+
+    /// The tables whose incremental snapshots Debezium had not finished at the loaded offset.
+    pub(crate) fn debezium_snapshots(&self) -> Option<&str> {
+        (self.loaded.as_ref()?.get("incremental_snapshot_collections")?).as_str()
     }
 
     /// The horizon of the offset that [`OffsetStore::load`] has read.
@@ -178,6 +197,7 @@ impl OffsetStore {
     /// that are not stored yet.
     pub(crate) fn has_unstored_metadata(&self) -> bool {
         self.metadata.ownership.is_owed() || self.metadata.horizon.has_unstored_changes()
+ || self.snapshots_if_any().is_some_and(SnapshotLog::has_unstored)
     }
 
     /// Makes [`OffsetStore::begin_snapshot`] and [`OffsetStore::snapshot_record`] keep the loaded offset,
@@ -374,6 +394,7 @@ impl OffsetStore {
                 ..Horizon::default()
             };
             self.metadata.horizon.reset(horizon, None);
+            self.metadata.snapshots = SnapshotLog::recalled(self.loaded.as_ref(), true);
         }
         self.write(Some(value::encode(at, None, &self.metadata)))
             .await

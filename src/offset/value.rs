@@ -10,6 +10,7 @@ use super::horizon::{Horizon, HorizonTracker};
 use super::mode::Mode;
 use super::ownership;
 use super::ownership::{OwnTables, Ownership};
+use super::snapshots::SnapshotLog;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
 
 /// The server, database and slot that an offset belongs to.
@@ -78,6 +79,7 @@ pub(super) struct OffsetMetadata {
     pub(super) identity: Option<OffsetIdentity>,
     pub(super) ownership: Ownership,
     pub(super) horizon: HorizonTracker,
+    pub(super) snapshots: SnapshotLog,
 }
 
 /// The connector's record key. It must match Connect's byte for byte, because the bytes decide the
@@ -225,6 +227,9 @@ pub(super) fn add_metadata(
         .encode_for_offset(at.map(ResumePoint::lsn))
     {
         members.insert(TABLES.to_owned(), json!(tables));
+    }
+    if metadata.mode == Mode::ChangeEvents {
+        (metadata.snapshots).add_to_offset(members, at.map(ResumePoint::lsn));
     }
     let horizon = at.and_then(|at| metadata.horizon.encode_for_offset(at.lsn()));
     match horizon.filter(|_| metadata.mode == Mode::Outbox) {

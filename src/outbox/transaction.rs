@@ -40,6 +40,9 @@ impl Outbox {
                 let Some(bound) = described(&self.tables, &self.by_oid, change.relation.oid) else {
                     return;
                 };
+                if bound.changes.as_ref().is_some_and(|it| it.is_hidden) {
+                    return;
+                }
                 // Marking may update keys, and its updates are no events.
                 if !self.splits_key_updates && matches!(change.operation, Operation::Update { .. })
                 {

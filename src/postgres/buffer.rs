@@ -31,6 +31,7 @@ pub(crate) struct ReadBuffer {
     start: usize,
     end: usize,
     delay: ReadDelay,
+    has_delay: bool,
     last_read: Instant,
 }
 
@@ -43,8 +44,14 @@ impl ReadBuffer {
             start: 0,
             end: 0,
             delay: ReadDelay::new(now, is_roomy),
+            has_delay: true,
             last_read: now,
         }
+    }
+
+    /// For a connection whose reader waits for each response.
+    pub(crate) fn disable_delay(&mut self) {
+        self.has_delay = false;
     }
 
     pub(crate) fn set_hints(&mut self, hints: ReadHints) {
@@ -99,7 +106,9 @@ impl ReadBuffer {
         let count = read_available(stream, free).await?;
         self.end += count;
         self.last_read = Instant::now();
-        self.delay.on_read(self.last_read, count, count == room);
+        if self.has_delay {
+ self.delay.on_read(self.last_read, count, count == room);
+}
         Ok(count)
     }
 

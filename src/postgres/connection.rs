@@ -228,6 +228,20 @@ impl Connection {
         self.send(&request).await
     }
 
+    /// As [`Connection::send_query`], by the extended protocol, which rejects a second statement.
+    pub(crate) async fn send_one_statement(&mut self, sql: &str) -> Result<(), Failure> {
+        // Binds the unnamed statement to the unnamed portal, without parameters and for text results.
+        const BIND: &[u8] = b"B\0\0\0\x0c\0\0\0\0\0\0\0\0";
+        let request = framed(|buffer| {
+            frontend::parse("", sql, [], buffer)?;
+            buffer.extend_from_slice(BIND);
+            frontend::execute("", 0, buffer)?;
+            frontend::sync(buffer);
+            Ok(())
+        })?;
+        self.send(&request).await
+    }
+
     /// Writes `bytes` out, or fails within a bounded time.
     pub(crate) async fn send(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let writing = async {

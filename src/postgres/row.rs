@@ -55,6 +55,24 @@ pub(crate) struct OwnedTuple {
 }
 
 impl OwnedTuple {
+    pub(crate) fn from_cells<'a>(cells: impl Iterator<Item = Cell<'a>>) -> Self {
+        let mut bytes = Vec::new();
+        let spans = cells.map(|cell| match cell {
+            Cell::Null => Span::Null,
+            Cell::Unchanged => Span::Unchanged,
+            Cell::Text(text) => {
+                // A row has at most 1 GB.
+                let start = bytes.len() as u32;
+                bytes.extend_from_slice(text);
+                let end = bytes.len() as u32;
+                Span::Text { start, end }
+            }
+        });
+        let spans = spans.collect();
+        bytes.shrink_to_fit();
+        Self { bytes, spans }
+    }
+
     /// Replaces the row, and reuses its memory.
     pub(crate) fn copy_from(&mut self, row: Tuple<'_>) {
         row.bytes.clone_into(&mut self.bytes);

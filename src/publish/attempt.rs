@@ -8,6 +8,7 @@ use tracing::{info, warn};
 use super::context::{Context, Learned};
 use super::dead_letters::ReadFrom;
 use super::forced_commits::Aborted;
+use super::incremental::{IncrementalSnapshots, adopt_tables};
 use super::observers::ObserverTasks;
 use super::pipeline::EventSource as _;
 use super::retry::Reason;
@@ -197,6 +198,7 @@ impl<'c> Attempt<'c> {
         resumes: bool,
     ) -> Result<Started<'c>, Failure> {
         let connector = &self.context.connector;
+        adopt_tables(&ready, false).await?;
         let report = publication::prepare(self.context, &ready.session, false).await?;
         if resumes && report.created {
             let remedy = match Mode::of(connector) {
@@ -248,6 +250,7 @@ impl<'c> Attempt<'c> {
                 .await?;
         }
         publication::prepare(self.context, &ready.session, with_snapshot).await?;
+        adopt_tables(&ready, true).await?;
         let is_complete = with_snapshot
             && connector.snapshot.select_overrides.is_empty()
             && self.context.connector.recovery.unsent_condition.is_none();
@@ -483,6 +486,7 @@ impl<'c> Attempt<'c> {
         Ok(Started::Streaming(Box::new(RunningStream {
             context,
             reader,
+            snapshots: IncrementalSnapshots::start(context, &ready.store, at.lsn())?,
             observers: ObserverTasks::start(context, ready.sampler, &ready.session, ends),
             pipeline: ready.pipeline,
             session: ready.session,

@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicI32;
 use std::sync::{Arc, Once, OnceLock};
 
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::observers::Observers;
@@ -45,6 +46,8 @@ pub(crate) struct Context {
     /// The connector's outbox tables.
     pub(super) ownership: Ownership,
     pub(super) table_log: TableLog,
+    /// Notified when the selected or published tables may have changed.
+    pub(super) catalog_change: Arc<Notify>,
     pub(super) observers: Observers,
     /// Set for `walpost recover`, which does not stream.
     pub(super) recover_once: Option<RecoverOptions>,
@@ -107,6 +110,7 @@ impl Context {
             unfenced_standby_warning: Once::new(),
             run_id: uuid::Uuid::new_v4().to_string(),
             ownership: Ownership::default(),
+            catalog_change: Arc::default(),
             observers,
             recover_once: None,
         };

@@ -14,6 +14,7 @@ mod counters;
 mod dead_letters;
 mod forced_commits;
 mod heartbeat;
+mod incremental;
 mod observers;
 mod outage;
 pub(crate) mod ownership;

@@ -5,8 +5,9 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::context::Context;
 use super::heartbeat::LastWarning;
@@ -15,7 +16,7 @@ use super::ownership::{report_deselected, track_renames};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, Trouble};
-use crate::offset::{HorizonTracker, Own, OwnTables, Ownership};
+use crate::offset::{HorizonTracker, Ownership};
 use crate::outbound::credentials::CredentialSource;
 use crate::outbox::route_table;
 use crate::postgres::Session;
@@ -30,10 +31,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Problems that the readiness probe lists; the log has all of them.
 const LISTED_PROBLEMS: usize = 5;
-
-/// What a table lacks whose change events began after its first rows.
-const MISSING_CHANGES: &str = "its existing rows and earlier changes are missing from Kafka; to publish the \
-    current rows of all tables, start the connector once with snapshot.mode=always";
 
 /// Logs each finding about a table once, across attempts. Cheap to clone.
 #[derive(Clone)]
@@ -61,7 +58,6 @@ impl TableLog {
     pub(super) fn new(connector: &SourceConnector, causes: LossCauses) -> Self {
         let has_change_events = connector.change_events.is_some();
         let earlier_events = match connector.recovery.recovers_gaps {
-            _ if has_change_events => MISSING_CHANGES,
             true => "its earlier rows are recovered automatically (offset.gap.strategy=recover)",
             false => {
                 "its earlier events are missing; to publish them, stop the connector and run \"walpost recover\""
@@ -87,6 +83,11 @@ impl TableLog {
             self.warn_once(text);
         }
         for table in coverage.added_late() {
+            // An incremental snapshot follows, or a warning that none does.
+            if self.has_change_events {
+                info!("added {table} to the publication");
+                continue;
+            }
             warn!(
                 "changed the publication of an existing slot: added {table}; {}",
                 self.earlier_events
@@ -144,9 +145,10 @@ impl TableLog {
                 continue;
             }
             telemetry.late_table();
-            if !self.has_change_events {
-                self.causes.add_late_table(&table.label, &[table.oid]);
+            if self.has_change_events {
+                continue;
             }
+            self.causes.add_late_table(&table.label, &[table.oid]);
             if !was_reported {
                 warn!(
                     "{} existed before it was added to the publication. Unless it had no events or only its \
@@ -189,35 +191,6 @@ pub(super) async fn prepare(
     Ok(report)
 }
 
-/// Warns of tables whose change events begin with this start although the publication already has them,
-/// usually because the lists were extended. `known` are the tables of the stored offset.
-pub(super) async fn report_newly_selected(
-    context: &Context,
-    session: &Session,
-    known: &OwnTables,
-) -> Result<(), Failure> {
-    let (log, own) = (&context.table_log, context.ownership.all());
-    let is_new =
-        |(oid, own): &(&u32, &Own)| matches!(own, Own::Table(..)) && !known.contains_key(oid);
-    let oids: Vec<u32> = own.iter().filter(is_new).map(|(oid, _)| *oid).collect();
-    // Debezium's offset names no tables.
-    if !log.has_change_events || known.is_empty() || oids.is_empty() {
-        return Ok(());
-    }
-    let catalog = Catalog::new(session);
-    let publication = catalog.publication_of(&context.connector).await?;
-    for table in catalog.tables(&oids).await? {
-        if publication.sender(&table).is_some() && log.logged().unpublished.insert(table.oid) {
-            warn!(
-                "{} was not selected in the last run. Unless it was created and published since, \
-                 {MISSING_CHANGES}",
-                table.label()
-            );
-        }
-    }
-    Ok(())
-}
-
 /// Detects renamed outbox tables while the connector runs, and adds tables that have begun to match.
 pub(super) struct PublicationCheck {
     connector: Arc<SourceConnector>,
@@ -230,6 +203,7 @@ pub(super) struct PublicationCheck {
     shared_session: Session,
     /// The catalog version at the last check, if that found no problem.
     verified_catalog: Option<String>,
+    catalog_change: Arc<Notify>,
 }
 
 impl PublicationCheck {
@@ -243,6 +217,7 @@ impl PublicationCheck {
             telemetry: context.telemetry.clone(),
             shared_session: session.clone(),
             verified_catalog: None,
+            catalog_change: Arc::clone(&context.catalog_change),
         }
     }
 
@@ -282,6 +257,7 @@ impl PublicationCheck {
         coverage.add_problems(postpone_recovery(session, &connector, &self.horizon).await?);
         let altered = coverage.alter_publication(session).await;
         self.log.report(&coverage, telemetry);
+        self.catalog_change.notify_one();
         altered?;
         (self
             .log

@@ -33,6 +33,10 @@ impl<'c> SlotReader<'c> {
         stored: &'c mut Option<Lsn>,
     ) -> Self {
         source.provide_transaction_metadata(context.connector.routing.transaction_topic.is_some());
+        if context.connector.change_events.is_some() {
+            // The stored state of incremental snapshots does not include a part of a transaction.
+            source.yield_skipped();
+        }
         context.observers.horizon.set_stored(at);
         context.walsender.store(source.backend_pid(), Relaxed);
         Self {

@@ -11,7 +11,6 @@ use super::heartbeat::HeartbeatTask;
 use super::observers::EventObserver;
 use super::ownership;
 use super::pipeline::Pipeline;
-use super::publication::report_newly_selected;
 use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -156,11 +155,7 @@ pub(super) async fn prepare(
         None => open_producer(context, learned)?,
     };
     let (ownership, telemetry) = (&context.ownership, &context.telemetry);
-    let known = ownership.all();
     let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
-    if start.streams() {
-        report_newly_selected(context, &session, &known).await?;
-    }
     slot_wait.stop_waiting();
     if connector.slot.failover && observed.failover == Some(false) {
         warn_slot_lacks_failover(&connector.slot.name);

@@ -9,6 +9,7 @@ mod change_snapshot;
 mod change_tables;
 mod coverage;
 mod holder;
+pub(crate) mod incremental;
 mod lock;
 mod outbox_rows;
 mod outboxes;

@@ -168,6 +168,8 @@ pub(crate) enum SnapshotPlace {
     Middle,
     LastOfTable,
     Last,
+    /// Any row of an incremental snapshot.
+    Incremental,
 }
 
 /// A message written by `pg_logical_emit_message`.

@@ -6,6 +6,7 @@ mod init;
 pub(crate) mod locate;
 pub(crate) mod offsets;
 pub(crate) mod reconcile;
+pub(crate) mod snapshot;
 pub(crate) mod status;
 
 pub use crate::admin::Finding;

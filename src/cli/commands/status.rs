@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use hyper::{Request, StatusCode, header};
+use hyper::{Method, Request, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
@@ -28,8 +28,12 @@ pub(crate) async fn status(url: &str, format: ListFormat) -> Result<(String, u8)
     Ok((text, if is_well { 0 } else { NOT_WELL }))
 }
 
-/// Errors never quote `url`, which may have a password.
 fn request(url: &str) -> Result<Request<Bytes>, Failure> {
+    request_to(url, Method::GET, "status?probe=kafka", Bytes::new())
+}
+
+/// Errors never quote `url`, which may have a password.
+pub(super) fn request_to(url: &str, method: Method, path: &str, json: Bytes) -> Result<Request<Bytes>, Failure> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let (credentials, address) = match rest.rsplit_once('@') {
         Some((credentials, address)) => (Some(credentials), address),
@@ -40,13 +44,16 @@ fn request(url: &str) -> Result<Request<Bytes>, Failure> {
     // A bare host name means walpost's port.
     let is_bare = !url.contains("://") && !base.contains([':', '/']);
     let port = if is_bare { ":8083" } else { "" };
-    let mut request = Request::get(format!("{scheme}://{base}{port}/status?probe=kafka"));
+    let mut request = Request::builder().method(method).uri(format!("{scheme}://{base}{port}/{path}"));
+    if !json.is_empty() {
+        request = request.header(header::CONTENT_TYPE, "application/json");
+    }
     if let Some(credentials) = credentials {
         let encoded = BASE64_STANDARD.encode(Vec::from_iter(percent_decode_str(credentials)));
         request = request.header(header::AUTHORIZATION, format!("Basic {encoded}"));
     }
     let invalid = |_| Failure::config("invalid URL; use one like http://localhost:8083");
-    request.body(Bytes::new()).map_err(invalid)
+    request.body(json).map_err(invalid)
 }
 
 async fn fetch(url: &str) -> Result<Value, Failure> {
@@ -73,7 +80,7 @@ async fn fetch(url: &str) -> Result<Value, Failure> {
 }
 
 /// A member as one line. Names and causes contain users' text, which must not control the terminal.
-fn text(object: &Value, member: &str) -> String {
+pub(super) fn text(object: &Value, member: &str) -> String {
     let characters = object[member].as_str().unwrap_or_default().chars();
     let escaped = |character: char| match character.is_control() {
         true => character.escape_default().to_string(),

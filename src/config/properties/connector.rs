@@ -23,7 +23,7 @@ const SERVER_TYPE: Kind = Kind::Choice(&[
 const NO_DRIVER: &str = "there is no JDBC driver";
 const NAMES: Kind = Kind::Choice(&["none", "avro", "avro_unicode"]);
 const ANY: Kind = Kind::Number(0, i64::MAX);
-const SIGNALS: &str = "signals and incremental snapshots are not supported";
+const SIGNALS: &str = "signals are only read from the table `signal.data.collection`";
 const NOTIFY: &str = "notifications are not supported; watch /status and /metrics";
 const SNAPSHOT: &str = "tables are read sequentially in the slot's exported snapshot";
 const SUPERVISOR: &str = "retries use exponential backoff; see errors.max.retries";
@@ -205,12 +205,13 @@ pub(in super::super) static CONNECTOR: Family = Family {
         works("extended.headers.enabled", Kind::Flag, "false", "Debezium's context headers (`__debezium.context.*`). Debezium's default is `true`."),
         works("message.prefix.include.list", Kind::Regexes, "", "Prefixes of logical messages to read."),
         works("message.prefix.exclude.list", Kind::Regexes, "", "Prefixes of logical messages to skip."),
-        refused("signal.data.collection", Kind::Text, "", "Table with signals.", SIGNALS),
+        works("signal.data.collection", Kind::Text, "", "With `change.events`: the [signal table](incremental-snapshots.md#the-signal-table), as `schema.table`."),
         refused("signal.enabled.channels", Kind::List, "source", "Where signals come from.", SIGNALS),
         no_effect("signal.poll.interval.ms", Kind::Millis(0), "5000", "How often signals are read.", SIGNALS),
         refused("signal.kafka.topic", Kind::Text, "", "Topic with signals.", SIGNALS),
         no_effect("signal.<setting…>", Kind::Secret, "", "Other settings of signals.", SIGNALS),
-        no_effect("incremental.snapshot.<setting…>", Kind::Text, "", "Incremental snapshots.", SIGNALS),
+        works("incremental.snapshot.chunk.size", Kind::Number(1, 2_147_483_647), "1024", "The most rows that an [incremental snapshot](incremental-snapshots.md) reads in one transaction. A chunk also ends at 4 MB."),
+        no_effect("incremental.snapshot.<setting…>", Kind::Text, "", "Other settings of incremental snapshots.", "they write no watermarks, and always follow schema changes"),
         refused("notification.enabled.channels", Kind::List, "", "Where notifications go.", NOTIFY),
         no_effect("notification.sink.topic.name", Kind::Text, "", "Topic of notifications.", NOTIFY),
         refused("converters", Kind::List, "", "Custom converters of columns.", CUSTOM),

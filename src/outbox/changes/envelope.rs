@@ -39,6 +39,11 @@ impl Metadata<'_> {
         self.commit.map_or(self.now_us, |commit| commit.time_us)
     }
 
+    /// Such a row has neither `source.txId` nor `source.lsn`.
+    pub(super) fn is_incremental(&self) -> bool {
+        (self.details.snapshot).is_some_and(|row| row.place == SnapshotPlace::Incremental)
+    }
+
     pub(super) fn xid(&self) -> Option<i64> {
         let of_snapshot = self.details.snapshot.map(|row| row.xid.cast_signed());
         self.commit.map(|commit| commit.xid.into()).or(of_snapshot)
@@ -52,6 +57,7 @@ impl Metadata<'_> {
             SnapshotPlace::Middle => "true",
             SnapshotPlace::LastOfTable => "last_in_data_collection",
             SnapshotPlace::Last => "last",
+            SnapshotPlace::Incremental => "incremental",
         })
     }
 
@@ -221,6 +227,9 @@ impl<'a> Envelope<'_, 'a> {
     pub(super) fn source(&self, schema: &'a str, table: &'a str) -> Value<'a> {
         let metadata = self.metadata;
         let (time_us, origin) = (metadata.source_us(), metadata.details.origin);
+        let position = |number: Option<i64>| {
+            (number.filter(|_| !metadata.is_incremental())).map_or(Value::Null, Value::Int64)
+        };
         let values = vec![
             text(VERSION),
             text("postgresql"),
@@ -233,8 +242,8 @@ impl<'a> Envelope<'_, 'a> {
             Value::Int64(time_us.saturating_mul(1000)),
             text(schema),
             text(table),
-            metadata.xid().map_or(Value::Null, Value::Int64),
-            Value::Int64(metadata.lsn.as_u64().cast_signed()),
+            position(metadata.xid()),
+            position(Some(metadata.lsn.as_u64().cast_signed())),
             Value::Null,
             origin.map_or(Value::Null, |origin| text(&origin.name)),
             origin.map_or(Value::Null, |origin| Value::Int64(origin.lsn.cast_signed())),

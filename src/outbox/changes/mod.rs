@@ -108,12 +108,17 @@ impl<'a> ChangeRecords<'a> {
 pub(super) struct ChangeTable {
     schemas: TableSchemas,
     template: Option<Template>,
+    /// It is only read for its signals.
+    pub(super) is_hidden: bool,
 }
 
 impl ChangeTable {
     pub(super) fn new(relation: &Relation, table: &Table, outbox: &Outbox) -> Self {
         let schemas = TableSchemas::new(table, &outbox.connector, &outbox.blocks);
+        let options = outbox.connector.change_events.as_ref();
+        let signals = options.and_then(|it| it.signals.as_ref());
         Self {
+            is_hidden: signals.is_some_and(|it| it.hides(&relation.schema, &relation.table)),
             template: Template::new(relation, table, &schemas, outbox),
             schemas,
         }
@@ -307,7 +312,7 @@ impl Outbox {
         );
         let tuple = images.after.as_ref().map(|row| row.new);
         let poison = |problem| bound.poison(problem, tuple, change.lsn);
-        let ops = operations(connector, table, &change.operation);
+        let ops = operations(connector, table, &change.operation).filter(|_| !changes.is_hidden);
         // The transaction has counted all of them already.
         let mut later = ops.clone().filter(|op| *op != Op::Tombstone).count();
         let mut converted = ChangeRecords::default();

@@ -186,7 +186,10 @@ impl Template {
         }
         out.extend([r#",\""#, lsn, r#"\"]","ts_us":"#, time_us]);
         out.extend([r#","ts_ns":"#, time_us, "000"]);
-        out.extend([&self.source[2], xid, r#","lsn":"#, lsn]);
+        match metadata.is_incremental() {
+            true => out.extend([&self.source[2], r#"null,"lsn":null"#]),
+            false => out.extend([&self.source[2], xid, r#","lsn":"#, lsn]),
+        }
         out.push_str(r#","xmin":null,"origin":null,"origin_lsn":null},"transaction":"#);
         match metadata.order {
             Some((total, of_table)) => {

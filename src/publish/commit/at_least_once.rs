@@ -88,6 +88,9 @@ impl Committer for AtLeastOnce {
         let is_checkpoint = is_drained
             && position.lsn() == Some(lsn)
             && std::mem::take(&mut position.is_checkpoint_due);
+        if let Some(snapshots) = self.store.snapshots_if_any() {
+            snapshots.on_delivered(lsn, producer.is_idle());
+        }
         let partial = match is_checkpoint || (position.closing && is_drained) {
             true => position.unfinished.read_but_last,
             false => position.unfinished.left_out,
@@ -112,6 +115,9 @@ impl Committer for AtLeastOnce {
         };
         let written = ready!(write.as_mut().poll(cx));
         self.in_progress = None;
+        if let Some(snapshots) = self.store.snapshots_if_any().filter(|_| written.is_ok()) {
+            snapshots.on_stored();
+        }
         Poll::Ready(written)
     }
 

@@ -73,6 +73,9 @@ impl Committer for ExactlyOnce {
             return None;
         };
         self.schedule.on_commit_finished();
+        if let Some(snapshots) = self.store.snapshots_if_any() {
+            snapshots.on_stored();
+        }
         self.stored = Stored::with(&committed);
         let at = self.stored.as_ref()?.resume_point();
         position.stored = Some((at, self.committing));

@@ -2,6 +2,7 @@
 //! offsets.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
@@ -13,6 +14,7 @@ use crate::postgres::{ReadHints, Session};
 use crate::publish::commit::Position;
 use crate::publish::dead_letters::next_audit;
 use crate::publish::forced_commits::Aborted;
+use crate::source::row::{Relation, TableFacts};
 use crate::source::{Catalog, Unfinished};
 
 /// An advance of the delivered or stored offset.
@@ -53,6 +55,23 @@ impl Pipeline {
         self.seal();
         self.close();
         Ok(())
+    }
+
+    /// Prepares for the rows of an incremental snapshot.
+    pub(in crate::publish) fn bind(&mut self, relation: &Arc<Relation>, facts: &TableFacts) -> Result<(), Failure> {
+        self.outbox.bind(relation, facts)
+    }
+
+    /// Ends a chunk of an incremental snapshot like a transaction, at the unchanged resume point. With
+    /// exactly-once delivery it is committed at once, so that changes do not wait for further chunks.
+    pub(in crate::publish) fn end_chunk(&mut self) -> Result<Lsn, Failure> {
+        let end = self.position.reached;
+        let end = end.ok_or_else(|| Failure::internal("a chunk precedes the stream"))?;
+        (self.open_transaction_events, self.position.unfinished.is_open) = (0, false);
+        self.end_transaction(end)?;
+        self.position.is_commit_forced |= self.sender.producer.has_only_complete();
+        self.seal();
+        Ok(end.lsn())
     }
 
     /// Switches to streaming from `at`. `partial` is the delivered part of the first transaction.

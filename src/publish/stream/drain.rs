@@ -17,13 +17,17 @@ impl RunningStream<'_> {
         self.context.telemetry.state(State::Stopping);
         let deadline = self.context.shutdown_deadline();
         self.observers.on_shutdown(self.context);
+        if let Some(snapshots) = &mut self.snapshots {
+            snapshots.on_shutdown();
+        }
         loop {
             let status_due = self.maintain_connection().await?;
             let source = &self.reader.source;
             let wanted = self
                 .observers
                 .read_until(self.pipeline.resume_lsn(), source.received());
-            if Instant::now() >= deadline || (!source.in_transaction() && wanted.is_none()) {
+            let in_chunk = self.has_snapshot_rows();
+            if Instant::now() >= deadline || (!source.in_transaction() && !in_chunk && wanted.is_none()) {
                 return Ok(());
             }
             let wake_at = wanted.unwrap_or(deadline).min(deadline).min(status_due);
@@ -33,7 +37,7 @@ impl RunningStream<'_> {
                 progress = self.pipeline.next_progress() => self.apply_progress(progress?).await?,
                 () = sleep_until(wake_at) => {}
                 changed = self.observers.changed() => changed?,
-                filled = self.reader.fill_unless(holds), if reads => {
+                filled = self.reader.fill_unless(holds || in_chunk), if reads => {
                     filled?;
                     self.read(true).await?;
                 }

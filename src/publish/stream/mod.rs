@@ -11,6 +11,7 @@ use tracing::info;
 use super::context::Context;
 use super::forced_commits::Aborted;
 use super::heartbeat::HeartbeatTask;
+use super::incremental::IncrementalSnapshots;
 use super::observers::ObserverTasks;
 use super::pipeline::{OffsetProgress, Pipeline};
 use super::slot_reader::SlotReader;
@@ -32,6 +33,8 @@ pub(super) struct RunningStream<'c> {
     pub(super) session: Session,
     pub(super) heartbeat: HeartbeatTask,
     pub(super) observers: ObserverTasks,
+    /// `None` without `change.events`.
+    pub(super) snapshots: Option<Box<IncrementalSnapshots>>,
     /// Held while the slot is in use.
     pub(super) _permit: Option<SlotPermit>,
     /// An error to stop with once the stream has reached this LSN.
@@ -64,12 +67,14 @@ impl RunningStream<'_> {
         let mut status = Timer::new();
         let mut credential_checks = interval(credentials::POLL_INTERVAL);
         credential_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let has_snapshots = self.snapshots.is_some();
         loop {
             let status_due = self.maintain_connection().await?;
             let reads = self.pipeline.has_room() && !control.is_paused();
             let holds = self.pipeline.is_holding_record();
             let waits = self.pipeline.waits_for_kafka();
             let beats = !holds && !self.pipeline.sender.producer.is_committing();
+            let has_work = holds || self.has_snapshot_rows();
             tokio::select! {
                 biased;
                 () = &mut stop => return Ok(()),
@@ -80,7 +85,12 @@ impl RunningStream<'_> {
                 _ = credential_checks.tick(), if waits => self.reconnect_if_credentials_changed(),
                 admitted = self.heartbeat.admit_next(), if beats => admitted?,
                 () = &mut server_stopping => return Err(Failure::retriable("the server is shutting down")),
-                filled = self.reader.fill_unless(holds), if reads => {
+                input = IncrementalSnapshots::next_input(&mut self.snapshots), if has_snapshots => {
+                    if let (Some(snapshots), Some(at)) = (&mut self.snapshots, self.pipeline.resume_lsn()) {
+                        snapshots.on_input(input, at)?;
+                    }
+                }
+                filled = self.reader.fill_unless(has_work), if reads => {
                     filled?;
                     self.read(false).await?;
                 }
@@ -112,16 +122,24 @@ impl RunningStream<'_> {
 
     /// Passes the buffered events to the producer. `to_commit` stops at the first commit.
     async fn read(&mut self, to_commit: bool) -> Result<(), Failure> {
-        let outcome = (self
-            .pipeline
-            .read(&mut self.reader, &self.session, to_commit))
-        .await;
+        let (pipeline, reader, session) = (&mut self.pipeline, &mut self.reader, &self.session);
+        let outcome = match &mut self.snapshots {
+            Some(snapshots) => snapshots.read(pipeline, reader, (session, to_commit)).await,
+            None => pipeline.read(reader, session, to_commit).await,
+        };
         self.update_metrics();
         outcome
     }
 
+    fn has_snapshot_rows(&self) -> bool {
+        (self.snapshots.as_ref()).is_some_and(|it| it.has_rows(&self.reader.source))
+    }
+
     /// Records a delivered LSN, or confirms a stored offset to the slot.
     async fn apply_progress(&mut self, progress: Option<OffsetProgress>) -> Result<(), Failure> {
+        if let Some(snapshots) = &mut self.snapshots {
+            snapshots.on_progress();
+        }
         let has_more = self.pipeline.sender.producer.in_flight().records > 0;
         match progress {
             Some(OffsetProgress::Delivered(at)) => self.reader.delivered(at)?,

@@ -301,9 +301,9 @@ impl Source {
     }
 
     /// Handles an event that an earlier run delivered. It is yielded as skipped if the END record
-    /// has to count it.
+    /// has to count it, or an incremental snapshot has to see it.
     fn handle_already_delivered(&self, event: impl FnOnce(CommitInfo) -> EventParts) -> Handled {
-        match self.transactions.current().filter(|_| self.metadata) {
+        match self.transactions.current().filter(|_| self.yields_skipped) {
             Some(commit) => Handled::Event(EventParts::Skipped(Box::new(event(commit)))),
             None => Handled::Nothing,
         }

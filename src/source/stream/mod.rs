@@ -61,6 +61,7 @@ pub struct Source {
     origin: Option<ReplicationOrigin>,
     /// See [`Source::provide_transaction_metadata`].
     metadata: bool,
+    yields_skipped: bool,
     partitions: Partitions,
     /// Spans of the message being handled; reused.
     spans: Vec<Span>,
@@ -128,6 +129,7 @@ impl Source {
             publication: options.publication,
             origin: None,
             metadata: false,
+            yields_skipped: false,
             spans: Vec::new(),
             truncated: Vec::new(),
             converted_message: None,
@@ -168,7 +170,12 @@ impl Source {
 
     /// Whether to yield [`Event::Boundary`] and [`Event::Skipped`].
     pub fn provide_transaction_metadata(&mut self, provide: bool) {
-        self.metadata = provide;
+        (self.metadata, self.yields_skipped) = (provide, provide);
+    }
+
+    /// Yields [`Event::Skipped`] without transaction metadata too.
+    pub(crate) fn yield_skipped(&mut self) {
+        self.yields_skipped = true;
     }
 
     /// Keeps change events under the names that the stream gives their tables. Call this before the first

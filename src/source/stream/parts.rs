@@ -81,6 +81,7 @@ impl Source {
         Details {
             deleted: match parts {
                 EventParts::Delete(change) => Some(self.tuple(&change.message, &change.row)),
+                EventParts::Skipped(event) => self.build_details(event).deleted,
                 _ => None,
             },
             previous_commit: Some(self.position.previous_commit),

@@ -11,6 +11,7 @@ mod locate;
 mod offsets;
 mod repair;
 mod slots;
+mod snapshots;
 mod topics;
 mod validation;
 

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::access::{self, MayWrite};
 use super::listeners::Door;
-use super::{bodies, error, letters, missing, not_found, page, worker};
+use super::{bodies, error, letters, missing, not_found, page, snapshots, worker};
 use crate::config::{Properties, Writers};
 use crate::worker::herder::{Herder, Info, Refusal, Restart, Status, Target, TaskId, TaskStanding};
 
@@ -60,6 +60,7 @@ pub(super) fn routes(herder: Herder, writers: Writers) -> Router {
         )
         .merge(letters::routes())
         .merge(missing::routes())
+        .merge(snapshots::routes())
         .merge(page::routes())
         .route_layer(middleware::from_fn(in_time))
         .route_layer(middleware::from_fn_with_state(writers, access::guard))

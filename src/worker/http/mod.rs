@@ -12,6 +12,7 @@ mod missing;
 mod page;
 mod peers;
 mod probe;
+mod snapshots;
 mod tls;
 mod users;
 mod verdict;

@@ -18,6 +18,9 @@ use crate::outbound::http_client::{HttpClient, HttpOptions};
 /// The web UI refreshes every two seconds.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Longer than a worker waits for its connector.
+const POST_TIMEOUT: Duration = Duration::from_millis(8_500);
+
 /// More than the status of thousands of connectors.
 const MAX_STATUS_BYTES: usize = 64 << 20;
 
@@ -49,30 +52,54 @@ impl Peers {
         address: &str,
         authorization: Option<HeaderValue>,
     ) -> Result<Bytes, PeerError> {
-        let response = self.get(address, authorization).await.map_err(|error| {
-            tracing::debug!(%error, address, "fetch the status of another worker");
+        match self.ask(address, ("status?scope=worker", None), authorization).await? {
+            (StatusCode::OK, body) => Ok(body),
+            _ => Err(PeerError::Unreachable),
+        }
+    }
+
+    /// Forwards a request that only the worker at `address` can answer.
+    pub(super) async fn post(
+        &self,
+        address: &str,
+        path: &str,
+        json: Bytes,
+        authorization: Option<HeaderValue>,
+    ) -> Result<(StatusCode, Bytes), PeerError> {
+        self.ask(address, (path, Some(json)), authorization).await
+    }
+
+    async fn ask(
+        &self,
+        address: &str,
+        request: (&str, Option<Bytes>),
+        authorization: Option<HeaderValue>,
+    ) -> Result<(StatusCode, Bytes), PeerError> {
+        let response = self.send(address, request, authorization).await.map_err(|error| {
+            tracing::debug!(%error, address, "send a request to another worker");
             match error.is_about_access() {
                 true => PeerError::Unverified,
                 false => PeerError::Unreachable,
             }
         })?;
         match response.status() {
-            StatusCode::OK => Ok(response.into_body()),
             StatusCode::UNAUTHORIZED => Err(PeerError::Unauthorized),
-            _ => Err(PeerError::Unreachable),
+            status => Ok((status, response.into_body())),
         }
     }
 
-    async fn get(
+    /// A POST if there is a body.
+    async fn send(
         &self,
         address: &str,
+        (path, json): (&str, Option<Bytes>),
         authorization: Option<HeaderValue>,
     ) -> Result<hyper::Response<Bytes>, Failure> {
         let invalid = || Failure::config("invalid worker id");
         // Rejects an id that brings a path of its own.
         let address: Authority = address.parse().map_err(|_| invalid())?;
         let options = HttpOptions {
-            timeout: TIMEOUT,
+            timeout: if json.is_some() { POST_TIMEOUT } else { TIMEOUT },
             max_response_bytes: MAX_STATUS_BYTES,
             ..HttpOptions::default()
         };
@@ -80,12 +107,15 @@ impl Peers {
             Some(tls) => ("https", tls.peer_client(options)?),
             None => ("http", (HttpClient::new(options)?, false)),
         };
-        let mut request = Request::get(format!("{scheme}://{address}/status?scope=worker"));
+        let mut request = Request::get(format!("{scheme}://{address}/{path}"));
+        if json.is_some() {
+            request = request.method("POST").header(header::CONTENT_TYPE, "application/json");
+        }
         if let Some(authorization) = authorization.filter(|_| verified) {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         client
-            .send(request.body(Bytes::new()).map_err(|_| invalid())?)
+            .send(request.body(json.unwrap_or_default()).map_err(|_| invalid())?)
             .await
     }
 }

@@ -18,7 +18,7 @@ use super::{Fleet, TWO_UP, Text, html};
 use crate::common::redact::redact;
 use crate::config::internal::{Connector, Database};
 use crate::config::{EffectiveConfig, Topics};
-use crate::observability::Direction;
+use crate::observability::{Direction, SnapshotPhase, TableSnapshot};
 use crate::worker::herder::{Herder, Refusal};
 use crate::worker::http::access::MayWrite;
 use crate::worker::http::connect::{Of, encoded};
@@ -43,6 +43,7 @@ struct Page<'a> {
     setup: Vec<(&'static str, String)>,
     topics: Pairs,
     operations: Pairs,
+    snapshots: Snapshots,
     config: Vec<Fold>,
 }
 
@@ -68,6 +69,31 @@ impl<'a> Missing<'a> {
             encoded(&figures.name)
         );
         Some(Self { summary, ids, path })
+    }
+}
+
+/// The incremental snapshots of change events.
+struct Snapshots {
+    tables: Pairs,
+    /// Of the request that starts them.
+    path: String,
+    can_stop: bool,
+}
+
+impl Snapshots {
+    fn of(connector: &str, snapshots: &[TableSnapshot]) -> Self {
+        let progress = |it: &TableSnapshot| {
+            let mut text = format!("{}, {}", it.state.label(), many(it.rows, "row"));
+            let estimate = it.estimated_rows.filter(|_| !it.state.has_ended());
+            text.extend(estimate.map(|rows| format!(" of about {}", count(rows))));
+            text.extend(it.cause.as_ref().map(|cause| format!(": {cause}")));
+            (it.table.clone(), text)
+        };
+        Self {
+            tables: snapshots.iter().map(progress).collect(),
+            path: format!("connectors/{}/snapshots", encoded(connector)),
+            can_stop: (snapshots.iter()).any(|it| !it.state.has_ended() || it.state == SnapshotPhase::Failed),
+        }
     }
 }
 
@@ -121,6 +147,7 @@ pub(super) async fn page(
         setup: setup(connector.as_ref(), &config, figures),
         topics: figures.map(topics).unwrap_or_default(),
         operations: figures.map(operations).unwrap_or_default(),
+        snapshots: Snapshots::of(&row.name, figures.map_or(&[][..], |it| &it.incremental_snapshots[..])),
         config: folds(config, fleet.may_write),
     })
 }

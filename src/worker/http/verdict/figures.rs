@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::observability::{Activity, Direction, Observability, Status};
+use crate::observability::{Activity, Direction, Observability, Status, TableSnapshot};
 
 #[derive(Debug, Deserialize)]
 struct Answer {
@@ -44,6 +44,8 @@ pub(crate) struct Figures {
     pub(crate) topics: BTreeMap<String, Topic>,
     #[serde(default)]
     pub(crate) operations: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub(crate) incremental_snapshots: Vec<TableSnapshot>,
     #[serde(default)]
     pub(crate) recent: Vec<Activity>,
     #[serde(default)]

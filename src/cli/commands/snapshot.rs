@@ -1,0 +1,88 @@
+//! `walpost snapshot`: starts, stops or lists the incremental snapshots of a running connector.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::{Method, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use super::status::{request_to, text};
+use crate::cli::snapshot::Snapshot;
+use crate::common::error::Failure;
+use crate::outbound::http_client::{HttpClient, HttpOptions};
+
+/// The exit code if a table is refused, or its snapshot has not completed.
+const INCOMPLETE: u8 = 3;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns the output and the exit code.
+pub(crate) async fn snapshot(options: &Snapshot) -> Result<(String, u8), Failure> {
+    if options.tables.is_empty() && !options.stop {
+        return Ok((render(&list(options).await?), 0));
+    }
+    let body = json!({ "tables": options.tables, "condition": options.condition });
+    let action = if options.stop { "/stop" } else { "" };
+    let receipt = send(options, Method::POST, action, body.to_string().into()).await?;
+    let mut output = text(&receipt, "message") + "\n";
+    let mut is_complete = receipt["refused"][0].is_null();
+    let tables = receipt["tables"].as_array().cloned().unwrap_or_default();
+    while options.wait {
+        let mut snapshots = list(options).await?;
+        snapshots.retain(|it| tables.contains(&it["table"]));
+        if snapshots.len() < tables.len() {
+            return Err(Failure::retriable(
+                "this process no longer reports the snapshot; it continues wherever the connector streams",
+            ));
+        }
+        let is_in = |it: &Value, states: &[&str]| states.iter().any(|state| it["state"] == *state);
+        if snapshots.iter().all(|it| is_in(it, &["completed", "stopped", "failed"])) {
+            is_complete &= snapshots.iter().all(|it| is_in(it, &["completed"]));
+            output += &render(&snapshots);
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok((output, if is_complete { 0 } else { INCOMPLETE }))
+}
+
+async fn list(options: &Snapshot) -> Result<Vec<Value>, Failure> {
+    let answer = send(options, Method::GET, "", Bytes::new()).await?;
+    Ok(answer["snapshots"].as_array().cloned().unwrap_or_default())
+}
+
+async fn send(options: &Snapshot, method: Method, action: &str, body: Bytes) -> Result<Value, Failure> {
+    let client = HttpClient::new(HttpOptions {
+        timeout: Duration::from_secs(15),
+        max_response_bytes: 64 << 20,
+        ..HttpOptions::default()
+    })?;
+    let name = utf8_percent_encode(&options.connector, NON_ALPHANUMERIC);
+    let request = request_to(&options.url, method, &format!("connectors/{name}/snapshots{action}"), body)?;
+    let response = client.send(request).await;
+    let response = response.map_err(|failure| failure.within("reach a running walpost"))?;
+    let (status, body) = (response.status(), response.body());
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let message = format!("{} (HTTP {status})", text(&body, "message"));
+    match status {
+        _ if status.is_success() && body.is_object() => Ok(body),
+        StatusCode::UNAUTHORIZED => Err(Failure::config(
+            "authentication failed; put the credentials into the URL, as http://user:password@host:8083",
+        )),
+        _ if status.is_server_error() || status == StatusCode::CONFLICT => Err(Failure::retriable(message)),
+        _ => Err(Failure::config(message)),
+    }
+}
+
+fn render(snapshots: &[Value]) -> String {
+    if snapshots.is_empty() {
+        return "no incremental snapshots\n".to_owned();
+    }
+    let lines = snapshots.iter().map(|it| {
+        let [table, state, cause] = ["table", "state", "cause"].map(|member| text(it, member));
+        let line = format!("{table}  {state}  {} rows  {cause}", it["rows"]);
+        line.trim_end().to_owned() + "\n"
+    });
+    lines.collect()
+}

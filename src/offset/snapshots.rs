@@ -1,0 +1,164 @@
+//! Stores the state of incremental snapshots with the offset that it belongs to.
+//!
+//! The state depends on the stream, so an offset must have the one that held at its LSN, neither an older
+//! nor a newer one. Publishing a chunk changes the state without moving the LSN.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use serde_json::{Map, Value};
+
+use crate::common::lsn::Lsn;
+
+const WORK: &str = "walpost_snapshots";
+const KNOWN: &str = "walpost_snapshot_tables";
+
+/// The members of an offset, whose text belongs to the connector.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct SnapshotMembers {
+    /// The snapshots that are unfinished or have failed.
+    pub(crate) work: Option<Arc<str>>,
+    /// The tables that need no automatic snapshot, by OID.
+    pub(crate) known: Option<Arc<str>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotLog(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Those of the last offset, which is at the LSN `at`.
+    current: SnapshotMembers,
+    at: Option<Lsn>,
+    later: VecDeque<Version>,
+    /// How many versions have been put into an offset, and into one that is durable.
+    encoded: u64,
+    stored: u64,
+}
+
+#[derive(Debug)]
+struct Version {
+    lsn: Lsn,
+    members: SnapshotMembers,
+    /// It counts rows as published that Kafka has not acknowledged.
+    awaits_rows: bool,
+}
+
+impl State {
+    fn is_next_due(&self) -> bool {
+        (self.later.front()).is_some_and(|next| Some(next.lsn) <= self.at && !next.awaits_rows)
+    }
+}
+
+impl SnapshotLog {
+    /// Starts from a stored offset. Its OIDs only apply if it is of the same database.
+    pub(super) fn recalled(offset: Option<&Map<String, Value>>, is_same_database: bool) -> Self {
+        let member = |name| offset?.get(name)?.as_str().map(Arc::from);
+        let current = SnapshotMembers {
+            work: member(WORK),
+            known: member(KNOWN).filter(|_| is_same_database),
+        };
+        Self(Mutex::new(State {
+            current,
+            ..State::default()
+        }))
+    }
+
+    pub(crate) fn current(&self) -> SnapshotMembers {
+        self.state().current.clone()
+    }
+
+    /// Before the stream starts: replaces the tables for the next offset.
+    pub(crate) fn set_known(&self, known: Arc<str>) {
+        self.state().current.known = Some(known);
+    }
+
+    /// The stream starts at `at`, which counts as stored.
+    pub(crate) fn start_at(&self, at: Lsn) {
+        self.state().at = Some(at);
+    }
+
+    /// Adds the state at the resume point `lsn`, and returns its number.
+    pub(crate) fn push(&self, lsn: Lsn, members: SnapshotMembers, awaits_rows: bool) -> u64 {
+        let mut state = self.state();
+        state.later.push_back(Version {
+            lsn,
+            members,
+            awaits_rows,
+        });
+        state.encoded + state.later.len() as u64
+    }
+
+    /// Kafka has acknowledged a batch that ends at `lsn`. That may also be the batch before a chunk at the
+    /// same LSN, unless nothing is left in flight.
+    pub(crate) fn on_delivered(&self, lsn: Lsn, is_everything: bool) {
+        for version in &mut self.state().later {
+            version.awaits_rows &= !is_everything && version.lsn >= lsn;
+        }
+    }
+
+    pub(crate) fn awaits_rows(&self) -> bool {
+        self.state().later.iter().any(|version| version.awaits_rows)
+    }
+
+    /// The offset that was encoded last is durable.
+    pub(crate) fn on_stored(&self) {
+        let mut state = self.state();
+        state.stored = state.encoded;
+    }
+
+    /// The number of the newest durable state.
+    pub(crate) fn stored(&self) -> u64 {
+        self.state().stored
+    }
+
+    /// Whether the last offset should be written again.
+    pub(super) fn has_unstored(&self) -> bool {
+        self.state().is_next_due()
+    }
+
+    pub(super) fn add_to_offset(&self, members: &mut Map<String, Value>, at: Option<Lsn>) {
+        let mut state = self.state();
+        state.at = at;
+        while state.is_next_due()
+            && let Some(version) = state.later.pop_front()
+        {
+            state.current = version.members;
+            state.encoded += 1;
+        }
+        for (name, text) in [(WORK, &state.current.work), (KNOWN, &state.current.known)] {
+            members.extend(text.as_deref().map(|text| (name.to_owned(), text.into())));
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_offset_has_the_state_at_its_lsn_whose_rows_are_acknowledged() {
+        let (log, lsn) = (SnapshotLog::default(), |raw| Lsn::new(raw).unwrap());
+        let stored_at = |raw| {
+            let mut members = Map::new();
+            log.add_to_offset(&mut members, Lsn::new(raw));
+            SnapshotLog::recalled(Some(&members), true).current().work.unwrap().to_string()
+        };
+        log.start_at(lsn(10));
+        for (at, text, awaits_rows) in [(10, "request", false), (10, "chunk", true), (20, "move", false)] {
+            let work = Some(text.into());
+            log.push(lsn(at), SnapshotMembers { work, known: None }, awaits_rows);
+        }
+        log.on_delivered(lsn(10), false);
+        assert_eq!((stored_at(10), log.has_unstored()), ("request".to_owned(), false));
+        log.on_delivered(lsn(10), true);
+        assert!(log.has_unstored());
+        assert_eq!((stored_at(19), log.stored()), ("chunk".to_owned(), 0));
+        log.on_stored();
+        assert_eq!((stored_at(20), log.stored()), ("move".to_owned(), 2));
+    }
+}

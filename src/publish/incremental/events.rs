@@ -1,0 +1,266 @@
+//! Shows the stream's events to the snapshots, and puts each chunk between two of its transactions.
+
+use std::sync::Arc;
+
+use tracing::{info, warn};
+
+use super::IncrementalSnapshots;
+use crate::common::error::{Class, Failure};
+use crate::common::lsn::Lsn;
+use crate::config::SnapshotRequest;
+use crate::observability::SnapshotPhase;
+use crate::postgres::Session;
+use crate::postgres::row::OwnedTuple;
+use crate::publish::pipeline::{BatchEnd, EventSource, Pipeline};
+use crate::publish::slot_reader::SlotReader;
+use crate::source::incremental::{Plan, RowChange};
+use crate::source::row::{Change, Details, Event, Operation, SnapshotPlace, SnapshotRow};
+use crate::source::{Source, Unfinished};
+
+/// Signals are stored in the offset until their tables are known, so these two limit its size.
+const MAX_SIGNALS: usize = 1_000;
+const MAX_SIGNAL_BYTES: usize = 256 << 10;
+
+/// The chunk that is being passed to the producer.
+pub(super) struct Outgoing {
+    plan: Arc<Plan>,
+    rows: Vec<OwnedTuple>,
+    taken: usize,
+    lsn: Lsn,
+    last_commit: Lsn,
+}
+
+impl IncrementalSnapshots {
+    /// Whether a chunk is partly passed to the producer.
+    pub(in crate::publish) fn is_publishing(&self) -> bool {
+        self.outgoing.is_some()
+    }
+
+    /// Whether [`IncrementalSnapshots::read`] has work without further bytes from the server.
+    pub(in crate::publish) fn has_rows(&self, source: &Source) -> bool {
+        self.is_publishing() || self.may_publish(source)
+    }
+
+    /// Only one chunk is in flight, so that changes wait behind few rows. A request may stop the job.
+    fn may_publish(&self, source: &Source) -> bool {
+        let closes_at = (self.active.as_ref()).and_then(|active| active.window.as_ref()?.closes_at());
+        closes_at.is_some_and(|lsn| !source.in_transaction() && source.has_passed(lsn))
+            && !self.is_stopping
+            && !self.has_requests()
+            && !self.store.snapshots().awaits_rows()
+    }
+
+    /// [`Pipeline::read`] for the rows of a chunk if one is due, and else for the stream.
+    pub(in crate::publish) async fn read(
+        &mut self,
+        pipeline: &mut Pipeline,
+        reader: &mut SlotReader<'_>,
+        (session, to_commit): (&Session, bool),
+    ) -> Result<(), Failure> {
+        if !self.is_publishing() && !pipeline.is_holding_record() && self.may_publish(&reader.source) {
+            self.begin_chunk(pipeline)?;
+        }
+        let Some(chunk) = &mut self.outgoing else {
+            let mut events = Observed { reader, snapshots: self };
+            let outcome = pipeline.read(&mut events, session, to_commit).await;
+            // Also after a failure, which is followed by a last offset.
+            self.proceed(pipeline.resume_lsn().unwrap_or(Lsn::MIN));
+            return outcome;
+        };
+        let outcome = pipeline.read(&mut ChunkRows { reader, chunk }, session, false).await;
+        match outcome {
+            // Otherwise the connector could not run, and so the snapshot could not be stopped.
+            Err(failure) if failure.class() == Class::Poison => {
+                self.end_job(SnapshotPhase::Failed, Some(&failure.to_string()));
+            }
+            Err(failure) => return Err(failure),
+            Ok(()) if chunk.taken < chunk.rows.len() || pipeline.is_holding_record() => return Ok(()),
+            Ok(()) => {
+                if (self.queue.work.jobs.front()).is_some_and(|job| job.scan.next_range().is_none()) {
+                    self.end_job(SnapshotPhase::Completed, None);
+                }
+            }
+        }
+        self.outgoing = None;
+        let at = pipeline.end_chunk()?;
+        // A Kafka transaction has the rows and the offset, or neither.
+        self.checkpoint(at, self.connector.delivery.exactly_once.is_none());
+        self.ask();
+        Ok(())
+    }
+
+    /// Closes the window, and asks for the next chunk.
+    fn begin_chunk(&mut self, pipeline: &mut Pipeline) -> Result<(), Failure> {
+        if let (Some(active), Some(job)) = (&mut self.active, self.queue.work.jobs.front_mut())
+            && let Some(window) = active.window.take()
+            && let Some(lsn) = window.closes_at()
+            && let Some(rows) = job.scan.advance(window)
+        {
+            job.obstacle = None;
+            if !std::mem::replace(&mut active.is_bound, true) {
+                pipeline.bind(&active.plan.relation, &active.plan.facts)?;
+            }
+            self.outgoing = Some(Outgoing {
+                plan: Arc::clone(&active.plan),
+                rows,
+                taken: 0,
+                lsn,
+                last_commit: self.last_commit,
+            });
+        }
+        self.ask();
+        Ok(())
+    }
+
+    fn on_event(&mut self, event: &Event<'_>, details: &Details<'_>) {
+        match event {
+            Event::Skipped(event) => self.on_event(event, details),
+            Event::Change(change) => {
+                let xid = change.commit.map_or(0, |commit| commit.xid);
+                self.streamed.add(xid);
+                self.on_signal(change);
+                self.on_change(xid, change, details);
+            }
+            Event::Commit(point) => {
+                self.last_commit = point.lsn();
+                let (signals, scan) = std::mem::take(&mut self.uncommitted);
+                self.is_dirty |= !signals.is_empty() || scan.is_some();
+                self.queue.work.signals.extend(signals);
+                if let (Some(scan), Some(job)) = (scan, self.queue.work.jobs.front_mut()) {
+                    job.scan = scan;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Debezium takes the columns `id`, `type` and `data` by position.
+    fn on_signal(&mut self, change: &Change<'_>) {
+        let (relation, options) = (change.relation, self.connector.change_events.as_ref());
+        let table = options.and_then(|it| it.signals.as_ref());
+        if !matches!(change.operation, Operation::Insert { .. })
+            || !table.is_some_and(|table| table.is(&relation.schema, &relation.table))
+        {
+            return;
+        }
+        let [id, kind, data] = [0, 1, 2].map(|it| change.new_text(it).map(String::from_utf8_lossy));
+        let waiting = self.queue.work.signals.iter().chain(&self.uncommitted.0);
+        let bytes: usize = waiting.clone().map(SnapshotRequest::size).sum();
+        let request = match () {
+            () if relation.columns.len() != 3 => Err("the table must have the columns id, type and data".to_owned()),
+            () if waiting.count() >= MAX_SIGNALS || bytes + data.as_deref().map_or(0, str::len) > MAX_SIGNAL_BYTES => {
+                Err("it is too large, or too many signals are waiting".to_owned())
+            }
+            () => SnapshotRequest::from_signal(kind.as_deref().unwrap_or_default(), data.as_deref()),
+        };
+        match request {
+            Ok(request) => self.uncommitted.0.extend(request),
+            Err(cause) => warn!("ignoring the signal {:.100}: {cause}", id.unwrap_or_default()),
+        }
+    }
+
+    fn on_change(&mut self, xid: u32, change: &Change<'_>, details: &Details<'_>) {
+        let relation = change.relation;
+        let job = self.queue.work.jobs.front_mut();
+        let Some(job) = job.filter(|job| job.oid == relation.oid && !job.scan.key.is_empty()) else {
+            return;
+        };
+        let (old, new) = match change.operation {
+            Operation::Insert { new } | Operation::Read { new } => (None, Some(new)),
+            Operation::Update { old, new } => (old.or(Some(new)), Some(new)),
+            Operation::Delete => (details.deleted, None),
+            Operation::Truncate => (None, None),
+        };
+        let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
+        let key: Option<Vec<usize>> = job.scan.key.iter().map(position).collect();
+        let row = key.and_then(|key| RowChange::new(xid, &key, old, new));
+        let (scan, uncommitted) = (&job.scan, &mut self.uncommitted.1);
+        let row = row.filter(|row| {
+            !uncommitted.as_ref().unwrap_or(scan).is_affected_by(row)
+                || uncommitted.get_or_insert_with(|| scan.clone()).on_change(row)
+        });
+        // Without the key, or with too many keys, a row could escape the cursor.
+        if row.is_none() {
+            if job.scan.rows > 0 {
+                info!(table = job.table, "the incremental snapshot starts over, because keys have changed");
+            }
+            job.scan.restart();
+            (self.uncommitted.1, self.is_dirty) = (None, true);
+        }
+        if let Some(active) = &mut self.active
+            && let Some(window) = &mut active.window
+        {
+            match row.filter(|_| active.plan.fits(relation)) {
+                Some(row) => window.on_change(row),
+                None => window.spoil(),
+            }
+        }
+    }
+}
+
+/// The stream, until a chunk is due.
+struct Observed<'a, 'c> {
+    reader: &'a mut SlotReader<'c>,
+    snapshots: &'a mut IncrementalSnapshots,
+}
+
+impl EventSource for Observed<'_, '_> {
+    fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        if self.snapshots.may_publish(&self.reader.source) {
+            return Ok(None);
+        }
+        let next = self.reader.next_event()?;
+        if let Some((event, details)) = &next {
+            self.snapshots.on_event(event, details);
+        }
+        Ok(next)
+    }
+
+    fn unfinished(&self) -> Unfinished {
+        self.reader.unfinished()
+    }
+
+    fn on_batch_enqueued(&mut self, batch: BatchEnd) {
+        self.reader.on_batch_enqueued(batch);
+    }
+
+    async fn with_keepalive<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        self.reader.with_keepalive(work).await
+    }
+}
+
+/// The rows of a chunk, which count as one transaction.
+struct ChunkRows<'a, 'c> {
+    reader: &'a mut SlotReader<'c>,
+    chunk: &'a mut Outgoing,
+}
+
+impl EventSource for ChunkRows<'_, '_> {
+    fn next_event(&mut self) -> Result<Option<(Event<'_>, Details<'_>)>, Failure> {
+        let chunk = &mut *self.chunk;
+        let Some(row) = chunk.rows.get(chunk.taken) else {
+            return Ok(None);
+        };
+        chunk.taken += 1;
+        let change = Change {
+            relation: &chunk.plan.relation,
+            operation: Operation::Read { new: row.as_tuple() },
+            lsn: chunk.lsn,
+            commit: None,
+        };
+        let details = Details {
+            previous_commit: Some(chunk.last_commit),
+            snapshot: Some(SnapshotRow { place: SnapshotPlace::Incremental, xid: 0 }),
+            ..Details::default()
+        };
+        Ok(Some((Event::Change(change), details)))
+    }
+
+    fn unfinished(&self) -> Unfinished {
+        Unfinished { is_open: true, ..self.reader.unfinished() }
+    }
+
+    async fn with_keepalive<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        self.reader.with_keepalive(work).await
+    }
+}

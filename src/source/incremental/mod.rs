@@ -1,0 +1,67 @@
+//! Incremental snapshots: a table is read in key order, in short transactions, while the stream goes on.
+//!
+//! [`ChunkReader`] runs the queries. What may be published is decided without I/O: a [`Window`] brings a
+//! chunk up to the stream's position, and a [`Scan`] knows what is left to read.
+
+#[cfg(test)]
+mod model;
+mod plan;
+mod reader;
+mod scan;
+mod tables;
+mod visibility;
+mod window;
+
+pub(crate) use plan::Plan;
+pub(crate) use reader::{Answer, ChunkReader, Command, is_transient};
+pub(crate) use scan::Scan;
+pub(crate) use tables::{CapturedTable, captured_tables};
+pub(crate) use visibility::StreamedXids;
+pub(crate) use window::{RowChange, Window};
+
+use crate::common::lsn::Lsn;
+use crate::postgres::row::{Cell, OwnedTuple, Tuple};
+use visibility::Visibility;
+
+/// The text of a row's key columns. Keys are only tested for equality here; Postgres alone orders them.
+pub(crate) type Key = Vec<String>;
+
+/// The rows that a chunk is read from.
+#[derive(Debug, Clone)]
+pub(crate) enum Range {
+    /// The first rows of the table.
+    Start,
+    /// The rows after a key, up to the table's last key at the start.
+    Between(Key, Key),
+    Keys(Vec<Key>),
+}
+
+/// The rows that one transaction has read.
+#[derive(Debug)]
+pub(crate) struct Chunk {
+    rows: Vec<OwnedTuple>,
+    extent: Extent,
+    visibility: Visibility,
+    /// Every transaction that it sees has committed before this LSN.
+    lsn: Lsn,
+}
+
+/// What a chunk stands for, besides its rows.
+#[derive(Debug)]
+enum Extent {
+    /// Rows follow after the first key, up to the second.
+    Until(Key, Key),
+    /// The rest of the table.
+    End,
+    /// These keys, also those without a row.
+    Keys(Vec<Key>),
+}
+
+/// `None` if a part of the key is NULL or was not sent.
+fn key_of(row: Tuple<'_>, positions: &[usize]) -> Option<Key> {
+    let text = |position: &usize| match row.cell(*position) {
+        Cell::Text(text) => Some(String::from_utf8_lossy(text).into_owned()),
+        Cell::Null | Cell::Unchanged => None,
+    };
+    positions.iter().map(text).collect()
+}

@@ -1,0 +1,300 @@
+//! A seeded model of a table, its stream and a snapshot. The topic, folded by key, must equal the table.
+
+use std::collections::BTreeMap;
+
+use super::visibility::{Sight, Visibility};
+use super::{Chunk, Extent, Key, Range, RowChange, Scan, Window};
+use crate::common::lsn::Lsn;
+use crate::postgres::row::{Cell, OwnedTuple};
+
+const KEYS: u32 = 24;
+
+/// A counter, and a TOAST value that is `None` for a placeholder.
+type Row = (u32, Option<u32>);
+type Table = BTreeMap<u32, Row>;
+
+/// A transaction with one change. Its LSN is its index in the log, plus one.
+#[derive(Clone, Copy)]
+struct Commit {
+    xid: u32,
+    old: Option<u32>,
+    new: Option<(u32, Row)>,
+    is_visible: bool,
+}
+
+impl Commit {
+    /// As a consumer does, which keeps the previous value for a placeholder.
+    fn apply(&self, table: &mut Table) {
+        let previous = self.old.and_then(|key| table.remove(&key));
+        match self.new {
+            Some((key, (n, toast))) => {
+                table.insert(key, (n, toast.or(previous.and_then(|row| row.1))));
+            }
+            None if self.old.is_none() => table.clear(),
+            None => {}
+        }
+    }
+
+    fn change(&self) -> RowChange {
+        RowChange {
+            xid: self.xid,
+            old: self.old.map(key),
+            new: self.new.map(|(id, row)| (key(id), tuple(id, row))),
+        }
+    }
+}
+
+fn key(id: u32) -> Key {
+    vec![id.to_string()]
+}
+
+fn id(key: &Key) -> u32 {
+    key[0].parse().unwrap()
+}
+
+fn tuple(id: u32, (n, toast): Row) -> OwnedTuple {
+    let texts = [Some(id), Some(n), toast].map(|it| it.map(|it| it.to_string()));
+    let cells = texts.iter().map(|text| match text {
+        Some(text) => Cell::Text(text.as_bytes()),
+        None => Cell::Unchanged,
+    });
+    OwnedTuple::from_cells(cells)
+}
+
+fn row(tuple: &OwnedTuple) -> (u32, Row) {
+    let [id, n, toast] = [0, 1, 2].map(|index| match tuple.as_tuple().cell(index) {
+        Cell::Text(text) => std::str::from_utf8(text).unwrap().parse().ok(),
+        _ => None,
+    });
+    (id.unwrap(), (n.unwrap(), toast))
+}
+
+/// What the model leaves out of the rule, to show that it needs each part.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Omit {
+    Nothing,
+    EarlierTransactions,
+    WaitForLsn,
+    Changes,
+    MovedRows,
+}
+
+struct World {
+    rng: fastrand::Rng,
+    omit: Omit,
+    is_standby: bool,
+    initial: Table,
+    log: Vec<Commit>,
+    next_xid: u32,
+    /// Transactions that have an id, and have not committed.
+    open: Vec<u32>,
+    streamed: usize,
+    topic: Table,
+    scan: Scan,
+    /// The window, the range, and how much of the log its chunk must see.
+    window: Option<(Window, Range, usize)>,
+    /// A chunk that is on its way to the window.
+    chunk: Option<Chunk>,
+}
+
+impl World {
+    fn new(seed: u64, omit: Omit) -> Self {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let ids = (0..KEYS).filter(|_| rng.u8(..3) > 0);
+        Self {
+            initial: ids.map(|id| (id, (0, Some(id)))).collect(),
+            is_standby: rng.u8(..3) == 0,
+            rng,
+            omit,
+            log: Vec::new(),
+            next_xid: u32::MAX - 40,
+            open: Vec::new(),
+            streamed: 0,
+            topic: Table::new(),
+            scan: Scan::default(),
+            window: None,
+            chunk: None,
+        }
+    }
+
+    fn table(&self, has: impl Fn(usize, &Commit) -> bool) -> Table {
+        let mut table = self.initial.clone();
+        let commits = self.log.iter().enumerate().filter(|(at, it)| has(*at, it));
+        commits.for_each(|(_, commit)| commit.apply(&mut table));
+        table
+    }
+
+    /// Key 0 is updated half of the time, and never moves.
+    fn write(&mut self) {
+        self.open.push(self.next_xid);
+        self.next_xid = self.next_xid.wrapping_add(1);
+        if self.open.len() < 3 {
+            return;
+        }
+        let (table, n) = (self.table(|_, _| true), self.log.len() as u32 + 100);
+        let (from, to) = (self.rng.u32(..KEYS) * self.rng.u32(..2), self.rng.u32(1..KEYS + 6));
+        let toast = Some(n).filter(|_| self.rng.u8(..8) == 0);
+        let (old, new) = match self.rng.u16(..400) {
+            0 => (None, None),
+            _ if !table.contains_key(&from) => (None, Some((from, (n, Some(n))))),
+            1..40 if from > 0 => (Some(from), None),
+            40..200 if from > 0 && !table.contains_key(&to) => (Some(from), Some((to, (n, toast)))),
+            _ => (Some(from), Some((from, (n, toast)))),
+        };
+        // A transaction holds its locks until it is visible.
+        let keys = [old, new.map(|it| it.0)];
+        let is_truncate = |keys: [Option<u32>; 2]| keys == [None, None];
+        let is_locked = self.log.iter().filter(|it| !it.is_visible).any(|it| {
+            let held = [it.old, it.new.map(|it| it.0)];
+            is_truncate(keys) || is_truncate(held) || held.iter().any(|it| it.is_some() && keys.contains(it))
+        });
+        let xid = self.open.swap_remove(self.rng.usize(..self.open.len()));
+        if !is_locked {
+            let is_visible = self.is_standby || self.rng.u8(..3) > 0;
+            self.log.push(Commit { xid, old, new, is_visible });
+        }
+    }
+
+    fn stream(&mut self) {
+        let Some(commit) = self.log.get(self.streamed) else {
+            return;
+        };
+        self.streamed += 1;
+        commit.apply(&mut self.topic);
+        let change = commit.change();
+        if self.scan.is_affected_by(&change) && self.omit != Omit::MovedRows {
+            assert!(self.scan.on_change(&change));
+        }
+        if let Some((window, ..)) = self.window.as_mut().filter(|_| self.omit != Omit::Changes) {
+            window.on_change(change);
+        }
+    }
+
+    fn visibility(&self) -> Visibility {
+        let hidden = self.log.iter().filter(|it| !it.is_visible).map(|it| it.xid);
+        let running = Vec::from_iter(hidden.chain(self.open.iter().copied()));
+        let age = |xid: &u32| self.next_xid.wrapping_sub(*xid);
+        // The id after the newest finished one.
+        let mut xmax = self.next_xid;
+        while running.contains(&xmax.wrapping_sub(1)) {
+            xmax = xmax.wrapping_sub(1);
+        }
+        Visibility {
+            xmin: running.iter().copied().max_by_key(age).unwrap_or(xmax),
+            xmax,
+            running: Some(running).filter(|_| !self.is_standby),
+        }
+    }
+
+    fn read(&self, range: &Range, must_see: usize, limit: usize) -> Option<Chunk> {
+        let visibility = self.visibility();
+        let is_hidden = |it: &Commit| visibility.of(it.xid) == Sight::Unseen;
+        if self.omit != Omit::EarlierTransactions && self.log[..must_see].iter().any(is_hidden) {
+            return None;
+        }
+        let mut table = self.table(|_, commit| commit.is_visible);
+        let mut last = table.keys().copied().max().unwrap_or(0);
+        match range {
+            Range::Start => {}
+            Range::Between(after, end) => {
+                last = id(end);
+                table.retain(|it, _| (id(after) + 1..=last).contains(it));
+            }
+            Range::Keys(keys) => table.retain(|id, _| keys.contains(&key(*id))),
+        }
+        let (extent, limit) = match (range, table.keys().nth(limit - 1)) {
+            (Range::Keys(keys), _) => (Extent::Keys(keys.clone()), usize::MAX),
+            (_, Some(after)) => (Extent::Until(key(*after), key(last)), limit),
+            (_, None) => (Extent::End, limit),
+        };
+        let rows = table.into_iter().take(limit);
+        Some(Chunk {
+            rows: rows.map(|(id, row)| tuple(id, row)).collect(),
+            extent,
+            visibility,
+            lsn: Lsn::new(self.log.len() as u64 + 1)?,
+        })
+    }
+
+    /// Takes the snapshot's next step. An error describes a row that is not the stream's newest.
+    fn snapshot(&mut self) -> Result<(), String> {
+        let Some((mut window, range, must_see)) = self.window.take() else {
+            let open = |range| (Window::open(vec![0]), range, self.streamed);
+            self.window = self.scan.next_range().map(open);
+            return Ok(());
+        };
+        let has_passed = |lsn: Lsn| self.streamed as u64 + 1 >= lsn.as_u64();
+        match (window.closes_at(), self.chunk.take()) {
+            (None, Some(chunk)) => window.on_chunk(chunk),
+            (None, None) => {
+                let limit = self.rng.usize(1..7);
+                self.chunk = self.read(&range, must_see, limit);
+            }
+            (Some(lsn), _) if has_passed(lsn) || self.omit == Omit::WaitForLsn => {
+                let current = self.table(|at, _| at < self.streamed);
+                for (id, row) in self.scan.advance(window).iter().flatten().map(row) {
+                    if current.get(&id) != Some(&row) {
+                        return Err(format!("{id}: {row:?} for {:?}", current.get(&id)));
+                    }
+                    self.topic.insert(id, row);
+                }
+                return Ok(());
+            }
+            (Some(_), _) => {}
+        }
+        self.window = Some((window, range, must_see));
+        Ok(())
+    }
+
+    /// The writers never pause, so the snapshot must complete under load.
+    fn run(mut self) -> Result<(), String> {
+        for _ in 0..5_000 {
+            match self.rng.u8(..100) {
+                0..25 => self.write(),
+                25..60 => self.stream(),
+                60..68 => self.log.iter_mut().for_each(|it| it.is_visible = true),
+                // A kill: only the scan is stored.
+                68 => {
+                    let stored = serde_json::to_string(&self.scan).unwrap();
+                    self.scan = serde_json::from_str(&stored).unwrap();
+                    (self.window, self.chunk) = (None, None);
+                }
+                _ => self.snapshot()?,
+            }
+            if self.scan.next_range().is_none() {
+                (0..self.log.len()).for_each(|_| self.stream());
+                let table = self.table(|_, _| true);
+                let difference = || format!("{:?} for {table:?}", self.topic);
+                return (self.topic == table).then_some(()).ok_or_else(difference);
+            }
+        }
+        Err("it does not complete".to_owned())
+    }
+}
+
+#[test]
+fn the_folded_topic_equals_the_table() {
+    for seed in 0..3_000 {
+        assert_eq!(World::new(seed, Omit::Nothing).run(), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn each_part_of_the_rule_is_needed() {
+    for omit in [Omit::EarlierTransactions, Omit::WaitForLsn, Omit::Changes, Omit::MovedRows] {
+        assert!((0..3_000).any(|seed| World::new(seed, omit).run().is_err()), "{omit:?}");
+    }
+}
+
+#[test]
+fn too_many_changes_or_moved_rows_are_not_kept() {
+    let (mut scan, mut window) = (Scan::default(), Window::open(vec![0]));
+    let moved = |id| {
+        let (old, new) = (Some(0), Some((id, (0, None))));
+        Commit { xid: 7, old, new, is_visible: true }.change()
+    };
+    assert!(!(1..10_000).all(|id| scan.on_change(&moved(id))));
+    (1..100_000).for_each(|id| window.on_change(moved(id)));
+    window.on_chunk(World::new(0, Omit::Nothing).read(&Range::Start, 0, 5).unwrap());
+    assert!(scan.advance(window).is_none());
+}

@@ -1,0 +1,230 @@
+//! The statements that read a table's chunks, for as long as its definition stays the same.
+
+use std::sync::Arc;
+
+use super::tables::{CapturedTable, usable_key};
+use super::{Key, Range};
+use crate::common::error::Failure;
+use crate::config::internal::{Database, SourceConnector};
+use crate::postgres::row::Column;
+use crate::postgres::{Session, identifier, literal};
+use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
+use crate::source::row::{Relation, TableFacts};
+use crate::source::snapshot::reject_row_security;
+
+/// No lock outlasts these, also if this process freezes. Row estimates may call for JIT, which takes longer
+/// than a chunk.
+const LIMITS: &str = "SET lock_timeout = '1s'; SET statement_timeout = '30s'; \
+    SET idle_in_transaction_session_timeout = '10s'; SET jit = off";
+
+pub(crate) struct Plan {
+    pub(crate) oid: u32,
+    /// The columns of the stream. Its OID is 0, so that it has a binding of its own: the stream may still
+    /// be at an older definition of the table.
+    pub(crate) relation: Arc<Relation>,
+    pub(crate) facts: TableFacts,
+    pub(crate) key: Vec<String>,
+    pub(crate) key_positions: Vec<usize>,
+    /// Changes with the table's OID, and with the types and collations of the key.
+    pub(crate) order: String,
+    pub(crate) is_standby: bool,
+    /// The transactions that were writing to the table after the plan was made.
+    pub(crate) writers: Vec<u32>,
+    pub(super) label: String,
+    pub(super) database: Database,
+    /// Prepares a session.
+    pub(super) settings: String,
+    /// Locks the table. It takes no snapshot, so the next statement sees the result of a rewrite.
+    pub(super) lock: String,
+    /// An SQL expression: whether the plan still applies.
+    pub(super) is_current: String,
+    /// The table, and a subquery for its wanted rows.
+    from: (String, String),
+}
+
+/// A column's name, type, type modifier and collation.
+type Attribute = (String, u32, i32, u32);
+
+/// An SQL expression for what a plan depends on: a JSON array of attributes, keys and publications.
+fn definition(oid: u32) -> String {
+    format!(
+        "json_build_array(ARRAY(SELECT json_build_array(attname, atttypid::bigint, atttypmod, \
+         attcollation::bigint) FROM pg_attribute WHERE attrelid = {oid} AND attnum > 0 AND NOT attisdropped \
+         ORDER BY attnum), concat((SELECT relreplident FROM pg_class WHERE oid = {oid}), \
+         ARRAY(SELECT (indexrelid, indisreplident) FROM pg_index WHERE indrelid = {oid} AND indisunique \
+         ORDER BY indexrelid), ARRAY(SELECT oid FROM pg_publication_rel WHERE prrelid = {oid} ORDER BY oid)))::text"
+    )
+}
+
+pub(super) fn gone() -> Failure {
+    Failure::config("the table was dropped, or is no longer selected and published")
+}
+
+impl Plan {
+    pub(super) async fn new(
+        session: &Session,
+        connector: &SourceConnector,
+        captured: &CapturedTable,
+        condition: Option<&str>,
+    ) -> Result<Self, Failure> {
+        const ATTEMPT: &str = "read the table's definition";
+        let (catalog, oid) = (Catalog::new(session), captured.oid);
+        // Read first, so that a change during the other queries leads to another plan.
+        let sql = format!("{LIMITS}; SELECT {}, pg_is_in_recovery()", definition(oid));
+        let row = session.row(ATTEMPT, &sql).await?;
+        let defined = row.get(0).unwrap_or_default();
+        let (attributes, _): (Vec<Attribute>, String) = serde_json::from_str(defined)
+            .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))?;
+        let publication = catalog.publication_of(connector).await?;
+        let mut tables = catalog.tables(&[oid]).await?;
+        tables.retain(|table| publication.sends(table));
+        let table = tables.first().ok_or_else(gone)?;
+        let index = usable_key(table, &publication).map_err(Failure::config)?;
+        verify_access(table, &connector.database.user)?;
+
+        let key = Vec::from_iter(index.key_columns().cloned());
+        let sent = publication.columns(table);
+        let sent = (attributes.iter()).filter(|it| sent.iter().any(|column| column.name == it.0));
+        let mut relation = relation(table, captured, sent);
+        let facts = catalog.facts(&relation).await?;
+        relation.oid = 0;
+        let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
+        let of_key = attributes.iter().filter(|it| key.contains(&it.0));
+        let filter = catalog.row_filters(&publication, &tables).await?.remove(&oid);
+        let only = if table.partitioned { "" } else { "ONLY " };
+        let from = format!("{only}{}", table.qualified());
+        // The line break ends a comment in the condition.
+        let wanted = format!(
+            "(SELECT * FROM {from} WHERE ({}) AND ({}\n)) wanted",
+            filter.as_deref().unwrap_or("true"),
+            condition.unwrap_or("true")
+        );
+        let search_path = search_path(session, oid, &index.name).await?;
+        Ok(Self {
+            oid,
+            facts,
+            key_positions: key.iter().filter_map(position).collect(),
+            order: of_key.fold(oid.to_string(), |all, it| format!("{all} {}/{}/{}", it.1, it.2, it.3)),
+            is_standby: row.get(1) == Some("t"),
+            label: table.label(),
+            database: connector.database.clone(),
+            settings: format!("{LIMITS}; SET row_security = {}{search_path}", table.row_security),
+            lock: format!("LOCK TABLE {from} IN ACCESS SHARE MODE"),
+            is_current: format!(
+                "to_regclass({})::oid = {oid} AND {} = {}",
+                literal(&table.qualified()),
+                definition(oid),
+                literal(defined)
+            ),
+            from: (from, wanted),
+            writers: catalog.json("look for the table's writers", &writers(oid)).await?,
+            relation: Arc::new(relation),
+            key,
+        })
+    }
+
+    /// Whether the stream's rows of `relation` have the same cells as a chunk's.
+    pub(crate) fn fits(&self, relation: &Relation) -> bool {
+        fn layout(it: &Column) -> (&str, u32, i32) {
+            (&it.name, it.type_oid, it.type_modifier)
+        }
+        (relation.columns.iter().map(layout)).eq(self.relation.columns.iter().map(layout))
+    }
+
+    fn key_list(&self, suffix: &str) -> String {
+        let names = self.key.iter().map(|name| identifier(name) + suffix);
+        Vec::from_iter(names).join(", ")
+    }
+
+    pub(super) fn select_last_key(&self) -> String {
+        let (key, order) = (self.key_list(""), self.key_list(" DESC"));
+        format!("SELECT {key} FROM {} ORDER BY {order} LIMIT 1", self.from.0)
+    }
+
+    /// The literals have no type, so that they take the type and collation of their columns.
+    pub(super) fn select(&self, range: &Range, limit: usize) -> String {
+        let row = |key: &Key| Vec::from_iter(key.iter().map(|part| literal(part))).join(", ");
+        let key = self.key_list("");
+        let condition = match range {
+            Range::Start => "true".to_owned(),
+            Range::Between(after, last) => {
+                format!("({key}) > ({}) AND ({key}) <= ({})", row(after), row(last))
+            }
+            Range::Keys(keys) => {
+                let rows = Vec::from_iter(keys.iter().map(row));
+                format!("({key}) IN (({}))", rows.join("), ("))
+            }
+        };
+        let columns = self.relation.columns.iter().map(|it| identifier(&it.name));
+        format!(
+            "SELECT {} FROM {} WHERE {condition} ORDER BY {key} LIMIT {limit}",
+            Vec::from_iter(columns).join(", "),
+            self.from.1
+        )
+    }
+}
+
+fn relation<'a>(
+    table: &Table,
+    captured: &CapturedTable,
+    sent: impl Iterator<Item = &'a Attribute>,
+) -> Relation {
+    let columns = sent.map(|(name, type_oid, type_modifier, _)| Column {
+        name: name.clone(),
+        key: table.is_in_identity(table.identity, name),
+        type_oid: *type_oid,
+        type_modifier: *type_modifier,
+    });
+    Relation {
+        oid: table.oid,
+        schema: captured.name.0.clone(),
+        table: captured.name.1.clone(),
+        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
+        columns: columns.collect(),
+    }
+}
+
+/// A new table often gets its grants later, so the snapshot waits for them.
+fn verify_access(table: &Table, user: &str) -> Result<(), Failure> {
+    if !table.may_select {
+        let grant = table.grant_statements(user);
+        return Err(Failure::config(format!("the table cannot be read; run {grant}")).about_access());
+    }
+    reject_row_security(std::slice::from_ref(table), user).map_err(Failure::about_access)
+}
+
+/// A statement that makes the operators of the index visible, if it needs one. Otherwise `>` would compare
+/// a `citext` key as text, while `ORDER BY` uses its own order.
+async fn search_path(session: &Session, oid: u32, index: &str) -> Result<String, Failure> {
+    let sql = format!(
+        "SELECT DISTINCT jsonb_build_array(nspname, has_schema_privilege(n.oid, 'USAGE')) FROM pg_index \
+         JOIN pg_class c ON c.oid = indexrelid JOIN pg_opclass o ON o.oid = ANY (indclass::oid[]) \
+         JOIN pg_namespace n ON n.oid = opcnamespace \
+         WHERE indrelid = {oid} AND relname = {} AND nspname <> ALL (current_schemas(true))",
+        literal(index)
+    );
+    let schemas: Vec<(String, bool)> = (Catalog::new(session).json("look for the key's operators", &sql)).await?;
+    let statements = schemas.iter().map(|(schema, is_usable)| {
+        let schema = identifier(schema);
+        let text = format!("the key's operators need USAGE on schema {schema}");
+        is_usable.then_some(()).ok_or_else(|| Failure::config(text).about_access())?;
+        Ok(format!(
+            "; SELECT set_config('search_path', concat_ws(', ', nullif(current_setting('search_path'), ''), {}), false)",
+            literal(&schema)
+        ))
+    });
+    statements.collect()
+}
+
+/// A transaction holds its locks until queries see it. Its oldest id is the top-level one.
+fn writers(oid: u32) -> String {
+    format!(
+        "WITH locks AS (SELECT * FROM pg_locks WHERE granted) \
+         SELECT (array_agg(transactionid::text ORDER BY age(transactionid) DESC))[1] FROM locks \
+         WHERE locktype = 'transactionid' AND mode = 'ExclusiveLock' AND virtualtransaction IN (\
+         SELECT virtualtransaction FROM locks WHERE mode IN ('RowExclusiveLock', 'AccessExclusiveLock') \
+         AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+         AND relation IN ({})) GROUP BY virtualtransaction",
+        with_descendants(&oid_array([oid]))
+    )
+}

@@ -1,0 +1,288 @@
+//! Runs the queries of incremental snapshots, one command at a time. Each chunk is a short read-only
+//! transaction.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::plan::{Plan, gone};
+use super::tables::{CapturedTable, captured_tables};
+use super::visibility::{Sight, Visibility};
+use super::{Chunk, Extent, Key, Range, key_of};
+use crate::common::error::{Class, Failure};
+use crate::common::lsn::Lsn;
+use crate::config::internal::SourceConnector;
+use crate::postgres::protocol::parse_data_row;
+use crate::postgres::row::{OwnedTuple, Span, Tuple};
+use crate::postgres::{Connection, Doing, Purpose, TextRow, number, sqlstate};
+use crate::source::SessionFactory;
+use crate::source::replication::first;
+
+/// A chunk ends with the row that reaches this size.
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// The size of a table's first chunk, after which the size of its rows is known.
+const FIRST_ROWS: usize = 16;
+
+/// How long one command waits for a transaction to become visible.
+const VISIBILITY_WAIT: Duration = Duration::from_secs(1);
+
+/// The connection is closed after this time without a command.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// `age` counts from the next id. A snapshot's `xmax` only follows the newest finished transaction.
+const NEXT_XID: &str = "SELECT (x + age((x % 4294967296)::text::xid)) % 4294967296 \
+    FROM txid_snapshot_xmax(txid_current_snapshot()) x";
+
+/// The end of the last WAL record. At the start of a page, the insert LSN lies behind the page's header,
+/// where the stream of an idle server never arrives.
+const WAL_END: &str = "CASE WHEN NOT pg_is_in_recovery() THEN (SELECT CASE \
+    WHEN at % pg_size_bytes(current_setting('wal_segment_size')) = 40 THEN at - 40 \
+    WHEN at % current_setting('wal_block_size')::int = 24 THEN at - 24 ELSE at END \
+    FROM pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0') at) END";
+
+pub(crate) enum Command {
+    List,
+    /// For a table of the last list, by its name or else its OID.
+    Plan {
+        table: (String, u32),
+        condition: Option<String>,
+    },
+    /// The chunk must see the transactions `must_see`.
+    Read {
+        plan: Arc<Plan>,
+        range: Range,
+        must_see: Vec<u32>,
+    },
+}
+
+pub(crate) enum Answer {
+    /// The tables, and a transaction id that was unassigned after they were listed.
+    Tables(Vec<CapturedTable>, u32),
+    Plan(Arc<Plan>),
+    Chunk(Chunk),
+    /// The table's definition has changed.
+    Outdated,
+}
+
+/// Whether a command may succeed later without another request: the connection, a lock, a timeout or a
+/// privilege was in its way.
+pub(crate) fn is_transient(failure: &Failure) -> bool {
+    const CODES: [&str; 9] = ["08", "25P03", "28", "40", "42501", "53", "55P03", "57", "58"];
+    match sqlstate(failure) {
+        Some(code) => CODES.iter().any(|prefix| code.starts_with(prefix)),
+        None => failure.class() == Class::Retriable || failure.is_about_access(),
+    }
+}
+
+pub(crate) struct ChunkReader {
+    sessions: SessionFactory,
+    connector: Arc<SourceConnector>,
+    max_rows: usize,
+    tables: Vec<CapturedTable>,
+    connection: Option<Connection>,
+    /// The most rows of the next chunk.
+    limit: usize,
+    /// The last snapshot, and the end of the WAL after it was first taken.
+    last_snapshot: Option<(String, u64)>,
+}
+
+impl ChunkReader {
+    pub(crate) fn new(sessions: SessionFactory, connector: Arc<SourceConnector>, max_rows: usize) -> Self {
+        Self {
+            sessions,
+            connector,
+            max_rows,
+            tables: Vec::new(),
+            connection: None,
+            limit: 1,
+            last_snapshot: None,
+        }
+    }
+
+    /// Answers each command, until a channel is closed.
+    pub(crate) async fn serve(
+        mut self,
+        mut commands: UnboundedReceiver<Command>,
+        answers: UnboundedSender<Result<Answer, Failure>>,
+    ) {
+        loop {
+            let answer = match timeout(IDLE_TIMEOUT, commands.recv()).await {
+                Ok(Some(command)) => self.run(command).await,
+                Ok(None) => return,
+                Err(_) => {
+                    self.disconnect().await;
+                    continue;
+                }
+            };
+            if !matches!(answer, Ok(Answer::Chunk(_) | Answer::Tables(..))) {
+                self.disconnect().await;
+            }
+            if answers.send(answer).is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn disconnect(&mut self) {
+        if let Some(connection) = self.connection.take() {
+            connection.terminate().await;
+        }
+    }
+
+    async fn run(&mut self, command: Command) -> Result<Answer, Failure> {
+        match command {
+            Command::List => {
+                let (session, connector) = self.sessions.connect(&self.connector, "snapshot catalog").await?;
+                self.tables = captured_tables(&session, &connector).await?;
+                let next_xid = session.number("read the next transaction id", NEXT_XID).await?;
+                Ok(Answer::Tables(self.tables.clone(), next_xid))
+            }
+            Command::Plan { table, condition } => {
+                let by_name = self.tables.iter().find(|it| it.label == table.0);
+                let table = by_name.or_else(|| self.tables.iter().find(|it| it.oid == table.1));
+                let table = table.ok_or_else(gone)?;
+                let (session, connector) = self.sessions.connect(&self.connector, "snapshot catalog").await?;
+                let plan = Plan::new(&session, &connector, table, condition.as_deref()).await?;
+                self.limit = FIRST_ROWS.min(self.max_rows);
+                Ok(Answer::Plan(Arc::new(plan)))
+            }
+            Command::Read { plan, range, must_see } => self.read(&plan, range, &must_see).await,
+        }
+    }
+
+    async fn connect(&mut self, plan: &Plan) -> Result<&mut Connection, Failure> {
+        if let Some(connection) = self.connection.take() {
+            return Ok(self.connection.insert(connection));
+        }
+        let mut connection = Connection::open(&plan.database, Purpose::Snapshot).await?;
+        connection.buffer.disable_delay();
+        for statement in plan.database.initial_statements.iter().chain([&plan.settings]) {
+            (connection.query("configure the session", Doing::Anything, statement)).await?;
+        }
+        Ok(self.connection.insert(connection))
+    }
+
+    async fn query(&mut self, plan: &Plan, sql: &str) -> Result<Vec<TextRow>, Failure> {
+        let attempt = format!("read {}", plan.label);
+        self.connect(plan).await?.query(&attempt, Doing::Anything, sql).await
+    }
+
+    /// Begins a transaction that sees `must_see`. Returns its snapshot and, on a primary, the end of the WAL;
+    /// `None` if the plan is outdated.
+    async fn begin(
+        &mut self,
+        plan: &Plan,
+        must_see: &[u32],
+    ) -> Result<Option<(Visibility, Option<u64>)>, Failure> {
+        let sql = format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {}; SELECT txid_current_snapshot(), {WAL_END}, {}",
+            plan.lock, plan.is_current
+        );
+        let began = Instant::now();
+        loop {
+            let rows = match self.query(plan, &sql).await {
+                // The table or its schema has been renamed or dropped.
+                Err(failure) if matches!(sqlstate(&failure), Some("42P01" | "3F000")) => return Ok(None),
+                rows => rows?,
+            };
+            let (snapshot, end) = (first(&rows, 0).unwrap_or_default(), first(&rows, 1));
+            if first(&rows, 2) != Some("t") || end.is_none() != plan.is_standby {
+                return Ok(None);
+            }
+            let visibility = Visibility::parse(snapshot, plan.is_standby)
+                .ok_or_else(|| Failure::internal("the server has printed an invalid snapshot"))?;
+            let Some(hidden) = must_see.iter().find(|xid| visibility.of(**xid) != Sight::Seen) else {
+                let end = end.map(|end| self.wal_end(snapshot, end)).transpose()?;
+                return Ok(Some((visibility, end)));
+            };
+            self.query(plan, "COMMIT").await?;
+            if began.elapsed() > VISIBILITY_WAIT {
+                return Err(Failure::retriable(format!(
+                    "transaction {hidden} must end first; it is open, or waits for a synchronous standby"
+                )));
+            }
+            sleep(began.elapsed() / 4).await;
+        }
+    }
+
+    /// Equal snapshots see the same commits, so the older LSN serves both. On an idle server the newer one
+    /// may not be flushed for seconds, because reading a table can write WAL.
+    fn wal_end(&mut self, snapshot: &str, end: &str) -> Result<u64, Failure> {
+        let end = number("read the end of the WAL", end)?;
+        self.last_snapshot.take_if(|(last, _)| last != snapshot);
+        Ok(self.last_snapshot.get_or_insert((snapshot.to_owned(), end)).1)
+    }
+
+    async fn read(&mut self, plan: &Plan, mut range: Range, must_see: &[u32]) -> Result<Answer, Failure> {
+        #[cfg(feature = "sabotage")]
+        let must_see = if crate::common::sabotage::is("trust-stream") { &[] } else { must_see };
+        let Some((visibility, end)) = self.begin(plan, must_see).await? else {
+            return Ok(Answer::Outdated);
+        };
+        let limit = self.limit;
+        let last: Option<Key> = match &mut range {
+            Range::Start => {
+                let row = self.query(plan, &plan.select_last_key()).await?.pop();
+                row.and_then(|row| row.into_iter().collect())
+            }
+            Range::Between(_, last) => Some(last.clone()),
+            Range::Keys(keys) => {
+                keys.truncate(limit);
+                None
+            }
+        };
+        let (rows, bytes) = self.fetch(plan, &plan.select(&range, limit)).await?;
+        let is_cut = bytes >= CHUNK_BYTES;
+        // Half of the size, so that few chunks are cut.
+        self.limit = (rows.len() * (CHUNK_BYTES / 2)).checked_div(bytes).unwrap_or(limit);
+        self.limit = self.limit.clamp(1, self.max_rows.min(limit.saturating_mul(8)));
+        let after = rows.last().and_then(|row| key_of(row.as_tuple(), &plan.key_positions));
+        let extent = match (range, after.zip(last)) {
+            (Range::Keys(keys), _) => Extent::Keys(if is_cut { Vec::new() } else { keys }),
+            _ if !is_cut && rows.len() < limit => Extent::End,
+            (_, Some((after, last))) => Extent::Until(after, last),
+            (_, None) => return Err(Failure::config("a row has no key")),
+        };
+        let lsn = match end.and_then(Lsn::new) {
+            Some(lsn) => lsn,
+            None => {
+                let replayed = self.query(plan, "SELECT pg_last_wal_replay_lsn()").await?;
+                number("read the replay LSN", first(&replayed, 0).unwrap_or_default())?
+            }
+        };
+        Ok(Answer::Chunk(Chunk { rows, extent, visibility, lsn }))
+    }
+
+    /// Runs one statement, and ends the transaction. Returns the rows up to [`CHUNK_BYTES`], and their size.
+    async fn fetch(&mut self, plan: &Plan, sql: &str) -> Result<(Vec<OwnedTuple>, usize), Failure> {
+        let attempt = format!("read {}", plan.label);
+        let connection = self.connect(plan).await?;
+        connection.send_one_statement(sql).await?;
+        let (mut rows, mut bytes, mut spans) = (Vec::new(), 0, Vec::new());
+        while bytes < CHUNK_BYTES {
+            let frame = connection.frame().await?;
+            match frame.tag {
+                b'D' => {
+                    let (body, mut row) = (connection.buffer.bytes(frame.body), OwnedTuple::default());
+                    spans.clear();
+                    parse_data_row(body, &mut spans).map_err(|it| Failure::internal(&*attempt).caused_by(it))?;
+                    row.copy_from(Tuple::new(body, &spans));
+                    bytes += body.len() + spans.len() * size_of::<Span>() + size_of::<OwnedTuple>();
+                    rows.push(row);
+                }
+                b'E' => return Err(connection.error(&frame)?.into_failure(&attempt, Doing::Anything)),
+                b'Z' => {
+                    connection.query(&attempt, Doing::Anything, "COMMIT").await?;
+                    return Ok((rows, bytes));
+                }
+                _ => {}
+            }
+        }
+        // The remaining rows may be gigabytes.
+        self.connection = None;
+        Ok((rows, bytes))
+    }
+}

@@ -1,0 +1,104 @@
+//! What is left to read of a table.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::window::{RowChange, Window};
+use super::{Extent, Key, Range};
+use crate::postgres::row::OwnedTuple;
+
+/// The keys to read again are stored in each offset. Beyond this size, the scan starts over instead.
+const MAX_MOVED_BYTES: usize = 64 << 10;
+
+/// The progress through a table, as of a position between two streamed transactions.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Scan {
+    /// The key columns; empty until the table has been looked at.
+    pub(crate) key: Vec<String>,
+    /// See [`Plan::order`](super::Plan::order).
+    order: String,
+    /// The last key that was read, and the table's last key at the start. Later rows are streamed.
+    cursor: Option<(Key, Key)>,
+    has_reached_end: bool,
+    /// Keys that rows have moved to without their TOAST values. The cursor may have passed them.
+    moved: BTreeSet<Key>,
+    /// The last chunk was read by cursor, so that it is the turn of `moved`.
+    was_by_cursor: bool,
+    pub(crate) rows: u64,
+}
+
+impl Scan {
+    /// Starts over if the cursor belongs to another key or order. Returns whether it was kept.
+    pub(crate) fn use_key(&mut self, key: &[String], order: &str) -> bool {
+        let is_same = self.key == key && self.order == order;
+        if !is_same {
+            (self.key, self.order) = (key.to_vec(), order.to_owned());
+            self.restart();
+        }
+        is_same
+    }
+
+    /// An open window must be spoiled, too.
+    pub(crate) fn restart(&mut self) {
+        *self = Self {
+            key: std::mem::take(&mut self.key),
+            order: std::mem::take(&mut self.order),
+            ..Self::default()
+        };
+    }
+
+    /// What to read next; `None` once the table is complete.
+    pub(crate) fn next_range(&self) -> Option<Range> {
+        match self.cursor.clone() {
+            _ if !self.moved.is_empty() && (self.was_by_cursor || self.has_reached_end) => {
+                Some(Range::Keys(self.moved.iter().cloned().collect()))
+            }
+            _ if self.has_reached_end => None,
+            Some((after, last)) => Some(Range::Between(after, last)),
+            None => Some(Range::Start),
+        }
+    }
+
+    /// Whether [`Scan::on_change`] has anything to do.
+    pub(crate) fn is_affected_by(&self, change: &RowChange) -> bool {
+        change.left().is_some_and(|key| self.moved.contains(key))
+            || (!self.has_reached_end && change.incomplete_arrival().is_some())
+    }
+
+    /// Follows a row that may escape the cursor. After the end, all other rows are in Kafka, so nothing is
+    /// added and the scan completes. Returns `false` if the scan must restart.
+    #[must_use]
+    pub(crate) fn on_change(&mut self, change: &RowChange) -> bool {
+        let was_moved = change.left().is_some_and(|key| self.moved.remove(key));
+        let is_unread = was_moved || !self.has_reached_end;
+        let Some(key) = change.incomplete_arrival().filter(|_| is_unread) else {
+            return true;
+        };
+        self.moved.insert(key.clone());
+        let parts = self.moved.iter().flatten();
+        self.moved.len() == 1 || parts.map(|part| part.len() + 16).sum::<usize>() <= MAX_MOVED_BYTES
+    }
+
+    /// Closes a window between two transactions, after the stream has passed its LSN. Returns the rows to
+    /// publish before any further change; `None` if they must be read again.
+    pub(crate) fn advance(&mut self, window: Window) -> Option<Vec<OwnedTuple>> {
+        let (mut chunk, key) = window.close()?;
+        if !self.moved.is_empty() {
+            chunk.build_index(&key);
+            for key in chunk.settled_keys() {
+                self.moved.remove(key);
+            }
+        }
+        self.was_by_cursor = !matches!(chunk.extent, Extent::Keys(_));
+        match chunk.extent {
+            Extent::Until(after, last) => self.cursor = Some((after, last)),
+            Extent::End => (self.cursor, self.has_reached_end) = (None, true),
+            Extent::Keys(_) => {}
+        }
+        let rows = Vec::from_iter(chunk.slots.into_iter().filter_map(|slot| slot.row));
+        self.rows += rows.len() as u64;
+        Some(rows)
+    }
+}

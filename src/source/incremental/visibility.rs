@@ -1,0 +1,145 @@
+//! Which streamed transactions a query has seen.
+//!
+//! Postgres streams a commit as soon as it is flushed, but queries see it only later: with a synchronous
+//! standby, once that has confirmed it. All ids have the stream's 32 bits, and are those of top-level
+//! transactions.
+
+use std::collections::VecDeque;
+
+/// How many streamed transactions are remembered.
+const REMEMBERED: usize = 16_384;
+
+/// The order of transaction ids, which wrap around.
+fn precedes(earlier: u32, later: u32) -> bool {
+    earlier.wrapping_sub(later).cast_signed() < 0
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sight {
+    Seen,
+    Unseen,
+    Unknown,
+}
+
+/// The snapshot of a transaction.
+#[derive(Debug, Clone)]
+pub(super) struct Visibility {
+    pub(super) xmin: u32,
+    pub(super) xmax: u32,
+    /// `None` on a standby, which prints its snapshots without the running transactions.
+    pub(super) running: Option<Vec<u32>>,
+}
+
+impl Visibility {
+    /// Parses `xmin:xmax:xip,…`.
+    pub(super) fn parse(text: &str, is_standby: bool) -> Option<Self> {
+        let xid = |text: &str| text.parse::<u64>().ok().map(|xid| xid as u32);
+        let mut parts = text.split(':');
+        let (xmin, xmax) = (xid(parts.next()?)?, xid(parts.next()?)?);
+        let running = parts.next()?.split_terminator(',').map(xid);
+        let running = Some(running.collect::<Option<_>>()?).filter(|_| !is_standby);
+        Some(Self {
+            xmin,
+            xmax,
+            running,
+        })
+    }
+
+    /// For a transaction that has committed by now.
+    pub(super) fn of(&self, xid: u32) -> Sight {
+        match &self.running {
+            _ if precedes(xid, self.xmin) => Sight::Seen,
+            _ if !precedes(xid, self.xmax) => Sight::Unseen,
+            Some(running) if running.contains(&xid) => Sight::Unseen,
+            Some(_) => Sight::Seen,
+            None => Sight::Unknown,
+        }
+    }
+}
+
+/// The latest transactions of the stream, numbered in order.
+#[derive(Debug, Default)]
+pub(crate) struct StreamedXids {
+    latest: VecDeque<u32>,
+    forgotten: u64,
+    /// Nothing is known of earlier ids. `None` if that applies to all.
+    floor: Option<u32>,
+}
+
+impl StreamedXids {
+    /// Call this with each change.
+    pub(crate) fn add(&mut self, xid: u32) {
+        if self.latest.back() == Some(&xid) {
+            return;
+        }
+        if self.latest.len() == REMEMBERED
+            && let Some(oldest) = self.latest.pop_front()
+        {
+            self.forgotten += 1;
+            self.floor.take_if(|floor| !precedes(oldest, *floor));
+            self.floor.get_or_insert(oldest.wrapping_add(1));
+        }
+        self.latest.push_back(xid);
+    }
+
+    /// Declares that a transaction before `next_xid` may have been streamed by another process, or may have
+    /// changed a table before that was published.
+    pub(crate) fn distrust_before(&mut self, next_xid: u32) {
+        self.floor.take_if(|floor| precedes(*floor, next_xid));
+        self.floor.get_or_insert(next_xid);
+    }
+
+    /// The id before which nothing is known.
+    pub(crate) fn floor(&self) -> Option<u32> {
+        self.floor
+    }
+
+    /// Whether all changes of a running transaction are certain to follow in this stream.
+    pub(crate) fn is_ahead(&self, xid: u32) -> bool {
+        self.floor.is_some_and(|floor| !precedes(xid, floor)) && !self.latest.contains(&xid)
+    }
+
+    /// The number of the next transaction.
+    pub(crate) fn end(&self) -> u64 {
+        self.forgotten + self.latest.len() as u64
+    }
+
+    /// The transactions from this number on; `None` if some are forgotten.
+    pub(crate) fn since(&self, number: u64) -> Option<Vec<u32>> {
+        let skipped = usize::try_from(number.checked_sub(self.forgotten)?).ok()?;
+        Some(self.latest.range(skipped..).copied().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Sight::{Seen, Unknown, Unseen};
+    use super::*;
+
+    #[test]
+    fn a_snapshot_of_a_later_epoch_is_compared_with_32_bits() {
+        let wrap = 3_u64 << 32;
+        let text = format!("{}:{}:{},{}", wrap - 5, wrap + 9, wrap - 5, wrap + 4);
+        let xids = [u32::MAX - 5, u32::MAX - 4, u32::MAX, 4, 8, 9];
+        let sights = |is_standby| xids.map(|it| Visibility::parse(&text, is_standby).unwrap().of(it));
+        assert_eq!(sights(false), [Seen, Unseen, Seen, Unseen, Seen, Unseen]);
+        assert_eq!(sights(true), [Seen, Unknown, Unknown, Unknown, Unknown, Unseen]);
+        assert!(Visibility::parse("7:7:", false).is_some());
+        assert!(Visibility::parse("7:7", false).is_none());
+    }
+
+    #[test]
+    fn a_forgotten_transaction_is_never_taken_for_one_that_is_ahead() {
+        let mut streamed = StreamedXids::default();
+        assert!(!streamed.is_ahead(100));
+        streamed.distrust_before(100);
+        streamed.add(102);
+        let ahead = |streamed: &StreamedXids| [99, 101, 102, 103].map(|it| streamed.is_ahead(it));
+        assert_eq!(ahead(&streamed), [false, true, false, true]);
+        assert_eq!(streamed.since(0), Some(vec![102]));
+        (200..).take(REMEMBERED).for_each(|xid| streamed.add(xid));
+        assert_eq!(ahead(&streamed), [false, false, false, true]);
+        assert_eq!(streamed.since(0), None);
+        assert_eq!(streamed.since(streamed.end()), Some(Vec::new()));
+    }
+}

@@ -1,0 +1,57 @@
+//! Passes a request for incremental snapshots to the connector's stream.
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::{Herder, PATIENCE, Refusal};
+use crate::config::SnapshotRequest;
+use crate::config::internal::Connector;
+use crate::observability::SnapshotReceipt;
+
+impl Herder {
+    /// The worker that runs the connector, if that is another one of the cluster.
+    pub(crate) fn other_worker(&self, name: &str) -> Result<Option<String>, Refusal> {
+        let status = self.status(name)?;
+        let task = status.tasks.first().map(|task| &task.standing);
+        let worker = &task.unwrap_or(&status.connector).worker_id;
+        let is_here = worker == self.worker_id() || self.observability().snapshot_calls(name).is_some();
+        Ok((!is_here).then(|| worker.clone()))
+    }
+
+    /// Returns once the request is stored with the offset. `by` is who asks, for the log.
+    pub(crate) async fn snapshot(
+        &self,
+        name: &str,
+        request: SnapshotRequest,
+        by: String,
+    ) -> Result<SnapshotReceipt, Refusal> {
+        let Some(calls) = self.observability().snapshot_calls(name) else {
+            return Err(match self.connector(name).await?.1 {
+                Connector::Source(source) if source.change_events.is_some() => Refusal::Exists(
+                    "this process does not stream the connector: it is a standby, or the connector is \
+                     starting, stopped or has failed; ask the active process once it streams"
+                        .to_owned(),
+                ),
+                _ => Refusal::Invalid("incremental snapshots need a source with change.events=true".to_owned()),
+            });
+        };
+        let (is_stop, tables) = (request.is_stop, request.tables.join(","));
+        tracing::info!(connector = name, by, tables, is_stop, "snapshot request");
+        let (reply, receipt) = oneshot::channel();
+        let stored = timeout(PATIENCE, async {
+            calls.send((request, reply)).await.ok()?;
+            receipt.await.ok()
+        });
+        let receipt = stored.await.ok().flatten().ok_or_else(|| {
+            let text = "the connector has not stored the request, which may still take effect; check its status";
+            Refusal::Starting(text.to_owned())
+        })?;
+        match () {
+            () if is_stop || !receipt.tables.is_empty() => Ok(receipt),
+            () if receipt.refused.is_empty() => Err(Refusal::Invalid(format!(
+                "no table that the connector selects and its publication contains matches {tables}"
+            ))),
+            () => Err(Refusal::Invalid(format!("refused {}", receipt.refused.join("; ")))),
+        }
+    }
+}
