@@ -56,7 +56,7 @@ fn main() {
         return support::cleanup::finish();
     }
     let stage = backlog::Stage::open(&options);
-    if !options.only(&["recovery", "counts", "verify", "changes"])
+    if !options.only(&["recovery", "counts", "verify", "changes", "incremental"])
         && !cluster::has_own_brokers(&options)
     {
         bare::warm_up(&stage, options.warm_up);
@@ -84,6 +84,9 @@ fn main() {
     }
     if options.part("changes") {
         cluster::measure_changes(&stage, &options);
+    }
+    if options.part("incremental") {
+        cluster::measure_incremental(&stage, &options);
     }
     if options.part("marking") {
         marking::measure(&stage, &options);

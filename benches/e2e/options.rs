@@ -13,6 +13,7 @@ const PARTS: &[&str] = &[
     "bulk",
     "cluster",
     "changes",
+    "incremental",
     "chart",
     "marking",
     "verify",

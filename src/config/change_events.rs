@@ -38,7 +38,11 @@ impl ChangeEvents {
     }
 
     /// Adds the signal table to `tables`.
-    pub(super) fn read(settings: &Settings, tables: &mut TableFilter, findings: &mut Findings) -> Option<Self> {
+    pub(super) fn read(
+        settings: &Settings,
+        tables: &mut TableFilter,
+        findings: &mut Findings,
+    ) -> Option<Self> {
         let view = settings.view("", &CONNECTOR);
         if !Self::is_enabled(settings) {
             replica_identity::reject(&view, findings);
@@ -67,7 +71,10 @@ fn reject_for_outbox(view: &View<'_>, findings: &mut Findings) {
             SNAPSHOT_TABLES,
             "use snapshot.select.statement.overrides with a statement that returns nothing",
         ),
-        (SIGNAL_TABLE, "an outbox has no incremental snapshots; remove it"),
+        (
+            SIGNAL_TABLE,
+            "an outbox has no incremental snapshots; remove it",
+        ),
     ] {
         if view.optional(name).is_some() {
             let text = format!("is not supported without change.events=true: {remedy}");

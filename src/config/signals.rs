@@ -20,9 +20,16 @@ pub(crate) struct SignalTable {
 
 impl SignalTable {
     /// Also makes `filter` take the table, so that it is published and streamed.
-    pub(super) fn read(view: &View<'_>, filter: &mut TableFilter, findings: &mut Findings) -> Option<Self> {
+    pub(super) fn read(
+        view: &View<'_>,
+        filter: &mut TableFilter,
+        findings: &mut Findings,
+    ) -> Option<Self> {
         let name = view.optional(SIGNAL_TABLE)?.replace('"', "");
-        let Some((schema, table)) = name.split_once('.').filter(|it| !it.0.is_empty() && !it.1.is_empty()) else {
+        let Some((schema, table)) = name
+            .split_once('.')
+            .filter(|it| !it.0.is_empty() && !it.1.is_empty())
+        else {
             view.problem(SIGNAL_TABLE, "must be schema.table", findings);
             return None;
         };
@@ -76,12 +83,21 @@ pub(crate) struct SnapshotRequest {
 
 impl SnapshotRequest {
     /// Stopping without tables means all of them.
-    pub(crate) fn new(is_stop: bool, mut tables: Vec<String>, condition: Option<String>) -> Result<Self, String> {
+    pub(crate) fn new(
+        is_stop: bool,
+        mut tables: Vec<String>,
+        condition: Option<String>,
+    ) -> Result<Self, String> {
         if tables.is_empty() && is_stop {
             tables.push(".*".to_owned());
         }
         let conditions = Vec::from_iter(condition.map(|sql| (".*".to_owned(), sql)));
-        Self { is_stop, tables, conditions }.validated()
+        Self {
+            is_stop,
+            tables,
+            conditions,
+        }
+        .validated()
     }
 
     /// The bytes of its texts.
@@ -95,8 +111,13 @@ impl SnapshotRequest {
             return Err("it names no table".to_owned());
         }
         self.conditions.retain(|(_, sql)| !sql.trim().is_empty());
-        for text in self.tables.iter().chain(self.conditions.iter().map(|it| &it.0)) {
-            pattern(text).map_err(|error| format!("{text:?} is not a Java regular expression: {error}"))?;
+        for text in self
+            .tables
+            .iter()
+            .chain(self.conditions.iter().map(|it| &it.0))
+        {
+            pattern(text)
+                .map_err(|error| format!("{text:?} is not a Java regular expression: {error}"))?;
         }
         Ok(self)
     }
@@ -125,9 +146,15 @@ impl SnapshotRequest {
         };
         // The parser's message may quote a condition.
         let data: Data = serde_json::from_str(data.unwrap_or("{}")).map_err(|error| {
-            format!("its data is not the JSON of {kind}, near column {}", error.column())
+            format!(
+                "its data is not the JSON of {kind}, near column {}",
+                error.column()
+            )
         })?;
-        if data.r#type.is_some_and(|it| !it.eq_ignore_ascii_case("incremental")) {
+        if data
+            .r#type
+            .is_some_and(|it| !it.eq_ignore_ascii_case("incremental"))
+        {
             return Err("only incremental snapshots are supported".to_owned());
         }
         let tables = data.data_collections.unwrap_or_default();
@@ -144,7 +171,10 @@ impl SnapshotRequest {
             Self::new(false, vec![table], condition.map(str::to_owned)).ok()
         };
         let Ok(Value::Array(entries)) = serde_json::from_str(text) else {
-            return text.split_terminator(',').filter_map(|it| request(it, None)).collect();
+            return text
+                .split_terminator(',')
+                .filter_map(|it| request(it, None))
+                .collect();
         };
         let requests = entries.iter().filter_map(|entry| {
             let member = |name| entry[format!("incremental_snapshot_collections_{name}")].as_str();
@@ -158,7 +188,8 @@ impl SnapshotRequest {
     pub(crate) fn matcher(&self) -> impl Fn(&[&str]) -> Option<Option<String>> + use<> {
         let tables = Vec::from_iter(self.tables.iter().flat_map(|text| pattern(text)));
         let conditions = self.conditions.iter();
-        let conditions = Vec::from_iter(conditions.filter_map(|it| Some((pattern(&it.0).ok()?, it.1.clone()))));
+        let conditions =
+            Vec::from_iter(conditions.filter_map(|it| Some((pattern(&it.0).ok()?, it.1.clone()))));
         move |names| {
             let matches = |pattern: &Pattern| names.iter().any(|name| pattern.matches(name));
             let condition = conditions.iter().find(|it| matches(&it.0));
@@ -186,8 +217,18 @@ mod tests {
         let request = SnapshotRequest::from_signal("execute-snapshot", Some(data));
         let matcher = request.unwrap().unwrap().matcher();
         let found = ["public.a1", "public.a2", "s.b(1)", "s.b1"].map(|name| matcher(&[name]));
-        assert_eq!(found, [Some(None), Some(Some("id > 5".to_owned())), Some(None), None]);
-        let stop = SnapshotRequest::from_signal("stop-snapshot", None).unwrap().unwrap();
+        assert_eq!(
+            found,
+            [
+                Some(None),
+                Some(Some("id > 5".to_owned())),
+                Some(None),
+                None
+            ]
+        );
+        let stop = SnapshotRequest::from_signal("stop-snapshot", None)
+            .unwrap()
+            .unwrap();
         assert!(stop.is_stop && stop.matcher()(&["any.table"]).is_some());
     }
 
@@ -196,14 +237,32 @@ mod tests {
         for (kind, data, expected) in [
             ("pause-snapshot", "{}", "pause-snapshot is not supported"),
             ("execute-snapshot", "{}", "names no table"),
-            ("execute-snapshot", r#"{"additional-conditions": "secret"}"#, "not the JSON"),
-            ("execute-snapshot", r#"{"data-collections": ["("]}"#, "regular expression"),
-            ("execute-snapshot", r#"{"type": "blocking"}"#, "only incremental"),
+            (
+                "execute-snapshot",
+                r#"{"additional-conditions": "secret"}"#,
+                "not the JSON",
+            ),
+            (
+                "execute-snapshot",
+                r#"{"data-collections": ["("]}"#,
+                "regular expression",
+            ),
+            (
+                "execute-snapshot",
+                r#"{"type": "blocking"}"#,
+                "only incremental",
+            ),
         ] {
             let error = SnapshotRequest::from_signal(kind, Some(data)).unwrap_err();
-            assert!(error.contains(expected) && !error.contains("secret"), "{error}");
+            assert!(
+                error.contains(expected) && !error.contains("secret"),
+                "{error}"
+            );
         }
-        assert_eq!(SnapshotRequest::from_signal("snapshot-window-open", None), Ok(None));
+        assert_eq!(
+            SnapshotRequest::from_signal("snapshot-window-open", None),
+            Ok(None)
+        );
     }
 
     #[test]
@@ -215,6 +274,9 @@ mod tests {
         };
         admit(&mut filter, "b.signal");
         let names = ["b.signal", "a.signal", "a.x", "a.y", "b.y"];
-        assert_eq!(names.map(|name| filter.takes(name)), [true, false, false, true, false]);
+        assert_eq!(
+            names.map(|name| filter.takes(name)),
+            [true, false, false, true, false]
+        );
     }
 }

@@ -39,11 +39,11 @@ pub(crate) use exposition::Format;
 pub(crate) use familiar::Standing;
 pub(crate) use health::{Health, summary};
 // Public only for the binary.
+pub(crate) use incremental::{SnapshotCall, SnapshotPhase, SnapshotReceipt, TableSnapshot};
 #[doc(hidden)]
 pub use log_queue::{flush_log, queue_logs, write_log};
 pub use loggers::{Logger, loggers, set_logger};
 pub use logging::{LogFormat, init_logging};
-pub(crate) use incremental::{SnapshotCall, SnapshotPhase, SnapshotReceipt, TableSnapshot};
 pub(crate) use marking::MarkProgress;
 pub(crate) use metrics::render;
 pub(crate) use proof::{LossCause, Proof, Unproven};

@@ -173,7 +173,11 @@ impl OffsetStore {
 
     /// The tables whose incremental snapshots Debezium had not finished at the loaded offset.
     pub(crate) fn debezium_snapshots(&self) -> Option<&str> {
-        (self.loaded.as_ref()?.get("incremental_snapshot_collections")?).as_str()
+        (self
+            .loaded
+            .as_ref()?
+            .get("incremental_snapshot_collections")?)
+        .as_str()
     }
 
     /// The horizon of the offset that [`OffsetStore::load`] has read.
@@ -196,8 +200,11 @@ impl OffsetStore {
     /// Whether the outbox tables tracked since [`OffsetStore::recall`], or the horizon, have changes
     /// that are not stored yet.
     pub(crate) fn has_unstored_metadata(&self) -> bool {
-        self.metadata.ownership.is_owed() || self.metadata.horizon.has_unstored_changes()
- || self.snapshots_if_any().is_some_and(SnapshotLog::has_unstored)
+        self.metadata.ownership.is_owed()
+            || self.metadata.horizon.has_unstored_changes()
+            || self
+                .snapshots_if_any()
+                .is_some_and(SnapshotLog::has_unstored)
     }
 
     /// Makes [`OffsetStore::begin_snapshot`] and [`OffsetStore::snapshot_record`] keep the loaded offset,

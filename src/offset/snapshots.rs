@@ -146,15 +146,26 @@ mod tests {
         let stored_at = |raw| {
             let mut members = Map::new();
             log.add_to_offset(&mut members, Lsn::new(raw));
-            SnapshotLog::recalled(Some(&members), true).current().work.unwrap().to_string()
+            SnapshotLog::recalled(Some(&members), true)
+                .current()
+                .work
+                .unwrap()
+                .to_string()
         };
         log.start_at(lsn(10));
-        for (at, text, awaits_rows) in [(10, "request", false), (10, "chunk", true), (20, "move", false)] {
+        for (at, text, awaits_rows) in [
+            (10, "request", false),
+            (10, "chunk", true),
+            (20, "move", false),
+        ] {
             let work = Some(text.into());
             log.push(lsn(at), SnapshotMembers { work, known: None }, awaits_rows);
         }
         log.on_delivered(lsn(10), false);
-        assert_eq!((stored_at(10), log.has_unstored()), ("request".to_owned(), false));
+        assert_eq!(
+            (stored_at(10), log.has_unstored()),
+            ("request".to_owned(), false)
+        );
         log.on_delivered(lsn(10), true);
         assert!(log.has_unstored());
         assert_eq!((stored_at(19), log.stored()), ("chunk".to_owned(), 0));

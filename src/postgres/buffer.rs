@@ -107,8 +107,8 @@ impl ReadBuffer {
         self.end += count;
         self.last_read = Instant::now();
         if self.has_delay {
- self.delay.on_read(self.last_read, count, count == room);
-}
+            self.delay.on_read(self.last_read, count, count == room);
+        }
         Ok(count)
     }
 

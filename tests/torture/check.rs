@@ -12,7 +12,7 @@ use crate::settings::{Mode, Settings};
 use crate::sink::Sink;
 use crate::source::{self, Setup, Source};
 use crate::stage::Servers;
-use crate::support::checker::Breach::{self, Ahead, Ghost, Lost, Reordered, Repeated};
+use crate::support::checker::Breach::{self, Ahead, Altered, Ghost, Lost, Reordered, Repeated};
 use crate::support::checker::Promise::{AtLeastOnce, ExactlyOnce};
 use crate::support::checker::{Promise, Violation};
 use crate::{report, round, support};
@@ -123,6 +123,10 @@ const KINDS: &[(Tried, &str, Needs, &[Breach])] = &[
     // The first row of a topic after a restart lacks its last record.
     (ChangeEvents(AtLeastOnce), "lose-tombstone", Kills, &[Lost]),
     (ChangeEvents(ExactlyOnce), "lose-create", Kills, &[Lost]),
+    // An incremental snapshot drops a row in favour of an update with a TOAST placeholder.
+    (ChangeEvents(AtLeastOnce), "drop-chunk-row", Nothing, &[Altered]),
+    // It takes every streamed transaction for visible.
+    (ChangeEvents(AtLeastOnce), "trust-stream", Nothing, &[Reordered]),
 ];
 
 /// First an honest walpost, in which nothing may be found, then each kind of sabotage.

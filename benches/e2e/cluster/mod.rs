@@ -5,6 +5,7 @@ mod bound;
 mod changes;
 mod chart;
 mod debezium;
+mod incremental;
 mod latency;
 mod results;
 mod throughput;
@@ -33,6 +34,10 @@ enum Kind {
     ChangeSnapshot,
     ChangeMemory,
     OutboxCounts,
+    /// With this chunk size.
+    IncrementalRate(u32),
+    IncrementalLatency,
+    IncrementalMemory,
 }
 
 fn load(round_trip_ms: u64, partitions: usize, rate: u64) -> Load {
@@ -110,6 +115,23 @@ pub(crate) fn measure_changes(stage: &Stage, options: &Options) {
     measure_rows(stage, options, rows, &options.change_rows);
 }
 
+/// The part `incremental`.
+pub(crate) fn measure_incremental(stage: &Stage, options: &Options) {
+    let rows = vec![
+        (
+            "incremental-default",
+            Kind::IncrementalRate(incremental::DEFAULT_CHUNK),
+        ),
+        (
+            "incremental-tuned",
+            Kind::IncrementalRate(incremental::TUNED_CHUNK),
+        ),
+        ("incremental-latency", Kind::IncrementalLatency),
+        ("incremental-memory", Kind::IncrementalMemory),
+    ];
+    measure_rows(stage, options, rows, &[]);
+}
+
 /// Measures the `wanted` rows, or else all. One that fails does not cost the results of the others.
 fn measure_rows(
     stage: &Stage,
@@ -156,6 +178,11 @@ fn measure_rows(
                 }
                 Kind::ChangeSnapshot => changes::snapshot(stage, options, debezium, &mut results),
                 Kind::ChangeMemory => changes::memory(stage, options, &mut results),
+                Kind::IncrementalRate(chunk) => {
+                    incremental::rate(stage, options, debezium, chunk, &mut results)
+                }
+                Kind::IncrementalLatency => incremental::latency(stage, options, &mut results),
+                Kind::IncrementalMemory => incremental::memory(stage, options, &mut results),
                 Kind::OutboxCounts => changes::outbox_counts(stage, options, &mut results),
             }
             results.finish(&options.output);
@@ -178,6 +205,11 @@ impl Kind {
             Kind::ChangeSchemas => "change events, backlog with schemas".to_owned(),
             Kind::ChangeSnapshot => "change events, initial snapshot".to_owned(),
             Kind::ChangeMemory => "change events, ten times the rows".to_owned(),
+            Kind::IncrementalRate(chunk) => format!("incremental snapshot, chunks of {chunk} rows"),
+            Kind::IncrementalLatency => "500 changes/s during an incremental snapshot".to_owned(),
+            Kind::IncrementalMemory => {
+                "incremental snapshot, ten times the rows and 1 MB values".to_owned()
+            }
             Kind::OutboxCounts => "instructions per event of the outbox path".to_owned(),
         }
     }

@@ -35,6 +35,7 @@ const CHANGES: &[&str] = &[
     "changes-5ms",
     "changes-memory",
 ];
+const INCREMENTAL: &[&str] = &["incremental-default", "incremental-tuned"];
 
 /// Rows, walpost's figure, the contender whose figure divides it, and the bound.
 const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
@@ -87,6 +88,16 @@ const TARGETS: &[(&[&str], &str, Option<&str>, Bound)] = &[
     (&["changes-5ms"], "p50_ms", Some(DEBEZIUM), AtMost(1.0)),
     (&["changes-5ms"], "p99_ms", Some(DEBEZIUM), AtMost(1.0)),
     (CHANGES, "peak_mb", None, AtMost(100.0)),
+    (INCREMENTAL, "events_per_s", Some(DEBEZIUM), AtLeast(3.0)),
+    (INCREMENTAL, "peak_mb", None, AtMost(100.0)),
+    (&["incremental-latency"], "p99_ms", None, AtMost(100.0)),
+    (&["incremental-memory"], "peak_mb", None, AtMost(100.0)),
+    (
+        &["incremental-memory"],
+        "large_values_peak_mb",
+        None,
+        AtMost(100.0),
+    ),
     (&["changes-memory"], "snapshot_peak_mb", None, AtMost(100.0)),
     (
         &["outbox-counts"],

@@ -37,7 +37,10 @@ pub(crate) async fn snapshot(options: &Snapshot) -> Result<(String, u8), Failure
             ));
         }
         let is_in = |it: &Value, states: &[&str]| states.iter().any(|state| it["state"] == *state);
-        if snapshots.iter().all(|it| is_in(it, &["completed", "stopped", "failed"])) {
+        if snapshots
+            .iter()
+            .all(|it| is_in(it, &["completed", "stopped", "failed"]))
+        {
             is_complete &= snapshots.iter().all(|it| is_in(it, &["completed"]));
             output += &render(&snapshots);
             break;
@@ -52,14 +55,24 @@ async fn list(options: &Snapshot) -> Result<Vec<Value>, Failure> {
     Ok(answer["snapshots"].as_array().cloned().unwrap_or_default())
 }
 
-async fn send(options: &Snapshot, method: Method, action: &str, body: Bytes) -> Result<Value, Failure> {
+async fn send(
+    options: &Snapshot,
+    method: Method,
+    action: &str,
+    body: Bytes,
+) -> Result<Value, Failure> {
     let client = HttpClient::new(HttpOptions {
         timeout: Duration::from_secs(15),
         max_response_bytes: 64 << 20,
         ..HttpOptions::default()
     })?;
     let name = utf8_percent_encode(&options.connector, NON_ALPHANUMERIC);
-    let request = request_to(&options.url, method, &format!("connectors/{name}/snapshots{action}"), body)?;
+    let request = request_to(
+        &options.url,
+        method,
+        &format!("connectors/{name}/snapshots{action}"),
+        body,
+    )?;
     let response = client.send(request).await;
     let response = response.map_err(|failure| failure.within("reach a running walpost"))?;
     let (status, body) = (response.status(), response.body());
@@ -70,7 +83,9 @@ async fn send(options: &Snapshot, method: Method, action: &str, body: Bytes) -> 
         StatusCode::UNAUTHORIZED => Err(Failure::config(
             "authentication failed; put the credentials into the URL, as http://user:password@host:8083",
         )),
-        _ if status.is_server_error() || status == StatusCode::CONFLICT => Err(Failure::retriable(message)),
+        _ if status.is_server_error() || status == StatusCode::CONFLICT => {
+            Err(Failure::retriable(message))
+        }
         _ => Err(Failure::config(message)),
     }
 }

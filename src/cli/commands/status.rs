@@ -33,7 +33,12 @@ fn request(url: &str) -> Result<Request<Bytes>, Failure> {
 }
 
 /// Errors never quote `url`, which may have a password.
-pub(super) fn request_to(url: &str, method: Method, path: &str, json: Bytes) -> Result<Request<Bytes>, Failure> {
+pub(super) fn request_to(
+    url: &str,
+    method: Method,
+    path: &str,
+    json: Bytes,
+) -> Result<Request<Bytes>, Failure> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let (credentials, address) = match rest.rsplit_once('@') {
         Some((credentials, address)) => (Some(credentials), address),
@@ -44,7 +49,9 @@ pub(super) fn request_to(url: &str, method: Method, path: &str, json: Bytes) -> 
     // A bare host name means walpost's port.
     let is_bare = !url.contains("://") && !base.contains([':', '/']);
     let port = if is_bare { ":8083" } else { "" };
-    let mut request = Request::builder().method(method).uri(format!("{scheme}://{base}{port}/{path}"));
+    let mut request = Request::builder()
+        .method(method)
+        .uri(format!("{scheme}://{base}{port}/{path}"));
     if !json.is_empty() {
         request = request.header(header::CONTENT_TYPE, "application/json");
     }

@@ -43,7 +43,8 @@ impl IncrementalSnapshots {
 
     /// Only one chunk is in flight, so that changes wait behind few rows. A request may stop the job.
     fn may_publish(&self, source: &Source) -> bool {
-        let closes_at = (self.active.as_ref()).and_then(|active| active.window.as_ref()?.closes_at());
+        let closes_at =
+            (self.active.as_ref()).and_then(|active| active.window.as_ref()?.closes_at());
         closes_at.is_some_and(|lsn| !source.in_transaction() && source.has_passed(lsn))
             && !self.is_stopping
             && !self.has_requests()
@@ -57,26 +58,37 @@ impl IncrementalSnapshots {
         reader: &mut SlotReader<'_>,
         (session, to_commit): (&Session, bool),
     ) -> Result<(), Failure> {
-        if !self.is_publishing() && !pipeline.is_holding_record() && self.may_publish(&reader.source) {
+        if !self.is_publishing()
+            && !pipeline.is_holding_record()
+            && self.may_publish(&reader.source)
+        {
             self.begin_chunk(pipeline)?;
         }
         let Some(chunk) = &mut self.outgoing else {
-            let mut events = Observed { reader, snapshots: self };
+            let mut events = Observed {
+                reader,
+                snapshots: self,
+            };
             let outcome = pipeline.read(&mut events, session, to_commit).await;
             // Also after a failure, which is followed by a last offset.
             self.proceed(pipeline.resume_lsn().unwrap_or(Lsn::MIN));
             return outcome;
         };
-        let outcome = pipeline.read(&mut ChunkRows { reader, chunk }, session, false).await;
+        let outcome = pipeline
+            .read(&mut ChunkRows { reader, chunk }, session, false)
+            .await;
         match outcome {
             // Otherwise the connector could not run, and so the snapshot could not be stopped.
             Err(failure) if failure.class() == Class::Poison => {
                 self.end_job(SnapshotPhase::Failed, Some(&failure.to_string()));
             }
             Err(failure) => return Err(failure),
-            Ok(()) if chunk.taken < chunk.rows.len() || pipeline.is_holding_record() => return Ok(()),
+            Ok(()) if chunk.taken < chunk.rows.len() || pipeline.is_holding_record() => {
+                return Ok(());
+            }
             Ok(()) => {
-                if (self.queue.work.jobs.front()).is_some_and(|job| job.scan.next_range().is_none()) {
+                if (self.queue.work.jobs.front()).is_some_and(|job| job.scan.next_range().is_none())
+                {
                     self.end_job(SnapshotPhase::Completed, None);
                 }
             }
@@ -147,22 +159,32 @@ impl IncrementalSnapshots {
         let waiting = self.queue.work.signals.iter().chain(&self.uncommitted.0);
         let bytes: usize = waiting.clone().map(SnapshotRequest::size).sum();
         let request = match () {
-            () if relation.columns.len() != 3 => Err("the table must have the columns id, type and data".to_owned()),
-            () if waiting.count() >= MAX_SIGNALS || bytes + data.as_deref().map_or(0, str::len) > MAX_SIGNAL_BYTES => {
+            () if relation.columns.len() != 3 => {
+                Err("the table must have the columns id, type and data".to_owned())
+            }
+            () if waiting.count() >= MAX_SIGNALS
+                || bytes + data.as_deref().map_or(0, str::len) > MAX_SIGNAL_BYTES =>
+            {
                 Err("it is too large, or too many signals are waiting".to_owned())
             }
-            () => SnapshotRequest::from_signal(kind.as_deref().unwrap_or_default(), data.as_deref()),
+            () => {
+                SnapshotRequest::from_signal(kind.as_deref().unwrap_or_default(), data.as_deref())
+            }
         };
         match request {
             Ok(request) => self.uncommitted.0.extend(request),
-            Err(cause) => warn!("ignoring the signal {:.100}: {cause}", id.unwrap_or_default()),
+            Err(cause) => warn!(
+                "ignoring the signal {:.100}: {cause}",
+                id.unwrap_or_default()
+            ),
         }
     }
 
     fn on_change(&mut self, xid: u32, change: &Change<'_>, details: &Details<'_>) {
         let relation = change.relation;
         let job = self.queue.work.jobs.front_mut();
-        let Some(job) = job.filter(|job| job.oid == relation.oid && !job.scan.key.is_empty()) else {
+        let Some(job) = job.filter(|job| job.oid == relation.oid && !job.scan.key.is_empty())
+        else {
             return;
         };
         let (old, new) = match change.operation {
@@ -177,12 +199,17 @@ impl IncrementalSnapshots {
         let (scan, uncommitted) = (&job.scan, &mut self.uncommitted.1);
         let row = row.filter(|row| {
             !uncommitted.as_ref().unwrap_or(scan).is_affected_by(row)
-                || uncommitted.get_or_insert_with(|| scan.clone()).on_change(row)
+                || uncommitted
+                    .get_or_insert_with(|| scan.clone())
+                    .on_change(row)
         });
         // Without the key, or with too many keys, a row could escape the cursor.
         if row.is_none() {
             if job.scan.rows > 0 {
-                info!(table = job.table, "the incremental snapshot starts over, because keys have changed");
+                info!(
+                    table = job.table,
+                    "the incremental snapshot starts over, because keys have changed"
+                );
             }
             job.scan.restart();
             (self.uncommitted.1, self.is_dirty) = (None, true);
@@ -224,7 +251,10 @@ impl EventSource for Observed<'_, '_> {
         self.reader.on_batch_enqueued(batch);
     }
 
-    async fn with_keepalive<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    async fn with_keepalive<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
         self.reader.with_keepalive(work).await
     }
 }
@@ -244,23 +274,34 @@ impl EventSource for ChunkRows<'_, '_> {
         chunk.taken += 1;
         let change = Change {
             relation: &chunk.plan.relation,
-            operation: Operation::Read { new: row.as_tuple() },
+            operation: Operation::Read {
+                new: row.as_tuple(),
+            },
             lsn: chunk.lsn,
             commit: None,
         };
         let details = Details {
             previous_commit: Some(chunk.last_commit),
-            snapshot: Some(SnapshotRow { place: SnapshotPlace::Incremental, xid: 0 }),
+            snapshot: Some(SnapshotRow {
+                place: SnapshotPlace::Incremental,
+                xid: 0,
+            }),
             ..Details::default()
         };
         Ok(Some((Event::Change(change), details)))
     }
 
     fn unfinished(&self) -> Unfinished {
-        Unfinished { is_open: true, ..self.reader.unfinished() }
+        Unfinished {
+            is_open: true,
+            ..self.reader.unfinished()
+        }
     }
 
-    async fn with_keepalive<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    async fn with_keepalive<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
         self.reader.with_keepalive(work).await
     }
 }

@@ -26,7 +26,8 @@ use crate::config::internal::SourceConnector;
 use crate::observability::{SnapshotCall, SnapshotPhase, SnapshotReceipt, Telemetry};
 use crate::offset::OffsetStore;
 use crate::source::incremental::{
-    Answer, CapturedTable, ChunkReader, Command, Plan, Scan, StreamedXids, Window, captured_tables, is_transient,
+    Answer, CapturedTable, ChunkReader, Command, Plan, Scan, StreamedXids, Window, captured_tables,
+    is_transient,
 };
 use events::Outgoing;
 use queue::{Known, Queue, encode};
@@ -113,7 +114,11 @@ pub(super) struct IncrementalSnapshots {
 
 impl IncrementalSnapshots {
     /// For a stream that starts at `at`; `None` unless it has change events.
-    pub(super) fn start(context: &Context, store: &Arc<OffsetStore>, at: Lsn) -> Result<Option<Box<Self>>, Failure> {
+    pub(super) fn start(
+        context: &Context,
+        store: &Arc<OffsetStore>,
+        at: Lsn,
+    ) -> Result<Option<Box<Self>>, Failure> {
         let connector = &context.connector;
         let Some(options) = &connector.change_events else {
             return Ok(None);
@@ -121,9 +126,13 @@ impl IncrementalSnapshots {
         // A chunk must fit into one Kafka transaction.
         let exactly_once = connector.delivery.exactly_once.as_ref();
         let max_rows = exactly_once.and_then(|it| usize::try_from(it.max_records).ok());
-        let max_rows = options.chunk_rows.min(max_rows.unwrap_or(usize::MAX)).max(1);
+        let max_rows = options
+            .chunk_rows
+            .min(max_rows.unwrap_or(usize::MAX))
+            .max(1);
         let reader = ChunkReader::new(context.session_factory(), Arc::clone(connector), max_rows);
-        let ((commands, received), (sent, answers)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let ((commands, received), (sent, answers)) =
+            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let (incoming, ended) = context.telemetry.accept_snapshots();
         store.snapshots().start_at(at);
         let mut snapshots = Self {
@@ -140,7 +149,9 @@ impl IncrementalSnapshots {
             stored: 0,
             commands,
             answers,
-            _reader: background::spawn("snapshot", async move || reader.serve(received, sent).await)?,
+            _reader: background::spawn("snapshot", async move || {
+                reader.serve(received, sent).await
+            })?,
             asked: None,
             retry_at: None,
             timer: Timer::new(),
@@ -153,9 +164,14 @@ impl IncrementalSnapshots {
             receipts: Vec::new(),
             is_stopping: false,
         };
-        let unfinished = store.debezium_snapshots().map(SnapshotRequest::from_debezium_offset);
+        let unfinished = store
+            .debezium_snapshots()
+            .map(SnapshotRequest::from_debezium_offset);
         for request in unfinished.into_iter().flatten() {
-            info!(table = request.tables.concat(), "starting Debezium's unfinished incremental snapshot over");
+            info!(
+                table = request.tables.concat(),
+                "starting Debezium's unfinished incremental snapshot over"
+            );
             snapshots.queue.work.signals.push(request);
         }
         snapshots.proceed(at);
@@ -193,7 +209,8 @@ impl IncrementalSnapshots {
     pub(super) fn on_progress(&mut self) {
         let stored = self.store.snapshots().stored();
         if stored > self.stored {
-            self.queue.log_ends(std::mem::replace(&mut self.stored, stored), stored);
+            self.queue
+                .log_ends(std::mem::replace(&mut self.stored, stored), stored);
             self.report();
             for (_, reply, receipt) in self.receipts.extract_if(.., |it| it.0 <= stored) {
                 // The client may have gone.
@@ -208,7 +225,8 @@ impl IncrementalSnapshots {
     }
 
     fn report(&self) {
-        self.telemetry.table_snapshots(self.queue.views(self.stored));
+        self.telemetry
+            .table_snapshots(self.queue.views(self.stored));
     }
 
     /// Records the queue as of the resume point `at`, and keeps the reader busy.
@@ -221,7 +239,9 @@ impl IncrementalSnapshots {
 
     fn checkpoint(&mut self, at: Lsn, awaits_rows: bool) {
         let log = self.store.snapshots();
-        let number = self.queue.checkpoint(|members| log.push(at, members, awaits_rows));
+        let number = self
+            .queue
+            .checkpoint(|members| log.push(at, members, awaits_rows));
         for (recorded, ..) in &mut self.receipts {
             *recorded = number.min(*recorded);
         }
@@ -261,7 +281,11 @@ impl IncrementalSnapshots {
                 must_see.extend(&active.writers);
                 active.window = Some(Window::open(active.plan.key_positions.clone()));
                 let plan = Arc::clone(&active.plan);
-                return Some(Command::Read { plan, range, must_see });
+                return Some(Command::Read {
+                    plan,
+                    range,
+                    must_see,
+                });
             }
         }
         self.active = None;
@@ -295,7 +319,8 @@ impl IncrementalSnapshots {
             (Some(Asked::Tables { .. }), Err(failure)) => {
                 // A lost server is the stream's to report.
                 if self.has_requests() || !is_transient(&failure) {
-                    (self.listing_warning).log_if_new(Err(failure.within("list the tables for snapshots")));
+                    (self.listing_warning)
+                        .log_if_new(Err(failure.within("list the tables for snapshots")));
                 }
                 (self.must_list, self.retry_at) = (true, Some(Instant::now() + RETRY_DELAY));
             }
@@ -312,7 +337,9 @@ impl IncrementalSnapshots {
                 (self.active, self.must_list) = (None, true);
                 self.retry_at = Some(Instant::now() + RETRY_DELAY / 10);
             }
-            (Some(Asked::ForJob(_)), Err(failure)) if is_transient(&failure) => self.postpone(&failure),
+            (Some(Asked::ForJob(_)), Err(failure)) if is_transient(&failure) => {
+                self.postpone(&failure)
+            }
             (Some(Asked::ForJob(_)), Err(failure)) => {
                 self.end_job(SnapshotPhase::Failed, Some(&failure.to_string()));
             }
@@ -320,7 +347,12 @@ impl IncrementalSnapshots {
         }
     }
 
-    fn on_tables(&mut self, tables: &[CapturedTable], next_xid: u32, (signals, calls): (usize, usize)) {
+    fn on_tables(
+        &mut self,
+        tables: &[CapturedTable],
+        next_xid: u32,
+        (signals, calls): (usize, usize),
+    ) {
         let has_changed = self.queue.discover(&self.connector, tables);
         if has_changed || !self.has_listed {
             self.streamed.distrust_before(next_xid);
@@ -329,11 +361,15 @@ impl IncrementalSnapshots {
         for signal in Vec::from_iter(self.queue.work.signals.drain(..signals)) {
             let receipt = self.queue.apply(&signal, tables);
             if !signal.is_stop && receipt.tables.is_empty() && receipt.refused.is_empty() {
-                warn!("ignoring a signal: no captured table matches {:?}", signal.tables);
+                warn!(
+                    "ignoring a signal: no captured table matches {:?}",
+                    signal.tables
+                );
             }
         }
         for (request, reply) in Vec::from_iter(self.calls.drain(..calls)) {
-            self.receipts.push((u64::MAX, reply, self.queue.apply(&request, tables)));
+            self.receipts
+                .push((u64::MAX, reply, self.queue.apply(&request, tables)));
         }
         // Only the first job ever has a key, so this one is new or has started over.
         if (self.queue.work.jobs.front()).is_none_or(|job| job.scan.key.is_empty()) {
@@ -343,7 +379,9 @@ impl IncrementalSnapshots {
     }
 
     fn on_plan(&mut self, plan: Arc<Plan>, unproven: u64) {
-        let Some(job) = self.queue.work.jobs.front_mut() else { return };
+        let Some(job) = self.queue.work.jobs.front_mut() else {
+            return;
+        };
         job.oid = plan.oid;
         if !job.scan.use_key(&plan.key, &plan.order) {
             (self.uncommitted.1, self.is_dirty) = (None, true);
@@ -351,9 +389,20 @@ impl IncrementalSnapshots {
         // A standby does not know who writes to the table, only which transactions have ended.
         let writers = match plan.is_standby {
             true => Vec::from_iter(self.streamed.floor().map(|floor| floor.wrapping_sub(1))),
-            false => (plan.writers.iter().copied().filter(|xid| !self.streamed.is_ahead(*xid))).collect(),
+            false => (plan
+                .writers
+                .iter()
+                .copied()
+                .filter(|xid| !self.streamed.is_ahead(*xid)))
+            .collect(),
         };
-        self.active = Some(Active { plan, writers, unproven, window: None, is_bound: false });
+        self.active = Some(Active {
+            plan,
+            writers,
+            unproven,
+            window: None,
+            is_bound: false,
+        });
     }
 
     /// Tries again later. A job that has published nothing lets the others go first.
@@ -365,8 +414,14 @@ impl IncrementalSnapshots {
         let cause = failure.to_string();
         if job.obstacle.as_ref() != Some(&cause) {
             match failure.is_about_access() {
-                true => warn!("the incremental snapshot of {} is waiting: {cause}", job.table),
-                false => info!("the incremental snapshot of {} is waiting: {cause}", job.table),
+                true => warn!(
+                    "the incremental snapshot of {} is waiting: {cause}",
+                    job.table
+                ),
+                false => info!(
+                    "the incremental snapshot of {} is waiting: {cause}",
+                    job.table
+                ),
             }
         }
         job.obstacle = Some(cause);

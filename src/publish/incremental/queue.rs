@@ -53,11 +53,14 @@ impl Known {
     pub(super) fn new(connector: &SourceConnector, tables: &[CapturedTable]) -> Self {
         let filter = &connector.tables;
         let lists = [&filter.schemas, &filter.tables].map(|names| {
-            [&names.include, &names.exclude].map(|list| Vec::from_iter(list.iter().map(|it| it.as_str())))
+            [&names.include, &names.exclude]
+                .map(|list| Vec::from_iter(list.iter().map(|it| it.as_str())))
         });
         let text = serde_json::json!([lists, filter.partitions]).to_string();
         Self {
-            lists: (text.bytes()).fold(0, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into())),
+            lists: (text.bytes()).fold(0, |hash, byte| {
+                hash.wrapping_mul(31).wrapping_add(byte.into())
+            }),
             tables: tables.iter().map(|it| (it.oid, it.membership)).collect(),
         }
     }
@@ -70,7 +73,9 @@ pub(super) fn encode(value: &impl Serialize) -> Arc<str> {
 fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
     let decoded = serde_json::from_str(text?).ok();
     if decoded.is_none() {
-        warn!("the offset has an invalid state of incremental snapshots; request unfinished ones again");
+        warn!(
+            "the offset has an invalid state of incremental snapshots; request unfinished ones again"
+        );
     }
     decoded
 }
@@ -98,9 +103,20 @@ impl Queue {
 
     /// Passes the state to `store`, which returns its number.
     pub(super) fn checkpoint(&mut self, store: impl FnOnce(SnapshotMembers) -> u64) -> u64 {
-        let failed = self.ended.iter().rev().filter(|it| it.0.state == SnapshotPhase::Failed);
-        self.work.failed = failed.take(STORED_FAILURES).map(|it| it.0.clone()).collect();
-        let Work { signals, jobs, failed } = &self.work;
+        let failed = self
+            .ended
+            .iter()
+            .rev()
+            .filter(|it| it.0.state == SnapshotPhase::Failed);
+        self.work.failed = failed
+            .take(STORED_FAILURES)
+            .map(|it| it.0.clone())
+            .collect();
+        let Work {
+            signals,
+            jobs,
+            failed,
+        } = &self.work;
         let is_empty = signals.is_empty() && jobs.is_empty() && failed.is_empty();
         let number = store(SnapshotMembers {
             work: (!is_empty).then(|| encode(&self.work)),
@@ -113,8 +129,15 @@ impl Queue {
     }
 
     /// Queues the tables whose earlier changes were not streamed. Returns whether the tables have changed.
-    pub(super) fn discover(&mut self, connector: &SourceConnector, tables: &[CapturedTable]) -> bool {
-        let (before, now) = (decode::<Known>(self.known.as_deref()), Known::new(connector, tables));
+    pub(super) fn discover(
+        &mut self,
+        connector: &SourceConnector,
+        tables: &[CapturedTable],
+    ) -> bool {
+        let (before, now) = (
+            decode::<Known>(self.known.as_deref()),
+            Known::new(connector, tables),
+        );
         self.known = Some(encode(&now));
         // Debezium's offset names no tables.
         let Some(before) = before else { return true };
@@ -135,19 +158,30 @@ impl Queue {
         before != now
     }
 
-    pub(super) fn apply(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> SnapshotReceipt {
+    pub(super) fn apply(
+        &mut self,
+        request: &SnapshotRequest,
+        tables: &[CapturedTable],
+    ) -> SnapshotReceipt {
         let (matcher, mut receipt) = (request.matcher(), SnapshotReceipt::default());
         if request.is_stop {
             for index in (0..self.work.jobs.len()).rev() {
                 let job = &self.work.jobs[index];
-                let root = tables.iter().find(|it| it.oid == job.oid).map(|it| &it.selected_as);
+                let root = tables
+                    .iter()
+                    .find(|it| it.oid == job.oid)
+                    .map(|it| &it.selected_as);
                 if matcher(&[job.table.as_str(), root.unwrap_or(&job.table).as_str()]).is_some() {
                     receipt.tables.insert(0, job.table.clone());
                     self.end(index, SnapshotPhase::Stopped, None);
                 }
             }
             // That acknowledges a failure, too.
-            for (it, _) in self.ended.iter_mut().filter(|it| it.0.state == SnapshotPhase::Failed) {
+            for (it, _) in self
+                .ended
+                .iter_mut()
+                .filter(|it| it.0.state == SnapshotPhase::Failed)
+            {
                 if matcher(&[it.table.as_str()]).is_some() {
                     it.state = SnapshotPhase::Stopped;
                     receipt.tables.push(it.table.clone());
@@ -156,7 +190,9 @@ impl Queue {
             return receipt;
         }
         for table in tables {
-            match matcher(&[table.label.as_str(), table.selected_as.as_str()]).map(|it| self.add(table, it)) {
+            match matcher(&[table.label.as_str(), table.selected_as.as_str()])
+                .map(|it| self.add(table, it))
+            {
                 Some(Ok(())) => receipt.tables.push(table.label.clone()),
                 Some(Err(cause)) => receipt.refused.push(format!("{}: {cause}", table.label)),
                 None => {}
@@ -176,7 +212,8 @@ impl Queue {
             obstacle: None,
         };
         let jobs = &mut self.work.jobs;
-        let same = (jobs.iter()).position(|it| it.table == job.table && it.condition == job.condition);
+        let same =
+            (jobs.iter()).position(|it| it.table == job.table && it.condition == job.condition);
         match same {
             Some(index) => jobs[index] = job,
             None => jobs.push_back(job),
@@ -193,9 +230,14 @@ impl Queue {
 
     /// Ends the job at `index`.
     pub(super) fn end(&mut self, index: usize, state: SnapshotPhase, cause: Option<&str>) {
-        let Some(job) = self.work.jobs.remove(index) else { return };
+        let Some(job) = self.work.jobs.remove(index) else {
+            return;
+        };
         if let Some(cause) = cause {
-            warn!("the incremental snapshot of {} has failed, so rows may be missing from Kafka: {cause}", job.table);
+            warn!(
+                "the incremental snapshot of {} has failed, so rows may be missing from Kafka: {cause}",
+                job.table
+            );
         }
         self.ended.retain(|it| it.0.table != job.table);
         self.ended.push((job.view(state, cause), None));
@@ -204,31 +246,58 @@ impl Queue {
     /// Logs the snapshots whose ends are recorded in the states after `before` and up to `stored`.
     pub(super) fn log_ends(&self, before: u64, stored: u64) {
         let is_new = |number: Option<u64>| number.is_some_and(|it| it > before && it <= stored);
-        for (it, _) in self.ended.iter().filter(|it| is_new(it.1) && it.0.cause.is_none()) {
-            info!(table = it.table, rows = it.rows, "incremental snapshot {}", it.state.label());
+        for (it, _) in self
+            .ended
+            .iter()
+            .filter(|it| is_new(it.1) && it.0.cause.is_none())
+        {
+            info!(
+                table = it.table,
+                rows = it.rows,
+                "incremental snapshot {}",
+                it.state.label()
+            );
         }
     }
 
     /// One entry for each table. `stored` is the number of the newest durable state.
     pub(super) fn views(&self, stored: u64) -> Vec<TableSnapshot> {
-        let jobs = self.work.jobs.iter().enumerate().map(|(index, job)| match &job.obstacle {
-            Some(cause) => job.view(SnapshotPhase::Waiting, Some(cause)),
-            None if index == 0 => job.view(SnapshotPhase::Running, None),
-            None => job.view(SnapshotPhase::Queued, None),
-        });
-        let signals = self.work.signals.iter().filter(|it| !it.is_stop).map(|signal| TableSnapshot {
-            table: signal.tables.join(","),
-            state: SnapshotPhase::Queued,
-            rows: 0,
-            estimated_rows: None,
-            cause: None,
-        });
+        let jobs = self
+            .work
+            .jobs
+            .iter()
+            .enumerate()
+            .map(|(index, job)| match &job.obstacle {
+                Some(cause) => job.view(SnapshotPhase::Waiting, Some(cause)),
+                None if index == 0 => job.view(SnapshotPhase::Running, None),
+                None => job.view(SnapshotPhase::Queued, None),
+            });
+        let signals = self
+            .work
+            .signals
+            .iter()
+            .filter(|it| !it.is_stop)
+            .map(|signal| TableSnapshot {
+                table: signal.tables.join(","),
+                state: SnapshotPhase::Queued,
+                rows: 0,
+                estimated_rows: None,
+                cause: None,
+            });
         let ended = self.ended.iter().map(|(it, recorded)| match recorded {
             Some(number) if *number <= stored => it.clone(),
-            _ => TableSnapshot { state: SnapshotPhase::Running, cause: None, ..it.clone() },
+            _ => TableSnapshot {
+                state: SnapshotPhase::Running,
+                cause: None,
+                ..it.clone()
+            },
         });
         let mut seen = HashSet::new();
-        (jobs.chain(signals).chain(ended).filter(|it| seen.insert(it.table.clone()))).collect()
+        (jobs
+            .chain(signals)
+            .chain(ended)
+            .filter(|it| seen.insert(it.table.clone())))
+        .collect()
     }
 }
 

@@ -58,7 +58,11 @@ impl Pipeline {
     }
 
     /// Prepares for the rows of an incremental snapshot.
-    pub(in crate::publish) fn bind(&mut self, relation: &Arc<Relation>, facts: &TableFacts) -> Result<(), Failure> {
+    pub(in crate::publish) fn bind(
+        &mut self,
+        relation: &Arc<Relation>,
+        facts: &TableFacts,
+    ) -> Result<(), Failure> {
         self.outbox.bind(relation, facts)
     }
 
@@ -67,7 +71,10 @@ impl Pipeline {
     pub(in crate::publish) fn end_chunk(&mut self) -> Result<Lsn, Failure> {
         let end = self.position.reached;
         let end = end.ok_or_else(|| Failure::internal("a chunk precedes the stream"))?;
-        (self.open_transaction_events, self.position.unfinished.is_open) = (0, false);
+        (
+            self.open_transaction_events,
+            self.position.unfinished.is_open,
+        ) = (0, false);
         self.end_transaction(end)?;
         self.position.is_commit_forced |= self.sender.producer.has_only_complete();
         self.seal();

@@ -27,7 +27,9 @@ impl RunningStream<'_> {
                 .observers
                 .read_until(self.pipeline.resume_lsn(), source.received());
             let in_chunk = self.has_snapshot_rows();
-            if Instant::now() >= deadline || (!source.in_transaction() && !in_chunk && wanted.is_none()) {
+            if Instant::now() >= deadline
+                || (!source.in_transaction() && !in_chunk && wanted.is_none())
+            {
                 return Ok(());
             }
             let wake_at = wanted.unwrap_or(deadline).min(deadline).min(status_due);

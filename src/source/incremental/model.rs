@@ -132,7 +132,10 @@ impl World {
             return;
         }
         let (table, n) = (self.table(|_, _| true), self.log.len() as u32 + 100);
-        let (from, to) = (self.rng.u32(..KEYS) * self.rng.u32(..2), self.rng.u32(1..KEYS + 6));
+        let (from, to) = (
+            self.rng.u32(..KEYS) * self.rng.u32(..2),
+            self.rng.u32(1..KEYS + 6),
+        );
         let toast = Some(n).filter(|_| self.rng.u8(..8) == 0);
         let (old, new) = match self.rng.u16(..400) {
             0 => (None, None),
@@ -146,12 +149,19 @@ impl World {
         let is_truncate = |keys: [Option<u32>; 2]| keys == [None, None];
         let is_locked = self.log.iter().filter(|it| !it.is_visible).any(|it| {
             let held = [it.old, it.new.map(|it| it.0)];
-            is_truncate(keys) || is_truncate(held) || held.iter().any(|it| it.is_some() && keys.contains(it))
+            is_truncate(keys)
+                || is_truncate(held)
+                || held.iter().any(|it| it.is_some() && keys.contains(it))
         });
         let xid = self.open.swap_remove(self.rng.usize(..self.open.len()));
         if !is_locked {
             let is_visible = self.is_standby || self.rng.u8(..3) > 0;
-            self.log.push(Commit { xid, old, new, is_visible });
+            self.log.push(Commit {
+                xid,
+                old,
+                new,
+                is_visible,
+            });
         }
     }
 
@@ -281,8 +291,16 @@ fn the_folded_topic_equals_the_table() {
 
 #[test]
 fn each_part_of_the_rule_is_needed() {
-    for omit in [Omit::EarlierTransactions, Omit::WaitForLsn, Omit::Changes, Omit::MovedRows] {
-        assert!((0..3_000).any(|seed| World::new(seed, omit).run().is_err()), "{omit:?}");
+    for omit in [
+        Omit::EarlierTransactions,
+        Omit::WaitForLsn,
+        Omit::Changes,
+        Omit::MovedRows,
+    ] {
+        assert!(
+            (0..3_000).any(|seed| World::new(seed, omit).run().is_err()),
+            "{omit:?}"
+        );
     }
 }
 
@@ -291,10 +309,20 @@ fn too_many_changes_or_moved_rows_are_not_kept() {
     let (mut scan, mut window) = (Scan::default(), Window::open(vec![0]));
     let moved = |id| {
         let (old, new) = (Some(0), Some((id, (0, None))));
-        Commit { xid: 7, old, new, is_visible: true }.change()
+        Commit {
+            xid: 7,
+            old,
+            new,
+            is_visible: true,
+        }
+        .change()
     };
     assert!(!(1..10_000).all(|id| scan.on_change(&moved(id))));
     (1..100_000).for_each(|id| window.on_change(moved(id)));
-    window.on_chunk(World::new(0, Omit::Nothing).read(&Range::Start, 0, 5).unwrap());
+    window.on_chunk(
+        World::new(0, Omit::Nothing)
+            .read(&Range::Start, 0, 5)
+            .unwrap(),
+    );
     assert!(scan.advance(window).is_none());
 }

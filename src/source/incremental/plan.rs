@@ -90,7 +90,10 @@ impl Plan {
         relation.oid = 0;
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let of_key = attributes.iter().filter(|it| key.contains(&it.0));
-        let filter = catalog.row_filters(&publication, &tables).await?.remove(&oid);
+        let filter = catalog
+            .row_filters(&publication, &tables)
+            .await?
+            .remove(&oid);
         let only = if table.partitioned { "" } else { "ONLY " };
         let from = format!("{only}{}", table.qualified());
         // The line break ends a comment in the condition.
@@ -104,11 +107,16 @@ impl Plan {
             oid,
             facts,
             key_positions: key.iter().filter_map(position).collect(),
-            order: of_key.fold(oid.to_string(), |all, it| format!("{all} {}/{}/{}", it.1, it.2, it.3)),
+            order: of_key.fold(oid.to_string(), |all, it| {
+                format!("{all} {}/{}/{}", it.1, it.2, it.3)
+            }),
             is_standby: row.get(1) == Some("t"),
             label: table.label(),
             database: connector.database.clone(),
-            settings: format!("{LIMITS}; SET row_security = {}{search_path}", table.row_security),
+            settings: format!(
+                "{LIMITS}; SET row_security = {}{search_path}",
+                table.row_security
+            ),
             lock: format!("LOCK TABLE {from} IN ACCESS SHARE MODE"),
             is_current: format!(
                 "to_regclass({})::oid = {oid} AND {} = {}",
@@ -117,7 +125,9 @@ impl Plan {
                 literal(defined)
             ),
             from: (from, wanted),
-            writers: catalog.json("look for the table's writers", &writers(oid)).await?,
+            writers: catalog
+                .json("look for the table's writers", &writers(oid))
+                .await?,
             relation: Arc::new(relation),
             key,
         })
@@ -188,7 +198,9 @@ fn relation<'a>(
 fn verify_access(table: &Table, user: &str) -> Result<(), Failure> {
     if !table.may_select {
         let grant = table.grant_statements(user);
-        return Err(Failure::config(format!("the table cannot be read; run {grant}")).about_access());
+        return Err(
+            Failure::config(format!("the table cannot be read; run {grant}")).about_access(),
+        );
     }
     reject_row_security(std::slice::from_ref(table), user).map_err(Failure::about_access)
 }
@@ -203,7 +215,8 @@ async fn search_path(session: &Session, oid: u32, index: &str) -> Result<String,
          WHERE indrelid = {oid} AND relname = {} AND nspname <> ALL (current_schemas(true))",
         literal(index)
     );
-    let schemas: Vec<(String, bool)> = (Catalog::new(session).json("look for the key's operators", &sql)).await?;
+    let schemas: Vec<(String, bool)> =
+        (Catalog::new(session).json("look for the key's operators", &sql)).await?;
     let statements = schemas.iter().map(|(schema, is_usable)| {
         let schema = identifier(schema);
         let text = format!("the key's operators need USAGE on schema {schema}");

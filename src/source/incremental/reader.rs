@@ -70,7 +70,9 @@ pub(crate) enum Answer {
 /// Whether a command may succeed later without another request: the connection, a lock, a timeout or a
 /// privilege was in its way.
 pub(crate) fn is_transient(failure: &Failure) -> bool {
-    const CODES: [&str; 9] = ["08", "25P03", "28", "40", "42501", "53", "55P03", "57", "58"];
+    const CODES: [&str; 9] = [
+        "08", "25P03", "28", "40", "42501", "53", "55P03", "57", "58",
+    ];
     match sqlstate(failure) {
         Some(code) => CODES.iter().any(|prefix| code.starts_with(prefix)),
         None => failure.class() == Class::Retriable || failure.is_about_access(),
@@ -90,7 +92,11 @@ pub(crate) struct ChunkReader {
 }
 
 impl ChunkReader {
-    pub(crate) fn new(sessions: SessionFactory, connector: Arc<SourceConnector>, max_rows: usize) -> Self {
+    pub(crate) fn new(
+        sessions: SessionFactory,
+        connector: Arc<SourceConnector>,
+        max_rows: usize,
+    ) -> Self {
         Self {
             sessions,
             connector,
@@ -135,21 +141,33 @@ impl ChunkReader {
     async fn run(&mut self, command: Command) -> Result<Answer, Failure> {
         match command {
             Command::List => {
-                let (session, connector) = self.sessions.connect(&self.connector, "snapshot catalog").await?;
+                let (session, connector) = self
+                    .sessions
+                    .connect(&self.connector, "snapshot catalog")
+                    .await?;
                 self.tables = captured_tables(&session, &connector).await?;
-                let next_xid = session.number("read the next transaction id", NEXT_XID).await?;
+                let next_xid = session
+                    .number("read the next transaction id", NEXT_XID)
+                    .await?;
                 Ok(Answer::Tables(self.tables.clone(), next_xid))
             }
             Command::Plan { table, condition } => {
                 let by_name = self.tables.iter().find(|it| it.label == table.0);
                 let table = by_name.or_else(|| self.tables.iter().find(|it| it.oid == table.1));
                 let table = table.ok_or_else(gone)?;
-                let (session, connector) = self.sessions.connect(&self.connector, "snapshot catalog").await?;
+                let (session, connector) = self
+                    .sessions
+                    .connect(&self.connector, "snapshot catalog")
+                    .await?;
                 let plan = Plan::new(&session, &connector, table, condition.as_deref()).await?;
                 self.limit = FIRST_ROWS.min(self.max_rows);
                 Ok(Answer::Plan(Arc::new(plan)))
             }
-            Command::Read { plan, range, must_see } => self.read(&plan, range, &must_see).await,
+            Command::Read {
+                plan,
+                range,
+                must_see,
+            } => self.read(&plan, range, &must_see).await,
         }
     }
 
@@ -159,7 +177,12 @@ impl ChunkReader {
         }
         let mut connection = Connection::open(&plan.database, Purpose::Snapshot).await?;
         connection.buffer.disable_delay();
-        for statement in plan.database.initial_statements.iter().chain([&plan.settings]) {
+        for statement in plan
+            .database
+            .initial_statements
+            .iter()
+            .chain([&plan.settings])
+        {
             (connection.query("configure the session", Doing::Anything, statement)).await?;
         }
         Ok(self.connection.insert(connection))
@@ -167,7 +190,10 @@ impl ChunkReader {
 
     async fn query(&mut self, plan: &Plan, sql: &str) -> Result<Vec<TextRow>, Failure> {
         let attempt = format!("read {}", plan.label);
-        self.connect(plan).await?.query(&attempt, Doing::Anything, sql).await
+        self.connect(plan)
+            .await?
+            .query(&attempt, Doing::Anything, sql)
+            .await
     }
 
     /// Begins a transaction that sees `must_see`. Returns its snapshot and, on a primary, the end of the WAL;
@@ -185,7 +211,9 @@ impl ChunkReader {
         loop {
             let rows = match self.query(plan, &sql).await {
                 // The table or its schema has been renamed or dropped.
-                Err(failure) if matches!(sqlstate(&failure), Some("42P01" | "3F000")) => return Ok(None),
+                Err(failure) if matches!(sqlstate(&failure), Some("42P01" | "3F000")) => {
+                    return Ok(None);
+                }
                 rows => rows?,
             };
             let (snapshot, end) = (first(&rows, 0).unwrap_or_default(), first(&rows, 1));
@@ -194,7 +222,10 @@ impl ChunkReader {
             }
             let visibility = Visibility::parse(snapshot, plan.is_standby)
                 .ok_or_else(|| Failure::internal("the server has printed an invalid snapshot"))?;
-            let Some(hidden) = must_see.iter().find(|xid| visibility.of(**xid) != Sight::Seen) else {
+            let Some(hidden) = must_see
+                .iter()
+                .find(|xid| visibility.of(**xid) != Sight::Seen)
+            else {
                 let end = end.map(|end| self.wal_end(snapshot, end)).transpose()?;
                 return Ok(Some((visibility, end)));
             };
@@ -213,12 +244,24 @@ impl ChunkReader {
     fn wal_end(&mut self, snapshot: &str, end: &str) -> Result<u64, Failure> {
         let end = number("read the end of the WAL", end)?;
         self.last_snapshot.take_if(|(last, _)| last != snapshot);
-        Ok(self.last_snapshot.get_or_insert((snapshot.to_owned(), end)).1)
+        Ok(self
+            .last_snapshot
+            .get_or_insert((snapshot.to_owned(), end))
+            .1)
     }
 
-    async fn read(&mut self, plan: &Plan, mut range: Range, must_see: &[u32]) -> Result<Answer, Failure> {
+    async fn read(
+        &mut self,
+        plan: &Plan,
+        mut range: Range,
+        must_see: &[u32],
+    ) -> Result<Answer, Failure> {
         #[cfg(feature = "sabotage")]
-        let must_see = if crate::common::sabotage::is("trust-stream") { &[] } else { must_see };
+        let must_see = if crate::common::sabotage::is("trust-stream") {
+            &[]
+        } else {
+            must_see
+        };
         let Some((visibility, end)) = self.begin(plan, must_see).await? else {
             return Ok(Answer::Outdated);
         };
@@ -237,9 +280,15 @@ impl ChunkReader {
         let (rows, bytes) = self.fetch(plan, &plan.select(&range, limit)).await?;
         let is_cut = bytes >= CHUNK_BYTES;
         // Half of the size, so that few chunks are cut.
-        self.limit = (rows.len() * (CHUNK_BYTES / 2)).checked_div(bytes).unwrap_or(limit);
-        self.limit = self.limit.clamp(1, self.max_rows.min(limit.saturating_mul(8)));
-        let after = rows.last().and_then(|row| key_of(row.as_tuple(), &plan.key_positions));
+        self.limit = (rows.len() * (CHUNK_BYTES / 2))
+            .checked_div(bytes)
+            .unwrap_or(limit);
+        self.limit = self
+            .limit
+            .clamp(1, self.max_rows.min(limit.saturating_mul(8)));
+        let after = rows
+            .last()
+            .and_then(|row| key_of(row.as_tuple(), &plan.key_positions));
         let extent = match (range, after.zip(last)) {
             (Range::Keys(keys), _) => Extent::Keys(if is_cut { Vec::new() } else { keys }),
             _ if !is_cut && rows.len() < limit => Extent::End,
@@ -250,10 +299,18 @@ impl ChunkReader {
             Some(lsn) => lsn,
             None => {
                 let replayed = self.query(plan, "SELECT pg_last_wal_replay_lsn()").await?;
-                number("read the replay LSN", first(&replayed, 0).unwrap_or_default())?
+                number(
+                    "read the replay LSN",
+                    first(&replayed, 0).unwrap_or_default(),
+                )?
             }
         };
-        Ok(Answer::Chunk(Chunk { rows, extent, visibility, lsn }))
+        Ok(Answer::Chunk(Chunk {
+            rows,
+            extent,
+            visibility,
+            lsn,
+        }))
     }
 
     /// Runs one statement, and ends the transaction. Returns the rows up to [`CHUNK_BYTES`], and their size.
@@ -266,16 +323,24 @@ impl ChunkReader {
             let frame = connection.frame().await?;
             match frame.tag {
                 b'D' => {
-                    let (body, mut row) = (connection.buffer.bytes(frame.body), OwnedTuple::default());
+                    let (body, mut row) =
+                        (connection.buffer.bytes(frame.body), OwnedTuple::default());
                     spans.clear();
-                    parse_data_row(body, &mut spans).map_err(|it| Failure::internal(&*attempt).caused_by(it))?;
+                    parse_data_row(body, &mut spans)
+                        .map_err(|it| Failure::internal(&*attempt).caused_by(it))?;
                     row.copy_from(Tuple::new(body, &spans));
                     bytes += body.len() + spans.len() * size_of::<Span>() + size_of::<OwnedTuple>();
                     rows.push(row);
                 }
-                b'E' => return Err(connection.error(&frame)?.into_failure(&attempt, Doing::Anything)),
+                b'E' => {
+                    return Err(connection
+                        .error(&frame)?
+                        .into_failure(&attempt, Doing::Anything));
+                }
                 b'Z' => {
-                    connection.query(&attempt, Doing::Anything, "COMMIT").await?;
+                    connection
+                        .query(&attempt, Doing::Anything, "COMMIT")
+                        .await?;
                     return Ok((rows, bytes));
                 }
                 _ => {}

@@ -47,12 +47,17 @@ pub(crate) async fn captured_tables(
     tables.extend(catalog.tables(&leaves).await?);
     let options = connector.change_events.as_ref();
     let signals = options.and_then(|it| it.signals.as_ref());
-    tables.retain(|it| publication.sends(it) && !signals.is_some_and(|s| s.is(&it.name.0, &it.name.1)));
+    tables.retain(|it| {
+        publication.sends(it) && !signals.is_some_and(|s| s.is(&it.name.0, &it.name.1))
+    });
     let oids = oid_array(tables.iter().map(|table| table.oid));
     let creations = (catalog.json("look for new tables", &CREATIONS.replace("$1", &oids))).await?;
     let creations: HashMap<u32, u32> = creations.into_iter().collect();
     let captured = tables.iter().map(|table| {
-        let (member, name) = (oldest_member(&publication, table), table.configured_name(filter));
+        let (member, name) = (
+            oldest_member(&publication, table),
+            table.configured_name(filter),
+        );
         let (schema, selected) = roots.get(&table.oid).unwrap_or(&name);
         let is_first = |xid: &u32| member.is_none_or(|it| it.oid < table.oid || it.xid == *xid);
         let rows = table.published_as(false).into_iter().map(|leaf| leaf.rows);
@@ -84,7 +89,10 @@ fn oldest_member<'p>(publication: &'p Publication, table: &'p Table) -> Option<&
 }
 
 /// The first unique index that identifies a row both in queries and in the stream.
-pub(super) fn usable_key<'t>(table: &'t Table, publication: &Publication) -> Result<&'t Key, String> {
+pub(super) fn usable_key<'t>(
+    table: &'t Table,
+    publication: &Publication,
+) -> Result<&'t Key, String> {
     let (columns, leaves) = (publication.columns(table), table.published_as(false));
     let flaw = |key: &Key| {
         let column = |name: &String| columns.iter().find(|column| column.name == *name);
@@ -102,12 +110,21 @@ pub(super) fn usable_key<'t>(table: &'t Table, publication: &Publication) -> Res
             () => return None,
         })
     };
-    table.keys.iter().find(|key| flaw(key).is_none()).ok_or_else(|| {
-        let flaws = table.keys.iter().filter_map(|key| Some(format!("{} {}", key.name, flaw(key)?)));
-        let cause = match Vec::from_iter(flaws).join(", ") {
-            flaws if flaws.is_empty() => "no primary key or unique index".to_owned(),
-            flaws => format!("no usable key: index {flaws}"),
-        };
-        format!("the table has {cause}; add a primary key, or start once with snapshot.mode=always")
-    })
+    table
+        .keys
+        .iter()
+        .find(|key| flaw(key).is_none())
+        .ok_or_else(|| {
+            let flaws = table
+                .keys
+                .iter()
+                .filter_map(|key| Some(format!("{} {}", key.name, flaw(key)?)));
+            let cause = match Vec::from_iter(flaws).join(", ") {
+                flaws if flaws.is_empty() => "no primary key or unique index".to_owned(),
+                flaws => format!("no usable key: index {flaws}"),
+            };
+            format!(
+                "the table has {cause}; add a primary key, or start once with snapshot.mode=always"
+            )
+        })
 }

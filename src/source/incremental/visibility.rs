@@ -121,9 +121,13 @@ mod tests {
         let wrap = 3_u64 << 32;
         let text = format!("{}:{}:{},{}", wrap - 5, wrap + 9, wrap - 5, wrap + 4);
         let xids = [u32::MAX - 5, u32::MAX - 4, u32::MAX, 4, 8, 9];
-        let sights = |is_standby| xids.map(|it| Visibility::parse(&text, is_standby).unwrap().of(it));
+        let sights =
+            |is_standby| xids.map(|it| Visibility::parse(&text, is_standby).unwrap().of(it));
         assert_eq!(sights(false), [Seen, Unseen, Seen, Unseen, Seen, Unseen]);
-        assert_eq!(sights(true), [Seen, Unknown, Unknown, Unknown, Unknown, Unseen]);
+        assert_eq!(
+            sights(true),
+            [Seen, Unknown, Unknown, Unknown, Unknown, Unseen]
+        );
         assert!(Visibility::parse("7:7:", false).is_some());
         assert!(Visibility::parse("7:7", false).is_none());
     }

@@ -14,7 +14,8 @@ impl Herder {
         let status = self.status(name)?;
         let task = status.tasks.first().map(|task| &task.standing);
         let worker = &task.unwrap_or(&status.connector).worker_id;
-        let is_here = worker == self.worker_id() || self.observability().snapshot_calls(name).is_some();
+        let is_here =
+            worker == self.worker_id() || self.observability().snapshot_calls(name).is_some();
         Ok((!is_here).then(|| worker.clone()))
     }
 
@@ -51,7 +52,10 @@ impl Herder {
             () if receipt.refused.is_empty() => Err(Refusal::Invalid(format!(
                 "no table that the connector selects and its publication contains matches {tables}"
             ))),
-            () => Err(Refusal::Invalid(format!("refused {}", receipt.refused.join("; ")))),
+            () => Err(Refusal::Invalid(format!(
+                "refused {}",
+                receipt.refused.join("; ")
+            ))),
         }
     }
 }

@@ -52,7 +52,10 @@ impl Peers {
         address: &str,
         authorization: Option<HeaderValue>,
     ) -> Result<Bytes, PeerError> {
-        match self.ask(address, ("status?scope=worker", None), authorization).await? {
+        match self
+            .ask(address, ("status?scope=worker", None), authorization)
+            .await?
+        {
             (StatusCode::OK, body) => Ok(body),
             _ => Err(PeerError::Unreachable),
         }
@@ -75,13 +78,16 @@ impl Peers {
         request: (&str, Option<Bytes>),
         authorization: Option<HeaderValue>,
     ) -> Result<(StatusCode, Bytes), PeerError> {
-        let response = self.send(address, request, authorization).await.map_err(|error| {
-            tracing::debug!(%error, address, "send a request to another worker");
-            match error.is_about_access() {
-                true => PeerError::Unverified,
-                false => PeerError::Unreachable,
-            }
-        })?;
+        let response = self
+            .send(address, request, authorization)
+            .await
+            .map_err(|error| {
+                tracing::debug!(%error, address, "send a request to another worker");
+                match error.is_about_access() {
+                    true => PeerError::Unverified,
+                    false => PeerError::Unreachable,
+                }
+            })?;
         match response.status() {
             StatusCode::UNAUTHORIZED => Err(PeerError::Unauthorized),
             status => Ok((status, response.into_body())),
@@ -99,7 +105,11 @@ impl Peers {
         // Rejects an id that brings a path of its own.
         let address: Authority = address.parse().map_err(|_| invalid())?;
         let options = HttpOptions {
-            timeout: if json.is_some() { POST_TIMEOUT } else { TIMEOUT },
+            timeout: if json.is_some() {
+                POST_TIMEOUT
+            } else {
+                TIMEOUT
+            },
             max_response_bytes: MAX_STATUS_BYTES,
             ..HttpOptions::default()
         };
@@ -109,13 +119,19 @@ impl Peers {
         };
         let mut request = Request::get(format!("{scheme}://{address}/{path}"));
         if json.is_some() {
-            request = request.method("POST").header(header::CONTENT_TYPE, "application/json");
+            request = request
+                .method("POST")
+                .header(header::CONTENT_TYPE, "application/json");
         }
         if let Some(authorization) = authorization.filter(|_| verified) {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         client
-            .send(request.body(json.unwrap_or_default()).map_err(|_| invalid())?)
+            .send(
+                request
+                    .body(json.unwrap_or_default())
+                    .map_err(|_| invalid())?,
+            )
             .await
     }
 }

@@ -19,7 +19,10 @@ use crate::worker::herder::{Herder, Refusal};
 
 pub(super) fn routes() -> Router<Herder> {
     Router::new()
-        .route("/connectors/{name}/snapshots", get(list).post(change::<false>))
+        .route(
+            "/connectors/{name}/snapshots",
+            get(list).post(change::<false>),
+        )
         .route("/connectors/{name}/snapshots/stop", post(change::<true>))
 }
 
@@ -59,23 +62,37 @@ async fn change<const IS_STOP: bool>(
     };
     let request = SnapshotRequest::new(IS_STOP, selection.tables, selection.condition)
         .map_err(|cause| Refusal::Invalid(format!("invalid request: {cause}")))?;
-    if let Some(worker) = herder.other_worker(&name)?.filter(|_| !query.says("forward", "false")) {
+    if let Some(worker) = herder
+        .other_worker(&name)?
+        .filter(|_| !query.says("forward", "false"))
+    {
         let action = if IS_STOP { "/stop" } else { "" };
-        let path = format!("connectors/{}/snapshots{action}?forward=false", encoded(&name));
+        let path = format!(
+            "connectors/{}/snapshots{action}?forward=false",
+            encoded(&name)
+        );
         let login = headers.get(header::AUTHORIZATION).cloned();
         let (code, body) = (peers.post(&worker, &path, body.0, login).await)
             .map_err(|error| Refusal::Failed(format!("the connector's worker {worker} {error}")))?;
-        let json = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
+        let json = [(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/json"),
+        )];
         return Ok((code, json, body).into_response());
     }
-    let SnapshotReceipt { tables, refused } = herder.snapshot(&name, request, requester(user)).await?;
+    let SnapshotReceipt { tables, refused } =
+        herder.snapshot(&name, request, requester(user)).await?;
     let mut message = match (IS_STOP, tables.join(", ")) {
         (true, names) if names.is_empty() => "no such snapshot is running".to_owned(),
         (true, names) => format!("stopped the snapshot of {names}"),
         (false, names) => format!("queued a snapshot of {names}"),
     };
     message.extend(refused.iter().map(|cause| format!("; refused {cause}")));
-    let code = if IS_STOP { StatusCode::OK } else { StatusCode::ACCEPTED };
+    let code = if IS_STOP {
+        StatusCode::OK
+    } else {
+        StatusCode::ACCEPTED
+    };
     let answer = json!({ "message": message, "tables": tables, "refused": refused });
     Ok((code, Json(answer)).into_response())
 }

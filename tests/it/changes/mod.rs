@@ -2,6 +2,7 @@
 
 mod delivery;
 mod dry_run;
+mod incremental;
 mod init;
 mod publication;
 mod records;

@@ -16,6 +16,8 @@ pub(super) type Key = (usize, String);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Op {
     Read,
+    /// A row of an incremental snapshot.
+    Incremental,
     Create,
     Update,
     Delete,
@@ -23,7 +25,7 @@ pub(super) enum Op {
     Truncate,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Event {
     pub(super) key: Key,
     pub(super) partition: i32,
@@ -42,6 +44,7 @@ impl Event {
         let (_, table) = record.topic.rsplit_once('.').unwrap();
         let mut value = record.value.as_ref().map_or(Value::Null, |_| record.json());
         let op = match value["op"].as_str() {
+            Some("r") if value["source"]["snapshot"] == "incremental" => Op::Incremental,
             Some("r") => Op::Read,
             Some("c") => Op::Create,
             Some("u") => Op::Update,
@@ -59,7 +62,7 @@ impl Event {
             partition: record.partition,
             op,
             xid: value["source"]["txId"].as_i64().unwrap_or(0),
-            lsn: value["source"]["lsn"].as_i64().unwrap_or(0),
+            lsn: lsn(&value["source"]).unwrap_or(0),
             after: value
                 .get_mut("after")
                 .map(Value::take)
@@ -68,6 +71,14 @@ impl Event {
             other_key: header.map(|key| serde_json::from_str(key).unwrap_or_else(|_| key.into())),
         }
     }
+}
+
+/// An incremental snapshot has its LSN only in `sequence`.
+fn lsn(source: &Value) -> Option<i64> {
+    source["lsn"].as_i64().or_else(|| {
+        let sequence: Value = serde_json::from_str(source["sequence"].as_str()?).ok()?;
+        sequence[1].as_str()?.parse().ok()
+    })
 }
 
 pub(super) fn table_index(name: &str) -> usize {

@@ -42,7 +42,7 @@ impl Fold {
                 self.moved.entry(event.lsn).or_insert(previous);
             }
             Op::Delete | Op::Tombstone => {}
-            Op::Read | Op::Create | Op::Update => {
+            Op::Read | Op::Incremental | Op::Create | Op::Update => {
                 let mut row = Row {
                     columns: event.after,
                     lsn: event.lsn,

@@ -154,6 +154,10 @@ impl<'a> KeyHistory<'a> {
             if event.partition != events[0].partition && event.op != Op::Truncate {
                 return Err((Breach::Reordered, "in two partitions".to_owned()));
             }
+            if event.op == Op::Incremental {
+                self.incremental_row(event)?;
+                continue;
+            }
             if event.op != Op::Tombstone {
                 (xid, lsn) = (event.xid, event.lsn);
             }
@@ -185,6 +189,20 @@ impl<'a> KeyHistory<'a> {
         let streamed = self.expected.iter().position(|it| xids.contains(&it.xid));
         let bounds = self.reads.iter().map(|read| read + 1).chain(streamed);
         bounds.min().unwrap_or(self.expected.len())
+    }
+
+    /// It must have the key's newest change that has arrived, or be of an earlier round if there is none.
+    fn incremental_row(&self, event: &Event) -> Verdict<()> {
+        let version = event.after.get("version");
+        let written = (self.expected.iter()).position(|it| it.after.get("version") == version);
+        if written != self.has_arrived.iter().rposition(|it| *it) {
+            let text = format!("a snapshot row has change {written:?}, which is not the last to arrive");
+            return Err((Breach::Reordered, text));
+        }
+        match written.and_then(|at| event::difference(&event.after, &self.expected[at].after, true)) {
+            Some(text) => Err((Breach::Altered, format!("in a snapshot row, {text}"))),
+            None => Ok(()),
+        }
     }
 
     fn first_delivery(&mut self, event: &Event, xid: i64) -> Verdict<()> {

@@ -1,9 +1,10 @@
 //! Writers whose transactions overlap on the same rows.
 
 use std::io::{Read as _, Write as _};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use postgres::Client;
+use postgres::{Client, NoTls};
 
 use super::tables::{EXTRA, HOT_ROWS, TABLES, Table};
 use crate::support::{Postgres, wait};
@@ -14,7 +15,7 @@ const BULK_FROM: u32 = 1000;
 /// The SQLSTATEs of faults, and of conflicts between writers. Any other is a mistake in this module.
 const EXPECTED_ERRORS: [&str; 5] = ["57", "53", "40", "55", "23505"];
 
-const NEW_VERSION: &str = "version = nextval('versions')";
+pub(super) const NEW_VERSION: &str = "version = nextval('versions')";
 
 #[derive(Debug, Clone)]
 pub(super) enum Statement {
@@ -23,6 +24,12 @@ pub(super) enum Statement {
     Copy {
         target: String,
         query: String,
+    },
+    /// A commit that is streamed at once, and that queries see only after `delay`.
+    DelayedCommit {
+        delay: Duration,
+        /// Another session runs this during the delay.
+        meanwhile: String,
     },
 }
 
@@ -59,7 +66,7 @@ pub(super) fn writer(rng: &mut fastrand::Rng, transactions: usize) -> Vec<Transa
     (0..transactions).map(|_| small(rng)).collect()
 }
 
-fn any_table(rng: &mut fastrand::Rng) -> Table {
+pub(super) fn any_table(rng: &mut fastrand::Rng) -> Table {
     TABLES[rng.usize(..TABLES.len())]
 }
 
@@ -189,7 +196,7 @@ pub(super) fn write(server: &Postgres, database: &str, transactions: &[Transacti
                 Some(client)
             })
         });
-        let is_done = transaction.iter().all(|it| run(&mut client, it).is_some());
+        let is_done = transaction.iter().all(|it| run((server, database), &mut client, it).is_some());
         if is_done || client.batch_execute("rollback").is_ok() {
             open = Some(client);
         }
@@ -197,7 +204,7 @@ pub(super) fn write(server: &Postgres, database: &str, transactions: &[Transacti
 }
 
 /// `None` after a fault or a conflict.
-fn run(client: &mut Client, statement: &Statement) -> Option<()> {
+fn run((server, database): (&Postgres, &str), client: &mut Client, statement: &Statement) -> Option<()> {
     let expected = |error: postgres::Error| {
         let code = error.code().map(postgres::error::SqlState::code);
         let is_expected = |code: &str| EXPECTED_ERRORS.iter().any(|it| code.starts_with(it));
@@ -206,6 +213,23 @@ fn run(client: &mut Client, statement: &Statement) -> Option<()> {
     let (target, query) = match statement {
         Statement::Sql(sql) => return client.batch_execute(sql).map_err(expected).ok(),
         Statement::Copy { target, query } => (target, query),
+        Statement::DelayedCommit { delay, meanwhile } => {
+            let (token, (done, is_done)) = (client.cancel_token(), mpsc::channel::<()>());
+            return std::thread::scope(|scope| {
+                scope.spawn(move || {
+                    if let Ok(mut other) = server.try_connect(database) {
+                        other.batch_execute(meanwhile).map_err(expected).ok();
+                    }
+                    // Canceling ends the wait for the standby, and the transaction stays committed.
+                    while is_done.recv_timeout(*delay) == Err(RecvTimeoutError::Timeout) {
+                        token.cancel_query(NoTls).ok();
+                    }
+                });
+                let committed = client.batch_execute("set local synchronous_commit = on; commit");
+                drop(done);
+                committed.map_err(expected).ok()
+            });
+        }
     };
     let mut rows = Vec::new();
     let copy_out = format!("copy ({query}) to stdout");

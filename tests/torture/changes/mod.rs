@@ -4,6 +4,7 @@ mod event;
 mod fold;
 mod history;
 mod load;
+mod snapshots;
 mod tables;
 
 use std::collections::BTreeMap;
@@ -255,7 +256,8 @@ impl Act for Changes<'_> {
 
     fn write(&mut self, plan: &Plan) -> Vec<JoinHandle<()>> {
         let mut rng = mixed(self.seed ^ 0x10AD, plan.round);
-        let load = Load::draw(&mut rng, &Vec::from_iter(plan.writers.iter().map(Vec::len)));
+        let mut load = Load::draw(&mut rng, &Vec::from_iter(plan.writers.iter().map(Vec::len)));
+        (load.writers).push(snapshots::writer(&mut rng, !self.stage.walposts.is_empty()));
         let (snapshot, has_faults) = (self.pending_snapshot(), !plan.faults.is_empty());
         self.allowance = Allowance {
             has_snapshot: snapshot.is_some(),
@@ -314,7 +316,7 @@ impl Act for Changes<'_> {
 
     fn arrived(&mut self) -> Result<(), String> {
         match self.confirmed() {
-            Some(confirmed) if confirmed >= self.goal => Ok(()),
+            Some(confirmed) if confirmed >= self.goal => snapshots::completed(&mut self.stage),
             confirmed => Err(format!(
                 "the stream is at {confirmed:?}, not at {}",
                 self.goal
@@ -330,8 +332,9 @@ impl Act for Changes<'_> {
         let history = History::new(&self.stage.ask_surely(history::TAKE));
         self.duplicates += history.compare(&events, self.allowance, &mut self.findings);
         if self.findings.is_empty() {
-            events.into_iter().for_each(|event| self.fold.apply(event));
             let rows = self.table_rows();
+            snapshots::compare(&mut self.stage, &events, &rows, &mut self.findings);
+            events.into_iter().for_each(|event| self.fold.apply(event));
             self.fold.compare(rows, &mut self.findings);
         }
     }
@@ -405,6 +408,8 @@ fn files(servers: &Servers, stage: &Stage, setup: Setup) -> (Worker, Connector) 
         .set("table.include.list", &tables.join(","))
         .set("publish.via.partition.root", "true")
         .set("skipped.operations", "none")
+        .set("signal.data.collection", "public.signals")
+        .set("incremental.snapshot.chunk.size", "20")
         .set(
             "snapshot.mode",
             setup.snapshot.map_or("no_data", |_| "initial"),

@@ -58,6 +58,7 @@ pub(super) const TABLES: [Table; 4] = [
 /// A row trigger runs while its transaction holds the row's lock, so `seq` is in commit order for each key.
 const HISTORY: &str = "
     create sequence versions;
+    create table signals (id text primary key, type text, data text);
     create table history (
         seq bigserial, xid bigint default pg_current_xact_id()::text::bigint,
         relation text, old_row jsonb, new_row jsonb);

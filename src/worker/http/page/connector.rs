@@ -92,7 +92,8 @@ impl Snapshots {
         Self {
             tables: snapshots.iter().map(progress).collect(),
             path: format!("connectors/{}/snapshots", encoded(connector)),
-            can_stop: (snapshots.iter()).any(|it| !it.state.has_ended() || it.state == SnapshotPhase::Failed),
+            can_stop: (snapshots.iter())
+                .any(|it| !it.state.has_ended() || it.state == SnapshotPhase::Failed),
         }
     }
 }
@@ -147,7 +148,10 @@ pub(super) async fn page(
         setup: setup(connector.as_ref(), &config, figures),
         topics: figures.map(topics).unwrap_or_default(),
         operations: figures.map(operations).unwrap_or_default(),
-        snapshots: Snapshots::of(&row.name, figures.map_or(&[][..], |it| &it.incremental_snapshots[..])),
+        snapshots: Snapshots::of(
+            &row.name,
+            figures.map_or(&[][..], |it| &it.incremental_snapshots[..]),
+        ),
         config: folds(config, fleet.may_write),
     })
 }

@@ -128,11 +128,14 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
 }
 
 fn failed_snapshots(figures: &Figures) -> impl Iterator<Item = Note> {
-    let failed = (figures.incremental_snapshots.iter()).filter(|it| it.state == SnapshotPhase::Failed);
+    let failed =
+        (figures.incremental_snapshots.iter()).filter(|it| it.state == SnapshotPhase::Failed);
     failed.map(|snapshot| {
         let title = format!("The snapshot of {} has failed", snapshot.table);
-        let remedy = "Fix the cause, and start the snapshot again. To do without its rows, stop it.";
-        Note::new(&title, remedy, "incremental-snapshots.md#progress").caused_by(snapshot.cause.as_ref())
+        let remedy =
+            "Fix the cause, and start the snapshot again. To do without its rows, stop it.";
+        Note::new(&title, remedy, "incremental-snapshots.md#progress")
+            .caused_by(snapshot.cause.as_ref())
     })
 }
 

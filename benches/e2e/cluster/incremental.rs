@@ -1,0 +1,176 @@
+//! Incremental snapshots: their rate, their memory, and the latency of changes beside them.
+
+use std::time::Instant;
+
+use super::debezium::Debezium;
+use super::results::{DEBEZIUM, Results, WALPOST};
+use super::throughput::{PER_TRANSACTION, figures};
+use crate::audit::{self, Lookup};
+use crate::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
+use crate::contender::{self, Run, Watch};
+use crate::latency::{self, Pace};
+use crate::options::Options;
+use crate::support::{Connector, Worker, random};
+use crate::workload::{self, CHANGE_SNAPSHOT, CHANGES};
+
+const ROWS: u64 = 50_000;
+const LARGE_ROWS: u64 = 200;
+const CHANGES_PER_SECOND: u64 = 500;
+
+pub(super) const DEFAULT_CHUNK: u32 = 1_024;
+pub(super) const TUNED_CHUNK: u32 = 8_192;
+
+/// A table of `rows` rows, and a published signal table.
+fn prepare(stage: &Stage, rows: u64) -> Backlog<'_> {
+    let table = Backlog::write(
+        stage,
+        &CHANGE_SNAPSHOT,
+        rows,
+        PER_TRANSACTION,
+        PARTITIONS,
+        0,
+    );
+    let sql = format!(
+        "create table if not exists signals (id text primary key, type text, data text);
+         alter publication {PUBLICATION} add table signals; analyze outbox"
+    );
+    stage.connect().batch_execute(&sql).unwrap();
+    table
+}
+
+fn signal(table: &str) -> String {
+    format!(
+        r#"insert into signals values (gen_random_uuid(), 'execute-snapshot', '{{"data-collections": ["public.{table}"]}}')"#
+    )
+}
+
+fn files(stage: &Stage, slot: &str, prefix: &str, chunk: u32) -> (Worker, Connector) {
+    let (worker, connector) = stage.files(&CHANGES, slot, prefix);
+    let connector = connector
+        .set("signal.data.collection", "public.signals")
+        .set("incremental.snapshot.chunk.size", &chunk.to_string());
+    (worker, connector)
+}
+
+/// A slot whose first change is the signal.
+fn signaled_slot(stage: &Stage) -> String {
+    let slot = stage.create_slot();
+    stage.connect().batch_execute(&signal("outbox")).unwrap();
+    slot
+}
+
+/// Returns the run and its topic.
+fn run_walpost(table: &Backlog<'_>, chunk: u32) -> (Run, String) {
+    let (stage, (prefix, topic)) = (table.stage, table.topic("walpost"));
+    let slot = signaled_slot(stage);
+    let start = || stage.start(files(stage, &slot, &prefix, chunk), Setup::default());
+    let run = contender::drain(table, &slot, &topic, start);
+    stage.drop_slot(&slot);
+    (run, topic)
+}
+
+pub(super) fn rate(
+    stage: &Stage,
+    options: &Options,
+    debezium: Option<&mut Debezium<'_>>,
+    chunk: u32,
+    results: &mut Results,
+) {
+    let table = prepare(stage, options.rows(ROWS));
+    if let Some(debezium) = debezium {
+        for name in ["Debezium, warm-up", DEBEZIUM] {
+            let (slot, (prefix, topic)) = (signaled_slot(stage), table.topic("debezium"));
+            // Debezium publishes the signals and its watermarks.
+            (stage.scene.kafka).create_topic(&format!("{prefix}.public.signals"), 1, &[]);
+            let (worker, connector) = files(stage, &slot, &prefix, chunk);
+            let (files, watch) = (
+                (worker, contender::for_throughput(connector)),
+                Watch::new(&table, &topic),
+            );
+            let follow = |pid| watch.follow(pid, Instant::now(), || ());
+            results.add(
+                name,
+                &figures(debezium.run(Delivery::AtLeastOnce, files, follow)),
+            );
+            audit::records(&table, &topic);
+            stage.drop_slot(&slot);
+        }
+    }
+    for _ in 0..options.rounds {
+        let (run, topic) = run_walpost(&table, chunk);
+        audit::records(&table, &topic);
+        results.add(WALPOST, &figures(run));
+    }
+}
+
+/// Ten times the rows, and rows of 1 MB. The records are only counted.
+pub(super) fn memory(stage: &Stage, options: &Options, results: &mut Results) {
+    let enlarge = "update outbox set payload = to_jsonb(repeat(md5(id::text), 31250))";
+    for (rows, change, figure) in [
+        (10 * options.rows(ROWS), "", "peak_mb"),
+        (LARGE_ROWS, enlarge, "large_values_peak_mb"),
+    ] {
+        let table = prepare(stage, rows);
+        stage.connect().batch_execute(change).unwrap();
+        let (run, topic) = run_walpost(&table, TUNED_CHUNK);
+        results.add(WALPOST, &[(figure, run.peak as f64 / 1e6)]);
+        stage.scene.kafka.delete_topic(&topic);
+    }
+}
+
+/// Inserts into one table, while the snapshot of another starts over and over.
+pub(super) fn latency(stage: &Stage, options: &Options, results: &mut Results) {
+    prepare(stage, 4 * options.rows(ROWS));
+    let (mut client, kafka) = (stage.connect(), &stage.scene.kafka);
+    let copy = format!(
+        "drop table if exists existing; create table existing as table outbox;
+         alter table existing add primary key (id); alter publication {PUBLICATION} add table existing"
+    );
+    client.batch_execute(&copy).unwrap();
+    for _ in 0..options.rounds {
+        client.batch_execute("truncate outbox").unwrap();
+        let (slot, prefix) = (stage.create_slot(), random::name("latency"));
+        let [changes, rows] =
+            ["outbox", "existing"].map(|table| format!("{prefix}.public.{table}"));
+        kafka.create_topics(
+            &[(changes.clone(), PARTITIONS), (rows.clone(), PARTITIONS)],
+            &[],
+        );
+        let (worker, connector) = files(stage, &slot, &prefix, DEFAULT_CHUNK);
+        let connector = connector.set("table.include.list", "public.outbox,public.existing");
+        let mut walpost = stage.start((worker, connector), Setup::default());
+        walpost.wait_streaming();
+        let insert = client.prepare(&workload::spread_insert(1)).unwrap();
+        let pace = Pace {
+            rate: CHANGES_PER_SECOND,
+            unmeasured: 2 * CHANGES_PER_SECOND,
+            samples: CHANGES_PER_SECOND * options.latency_time.as_secs(),
+        };
+        let (consumer, began) = (
+            audit::follower(&kafka.bootstrap(), &[changes]),
+            Instant::now(),
+        );
+        let latency = latency::follow(&consumer, pace, |n| {
+            if n.is_multiple_of(CHANGES_PER_SECOND) {
+                client.batch_execute(&signal("existing")).unwrap();
+            }
+            let began = Instant::now();
+            client.execute(&insert, &[&n.cast_signed()]).unwrap();
+            began
+        });
+        let ends = Lookup::new(&kafka.bootstrap()).end_offsets(&rows, PARTITIONS);
+        let rate = ends.iter().sum::<i64>() as f64 / began.elapsed().as_secs_f64();
+        let ms = |share| latency.at(share).as_secs_f64() * 1e3;
+        results.add(
+            WALPOST,
+            &[
+                ("p50_ms", ms(0.5)),
+                ("p99_ms", ms(0.99)),
+                ("snapshot_rows_per_s", rate),
+            ],
+        );
+        walpost.stop();
+        stage.drop_slot(&slot);
+        kafka.delete_topic(&rows);
+    }
+}

@@ -1,0 +1,212 @@
+//! Keys, kinds of tables, and the snapshots that start by themselves.
+
+use serde_json::json;
+
+use super::super::{connector, json, scene, summary, tail, topic};
+use super::{assert_fold_is_table, post, request, start, wait_cause, wait_completed, without_rows};
+use crate::support::Scene;
+
+fn create_topics(scene: &Scene, tables: &[&str]) {
+    let topics = Vec::from_iter(tables.iter().map(|table| (topic(scene, table), 1)));
+    scene.kafka.create_topics(&topics, &[]);
+}
+
+#[test]
+fn composite_text_and_uuid_keys_are_ordered_by_postgres() {
+    let mut scene = scene("keys");
+    scene.sql(
+        r#"create schema extensions; create extension citext schema extensions;
+         create table pairs (a text collate "und-x-icu", b int, primary key (a, b));
+         create table ids (id uuid primary key);
+         create table names (name extensions.citext primary key);
+         create table coded (code char(4) not null unique, note text); alter table coded replica identity full;
+         create table parts (id int primary key) partition by hash (id);
+         create table part_0 partition of parts for values with (modulus 2, remainder 0);
+         create table part_1 partition of parts for values with (modulus 2, remainder 1);
+         insert into pairs select a, b from unnest(array['a', 'B', 'ä', 'it''s', '\', '_z', '']) a, generate_series(8, 11) b;
+         insert into ids select gen_random_uuid() from generate_series(1, 20);
+         insert into names select unnest(array['a', 'B', 'c', 'D', 'e', 'F', 'g', 'H']);
+         insert into coded select generate_series(1, 20);
+         insert into parts select generate_series(1, 20)"#,
+    );
+    let tables = ["pairs", "ids", "names", "coded", "parts"];
+    create_topics(&scene, &tables);
+    let connector = without_rows(&scene)
+        .set(
+            "table.include.list",
+            "public.(orders|pairs|ids|names|coded|parts)",
+        )
+        .set("publish.via.partition.root", "true")
+        .set("incremental.snapshot.chunk.size", "3");
+    let mut walpost = start(&scene, &connector);
+    request(&scene, &mut walpost, ".*");
+    for table in tables {
+        let rows = wait_completed(&scene, &mut walpost, table)["rows"].clone();
+        assert_eq!(rows, assert_fold_is_table(&mut scene, table).len());
+    }
+    assert_eq!(wait_completed(&scene, &mut walpost, "orders")["rows"], 0);
+    walpost.stop();
+}
+
+#[test]
+fn rows_have_the_columns_and_the_row_filter_of_the_stream() {
+    let mut scene = Scene::bare(
+        "filtered",
+        crate::support::Postgres::at_least(15, &[]),
+        crate::support::Kafka::shared(),
+    );
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "create table orders (id int primary key, note text, twice int generated always as (id * 2) stored);
+         insert into orders select id, repeat('x', 900000) from generate_series(1, 12) id;
+         create publication {name} for table orders where (id > 2)"
+    ));
+    create_topics(&scene, &["orders"]);
+    let connector = without_rows(&scene)
+        .set("publication.autocreate.mode", "disabled")
+        .set("publication.mismatch.strategy", "warn");
+    let mut walpost = start(&scene, &connector).allowing("row filter");
+    request(&scene, &mut walpost, "orders");
+    wait_completed(&scene, &mut walpost, "orders");
+    let records = tail(&scene, "orders").complete().to_vec();
+    assert_eq!(summary(&records), "r3 r4 r5 r6 r7 r8 r9 r10 r11 r12");
+    assert_eq!(
+        json(&records[0].value)["after"].as_object().unwrap().len(),
+        2
+    );
+    walpost.stop();
+}
+
+#[test]
+fn a_table_without_a_usable_key_is_refused_with_the_cause() {
+    let mut scene = scene("no_key");
+    scene.sql(
+        "create table log (id int); alter table log replica identity full;
+         create table loose (id int unique); alter table loose replica identity full",
+    );
+    let connector = without_rows(&scene).set("table.include.list", "public.*");
+    let mut walpost = start(&scene, &connector).allowing("has failed");
+    for (table, cause) in [
+        ("log", "no primary key"),
+        ("loose", "loose_id_key allows NULL"),
+        ("other", "matches"),
+    ] {
+        let answer = post(
+            &scene,
+            &mut walpost,
+            "",
+            &json!({ "tables": [format!("public.{table}")] }),
+        );
+        assert!(
+            answer.status == 400 && answer.body.contains(cause),
+            "{}",
+            answer.body
+        );
+    }
+    walpost.stop();
+
+    let mut walpost = walpost.again();
+    wait_cause(&scene, &mut walpost, "log", ("failed", "no primary key"));
+    let verdict = |walpost: &mut crate::support::Walpost| {
+        walpost.get("/status").json()["verdict"].to_string()
+    };
+    assert!(verdict(&mut walpost).contains("The snapshot of public.log has failed"));
+    post(&scene, &mut walpost, "/stop", &json!({}));
+    assert!(!verdict(&mut walpost).contains("has failed"));
+    walpost.stop();
+}
+
+#[test]
+fn a_late_or_newly_selected_table_is_read_once_and_a_table_that_was_always_streamed_is_not() {
+    let mut scene = scene("automatic");
+    let name = scene.name.clone();
+    create_topics(&scene, &["listed", "new", "new_name"]);
+    scene.sql(&format!(
+        "create table listed (id int primary key); insert into listed values (1);
+         insert into orders values (1); create publication {name} for all tables"
+    ));
+    let first = (connector(&scene).without("publication.autocreate.mode"))
+        .set("table.include.list", "public.orders,public.new.*");
+    let mut walpost = start(&scene, &first);
+    scene.sql(
+        "create table new (id int primary key); insert into new values (1);
+         create table old_name (id int primary key); insert into old_name values (1);
+         alter table old_name rename to new_name",
+    );
+    wait_completed(&scene, &mut walpost, "new_name");
+    walpost.stop();
+
+    let second = first.set("table.include.list", "public.*");
+    let mut walpost = start(&scene, &second);
+    wait_completed(&scene, &mut walpost, "listed");
+    walpost.stop();
+    let mut walpost = start(&scene, &second);
+    assert_eq!(
+        post(&scene, &mut walpost, "/stop", &json!({})).json()["tables"],
+        json!([])
+    );
+    for (table, expected) in [
+        ("orders", "r1"),
+        ("listed", "r1"),
+        ("new", "c1"),
+        ("new_name", "r1"),
+    ] {
+        assert_eq!(summary(tail(&scene, table).complete()), expected, "{table}");
+    }
+    walpost.stop();
+}
+
+#[test]
+fn a_late_table_waits_for_the_writers_whose_changes_were_not_published() {
+    let mut scene = scene("late_writer");
+    create_topics(&scene, &["late"]);
+    start(&scene, &connector(&scene)).stop();
+    scene.sql("create table late (id int primary key); insert into late values (1)");
+    let mut writer = scene.connect();
+    writer
+        .batch_execute("begin; insert into late values (2)")
+        .unwrap();
+    let mut walpost = start(
+        &scene,
+        &connector(&scene).set("table.include.list", "public.*"),
+    );
+    wait_cause(&scene, &mut walpost, "late", ("waiting", "must end first"));
+    writer.batch_execute("commit").unwrap();
+    wait_completed(&scene, &mut walpost, "late");
+    assert_fold_is_table(&mut scene, "late");
+    walpost.stop();
+
+    scene.sql("create table unwanted (id int primary key); insert into unwanted values (1)");
+    let connector = without_rows(&scene).set("table.include.list", "public.*");
+    let mut walpost = start(&scene, &connector).allowing("public.unwanted");
+    walpost.wait_complaint(&["public.unwanted", "snapshot.mode rules out"]);
+    walpost.stop();
+}
+
+#[test]
+fn row_security_makes_a_snapshot_wait_and_a_rejected_row_fails_it() {
+    let mut scene = scene("obstacles");
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "insert into orders values (1, 'a'), (2, repeat('x', 2000000)); create publication {name} for table orders;
+         create role {name} login replication password 'secret-{name}'; alter table orders enable row level security"
+    ));
+    let connector = (without_rows(&scene).set("database.user", &name))
+        .set("database.password", &format!("secret-{name}"))
+        .set("publication.autocreate.mode", "disabled");
+    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    request(&scene, &mut walpost, "orders");
+    wait_cause(&scene, &mut walpost, "orders", ("waiting", "GRANT SELECT"));
+    scene.sql(&format!("grant select on orders to {name}"));
+    wait_cause(
+        &scene,
+        &mut walpost,
+        "orders",
+        ("waiting", "row-level security"),
+    );
+    scene.sql("create policy everything on orders using (true)");
+    wait_cause(&scene, &mut walpost, "orders", ("failed", "bytes"));
+    scene.sql("insert into orders values (3, 'c')");
+    assert_eq!(summary(tail(&scene, "orders").at_least(2)), "r1 c3");
+    walpost.stop();
+}

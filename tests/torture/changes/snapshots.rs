@@ -1,0 +1,85 @@
+//! Incremental snapshots. A consumer that joins with a round must end up with the tables that were
+//! signaled in it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::event::{self, Columns, Event, Key};
+use super::fold::Fold;
+use super::load::{NEW_VERSION, Statement, Transaction, any_table};
+use super::tables::{TABLES, Table};
+use crate::stage::Stage;
+use crate::support::checker::Findings;
+use crate::support::http;
+
+/// Rows whose TOAST values no writer changes, so that only a snapshot brings them to a new consumer.
+const FIRST_COLD_ROW: u32 = 500;
+const LAST_COLD_ROW: u32 = 505;
+
+/// The transactions of a further writer. It signals only if the stream `has_started`.
+pub(super) fn writer(rng: &mut fastrand::Rng, has_started: bool) -> Vec<Transaction> {
+    let cold = TABLES.map(|table| {
+        let rows = table.new_rows(FIRST_COLD_ROW, LAST_COLD_ROW, 1);
+        format!("insert into {} {rows} on conflict do nothing", table.insert_target())
+    });
+    let mut transactions = Vec::from_iter(cold.map(|sql| vec![Statement::Sql(sql)]));
+    if !has_started || rng.u8(..3) == 0 {
+        return transactions;
+    }
+    let table = any_table(rng);
+    let update = |row: u32| {
+        let rows = format!("n between {row} and {}", row + 2);
+        Statement::Sql(format!("update {} set {NEW_VERSION} where {rows}", table.name))
+    };
+    let other = any_table(rng);
+    let meanwhile = format!("{}; {}", signal(table), signal(other));
+    transactions.push(match rng.bool() {
+        true => vec![Statement::Sql(meanwhile)],
+        false => {
+            let delay = Duration::from_millis(rng.u64(100..800));
+            let begin = Statement::Sql("begin".to_owned());
+            vec![begin, update(FIRST_COLD_ROW), Statement::DelayedCommit { delay, meanwhile }]
+        }
+    });
+    let pause = Statement::Sql("select pg_sleep(0.002)".to_owned());
+    transactions.extend(vec![vec![update(FIRST_COLD_ROW + 3), pause]; rng.usize(..150)]);
+    transactions
+}
+
+fn signal(table: Table) -> String {
+    format!(
+        r#"insert into signals values (gen_random_uuid(), 'execute-snapshot', '{{"data-collections": ["public.{}"]}}')"#,
+        table.name
+    )
+}
+
+/// `Ok` once the active process reports every snapshot as completed. It must have streamed the signals.
+pub(super) fn completed(stage: &mut Stage) -> Result<(), String> {
+    let statuses = stage.walposts.iter_mut().filter_map(|walpost| {
+        let port = walpost.is_running().then(|| walpost.port())?;
+        Some(http::get(port, "/status?scope=worker")?.json()["connectors"][0].take())
+    });
+    let active = Vec::from_iter(statuses.filter(|status| status["state"] == "streaming"));
+    let [status] = &active[..] else {
+        return Err(format!("{} processes are streaming", active.len()));
+    };
+    let mut snapshots = status["incremental_snapshots"].as_array().into_iter().flatten();
+    match snapshots.find(|it| it["state"] != "completed") {
+        Some(snapshot) => Err(format!("a snapshot is not complete: {snapshot}")),
+        None => Ok(()),
+    }
+}
+
+/// Folds only the `events` of this round, for the tables that it has signaled.
+pub(super) fn compare(stage: &mut Stage, events: &[Event], rows: &BTreeMap<Key, Columns>, findings: &mut Findings) {
+    let signaled = stage.ask_surely(
+        "with taken as (delete from signals returning data)
+         select split_part(data::json -> 'data-collections' ->> 0, '.', 2), 0::bigint from taken",
+    );
+    let tables = Vec::from_iter(signaled.iter().map(|(name, _)| event::table_index(name)));
+    let (mut fold, mut rows) = (Fold::default(), rows.clone());
+    let events = events.iter().filter(|event| tables.contains(&event.key.0));
+    events.for_each(|event| fold.apply(event.clone()));
+    rows.retain(|key, _| tables.contains(&key.0));
+    fold.compare(rows, findings);
+}
