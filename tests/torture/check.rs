@@ -124,9 +124,19 @@ const KINDS: &[(Tried, &str, Needs, &[Breach])] = &[
     (ChangeEvents(AtLeastOnce), "lose-tombstone", Kills, &[Lost]),
     (ChangeEvents(ExactlyOnce), "lose-create", Kills, &[Lost]),
     // An incremental snapshot drops a row in favour of an update with a TOAST placeholder.
-    (ChangeEvents(AtLeastOnce), "drop-chunk-row", Nothing, &[Altered]),
+    (
+        ChangeEvents(AtLeastOnce),
+        "drop-chunk-row",
+        Nothing,
+        &[Altered],
+    ),
     // It takes every streamed transaction for visible.
-    (ChangeEvents(AtLeastOnce), "trust-stream", Nothing, &[Reordered]),
+    (
+        ChangeEvents(AtLeastOnce),
+        "trust-stream",
+        Nothing,
+        &[Reordered],
+    ),
 ];
 
 /// First an honest walpost, in which nothing may be found, then each kind of sabotage.

@@ -43,7 +43,10 @@ impl Servers {
         let moves_topics = matches!(mode, Mode::Both | Mode::Source(_));
         let (kafka, to_kafka, gateways) = brokers::start(if moves_topics { 2 } else { 1 });
         // Only a transaction that asks for it waits for the standby, which never answers.
-        let delays = [("synchronous_standby_names", "absent"), ("synchronous_commit", "local")];
+        let delays = [
+            ("synchronous_standby_names", "absent"),
+            ("synchronous_commit", "local"),
+        ];
         let delays = &delays[..if matches!(mode, Mode::Changes) { 2 } else { 0 }];
         let postgres = Postgres::private(&[SETTINGS, delays].concat());
         Self {

@@ -332,11 +332,8 @@ impl ChunkReader {
                     bytes += body.len() + spans.len() * size_of::<Span>() + size_of::<OwnedTuple>();
                     rows.push(row);
                 }
-                b'E' => {
-                    return Err(connection
-                        .error(&frame)?
-                        .into_failure(&attempt, Doing::Anything));
-                }
+                // The usual advice would be wrong for an error of the condition.
+                b'E' => return Err(Failure::config(attempt).caused_by(connection.error(&frame)?)),
                 b'Z' => {
                     connection
                         .query(&attempt, Doing::Anything, "COMMIT")

@@ -5,7 +5,7 @@ use crate::support::command::{Finished, run_files};
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 const NO_IDENTITY: &str = "has no usable replica identity";
-const LATE: &str = "its existing rows and earlier changes are missing";
+const LATE: &str = "so rows may be missing from Kafka";
 const AUTOSET: &str = "replica.identity.autoset.values";
 const LOG: &str = "create table log (id int, line text); insert into log values (1, 'a')";
 
@@ -123,15 +123,13 @@ fn later_tables_are_added_only_with_an_identity_and_stop_no_other() {
     let mut scene = Scene::bare("later", Postgres::shared(), Kafka::shared());
     create_topics(&scene, &["orders", "log"]);
     let connector = every_table(&scene);
-    let mut walpost = start(&scene, &connector)
-        .allowing(NO_IDENTITY)
-        .allowing(LATE);
+    let mut walpost = start(&scene, &connector).allowing(NO_IDENTITY);
     scene.sql(&format!(
         "{LOG}; {}; insert into orders values (1)",
         super::ORDERS
     ));
     walpost.wait_complaint(&["public.log", NO_IDENTITY]);
-    walpost.wait_complaint(&["added public.orders", LATE]);
+    walpost.wait_log("incremental snapshot completed");
     walpost.wait_readiness(503);
     assert_eq!(
         (published(&mut scene), operations(&mut scene)),
@@ -139,14 +137,13 @@ fn later_tables_are_added_only_with_an_identity_and_stop_no_other() {
     );
     scene.sql("update log set line = 'b'; insert into orders values (2)");
     let mut orders = tail(&scene, "orders");
-    assert_eq!(summary(orders.at_least(1)), "c2");
+    assert_eq!(summary(orders.at_least(2)), "r1 c2");
     walpost.stop();
-    assert_eq!(walpost.log().matches(LATE).count(), 1);
 
     // A restart does not stop either.
-    let mut walpost = walpost.again().allowing(NO_IDENTITY).allowing(LATE);
+    let mut walpost = walpost.again().allowing(NO_IDENTITY);
     scene.sql("delete from orders where id = 2");
-    assert_eq!(summary(orders.at_least(3)), "c2 d2 -2");
+    assert_eq!(summary(orders.at_least(4)), "r1 c2 d2 -2");
     walpost.wait_readiness(503);
     walpost.stop();
 
@@ -159,7 +156,7 @@ fn later_tables_are_added_only_with_an_identity_and_stop_no_other() {
         json(&tail(&scene, "log").at_least(1)[0].value)["after"]["line"],
         "b"
     );
-    assert_eq!(summary(orders.at_least(7)), "c2 d2 -2 c3 d3 -3 r1");
+    assert_eq!(summary(orders.at_least(8)), "r1 c2 d2 -2 c3 d3 -3 r1");
     walpost.wait_ready();
     walpost.stop();
 }
@@ -238,7 +235,7 @@ fn debeziums_publication_keeps_working_and_a_longer_list_is_reported() {
     let mut walpost = start(&scene, &connector)
         .allowing(NO_IDENTITY)
         .allowing(LATE);
-    walpost.wait_complaint(&["public.log was not selected", LATE]);
+    walpost.wait_complaint(&["public.log", LATE, "no primary key"]);
     walpost.wait_complaint(&["public.log", NO_IDENTITY, "REPLICA IDENTITY FULL"]);
     scene.sql("insert into log values (2)");
     assert_eq!(summary(tail(&scene, "log").at_least(1)), "c");
@@ -285,7 +282,7 @@ fn autoset_changes_only_what_differs_and_yields_to_the_application() {
         json(&tail(&scene, "log").at_least(2)[1].value)["before"]["line"],
         "a"
     );
-    walpost.wait_complaint(&["added public.log_2"]);
+    walpost.wait_complaint(&["public.log_2", LATE]);
     walpost.stop();
     assert_eq!(
         walpost.log().matches("changed a replica identity").count(),

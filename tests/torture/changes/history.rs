@@ -196,10 +196,12 @@ impl<'a> KeyHistory<'a> {
         let version = event.after.get("version");
         let written = (self.expected.iter()).position(|it| it.after.get("version") == version);
         if written != self.has_arrived.iter().rposition(|it| *it) {
-            let text = format!("a snapshot row has change {written:?}, which is not the last to arrive");
+            let text =
+                format!("a snapshot row has change {written:?}, which is not the last to arrive");
             return Err((Breach::Reordered, text));
         }
-        match written.and_then(|at| event::difference(&event.after, &self.expected[at].after, true)) {
+        match written.and_then(|at| event::difference(&event.after, &self.expected[at].after, true))
+        {
             Some(text) => Err((Breach::Altered, format!("in a snapshot row, {text}"))),
             None => Ok(()),
         }

@@ -196,7 +196,9 @@ pub(super) fn write(server: &Postgres, database: &str, transactions: &[Transacti
                 Some(client)
             })
         });
-        let is_done = transaction.iter().all(|it| run((server, database), &mut client, it).is_some());
+        let is_done = transaction
+            .iter()
+            .all(|it| run((server, database), &mut client, it).is_some());
         if is_done || client.batch_execute("rollback").is_ok() {
             open = Some(client);
         }
@@ -204,7 +206,11 @@ pub(super) fn write(server: &Postgres, database: &str, transactions: &[Transacti
 }
 
 /// `None` after a fault or a conflict.
-fn run((server, database): (&Postgres, &str), client: &mut Client, statement: &Statement) -> Option<()> {
+fn run(
+    (server, database): (&Postgres, &str),
+    client: &mut Client,
+    statement: &Statement,
+) -> Option<()> {
     let expected = |error: postgres::Error| {
         let code = error.code().map(postgres::error::SqlState::code);
         let is_expected = |code: &str| EXPECTED_ERRORS.iter().any(|it| code.starts_with(it));

@@ -20,7 +20,10 @@ const LAST_COLD_ROW: u32 = 505;
 pub(super) fn writer(rng: &mut fastrand::Rng, has_started: bool) -> Vec<Transaction> {
     let cold = TABLES.map(|table| {
         let rows = table.new_rows(FIRST_COLD_ROW, LAST_COLD_ROW, 1);
-        format!("insert into {} {rows} on conflict do nothing", table.insert_target())
+        format!(
+            "insert into {} {rows} on conflict do nothing",
+            table.insert_target()
+        )
     });
     let mut transactions = Vec::from_iter(cold.map(|sql| vec![Statement::Sql(sql)]));
     if !has_started || rng.u8(..3) == 0 {
@@ -29,7 +32,10 @@ pub(super) fn writer(rng: &mut fastrand::Rng, has_started: bool) -> Vec<Transact
     let table = any_table(rng);
     let update = |row: u32| {
         let rows = format!("n between {row} and {}", row + 2);
-        Statement::Sql(format!("update {} set {NEW_VERSION} where {rows}", table.name))
+        Statement::Sql(format!(
+            "update {} set {NEW_VERSION} where {rows}",
+            table.name
+        ))
     };
     let other = any_table(rng);
     let meanwhile = format!("{}; {}", signal(table), signal(other));
@@ -38,11 +44,18 @@ pub(super) fn writer(rng: &mut fastrand::Rng, has_started: bool) -> Vec<Transact
         false => {
             let delay = Duration::from_millis(rng.u64(100..800));
             let begin = Statement::Sql("begin".to_owned());
-            vec![begin, update(FIRST_COLD_ROW), Statement::DelayedCommit { delay, meanwhile }]
+            vec![
+                begin,
+                update(FIRST_COLD_ROW),
+                Statement::DelayedCommit { delay, meanwhile },
+            ]
         }
     });
     let pause = Statement::Sql("select pg_sleep(0.002)".to_owned());
-    transactions.extend(vec![vec![update(FIRST_COLD_ROW + 3), pause]; rng.usize(..150)]);
+    transactions.extend(vec![
+        vec![update(FIRST_COLD_ROW + 3), pause];
+        rng.usize(..150)
+    ]);
     transactions
 }
 
@@ -63,7 +76,10 @@ pub(super) fn completed(stage: &mut Stage) -> Result<(), String> {
     let [status] = &active[..] else {
         return Err(format!("{} processes are streaming", active.len()));
     };
-    let mut snapshots = status["incremental_snapshots"].as_array().into_iter().flatten();
+    let mut snapshots = status["incremental_snapshots"]
+        .as_array()
+        .into_iter()
+        .flatten();
     match snapshots.find(|it| it["state"] != "completed") {
         Some(snapshot) => Err(format!("a snapshot is not complete: {snapshot}")),
         None => Ok(()),
@@ -71,7 +87,12 @@ pub(super) fn completed(stage: &mut Stage) -> Result<(), String> {
 }
 
 /// Folds only the `events` of this round, for the tables that it has signaled.
-pub(super) fn compare(stage: &mut Stage, events: &[Event], rows: &BTreeMap<Key, Columns>, findings: &mut Findings) {
+pub(super) fn compare(
+    stage: &mut Stage,
+    events: &[Event],
+    rows: &BTreeMap<Key, Columns>,
+    findings: &mut Findings,
+) {
     let signaled = stage.ask_surely(
         "with taken as (delete from signals returning data)
          select split_part(data::json -> 'data-collections' ->> 0, '.', 2), 0::bigint from taken",

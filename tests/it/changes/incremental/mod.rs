@@ -62,13 +62,15 @@ fn wait_for(
             .as_array()?
             .iter()
             .find(|it| it["table"] == table)?;
-        assert!(found["state"] != "failed" || condition(found), "{found}");
         condition(found).then(|| found.clone())
     })
 }
 
 fn wait_completed(scene: &Scene, walpost: &mut Walpost, table: &str) -> Value {
-    wait_for(scene, walpost, table, |it| it["state"] == "completed")
+    wait_for(scene, walpost, table, |it| {
+        assert_ne!(it["state"], "failed", "{it}");
+        it["state"] == "completed"
+    })
 }
 
 fn wait_cause(scene: &Scene, walpost: &mut Walpost, table: &str, (state, cause): (&str, &str)) {

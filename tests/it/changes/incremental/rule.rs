@@ -212,7 +212,7 @@ fn neither_an_open_writer_nor_a_lock_holds_up_what_it_need_not() {
 #[test]
 #[ignore = "extended"]
 fn a_standby_server_is_read_while_the_primary_has_an_open_transaction() {
-    let primary = Postgres::primary(16, &[]);
+    let primary = Postgres::primary(17, &[]);
     let standby = primary.standby(&[]);
     let mut scene = Scene::bare("standby", primary, Kafka::shared());
     let name = scene.name.clone();

@@ -130,9 +130,11 @@ fn a_late_or_newly_selected_table_is_read_once_and_a_table_that_was_always_strea
     let mut walpost = start(&scene, &first);
     scene.sql(
         "create table new (id int primary key); insert into new values (1);
-         create table old_name (id int primary key); insert into old_name values (1);
-         alter table old_name rename to new_name",
+         create table old_name (id int primary key); insert into old_name values (1)",
     );
+    let position = scene.position();
+    scene.wait_confirmed(position);
+    scene.sql("alter table old_name rename to new_name");
     wait_completed(&scene, &mut walpost, "new_name");
     walpost.stop();
 

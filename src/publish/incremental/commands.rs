@@ -1,0 +1,199 @@
+//! Chooses the reader's next command, and applies its answers to the queue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::{Active, Asked, IncrementalSnapshots};
+use crate::common::error::Failure;
+use crate::observability::SnapshotPhase;
+use crate::source::incremental::{
+    Answer, CapturedTable, Command, Plan, Scan, Window, is_transient,
+};
+
+/// The pause after a query that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+impl IncrementalSnapshots {
+    /// Sends the next command, if there is one and the reader is free.
+    pub(super) fn ask(&mut self) {
+        if self.asked.is_some() || self.retry_at.is_some() {
+            return;
+        }
+        let (command, asked) = if std::mem::take(&mut self.must_list) || self.has_requests() {
+            let (signals, calls) = (self.queue.work.signals.len(), self.calls.len());
+            (Some(Command::List), Asked::Tables { signals, calls })
+        } else {
+            (self.job_command(), Asked::ForJob(self.streamed.end()))
+        };
+        if let Some(command) = command {
+            // The end of the thread shows in the answers.
+            drop(self.commands.send(command));
+            self.asked = Some(asked);
+        }
+    }
+
+    fn job_command(&mut self) -> Option<Command> {
+        let job = self.queue.work.jobs.front()?;
+        if let Some(active) = &mut self.active {
+            let range = job.scan.next_range().filter(|_| active.window.is_none())?;
+            if let Some(mut must_see) = self.streamed.since(active.unproven) {
+                // A standby streams only what it has replayed.
+                must_see.retain(|_| !active.plan.is_standby);
+                must_see.extend(&active.writers);
+                active.window = Some(Window::open(active.plan.key_positions.clone()));
+                let plan = Arc::clone(&active.plan);
+                return Some(Command::Read {
+                    plan,
+                    range,
+                    must_see,
+                });
+            }
+        }
+        self.active = None;
+        Some(Command::Plan {
+            table: (job.table.clone(), job.oid),
+            condition: job.condition.clone(),
+        })
+    }
+
+    /// Forgets the plan and the window of the first job.
+    fn deactivate(&mut self) {
+        self.active = None;
+        if matches!(self.asked, Some(Asked::ForJob(_))) {
+            self.asked = Some(Asked::Nothing);
+        }
+    }
+
+    /// Ends the first job.
+    pub(super) fn end_job(&mut self, state: SnapshotPhase, cause: Option<&str>) {
+        self.queue.end(0, state, cause);
+        self.deactivate();
+        (self.uncommitted.1, self.is_dirty) = (None, true);
+    }
+
+    pub(super) fn on_answer(&mut self, answer: Result<Answer, Failure>) {
+        match (self.asked.take(), answer) {
+            (Some(Asked::Tables { signals, calls }), Ok(Answer::Tables(tables, next_xid))) => {
+                self.listing_warning.log_if_new(Ok(()));
+                self.on_tables(&tables, next_xid, (signals, calls));
+            }
+            (Some(Asked::Tables { .. }), Err(failure)) => {
+                // A lost server is the stream's to report.
+                if self.has_requests() || !is_transient(&failure) {
+                    (self.listing_warning)
+                        .log_if_new(Err(failure.within("list the tables for snapshots")));
+                }
+                (self.must_list, self.retry_at) = (true, Some(Instant::now() + RETRY_DELAY));
+            }
+            (Some(Asked::ForJob(unproven)), Ok(Answer::Plan(plan))) => self.on_plan(plan, unproven),
+            (Some(Asked::ForJob(unproven)), Ok(Answer::Chunk(chunk))) => {
+                if let Some(active) = &mut self.active
+                    && let Some(window) = &mut active.window
+                {
+                    window.on_chunk(chunk);
+                    (active.writers, active.unproven) = (Vec::new(), unproven);
+                }
+            }
+            (Some(Asked::ForJob(_)), Ok(_)) => {
+                (self.active, self.must_list) = (None, true);
+                self.retry_at = Some(Instant::now() + RETRY_DELAY / 10);
+            }
+            (Some(Asked::ForJob(_)), Err(failure)) if is_transient(&failure) => {
+                self.postpone(&failure)
+            }
+            (Some(Asked::ForJob(_)), Err(failure)) => {
+                self.end_job(SnapshotPhase::Failed, Some(&failure.to_string()));
+            }
+            _ => {}
+        }
+    }
+
+    fn on_tables(
+        &mut self,
+        tables: &[CapturedTable],
+        next_xid: u32,
+        (signals, calls): (usize, usize),
+    ) {
+        let has_changed = self.queue.discover(&self.connector, tables);
+        if has_changed || !self.has_listed {
+            self.streamed.distrust_before(next_xid);
+        }
+        self.has_listed = true;
+        for signal in Vec::from_iter(self.queue.work.signals.drain(..signals)) {
+            let receipt = self.queue.apply(&signal, tables);
+            if !signal.is_stop && receipt.tables.is_empty() && receipt.refused.is_empty() {
+                warn!(
+                    "ignoring a signal: no captured table matches {:?}",
+                    signal.tables
+                );
+            }
+        }
+        for (request, reply) in Vec::from_iter(self.calls.drain(..calls)) {
+            self.receipts
+                .push((u64::MAX, reply, self.queue.apply(&request, tables)));
+        }
+        // Only the first job ever has a key, so this one is new or has started over.
+        if (self.queue.work.jobs.front()).is_none_or(|job| job.scan.key.is_empty()) {
+            (self.active, self.uncommitted.1) = (None, None);
+        }
+        self.is_dirty |= has_changed || signals + calls > 0;
+    }
+
+    fn on_plan(&mut self, plan: Arc<Plan>, unproven: u64) {
+        let Some(job) = self.queue.work.jobs.front_mut() else {
+            return;
+        };
+        job.oid = plan.oid;
+        if !job.scan.use_key(&plan.key, &plan.order) {
+            (self.uncommitted.1, self.is_dirty) = (None, true);
+        }
+        // A standby does not know who writes to the table, only which transactions have ended.
+        let writers = match plan.is_standby {
+            true => Vec::from_iter(self.streamed.floor().map(|floor| floor.wrapping_sub(1))),
+            false => (plan
+                .writers
+                .iter()
+                .copied()
+                .filter(|xid| !self.streamed.is_ahead(*xid)))
+            .collect(),
+        };
+        self.active = Some(Active {
+            plan,
+            writers,
+            unproven,
+            window: None,
+            is_bound: false,
+        });
+    }
+
+    /// Tries again later. A job that has published nothing lets the others go first.
+    fn postpone(&mut self, failure: &Failure) {
+        (self.active, self.retry_at) = (None, Some(Instant::now() + RETRY_DELAY));
+        let jobs = &mut self.queue.work.jobs;
+        let has_others = jobs.len() > 1;
+        let Some(job) = jobs.front_mut() else { return };
+        let cause = failure.to_string();
+        if job.obstacle.as_ref() != Some(&cause) {
+            match failure.is_about_access() {
+                true => warn!(
+                    "the incremental snapshot of {} is waiting: {cause}",
+                    job.table
+                ),
+                false => info!(
+                    "the incremental snapshot of {} is waiting: {cause}",
+                    job.table
+                ),
+            }
+        }
+        job.obstacle = Some(cause);
+        if has_others && job.scan.rows == 0 {
+            job.scan = Scan::default();
+            jobs.rotate_left(1);
+            (self.uncommitted.1, self.is_dirty) = (None, true);
+        }
+        self.report();
+    }
+}
