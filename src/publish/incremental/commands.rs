@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -44,11 +45,13 @@ impl IncrementalSnapshots {
                 must_see.retain(|_| !active.plan.is_standby);
                 must_see.extend(&active.writers);
                 active.window = Some(Window::open(active.plan.key_positions.clone()));
+                active.trail = job.scan.has_reached_end.then(watch::Sender::default);
                 let plan = Arc::clone(&active.plan);
                 return Some(Command::Read {
                     plan,
                     range,
                     must_see,
+                    trail: active.trail.as_ref().map(watch::Sender::subscribe),
                 });
             }
         }
@@ -165,6 +168,7 @@ impl IncrementalSnapshots {
             writers,
             unproven,
             window: None,
+            trail: None,
             is_bound: false,
         });
     }

@@ -198,10 +198,19 @@ impl IncrementalSnapshots {
         let row = key.and_then(|key| RowChange::new(xid, &key, old, new));
         let (scan, uncommitted) = (&job.scan, &mut self.uncommitted.1);
         let row = row.filter(|row| {
-            !uncommitted.as_ref().unwrap_or(scan).is_affected_by(row)
-                || uncommitted
-                    .get_or_insert_with(|| scan.clone())
-                    .on_change(row)
+            if !uncommitted.as_ref().unwrap_or(scan).is_affected_by(row) {
+                return true;
+            }
+            if let Some(trail) = self
+                .active
+                .as_ref()
+                .and_then(|active| active.trail.as_ref())
+            {
+                trail.send_modify(|trail| trail.follow(row));
+            }
+            uncommitted
+                .get_or_insert_with(|| scan.clone())
+                .on_change(row)
         });
         // Without the key, or with too many keys, a row could escape the cursor.
         if row.is_none() {

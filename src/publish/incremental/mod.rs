@@ -9,7 +9,7 @@ mod queue;
 
 use std::sync::Arc;
 
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 use tracing::info;
@@ -26,7 +26,7 @@ use crate::config::internal::SourceConnector;
 use crate::observability::{SnapshotCall, SnapshotReceipt, Telemetry};
 use crate::offset::OffsetStore;
 use crate::source::incremental::{
-    Answer, ChunkReader, Command, Plan, Scan, StreamedXids, Window, captured_tables,
+    Answer, ChunkReader, Command, Plan, Scan, StreamedXids, Trail, Window, captured_tables,
 };
 use events::Outgoing;
 use queue::{Known, Queue, encode};
@@ -72,6 +72,8 @@ struct Active {
     writers: Vec<u32>,
     unproven: u64,
     window: Option<Window>,
+    /// For a chunk of the last moved rows.
+    trail: Option<watch::Sender<Trail>>,
     /// The pipeline knows the columns of the plan.
     is_bound: bool,
 }
@@ -229,6 +231,13 @@ impl IncrementalSnapshots {
     fn proceed(&mut self, at: Lsn) {
         if self.is_dirty {
             self.checkpoint(at, false);
+        }
+        if let Some(trail) = self
+            .active
+            .as_ref()
+            .and_then(|active| active.trail.as_ref())
+        {
+            trail.send_modify(|trail| trail.passed = Some(at));
         }
         self.ask();
     }

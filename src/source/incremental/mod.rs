@@ -36,6 +36,26 @@ pub(crate) enum Range {
     Keys(Vec<Key>),
 }
 
+/// Where moved rows have gone since their keys were asked for. Without it, a row whose key changes all the
+/// time would never be at the key that is read.
+#[derive(Debug, Default)]
+pub(crate) struct Trail {
+    keys: Vec<Key>,
+    /// How far the stream has been followed.
+    pub(crate) passed: Option<Lsn>,
+}
+
+impl Trail {
+    const MAX_KEYS: usize = 1_000;
+
+    /// Takes a change that [affects the scan](Scan::is_affected_by).
+    pub(crate) fn follow(&mut self, change: &RowChange) {
+        if self.keys.len() < Self::MAX_KEYS {
+            self.keys.extend(change.incomplete_arrival().cloned());
+        }
+    }
+}
+
 /// The rows that one transaction has read.
 #[derive(Debug)]
 pub(crate) struct Chunk {

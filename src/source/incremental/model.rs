@@ -229,8 +229,14 @@ impl World {
     /// Takes the snapshot's next step. An error describes a row that is not the stream's newest.
     fn snapshot(&mut self) -> Result<(), String> {
         let Some((mut window, range, must_see)) = self.window.take() else {
+            // A trail adds keys, which need not have been moved to.
+            let trail = [(); 2].map(|()| key(self.rng.u32(..KEYS)));
+            let with_trail = |range| match range {
+                Range::Keys(keys) => Range::Keys([&keys[..], &trail].concat()),
+                range => range,
+            };
             let open = |range| (Window::open(vec![0]), range, self.streamed);
-            self.window = self.scan.next_range().map(open);
+            self.window = self.scan.next_range().map(with_trail).map(open);
             return Ok(());
         };
         let has_passed = |lsn: Lsn| self.streamed as u64 + 1 >= lsn.as_u64();

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{Plan, gone};
 use super::tables::{CapturedTable, captured_tables};
 use super::visibility::{Sight, Visibility};
-use super::{Chunk, Extent, Key, Range, key_of};
+use super::{Chunk, Extent, Key, Range, Trail, key_of};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
@@ -28,6 +29,9 @@ const FIRST_ROWS: usize = 16;
 
 /// How long one command waits for a transaction to become visible.
 const VISIBILITY_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a transaction waits for the stream to show where moved rows are.
+const TRAIL_WAIT: Duration = Duration::from_millis(250);
 
 /// The connection is closed after this time without a command.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,6 +59,7 @@ pub(crate) enum Command {
         plan: Arc<Plan>,
         range: Range,
         must_see: Vec<u32>,
+        trail: Option<watch::Receiver<Trail>>,
     },
 }
 
@@ -167,7 +172,8 @@ impl ChunkReader {
                 plan,
                 range,
                 must_see,
-            } => self.read(&plan, range, &must_see).await,
+                trail,
+            } => self.read(&plan, (range, trail), &must_see).await,
         }
     }
 
@@ -253,7 +259,7 @@ impl ChunkReader {
     async fn read(
         &mut self,
         plan: &Plan,
-        mut range: Range,
+        (mut range, trail): (Range, Option<watch::Receiver<Trail>>),
         must_see: &[u32],
     ) -> Result<Answer, Failure> {
         #[cfg(feature = "sabotage")]
@@ -274,6 +280,12 @@ impl ChunkReader {
             Range::Between(_, last) => Some(last.clone()),
             Range::Keys(keys) => {
                 keys.truncate(limit);
+                if let Some(mut trail) = trail {
+                    // By then the trail has the keys that the rows have in this snapshot.
+                    let lsn = Some(self.chunk_lsn(plan, end).await?);
+                    drop(timeout(TRAIL_WAIT, trail.wait_for(|it| it.passed >= lsn)).await);
+                    keys.extend_from_slice(&trail.borrow().keys);
+                }
                 None
             }
         };
@@ -290,27 +302,34 @@ impl ChunkReader {
             .last()
             .and_then(|row| key_of(row.as_tuple(), &plan.key_positions));
         let extent = match (range, after.zip(last)) {
-            (Range::Keys(keys), _) => Extent::Keys(if is_cut { Vec::new() } else { keys }),
+            (Range::Keys(keys), _) if !is_cut && (rows.len() < limit || keys.len() <= limit) => {
+                Extent::Keys(keys)
+            }
+            // The other keys may have rows, too.
+            (Range::Keys(_), _) => Extent::Keys(Vec::new()),
             _ if !is_cut && rows.len() < limit => Extent::End,
             (_, Some((after, last))) => Extent::Until(after, last),
             (_, None) => return Err(Failure::config("a row has no key")),
         };
-        let lsn = match end.and_then(Lsn::new) {
-            Some(lsn) => lsn,
-            None => {
-                let replayed = self.query(plan, "SELECT pg_last_wal_replay_lsn()").await?;
-                number(
-                    "read the replay LSN",
-                    first(&replayed, 0).unwrap_or_default(),
-                )?
-            }
-        };
+        let lsn = self.chunk_lsn(plan, end).await?;
         Ok(Answer::Chunk(Chunk {
             rows,
             extent,
             visibility,
             lsn,
         }))
+    }
+
+    /// The end of the WAL on a primary, and else the replay LSN.
+    async fn chunk_lsn(&mut self, plan: &Plan, end: Option<u64>) -> Result<Lsn, Failure> {
+        if let Some(lsn) = end.and_then(Lsn::new) {
+            return Ok(lsn);
+        }
+        let replayed = self.query(plan, "SELECT pg_last_wal_replay_lsn()").await?;
+        number(
+            "read the replay LSN",
+            first(&replayed, 0).unwrap_or_default(),
+        )
     }
 
     /// Runs one statement, and ends the transaction. Returns the rows up to [`CHUNK_BYTES`], and their size.

@@ -21,7 +21,7 @@ pub(crate) struct Scan {
     order: String,
     /// The last key that was read, and the table's last key at the start. Later rows are streamed.
     cursor: Option<(Key, Key)>,
-    has_reached_end: bool,
+    pub(crate) has_reached_end: bool,
     /// Keys that rows have moved to without their TOAST values. The cursor may have passed them.
     moved: BTreeSet<Key>,
     /// The last chunk was read by cursor, so that it is the turn of `moved`.

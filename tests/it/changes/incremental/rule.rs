@@ -72,6 +72,31 @@ fn hot_rows_with_toast_placeholders_complete_with_their_values() {
 }
 
 #[test]
+fn a_row_whose_key_changes_all_the_time_is_found() {
+    let mut scene = scene("mover");
+    add_toasted_rows(&mut scene, 40);
+    let mut walpost = start(&scene, &without_rows(&scene).set(CHUNK, "5"));
+    let (is_done, mut writer) = (AtomicBool::new(false), scene.connect());
+    scene.sql("update orders set id = 0 where id = 40");
+    std::thread::scope(|scope| {
+        let moving = scope.spawn(|| {
+            let moves = "do $$ begin for i in 1..100 loop
+                update orders set id = id - 1 where id < 1; commit; end loop; end $$";
+            let began = std::time::Instant::now();
+            while !is_done.load(Relaxed) && began.elapsed() < wait::SOON {
+                writer.batch_execute(moves).unwrap();
+            }
+        });
+        request(&scene, &mut walpost, "orders");
+        wait_completed(&scene, &mut walpost, "orders");
+        assert!(!moving.is_finished());
+        is_done.store(true, Relaxed);
+    });
+    assert_fold_is_table(&mut scene, "orders");
+    walpost.stop();
+}
+
+#[test]
 fn it_resumes_after_a_kill_and_reads_rows_that_moved_behind_the_cursor() {
     for exactly_once in [false, true] {
         let mut scene = scene("resumes");
