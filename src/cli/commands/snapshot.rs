@@ -28,7 +28,23 @@ pub(crate) async fn snapshot(options: &Snapshot) -> Result<(String, u8), Failure
     let mut output = text(&receipt, "message") + "\n";
     let mut is_complete = receipt["refused"][0].is_null();
     let tables = receipt["tables"].as_array().cloned().unwrap_or_default();
-    while options.wait {
+    if options.wait {
+        let snapshots = wait(options, &tables).await?;
+        is_complete &= snapshots.iter().all(|it| it["state"] == "completed");
+        output += &render(&snapshots);
+    }
+    Ok((output, if is_complete { 0 } else { INCOMPLETE }))
+}
+
+/// Returns the snapshots of `tables` once all have ended.
+async fn wait(options: &Snapshot, tables: &[Value]) -> Result<Vec<Value>, Failure> {
+    let has_ended = |it: &Value| {
+        matches!(
+            it["state"].as_str(),
+            Some("completed" | "stopped" | "failed")
+        )
+    };
+    loop {
         let mut snapshots = list(options).await?;
         snapshots.retain(|it| tables.contains(&it["table"]));
         if snapshots.len() < tables.len() {
@@ -36,18 +52,11 @@ pub(crate) async fn snapshot(options: &Snapshot) -> Result<(String, u8), Failure
                 "this process no longer reports the snapshot; it continues wherever the connector streams",
             ));
         }
-        let is_in = |it: &Value, states: &[&str]| states.iter().any(|state| it["state"] == *state);
-        if snapshots
-            .iter()
-            .all(|it| is_in(it, &["completed", "stopped", "failed"]))
-        {
-            is_complete &= snapshots.iter().all(|it| is_in(it, &["completed"]));
-            output += &render(&snapshots);
-            break;
+        if snapshots.iter().all(has_ended) {
+            return Ok(snapshots);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok((output, if is_complete { 0 } else { INCOMPLETE }))
 }
 
 async fn list(options: &Snapshot) -> Result<Vec<Value>, Failure> {
