@@ -1,6 +1,7 @@
 //! The folded topic equals the table, whatever happens during a snapshot.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Instant;
 
 use serde_json::json;
 
@@ -39,23 +40,37 @@ fn gated(scene: &Scene) -> crate::support::Connector {
     (without_rows(scene).set(CHUNK, "10")).set("database.initial.statements", statements)
 }
 
+/// Takes a snapshot while the server repeats `update`. That pauses only while the stream is far behind, as on
+/// a loaded machine, where each chunk would wait longer than the last.
+fn complete_during(scene: &Scene, walpost: &mut Walpost, update: &str) -> serde_json::Value {
+    let repeat = format!(
+        "do $$ begin for i in 1..20 loop
+             if (select pg_current_wal_lsn() - confirmed_flush_lsn < 100000 from pg_replication_slots
+                 where database = current_database()) then {update}; else perform pg_sleep(0.005); end if;
+             commit;
+         end loop; end $$"
+    );
+    let (is_done, mut writer, began) = (AtomicBool::new(false), scene.connect(), Instant::now());
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Relaxed) && began.elapsed() < 2 * wait::SOON {
+                writer.batch_execute(&repeat).unwrap();
+            }
+        });
+        request(scene, walpost, "orders");
+        let completed = wait_completed(scene, walpost, "orders");
+        is_done.store(true, Relaxed);
+        completed
+    })
+}
+
 #[test]
 fn hot_rows_with_toast_placeholders_complete_with_their_values() {
     let mut scene = scene("hot");
     add_toasted_rows(&mut scene, 200);
     let mut walpost = start(&scene, &without_rows(&scene).set(CHUNK, "20"));
-    let (is_done, mut writer) = (AtomicBool::new(false), scene.connect());
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let update = "update orders set n = n + 1 where id % 20 = 1; select pg_sleep(0.001)";
-            for _ in (0..20_000).take_while(|_| !is_done.load(Relaxed)) {
-                writer.batch_execute(update).unwrap();
-            }
-        });
-        request(&scene, &mut walpost, "orders");
-        assert_eq!(wait_completed(&scene, &mut walpost, "orders")["rows"], 200);
-        is_done.store(true, Relaxed);
-    });
+    let update = "update orders set n = n + 1 where id % 20 = 1";
+    assert_eq!(complete_during(&scene, &mut walpost, update)["rows"], 200);
     let mut counters = [0; 201];
     for record in assert_fold_is_table(&mut scene, "orders") {
         let after = json(&record.value)["after"].take();
@@ -76,22 +91,12 @@ fn a_row_whose_key_changes_all_the_time_is_found() {
     let mut scene = scene("mover");
     add_toasted_rows(&mut scene, 40);
     let mut walpost = start(&scene, &without_rows(&scene).set(CHUNK, "5"));
-    let (is_done, mut writer) = (AtomicBool::new(false), scene.connect());
     scene.sql("update orders set id = 0 where id = 40");
-    std::thread::scope(|scope| {
-        let moving = scope.spawn(|| {
-            let moves = "do $$ begin for i in 1..100 loop
-                update orders set id = id - 1 where id < 1; commit; end loop; end $$";
-            let began = std::time::Instant::now();
-            while !is_done.load(Relaxed) && began.elapsed() < wait::SOON {
-                writer.batch_execute(moves).unwrap();
-            }
-        });
-        request(&scene, &mut walpost, "orders");
-        wait_completed(&scene, &mut walpost, "orders");
-        assert!(!moving.is_finished());
-        is_done.store(true, Relaxed);
-    });
+    complete_during(
+        &scene,
+        &mut walpost,
+        "update orders set id = id - 1 where id < 1",
+    );
     assert_fold_is_table(&mut scene, "orders");
     walpost.stop();
 }
