@@ -11,7 +11,7 @@ use crate::config::SnapshotRequest;
 use crate::observability::SnapshotPhase;
 use crate::postgres::Session;
 use crate::postgres::row::OwnedTuple;
-use crate::publish::pipeline::{BatchEnd, EventSource, Pipeline};
+use crate::publish::pipeline::{BatchEnd, EventSource, Exclusion, Pipeline};
 use crate::publish::slot_reader::SlotReader;
 use crate::source::incremental::{Plan, RowChange};
 use crate::source::row::{Change, Details, Event, Operation, SnapshotPlace, SnapshotRow};
@@ -110,7 +110,7 @@ impl IncrementalSnapshots {
         {
             job.obstacle = None;
             if !std::mem::replace(&mut active.is_bound, true) {
-                pipeline.bind(&active.plan.relation, &active.plan.facts)?;
+                pipeline.bind_chunks(&active.plan.relation, &active.plan.facts)?;
             }
             self.outgoing = Some(Outgoing {
                 plan: Arc::clone(&active.plan),
@@ -260,6 +260,10 @@ impl EventSource for Observed<'_, '_> {
         self.reader.on_batch_enqueued(batch);
     }
 
+    fn exclusion(&self) -> Exclusion {
+        self.reader.exclusion()
+    }
+
     async fn with_keepalive<T>(
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -305,6 +309,10 @@ impl EventSource for ChunkRows<'_, '_> {
             is_open: true,
             ..self.reader.unfinished()
         }
+    }
+
+    fn exclusion(&self) -> Exclusion {
+        self.reader.exclusion()
     }
 
     async fn with_keepalive<T>(

@@ -25,6 +25,7 @@ use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
 use crate::observability::{SnapshotCall, SnapshotReceipt, Telemetry};
 use crate::offset::OffsetStore;
+use crate::outbox::route_table;
 use crate::source::incremental::{
     Answer, ChunkReader, Command, Plan, Scan, StreamedXids, Trail, Window, captured_tables,
 };
@@ -128,7 +129,12 @@ impl IncrementalSnapshots {
             .chunk_rows
             .min(max_rows.unwrap_or(usize::MAX))
             .max(1);
-        let reader = ChunkReader::new(context.session_factory(), Arc::clone(connector), max_rows);
+        let reader = ChunkReader::new(
+            context.session_factory(),
+            Arc::clone(connector),
+            route_table,
+            max_rows,
+        );
         let ((commands, received), (sent, answers)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let (incoming, ended) = context.telemetry.accept_snapshots();

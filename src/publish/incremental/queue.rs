@@ -45,7 +45,7 @@ pub(super) struct Work {
 pub(super) struct Known {
     /// A hash of the lists that have selected them.
     lists: u32,
-    /// [`CapturedTable::membership`] by OID.
+    /// The [`fingerprint`] of each, by OID.
     tables: BTreeMap<u32, u32>,
 }
 
@@ -58,12 +58,24 @@ impl Known {
         });
         let text = serde_json::json!([lists, filter.partitions]).to_string();
         Self {
-            lists: (text.bytes()).fold(0, |hash, byte| {
-                hash.wrapping_mul(31).wrapping_add(byte.into())
-            }),
-            tables: tables.iter().map(|it| (it.oid, it.membership)).collect(),
+            lists: hash(0, &text),
+            tables: tables.iter().map(|it| (it.oid, fingerprint(it))).collect(),
         }
     }
+}
+
+fn hash(seed: u32, text: &str) -> u32 {
+    (text.bytes()).fold(seed, |hash, byte| {
+        hash.wrapping_mul(16_777_619) ^ u32::from(byte)
+    })
+}
+
+/// Changes when the table is published anew, or gets another name and so another topic.
+fn fingerprint(table: &CapturedTable) -> u32 {
+    hash(
+        table.membership,
+        &format!("{}.{}", table.name.0, table.name.1),
+    )
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Arc<str> {
@@ -142,7 +154,7 @@ impl Queue {
         // Debezium's offset names no tables.
         let Some(before) = before else { return true };
         let is_streamed = |table: &&CapturedTable| match before.tables.get(&table.oid) {
-            Some(membership) => *membership == table.membership,
+            Some(known) => *known == fingerprint(table),
             None => before.lists == now.lists && table.is_published_from_start,
         };
         for table in tables.iter().filter(|table| !is_streamed(table)) {

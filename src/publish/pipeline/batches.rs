@@ -58,7 +58,7 @@ impl Pipeline {
     }
 
     /// Prepares for the rows of an incremental snapshot.
-    pub(in crate::publish) fn bind(
+    pub(in crate::publish) fn bind_chunks(
         &mut self,
         relation: &Arc<Relation>,
         facts: &TableFacts,

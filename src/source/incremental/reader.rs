@@ -17,9 +17,9 @@ use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
 use crate::postgres::protocol::parse_data_row;
 use crate::postgres::row::{OwnedTuple, Span, Tuple};
-use crate::postgres::{Connection, Doing, Purpose, TextRow, number, sqlstate};
-use crate::source::SessionFactory;
+use crate::postgres::{Connection, Doing, Purpose, Session, TextRow, number, sqlstate};
 use crate::source::replication::first;
+use crate::source::{RouteTable, SessionFactory, follow_outboxes};
 
 /// A chunk ends with the row that reaches this size.
 const CHUNK_BYTES: usize = 4 << 20;
@@ -87,6 +87,7 @@ pub(crate) fn is_transient(failure: &Failure) -> bool {
 pub(crate) struct ChunkReader {
     sessions: SessionFactory,
     connector: Arc<SourceConnector>,
+    routing: RouteTable,
     max_rows: usize,
     tables: Vec<CapturedTable>,
     connection: Option<Connection>,
@@ -100,11 +101,13 @@ impl ChunkReader {
     pub(crate) fn new(
         sessions: SessionFactory,
         connector: Arc<SourceConnector>,
+        routing: RouteTable,
         max_rows: usize,
     ) -> Self {
         Self {
             sessions,
             connector,
+            routing,
             max_rows,
             tables: Vec::new(),
             connection: None,
@@ -143,13 +146,20 @@ impl ChunkReader {
         }
     }
 
+    /// A session for the catalog, and the connector with the table names that the stream uses.
+    async fn session(&self) -> Result<(Session, SourceConnector), Failure> {
+        let (session, connector) = self
+            .sessions
+            .connect(&self.connector, "snapshot catalog")
+            .await?;
+        let renamed = connector.tables.renamed.clone();
+        Ok((session, follow_outboxes(&connector, self.routing, renamed)))
+    }
+
     async fn run(&mut self, command: Command) -> Result<Answer, Failure> {
         match command {
             Command::List => {
-                let (session, connector) = self
-                    .sessions
-                    .connect(&self.connector, "snapshot catalog")
-                    .await?;
+                let (session, connector) = self.session().await?;
                 self.tables = captured_tables(&session, &connector).await?;
                 let next_xid = session
                     .number("read the next transaction id", NEXT_XID)
@@ -160,10 +170,7 @@ impl ChunkReader {
                 let by_name = self.tables.iter().find(|it| it.label == table.0);
                 let table = by_name.or_else(|| self.tables.iter().find(|it| it.oid == table.1));
                 let table = table.ok_or_else(gone)?;
-                let (session, connector) = self
-                    .sessions
-                    .connect(&self.connector, "snapshot catalog")
-                    .await?;
+                let (session, connector) = self.session().await?;
                 let plan = Plan::new(&session, &connector, table, condition.as_deref()).await?;
                 self.limit = FIRST_ROWS.min(self.max_rows);
                 Ok(Answer::Plan(Arc::new(plan)))

@@ -14,7 +14,7 @@ pub(crate) struct CapturedTable {
     /// Its present `schema.table`.
     pub(crate) label: String,
     /// The name in its records.
-    pub(super) name: TableName,
+    pub(crate) name: TableName,
     /// The `schema.table` by which the connector selects it, which may be that of its root.
     pub(crate) selected_as: String,
     /// The OID of the catalog row that publishes it; 0 in a publication of all tables.
