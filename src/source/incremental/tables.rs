@@ -50,6 +50,8 @@ pub(crate) async fn captured_tables(
     tables.retain(|it| {
         publication.sends(it) && !signals.is_some_and(|s| s.is(&it.name.0, &it.name.1))
     });
+    // A child by `INHERITS` must not write to the topic of its parent.
+    tables.retain(|table| table.listed_parent.is_none());
     let oids = oid_array(tables.iter().map(|table| table.oid));
     let creations = (catalog.json("look for new tables", &CREATIONS.replace("$1", &oids))).await?;
     let creations: HashMap<u32, u32> = creations.into_iter().collect();

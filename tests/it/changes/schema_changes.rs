@@ -1,7 +1,7 @@
 //! Renames, inheritance, and what changes a table without a change event.
 
 use super::{connector, scene, summary, tail, topic};
-use crate::support::command::{Finished, run_files};
+use crate::support::command::{Finished, run, run_files};
 use crate::support::{Connector, Scene, Walpost};
 
 const ROUTER: &str = "io.debezium.transforms.outbox.EventRouter";
@@ -37,7 +37,8 @@ fn after_a_swap_only_the_new_table_writes_to_the_topic() {
          delete from old where id = 1; insert into orders values (4)",
     );
     let mut tail = tail(&scene, "orders");
-    assert_eq!(summary(tail.exactly(4)), "r1 r2 c3 c4");
+    // The new table gets an incremental snapshot.
+    assert_eq!(summary(tail.exactly(8)), "r1 r2 c3 c4 r1 r2 r3 r4");
     walpost.stop();
     check(&scene, &connector).expect(0).warns(&[RENAMED]);
 
@@ -45,7 +46,7 @@ fn after_a_swap_only_the_new_table_writes_to_the_topic() {
     let mut walpost = start(&scene, &connector.set("snapshot.mode", "always"));
     walpost.wait_complaint(&[RENAMED, "continues its topic"]);
     scene.sql("delete from old; insert into orders values (5)");
-    assert_eq!(summary(&tail.exactly(9)[4..]), "r1 r2 r3 r4 c5");
+    assert_eq!(summary(&tail.exactly(13)[8..]), "r1 r2 r3 r4 c5");
     walpost.stop();
 }
 
@@ -127,7 +128,10 @@ fn a_child_never_writes_to_the_topic_of_its_parent() {
         "create table archive (primary key (id)) inherits (orders); insert into orders values (1);
          insert into archive values (1); delete from archive",
     );
-    assert_eq!(summary(tail(&scene, "orders").exactly(1)), "c1");
+    scene.sql("insert into archive values (2)");
+    let (name, url) = (&scene.name, format!("127.0.0.1:{}", walpost.port()));
+    run(&["snapshot", name, "--url", &url, "--table", ".*", "--wait"]).expect(0);
+    assert_eq!(summary(tail(&scene, "orders").exactly(2)), "c1 r1");
     walpost.stop();
     let mut walpost = walpost.again().allowing_any_warning();
     walpost.expect_exit(2, &["INHERITS", "public.archive"]);
