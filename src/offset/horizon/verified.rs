@@ -27,6 +27,8 @@ pub(crate) struct Verified {
     pub(crate) from_ms: i64,
     /// The rows that were found published, dead-lettered or dropped.
     pub(crate) events: u64,
+    /// None of them was inserted after this time, which an open transaction can put after `through_ms`.
+    pub(crate) counted_until_ms: i64,
     /// The start time of the server to which `below` refers.
     pub(crate) server_start_ms: i64,
     /// The `xmax` and time of the first run. The connector is responsible for all later rows.

@@ -29,6 +29,8 @@ pub(super) struct Known<'a> {
 #[derive(Default)]
 pub(super) struct Matched {
     pub(super) verified: u64,
+    /// No row that this run counts was inserted after this time.
+    pub(super) counted_until_ms: i64,
     /// The records of the rows, each with whether this run counts its event.
     pub(super) records: Vec<(Fingerprint, bool)>,
     /// The rows without a recent record.
@@ -65,6 +67,9 @@ impl Matched {
         self.known_rows.extend(missing);
         let is_new = window.is_new(xid) || (missing.is_some() && xid < window.settled);
         self.records.extend(record.map(|record| (record, is_new)));
+        if let Some(ms) = context.rules.inserted_ms(&row.order).filter(|_| is_new) {
+            self.counted_until_ms = self.counted_until_ms.max(ms);
+        }
         let is_counted = record.and_then(|record| context.follower.recent.find(record));
         match (&row.routed, is_counted, missing) {
             (Routed::Dropped, ..) => self.verified += u64::from(context.rules.is_uncounted(row)),
@@ -106,6 +111,7 @@ impl Run<'_> {
         {
             return Ok(Matched {
                 is_overflow: true,
+                counted_until_ms: i64::MAX,
                 ..Matched::default()
             });
         }

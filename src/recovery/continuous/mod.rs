@@ -235,6 +235,9 @@ impl Verification {
         let tally = &report.tally;
         position.events += matched.verified + tally.verified;
         position.events = position.events.saturating_sub(tally.revoked);
+        // A row that is dated in the future must not keep later ones from being counted.
+        let until_ms = matched.counted_until_ms.max(position.counted_until_ms);
+        position.counted_until_ms = until_ms.min(run.now.time_ms);
         for (record, is_counted) in matched.records {
             self.recent.renew(record, is_counted);
         }

@@ -108,6 +108,7 @@ impl<'a> Run<'a> {
         let start = (below, previous.through_ms);
         let mut window = Window::after(start, now, delivered_below, earlier, &horizon);
         window.below = previous.below.min(window.settled);
+        window.counted_until_ms = previous.counted_until_ms;
         let is_unpublished =
             |table: &ComparedTable| table.published_members().count() < table.member_count();
         let mut run = Self {

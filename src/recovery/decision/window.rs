@@ -32,6 +32,8 @@ pub(crate) struct Window {
     /// The time through which earlier runs have compared all rows, and the one that this run reaches.
     pub(crate) previous_ms: i64,
     pub(crate) through_ms: i64,
+    /// Earlier runs have counted no row that was inserted after this time.
+    pub(crate) counted_until_ms: i64,
     /// Rows below this transaction may have been counted under an earlier `xmin`.
     pub(crate) renewed_below: u64,
     /// No row from `below` on is the new version of an earlier one, whatever has updated or rewritten it.
@@ -105,9 +107,10 @@ impl TableRules {
     /// Whether no earlier run can have counted the row.
     pub(crate) fn is_uncounted(&self, row: &Row) -> bool {
         let (window, xid) = (&self.window, row.order.xid);
+        let uncounted_from_ms = window.previous_ms.max(window.counted_until_ms + 1);
         window.is_new(xid)
             && (window.has_only_new_rows
                 || xid >= window.renewed_below
-                || self.inserted_ms(&row.order) >= Some(window.previous_ms))
+                || self.inserted_ms(&row.order) >= Some(uncounted_from_ms))
     }
 }

@@ -124,8 +124,7 @@ fn a_missing_event_outlasts_a_restart_and_the_retention_until_it_is_resent_or_de
     assert_eq!(proven(&mut walpost), "verified 2, not_found_again 2");
 }
 
-#[test]
-fn marking_and_rewrites_neither_raise_an_alarm_nor_count_an_event_twice() {
+fn marking() -> Outbox {
     let mut outbox = verifying()
         .set(
             "mark.sent.statement",
@@ -133,10 +132,38 @@ fn marking_and_rewrites_neither_raise_an_alarm_nor_count_an_event_twice() {
         )
         .set("mark.unsent.condition", "sent IS NULL");
     outbox.scene.sql("alter table outbox add sent boolean");
+    outbox
+}
+
+#[test]
+fn a_row_that_was_counted_ahead_of_the_verified_time_is_not_counted_again_when_it_is_marked() {
+    let mut outbox = marking();
+    outbox.start().stop();
+    // This transaction holds the verified time before the insert, but has a higher id.
+    let mut open = outbox.scene.connect();
+    open.batch_execute("begin; select 1").unwrap();
+    outbox.insert([1]);
+    open.batch_execute("update outbox set sent = true").unwrap();
+    outbox.scene.sql("select pg_current_xact_id()");
+    let mut walpost = outbox.start();
+    wait_for(&mut walpost, |it| {
+        it["verification"]["verified_events"] == 1
+    });
+    open.batch_execute("commit").unwrap();
+    assert_eq!(proven(&mut walpost), "verified 1");
+}
+
+#[test]
+fn marking_and_rewrites_neither_raise_an_alarm_nor_count_an_event_twice() {
+    let mut outbox = marking();
     let mut walpost = outbox.start();
     for n in 0..5 {
         outbox.insert(n * 10..n * 10 + 10);
         outbox.catch_up();
+        // Until runs follow the topic, the count may leave out rows that are marked out of order.
+        if n == 0 {
+            assert_eq!(proven(&mut walpost), "verified 10");
+        }
     }
     wait::until("all rows are marked", wait::SOON, || {
         outbox.scene.number("select count(sent) from outbox") == Some(50)
