@@ -23,12 +23,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// the active instance changes its protocol.
 const RECONNECT_GRACE: Duration = Duration::from_secs(10);
 
+/// After a restart, the previous process's walsender may hold the slot for this long.
+const RESTART_GRACE: Duration = Duration::from_secs(10);
+
 /// Reports why this instance is waiting for the slot, and logs each reason once.
 pub(super) struct SlotWait<'c> {
     context: &'c Context,
     logged_reason: Option<String>,
     /// When the slot was last seen in use.
     slot_active_at: Option<Instant>,
+    /// When the wait began.
+    began: Instant,
 }
 
 impl<'c> SlotWait<'c> {
@@ -37,6 +42,7 @@ impl<'c> SlotWait<'c> {
             context,
             logged_reason: None,
             slot_active_at: None,
+            began: Instant::now(),
         }
     }
 
@@ -49,6 +55,10 @@ impl<'c> SlotWait<'c> {
         holder_pid: Option<i32>,
     ) -> Result<(), Failure> {
         self.slot_active_at = Some(Instant::now());
+        // After a broken connection, the holder can be this process's own walsender.
+        if holder_pid != Some(self.context.walsender.load(Ordering::Relaxed)) {
+            self.warn_if_unfenced();
+        }
         if self.logged_reason.as_ref() == Some(&holder) {
             return Ok(());
         }
@@ -65,10 +75,6 @@ impl<'c> SlotWait<'c> {
             SlotHolder::SameConnector => {}
             SlotHolder::Unidentified => warn!(slot, %holder, "{UNIDENTIFIED_HOLDER}"),
         }
-        // After a broken connection, the holder can be this process's own walsender.
-        if holder_pid != Some(self.context.walsender.load(Ordering::Relaxed)) {
-            self.warn_if_unfenced();
-        }
         info!(slot, %holder, "waiting as standby while the slot is in use");
         self.context.monitor.set_standby(true);
         self.context.telemetry.state(State::Standby {
@@ -80,7 +86,10 @@ impl<'c> SlotWait<'c> {
 
     fn warn_if_unfenced(&self) {
         let connector = &self.context.connector;
-        if connector.change_events.is_some() && connector.delivery.exactly_once.is_none() {
+        if connector.change_events.is_some()
+            && connector.delivery.exactly_once.is_none()
+            && self.began.elapsed() >= RESTART_GRACE
+        {
             self.context.unfenced_standby_warning.call_once(|| {
                 warn!(
                     "standby without exactly-once delivery: after a takeover, a process that was frozen \

@@ -264,3 +264,16 @@ fn a_large_transaction_is_completed_over_a_connection_that_keeps_breaking() {
         "it is not its own standby"
     );
 }
+
+#[test]
+#[ignore = "extended"]
+fn only_a_lasting_standby_warns_that_kafka_does_not_fence_it() {
+    const WARNING: &str = "standby without exactly-once delivery";
+    let scene = scene("unfenced");
+    let mut active = Walpost::start(&scene.worker(), &[&connector(&scene)]);
+    active.wait_streaming();
+    let mut standby = Walpost::start(&scene.worker(), &[&connector(&scene)]).allowing(WARNING);
+    standby.wait_log(WARNING);
+    let log = standby.log();
+    assert!(log.find("waiting as standby").unwrap() < log.find(WARNING).unwrap());
+}

@@ -212,7 +212,7 @@ fn any_worker_of_a_cluster_takes_a_request() {
             .is_some_and(|it| matches!(it.status, 201 | 409))
     });
     first.wait_log("streaming; the slot retains");
-    let mut second = Walpost::start(&worker, &[]);
+    let mut second = Walpost::start(&worker, &[]).allowing("standby without exactly-once");
     let body = json!({ "tables": ["public.orders"] });
     wait::until("it is forwarded", wait::SOON, || {
         post(&scene, &mut second, "", &body).status == 202
