@@ -1,6 +1,7 @@
 //! The private parsers that the targets in `fuzz/` call. It is no part of the API.
 
 use crate::avro::{Digits, TimeUnit, number};
+use crate::config::{DatePattern, SnapshotRequest};
 pub use crate::sink::check_commit_metadata;
 use crate::source::pgoutput::streamed::{self, StreamMessage};
 
@@ -28,6 +29,22 @@ pub fn avro_time(base: &str, logical_type: &str, text: &str) -> Option<i64> {
 
 pub fn count_aws_profile_sections(bytes: &[u8]) -> Result<usize, String> {
     crate::outbound::credentials::aws::ini::parse(bytes).map(|sections| sections.len())
+}
+
+pub fn parse_date(pattern: &DatePattern, text: &str) -> Option<i64> {
+    pattern.parse(text)
+}
+
+/// Panics unless each request in `text` is the same after it has been stored.
+pub fn check_snapshot_requests(text: &str) {
+    let kinds = ["execute-snapshot", "stop-snapshot"];
+    let signals = kinds.map(|kind| SnapshotRequest::from_signal(kind, Some(text)).ok()?);
+    let unfinished = SnapshotRequest::from_debezium_offset(text);
+    for request in signals.into_iter().flatten().chain(unfinished) {
+        let stored = serde_json::to_string(&request).expect("a request is JSON");
+        assert_eq!(serde_json::from_str(&stored).ok().as_ref(), Some(&request));
+        request.matcher()(&["public.orders"]);
+    }
 }
 
 /// A message of pgoutput's protocol version 2, with its translation to version 1.
