@@ -9,7 +9,7 @@ use super::decoded;
 use crate::changes;
 use crate::support::connect::{self, Connect};
 use crate::support::registry::{APICURIO_API, CONFLUENT_API, Registry, installed};
-use crate::support::{Connector, Kafka, Postgres, Record, Scene, Walpost, consumer, wait};
+use crate::support::{Connector, Kafka, Postgres, Record, Scene, Walpost, consumer, http, wait};
 
 const LONG: Duration = Duration::from_secs(240);
 
@@ -74,7 +74,7 @@ fn change_events_have_debeziums_schemas_and_bytes() {
         }
     }
 
-    let _walpost = Walpost::start(&scene.worker(), &[&ours, &confluent, &latest]);
+    let mut walpost = Walpost::start(&scene.worker(), &[&ours, &confluent, &latest]);
     for writer in ["apicurio", "confluent", "latest"] {
         for (topic, expected) in TOPICS.into_iter().zip(&expected) {
             // Debezium's END record of the message has the address of a Java object.
@@ -114,6 +114,21 @@ fn change_events_have_debeziums_schemas_and_bytes() {
             [null, "t", null]
         ])
     );
+
+    // A row of an incremental snapshot has the schemas and the values of the streamed one.
+    scene.sql(CHANGES.split(';').next().unwrap());
+    let (path, headers) = (
+        format!("/connectors/{}/snapshots", confluent.name),
+        [("content-type", "application/json")],
+    );
+    let body = r#"{"tables": ["public.orders"]}"#;
+    http::send(walpost.port(), "POST", &path, &headers, body).unwrap();
+    let both = records(&scene, "confluent", ("public.orders", 10)).split_off(8);
+    let schemas = |record| parts(record).map(|part| part.unwrap().0);
+    assert_eq!(schemas(&both[1]), schemas(&both[0]));
+    let read = decoded(&both);
+    assert_eq!(read[1][1]["source"]["snapshot"], "incremental");
+    assert_eq!(read[1][1]["after"], read[0][1]["after"]);
 }
 
 /// A connector with its own slot, whose topics end in `writer`.

@@ -1,5 +1,6 @@
 //! Incremental snapshots.
 
+mod debezium;
 mod requests;
 mod rule;
 mod tables;
