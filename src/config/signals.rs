@@ -10,6 +10,8 @@ use super::validated::{NameFilter, Pattern, TableFilter};
 
 pub(super) const SIGNAL_TABLE: &str = "signal.data.collection";
 
+const ANY_TABLE: &str = ".*";
+
 #[derive(Debug, Clone)]
 pub(crate) struct SignalTable {
     schema: String,
@@ -89,9 +91,9 @@ impl SnapshotRequest {
         condition: Option<String>,
     ) -> Result<Self, String> {
         if tables.is_empty() && is_stop {
-            tables.push(".*".to_owned());
+            tables.push(ANY_TABLE.to_owned());
         }
-        let conditions = Vec::from_iter(condition.map(|sql| (".*".to_owned(), sql)));
+        let conditions = Vec::from_iter(condition.map(|sql| (ANY_TABLE.to_owned(), sql)));
         Self {
             is_stop,
             tables,
@@ -181,6 +183,15 @@ impl SnapshotRequest {
             request(member("id")?, member("additional_condition"))
         });
         requests.collect()
+    }
+
+    /// The expressions of a start that match none of the `names`.
+    pub(crate) fn unmatched(&self, names: &[&str]) -> Vec<&str> {
+        let conditions = self.conditions.iter().map(|it| &it.0);
+        let texts = (self.tables.iter()).chain(conditions.filter(|it| *it != ANY_TABLE));
+        let matches = |it: Pattern| names.iter().any(|name| it.matches(name));
+        let unmatched = texts.filter(|text| !self.is_stop && !pattern(text).is_ok_and(matches));
+        unmatched.map(String::as_str).collect()
     }
 
     /// Compiles the expressions. The result takes the names of a table, and returns `None` if the table is

@@ -48,13 +48,15 @@ pub(crate) struct TableSnapshot {
     pub(crate) estimated_rows: Option<u64>,
     /// Why it waits or has failed.
     pub(crate) cause: Option<String>,
+    /// For how long its queries have failed.
+    pub(crate) waiting_seconds: Option<f64>,
 }
 
 /// The tables that a request was applied to, once that is stored with the offset.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct SnapshotReceipt {
     pub(crate) tables: Vec<String>,
-    /// The tables without a usable key, each as `table: cause`.
+    /// The tables that are unknown or have no usable key, each as `table: cause`.
     pub(crate) refused: Vec<String>,
 }
 
@@ -92,12 +94,14 @@ impl Reporter {
 }
 
 impl Telemetry {
-    /// The stream takes requests until it drops the receiver. Also returns the snapshots that have ended.
+    /// The stream takes requests until it drops the receiver. Also returns the snapshots that have ended
+    /// without a failure; the offset has the others.
     pub(crate) fn accept_snapshots(&self) -> (mpsc::Receiver<SnapshotCall>, Vec<TableSnapshot>) {
         let (sender, receiver) = mpsc::channel(16);
         let mut snapshots = self.reporter.snapshots();
         snapshots.calls = Some(sender);
-        let ended = snapshots.tables.iter().filter(|it| it.state.has_ended());
+        let ended = (snapshots.tables.iter())
+            .filter(|it| matches!(it.state, SnapshotPhase::Completed | SnapshotPhase::Stopped));
         (receiver, ended.cloned().collect())
     }
 

@@ -122,8 +122,8 @@ fn only_live(topic: &str, is_tombstone: bool) -> Cause {
             format!(
                 "the live connector publishes records to topic {topic:?} that walpost would not"
             ),
-            "check skipped.operations, skip.messages.without.change, table.include.list, transforms and \
-             predicates; walpost preview --follow shows filtered and poison events",
+            "unless it is taking a snapshot, check skipped.operations, skip.messages.without.change, \
+             table.include.list, transforms and predicates; walpost preview --follow shows filtered and poison events",
         ),
     }
 }

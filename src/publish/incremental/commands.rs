@@ -9,6 +9,7 @@ use tracing::{info, warn};
 
 use super::{Active, Asked, IncrementalSnapshots};
 use crate::common::error::Failure;
+use crate::config::SnapshotRequest;
 use crate::observability::SnapshotPhase;
 use crate::source::incremental::{
     Answer, CapturedTable, Command, Plan, Scan, Window, is_transient,
@@ -16,6 +17,13 @@ use crate::source::incremental::{
 
 /// The pause after a query that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+const NO_MATCH: &str = "no table that is selected and published matches it";
+
+fn unmatched<'r>(request: &'r SnapshotRequest, tables: &[CapturedTable]) -> Vec<&'r str> {
+    let names = tables.iter().flat_map(|it| [&*it.label, &it.selected_as]);
+    request.unmatched(&Vec::from_iter(names))
+}
 
 impl IncrementalSnapshots {
     /// Sends the next command, if there is one and the reader is free.
@@ -58,7 +66,7 @@ impl IncrementalSnapshots {
         self.active = None;
         Some(Command::Plan {
             table: (job.table.clone(), job.oid),
-            condition: job.condition.clone(),
+            wanted: job.wanted.clone(),
         })
     }
 
@@ -126,17 +134,18 @@ impl IncrementalSnapshots {
         }
         self.has_listed = true;
         for signal in Vec::from_iter(self.queue.work.signals.drain(..signals)) {
-            let receipt = self.queue.apply(&signal, tables);
-            if !signal.is_stop && receipt.tables.is_empty() && receipt.refused.is_empty() {
-                warn!(
-                    "ignoring a signal: no captured table matches {:?}",
-                    signal.tables
-                );
+            self.queue.apply(&signal, tables);
+            for name in unmatched(&signal, tables) {
+                warn!("ignoring {name:?} in a signal: {NO_MATCH}");
             }
         }
         for (request, reply) in Vec::from_iter(self.calls.drain(..calls)) {
-            self.receipts
-                .push((u64::MAX, reply, self.queue.apply(&request, tables)));
+            let mut receipt = self.queue.apply(&request, tables);
+            let names = unmatched(&request, tables).into_iter();
+            receipt
+                .refused
+                .extend(names.map(|name| format!("{name}: {NO_MATCH}")));
+            self.receipts.push((u64::MAX, reply, receipt));
         }
         // Only the first job ever has a key, so this one is new or has started over.
         if (self.queue.work.jobs.front()).is_none_or(|job| job.scan.key.is_empty()) {
@@ -180,7 +189,8 @@ impl IncrementalSnapshots {
         let has_others = jobs.len() > 1;
         let Some(job) = jobs.front_mut() else { return };
         let cause = failure.to_string();
-        if job.obstacle.as_ref() != Some(&cause) {
+        let (before, since) = job.obstacle.take().unzip();
+        if before.as_ref() != Some(&cause) {
             match failure.is_about_access() {
                 true => warn!(
                     "the incremental snapshot of {} is waiting: {cause}",
@@ -192,7 +202,7 @@ impl IncrementalSnapshots {
                 ),
             }
         }
-        job.obstacle = Some(cause);
+        job.obstacle = Some((cause, since.unwrap_or_else(Instant::now)));
         if has_others && job.scan.rows == 0 {
             job.scan = Scan::default();
             jobs.rotate_left(1);

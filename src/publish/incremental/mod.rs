@@ -1,10 +1,12 @@
 //! Incremental snapshots of a running stream of change events.
 //!
 //! A thread runs the queries, so the stream never waits for one. `commands` talks to that
-//! thread, `queue` has what is stored with the offset, and `events` joins chunks and the stream.
+//! thread, `queue` has what is stored with the offset, `known` finds new tables, and `events` joins chunks and
+//! the stream.
 
 mod commands;
 mod events;
+mod known;
 mod queue;
 
 use std::sync::Arc;
@@ -30,7 +32,8 @@ use crate::source::incremental::{
     Answer, ChunkReader, Command, Plan, Scan, StreamedXids, Trail, Window, captured_tables,
 };
 use events::Outgoing;
-use queue::{Known, Queue, encode};
+use known::Known;
+use queue::{Queue, encode};
 
 /// How many requests of clients may wait for the list of tables.
 const MAX_CALLS: usize = 16;

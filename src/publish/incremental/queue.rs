@@ -1,33 +1,54 @@
 //! Which tables are to be read, in which order, and what has become of the others.
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::known::{Known, exclusion};
 use crate::common::redact::redact;
+use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
-use crate::config::{SnapshotMode, SnapshotRequest};
 use crate::observability::{SnapshotPhase, SnapshotReceipt, TableSnapshot};
 use crate::offset::SnapshotMembers;
-use crate::source::incremental::{CapturedTable, Scan};
+use crate::source::incremental::{CapturedTable, Scan, Wanted};
 
 /// How many failures are stored, so that a restart does not hide them.
 const STORED_FAILURES: usize = 20;
+
+const ANOTHER: &str = "another snapshot of this table has failed: ";
 
 /// The snapshot of one table.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Job {
     pub(super) table: String,
     pub(super) oid: u32,
-    pub(super) condition: Option<String>,
+    pub(super) wanted: Wanted,
     estimated_rows: Option<u64>,
     pub(super) scan: Scan,
-    /// Why its last query has failed.
+    /// Why its last query has failed, and since when they fail.
     #[serde(skip)]
-    pub(super) obstacle: Option<String>,
+    pub(super) obstacle: Option<(String, Instant)>,
+}
+
+/// The result of a table's snapshots.
+#[derive(Clone, Serialize, Deserialize)]
+struct Ended {
+    view: TableSnapshot,
+    /// Only a snapshot of the whole table makes up for this failure.
+    needs_all_rows: bool,
+    /// The number of the state that records it; `None` until that state exists.
+    #[serde(skip)]
+    recorded: Option<u64>,
+}
+
+impl Ended {
+    fn has_failed(&self) -> bool {
+        self.view.state == SnapshotPhase::Failed
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -37,45 +58,7 @@ pub(super) struct Work {
     pub(super) signals: Vec<SnapshotRequest>,
     /// Only the first one runs.
     pub(super) jobs: VecDeque<Job>,
-    failed: Vec<TableSnapshot>,
-}
-
-/// The tables whose rows are in Kafka, will be, or are not wanted.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Known {
-    /// A hash of the lists that have selected them.
-    lists: u32,
-    /// The [`fingerprint`] of each, by OID.
-    tables: BTreeMap<u32, u32>,
-}
-
-impl Known {
-    pub(super) fn new(connector: &SourceConnector, tables: &[CapturedTable]) -> Self {
-        let filter = &connector.tables;
-        let lists = [&filter.schemas, &filter.tables].map(|names| {
-            [&names.include, &names.exclude]
-                .map(|list| Vec::from_iter(list.iter().map(|it| it.as_str())))
-        });
-        let text = serde_json::json!([lists, filter.partitions]).to_string();
-        Self {
-            lists: hash(0, &text),
-            tables: tables.iter().map(|it| (it.oid, fingerprint(it))).collect(),
-        }
-    }
-}
-
-fn hash(seed: u32, text: &str) -> u32 {
-    (text.bytes()).fold(seed, |hash, byte| {
-        hash.wrapping_mul(16_777_619) ^ u32::from(byte)
-    })
-}
-
-/// Changes when the table is published anew, or gets another name and so another topic.
-fn fingerprint(table: &CapturedTable) -> u32 {
-    hash(
-        table.membership,
-        &format!("{}.{}", table.name.0, table.name.1),
-    )
+    failed: Vec<Ended>,
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Arc<str> {
@@ -95,35 +78,33 @@ fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
 pub(super) struct Queue {
     pub(super) work: Work,
     known: Option<Arc<str>>,
-    /// Each with the number of the state that records its end; `None` until that state exists.
-    ended: Vec<(TableSnapshot, Option<u64>)>,
+    ended: Vec<Ended>,
 }
 
 impl Queue {
     /// `ended` are the snapshots of earlier attempts.
     pub(super) fn new(stored: SnapshotMembers, ended: Vec<TableSnapshot>) -> Self {
         let mut work: Work = decode(stored.work.as_deref()).unwrap_or_default();
-        let ended = std::mem::take(&mut work.failed).into_iter().chain(ended);
+        let others = ended.into_iter().map(|view| Ended {
+            view,
+            needs_all_rows: false,
+            recorded: None,
+        });
+        let mut ended = Vec::from_iter(work.failed.drain(..).chain(others));
         let mut seen = HashSet::new();
-        let ended = ended.filter(|it| seen.insert(it.table.clone()));
+        ended.retain(|it| seen.insert(it.view.table.clone()));
+        ended.iter_mut().for_each(|it| it.recorded = Some(0));
         Self {
             work,
             known: stored.known,
-            ended: ended.map(|it| (it, Some(0))).collect(),
+            ended,
         }
     }
 
     /// Passes the state to `store`, which returns its number.
     pub(super) fn checkpoint(&mut self, store: impl FnOnce(SnapshotMembers) -> u64) -> u64 {
-        let failed = self
-            .ended
-            .iter()
-            .rev()
-            .filter(|it| it.0.state == SnapshotPhase::Failed);
-        self.work.failed = failed
-            .take(STORED_FAILURES)
-            .map(|it| it.0.clone())
-            .collect();
+        let failed = self.ended.iter().rev().filter(|it| it.has_failed());
+        self.work.failed = failed.take(STORED_FAILURES).cloned().collect();
         let Work {
             signals,
             jobs,
@@ -134,8 +115,8 @@ impl Queue {
             work: (!is_empty).then(|| encode(&self.work)),
             known: self.known.clone(),
         });
-        for (_, recorded) in &mut self.ended {
-            recorded.get_or_insert(number);
+        for ended in &mut self.ended {
+            ended.recorded.get_or_insert(number);
         }
         number
     }
@@ -153,18 +134,17 @@ impl Queue {
         self.known = Some(encode(&now));
         // Debezium's offset names no tables.
         let Some(before) = before else { return true };
-        let is_streamed = |table: &&CapturedTable| match before.tables.get(&table.oid) {
-            Some(known) => *known == fingerprint(table),
-            None => before.lists == now.lists && table.is_published_from_start,
-        };
-        for table in tables.iter().filter(|table| !is_streamed(table)) {
-            match exclusion(connector, table) {
+        for table in tables {
+            let unsent = before.unsent(&now, table);
+            match exclusion(connector, table).filter(|_| !unsent.is_empty()) {
                 Some(property) => warn!(
-                    "{} is newly selected or published, so its existing rows and earlier changes are missing \
-                     from Kafka; {property} rules out an automatic snapshot, \"walpost snapshot\" takes one",
+                    "{} is newly selected or published, or has a newly attached partition, so rows may be \
+                     missing from Kafka; {property} rules out an automatic snapshot, \"walpost snapshot\" takes one",
                     table.label
                 ),
-                None => drop(self.add(table, None)),
+                None => unsent
+                    .into_iter()
+                    .for_each(|wanted| drop(self.add(table, wanted))),
             }
         }
         before != now
@@ -184,26 +164,24 @@ impl Queue {
                     .find(|it| it.oid == job.oid)
                     .map(|it| &it.selected_as);
                 if matcher(&[job.table.as_str(), root.unwrap_or(&job.table).as_str()]).is_some() {
-                    receipt.tables.insert(0, job.table.clone());
+                    receipt.tables.push(job.table.clone());
                     self.end(index, SnapshotPhase::Stopped, None);
                 }
             }
             // That acknowledges a failure, too.
-            for (it, _) in self
-                .ended
-                .iter_mut()
-                .filter(|it| it.0.state == SnapshotPhase::Failed)
-            {
-                if matcher(&[it.table.as_str()]).is_some() {
-                    it.state = SnapshotPhase::Stopped;
-                    receipt.tables.push(it.table.clone());
+            for Ended { view, .. } in self.ended.iter_mut().filter(|it| it.has_failed()) {
+                if matcher(&[view.table.as_str()]).is_some() {
+                    view.state = SnapshotPhase::Stopped;
+                    receipt.tables.push(view.table.clone());
                 }
             }
+            receipt.tables.sort();
+            receipt.tables.dedup();
             return receipt;
         }
         for table in tables {
             match matcher(&[table.label.as_str(), table.selected_as.as_str()])
-                .map(|it| self.add(table, it))
+                .map(|it| self.add(table, it.map_or(Wanted::All, Wanted::Where)))
             {
                 Some(Ok(())) => receipt.tables.push(table.label.clone()),
                 Some(Err(cause)) => receipt.refused.push(format!("{}: {cause}", table.label)),
@@ -214,18 +192,20 @@ impl Queue {
     }
 
     /// The same snapshot starts over, because whoever asks may have missed its first rows.
-    fn add(&mut self, table: &CapturedTable, condition: Option<String>) -> Result<(), String> {
+    fn add(&mut self, table: &CapturedTable, wanted: Wanted) -> Result<(), String> {
+        let outlasts = |it: &Ended| it.has_failed() && it.needs_all_rows && wanted != Wanted::All;
+        self.ended
+            .retain(|it| it.view.table != table.label || outlasts(it));
         let job = Job {
             table: table.label.clone(),
             oid: table.oid,
-            condition,
+            wanted,
             estimated_rows: table.estimated_rows,
             scan: Scan::default(),
             obstacle: None,
         };
         let jobs = &mut self.work.jobs;
-        let same =
-            (jobs.iter()).position(|it| it.table == job.table && it.condition == job.condition);
+        let same = (jobs.iter()).position(|it| it.table == job.table && it.wanted == job.wanted);
         match same {
             Some(index) => jobs[index] = job,
             None => jobs.push_back(job),
@@ -235,7 +215,6 @@ impl Queue {
             self.end(index, SnapshotPhase::Failed, Some(cause));
             return Err(cause.clone());
         }
-        self.ended.retain(|it| it.0.table != table.label);
         info!(table = table.label, "queued an incremental snapshot");
         Ok(())
     }
@@ -251,18 +230,32 @@ impl Queue {
                 job.table
             );
         }
-        self.ended.retain(|it| it.0.table != job.table);
-        self.ended.push((job.view(state, cause), None));
+        let mut ended = Ended {
+            view: job.view(state, cause),
+            needs_all_rows: cause.is_some() && !matches!(job.wanted, Wanted::Where(_)),
+            recorded: None,
+        };
+        // Other rows do not make up for those that a failure has left out.
+        let is_whole = job.wanted == Wanted::All && state == SnapshotPhase::Completed;
+        let earlier = self
+            .ended
+            .extract_if(.., |it| it.view.table == job.table)
+            .last();
+        if let Some(earlier) = earlier.filter(|it| it.has_failed() && !is_whole) {
+            let earlier_cause = earlier.view.cause.unwrap_or_default();
+            let earlier_cause = format!("{ANOTHER}{}", earlier_cause.trim_start_matches(ANOTHER));
+            ended.view.state = SnapshotPhase::Failed;
+            ended.view.cause.get_or_insert(earlier_cause);
+            ended.needs_all_rows |= earlier.needs_all_rows;
+        }
+        self.ended.push(ended);
     }
 
     /// Logs the snapshots whose ends are recorded in the states after `before` and up to `stored`.
     pub(super) fn log_ends(&self, before: u64, stored: u64) {
         let is_new = |number: Option<u64>| number.is_some_and(|it| it > before && it <= stored);
-        for (it, _) in self
-            .ended
-            .iter()
-            .filter(|it| is_new(it.1) && it.0.cause.is_none())
-        {
+        let ended = self.ended.iter().filter(|it| is_new(it.recorded));
+        for it in ended.map(|it| &it.view).filter(|it| it.cause.is_none()) {
             info!(
                 table = it.table,
                 rows = it.rows,
@@ -280,7 +273,10 @@ impl Queue {
             .iter()
             .enumerate()
             .map(|(index, job)| match &job.obstacle {
-                Some(cause) => job.view(SnapshotPhase::Waiting, Some(cause)),
+                Some((cause, since)) => TableSnapshot {
+                    waiting_seconds: Some(since.elapsed().as_secs_f64()),
+                    ..job.view(SnapshotPhase::Waiting, Some(cause))
+                },
                 None if index == 0 => job.view(SnapshotPhase::Running, None),
                 None => job.view(SnapshotPhase::Queued, None),
             });
@@ -295,13 +291,14 @@ impl Queue {
                 rows: 0,
                 estimated_rows: None,
                 cause: None,
+                waiting_seconds: None,
             });
-        let ended = self.ended.iter().map(|(it, recorded)| match recorded {
-            Some(number) if *number <= stored => it.clone(),
+        let ended = self.ended.iter().map(|it| match it.recorded {
+            Some(number) if number <= stored => it.view.clone(),
             _ => TableSnapshot {
                 state: SnapshotPhase::Running,
                 cause: None,
-                ..it.clone()
+                ..it.view.clone()
             },
         });
         let mut seen = HashSet::new();
@@ -319,22 +316,9 @@ impl Job {
             table: self.table.clone(),
             state,
             rows: self.scan.rows,
-            estimated_rows: self.estimated_rows.filter(|_| self.condition.is_none()),
+            estimated_rows: self.estimated_rows.filter(|_| self.wanted == Wanted::All),
             cause: cause.map(|cause| redact(cause).into_owned()),
+            waiting_seconds: None,
         }
-    }
-}
-
-/// The property that keeps the table's rows, or some of them, out of an initial snapshot.
-fn exclusion(connector: &SourceConnector, table: &CapturedTable) -> Option<&'static str> {
-    let wanted = &connector.change_events.as_ref()?.snapshot_tables;
-    let (name, overrides) = (&table.selected_as, &connector.snapshot.select_overrides);
-    if connector.snapshot.mode == SnapshotMode::NoData {
-        Some("snapshot.mode")
-    } else if !wanted.is_empty() && !wanted.iter().any(|pattern| pattern.matches(name)) {
-        Some("snapshot.include.collection.list")
-    } else {
-        let is_overridden = overrides.contains_key(name) || overrides.contains_key(&table.label);
-        is_overridden.then_some("snapshot.select.statement.overrides")
     }
 }

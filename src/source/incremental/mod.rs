@@ -15,9 +15,11 @@ mod window;
 pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command, is_transient};
 pub(crate) use scan::Scan;
-pub(crate) use tables::{CapturedTable, captured_tables};
+pub(crate) use tables::{CapturedTable, Origin, captured_tables};
 pub(crate) use visibility::StreamedXids;
 pub(crate) use window::{RowChange, Window};
+
+use serde::{Deserialize, Serialize};
 
 use crate::common::lsn::Lsn;
 use crate::postgres::row::{Cell, OwnedTuple, Tuple};
@@ -25,6 +27,17 @@ use visibility::Visibility;
 
 /// The text of a row's key columns. Keys are only tested for equality here; Postgres alone orders them.
 pub(crate) type Key = Vec<String>;
+
+/// The rows of a table that a snapshot publishes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Wanted {
+    All,
+    /// An SQL condition.
+    Where(String),
+    /// Those of the partition with this OID.
+    Partition(u32),
+}
 
 /// The rows that a chunk is read from.
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::tables::{CapturedTable, usable_key};
-use super::{Key, Range};
+use super::{Key, Range, Wanted};
 use crate::common::error::Failure;
 use crate::config::internal::{Database, SourceConnector};
 use crate::postgres::row::Column;
@@ -38,7 +38,8 @@ pub(crate) struct Plan {
     pub(super) lock: String,
     /// An SQL expression: whether the plan still applies.
     pub(super) is_current: String,
-    /// The table, and a subquery for its wanted rows.
+    pub(super) has_condition: bool,
+    /// The table, and a subquery for its wanted rows with the start of a `WHERE` clause.
     from: (String, String),
 }
 
@@ -65,7 +66,7 @@ impl Plan {
         session: &Session,
         connector: &SourceConnector,
         captured: &CapturedTable,
-        condition: Option<&str>,
+        wanted: &Wanted,
     ) -> Result<Self, Failure> {
         const ATTEMPT: &str = "read the table's definition";
         let (catalog, oid) = (Catalog::new(session), captured.oid);
@@ -96,11 +97,15 @@ impl Plan {
             .remove(&oid);
         let only = if table.partitioned { "" } else { "ONLY " };
         let from = format!("{only}{}", table.qualified());
+        let condition = match wanted {
+            Wanted::All => "true".to_owned(),
+            Wanted::Where(sql) => sql.clone(),
+            Wanted::Partition(oid) => partition_bounds(session, *oid).await?,
+        };
         // The line break ends a comment in the condition.
-        let wanted = format!(
-            "(SELECT * FROM {from} WHERE ({}) AND ({}\n)) wanted",
-            filter.as_deref().unwrap_or("true"),
-            condition.unwrap_or("true")
+        let rows = format!(
+            "(SELECT * FROM {from} WHERE ({condition}\n)) wanted WHERE ({})",
+            filter.as_deref().unwrap_or("true")
         );
         let search_path = search_path(session, oid, &index.name).await?;
         Ok(Self {
@@ -124,7 +129,8 @@ impl Plan {
                 definition(oid),
                 literal(defined)
             ),
-            from: (from, wanted),
+            from: (from, rows),
+            has_condition: matches!(wanted, Wanted::Where(_)),
             writers: catalog
                 .json("look for the table's writers", &writers(oid))
                 .await?,
@@ -167,7 +173,7 @@ impl Plan {
         };
         let columns = self.relation.columns.iter().map(|it| identifier(&it.name));
         format!(
-            "SELECT {} FROM {} WHERE {condition} ORDER BY {key} LIMIT {limit}",
+            "SELECT {} FROM {} AND {condition} ORDER BY {key} LIMIT {limit}",
             Vec::from_iter(columns).join(", "),
             self.from.1
         )
@@ -192,6 +198,17 @@ fn relation<'a>(
         replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
         columns: columns.collect(),
     }
+}
+
+/// A condition for the rows of a partition, with which Postgres skips the other partitions.
+async fn partition_bounds(session: &Session, oid: u32) -> Result<String, Failure> {
+    let sql = format!(
+        "SELECT coalesce(pg_get_partition_constraintdef(oid), 'true') FROM pg_class \
+         WHERE oid = {oid} AND relispartition"
+    );
+    let rows = session.rows("read the partition's bounds", &sql).await?;
+    let bounds = rows.first().and_then(|row| row.get(0));
+    Ok(bounds.unwrap_or("false").to_owned())
 }
 
 /// A new table often gets its grants later, so the snapshot waits for them.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::plan::{Plan, gone};
 use super::tables::{CapturedTable, captured_tables};
 use super::visibility::{Sight, Visibility};
-use super::{Chunk, Extent, Key, Range, Trail, key_of};
+use super::{Chunk, Extent, Key, Range, Trail, Wanted, key_of};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
@@ -52,7 +52,7 @@ pub(crate) enum Command {
     /// For a table of the last list, by its name or else its OID.
     Plan {
         table: (String, u32),
-        condition: Option<String>,
+        wanted: Wanted,
     },
     /// The chunk must see the transactions `must_see`.
     Read {
@@ -82,6 +82,20 @@ pub(crate) fn is_transient(failure: &Failure) -> bool {
         Some(code) => CODES.iter().any(|prefix| code.starts_with(prefix)),
         None => failure.class() == Class::Retriable || failure.is_about_access(),
     }
+}
+
+/// The server's message about a condition may quote it, or a value.
+fn without_quotes(plan: &Plan, failure: Failure) -> Failure {
+    let code = sqlstate(&failure).unwrap_or_default();
+    let flaw = match code {
+        _ if !plan.has_condition || is_transient(&failure) => return failure,
+        "25006" => "writes",
+        "42601" => "has a syntax error",
+        "42703" => "names an unknown column",
+        "42883" => "needs an unknown function or operator",
+        _ => "has failed; try it in psql",
+    };
+    Failure::config(format!("the condition {flaw} (SQLSTATE {code})"))
 }
 
 pub(crate) struct ChunkReader {
@@ -166,12 +180,12 @@ impl ChunkReader {
                     .await?;
                 Ok(Answer::Tables(self.tables.clone(), next_xid))
             }
-            Command::Plan { table, condition } => {
+            Command::Plan { table, wanted } => {
                 let by_name = self.tables.iter().find(|it| it.label == table.0);
                 let table = by_name.or_else(|| self.tables.iter().find(|it| it.oid == table.1));
                 let table = table.ok_or_else(gone)?;
                 let (session, connector) = self.session().await?;
-                let plan = Plan::new(&session, &connector, table, condition.as_deref()).await?;
+                let plan = Plan::new(&session, &connector, table, &wanted).await?;
                 self.limit = FIRST_ROWS.min(self.max_rows);
                 Ok(Answer::Plan(Arc::new(plan)))
             }
@@ -358,8 +372,11 @@ impl ChunkReader {
                     bytes += body.len() + spans.len() * size_of::<Span>() + size_of::<OwnedTuple>();
                     rows.push(row);
                 }
-                // The usual advice would be wrong for an error of the condition.
-                b'E' => return Err(Failure::config(attempt).caused_by(connection.error(&frame)?)),
+                b'E' => {
+                    // The usual advice would be wrong for an error of the condition.
+                    let failure = Failure::config(attempt).caused_by(connection.error(&frame)?);
+                    return Err(without_quotes(plan, failure));
+                }
                 b'Z' => {
                     connection
                         .query(&attempt, Doing::Anything, "COMMIT")

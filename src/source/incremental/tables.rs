@@ -17,13 +17,22 @@ pub(crate) struct CapturedTable {
     pub(crate) name: TableName,
     /// The `schema.table` by which the connector selects it, which may be that of its root.
     pub(crate) selected_as: String,
-    /// The OID of the catalog row that publishes it; 0 in a publication of all tables.
-    pub(crate) membership: u32,
-    /// It has been published under this name since it was created.
-    pub(crate) is_published_from_start: bool,
+    pub(crate) origin: Origin,
+    /// The partitions whose rows are sent under its name.
+    pub(crate) partitions: Vec<Origin>,
     pub(crate) estimated_rows: Option<u64>,
     /// Why it has no usable key.
     pub(crate) refusal: Option<String>,
+}
+
+/// How a table or a partition has entered the publication.
+#[derive(Debug, Clone)]
+pub(crate) struct Origin {
+    pub(crate) oid: u32,
+    /// Changes whenever it is added or attached again.
+    pub(crate) entry: u32,
+    /// The catalog proves that it has been published under this name since it was created.
+    pub(crate) is_published_from_start: bool,
 }
 
 /// Lists them without the signal table, whose rows are no data.
@@ -52,23 +61,31 @@ pub(crate) async fn captured_tables(
     });
     // A child by `INHERITS` must not write to the topic of its parent.
     tables.retain(|table| table.listed_parent.is_none());
-    let oids = oid_array(tables.iter().map(|table| table.oid));
-    let creations = (catalog.json("look for new tables", &CREATIONS.replace("$1", &oids))).await?;
-    let creations: HashMap<u32, u32> = creations.into_iter().collect();
+    let members = tables.iter().flat_map(Table::with_partitions);
+    let sql = HISTORIES.replace("$1", &oid_array(members.map(|table| table.oid)));
+    let histories: Vec<(u32, (u32, bool))> = catalog.json("look for new tables", &sql).await?;
+    let histories: HashMap<_, _> = histories.into_iter().collect();
+    let origin = |table: &Table| {
+        let member = oldest_member(&publication, table);
+        let (attachments, is_as_created) = histories.get(&table.oid).copied().unwrap_or_default();
+        Origin {
+            oid: table.oid,
+            entry: attachments.wrapping_add(member.map_or(0, |it| it.oid)),
+            is_published_from_start: is_as_created && member.is_none_or(|it| it.oid < table.oid),
+        }
+    };
     let captured = tables.iter().map(|table| {
-        let (member, name) = (
-            oldest_member(&publication, table),
-            table.configured_name(filter),
-        );
+        let name = table.configured_name(filter);
         let (schema, selected) = roots.get(&table.oid).unwrap_or(&name);
-        let is_first = |xid: &u32| member.is_none_or(|it| it.oid < table.oid || it.xid == *xid);
         let rows = table.published_as(false).into_iter().map(|leaf| leaf.rows);
         CapturedTable {
             oid: table.oid,
             label: table.label(),
             selected_as: format!("{schema}.{selected}"),
-            membership: member.map_or(0, |it| it.oid),
-            is_published_from_start: creations.get(&table.oid).is_some_and(is_first),
+            origin: origin(table),
+            partitions: (table.leaves().filter(|it| !it.is_unpublishable))
+                .map(origin)
+                .collect(),
             estimated_rows: rows.map(|it| (it >= 0.0).then_some(it as u64)).sum(),
             refusal: usable_key(table, &publication).err(),
             name,
@@ -77,12 +94,19 @@ pub(crate) async fn captured_tables(
     Ok(captured.collect())
 }
 
-/// The transaction that created each table, unless the table has been renamed or attached since. A rename
-/// rewrites the table's row type, but not that type's dependency.
-const CREATIONS: &str = "SELECT json_build_array(c.oid::bigint, d.xmin::text::bigint) FROM pg_class c \
-    JOIN pg_type t ON t.oid = c.reltype JOIN pg_depend d ON d.classid = 'pg_type'::regclass \
-    AND d.objid = t.oid AND d.deptype = 'i' WHERE c.oid = ANY ($1) AND t.xmin = d.xmin AND t.cmin = d.cmin \
-    AND NOT EXISTS (SELECT FROM pg_inherits i WHERE inhrelid = c.oid AND NOT i.xmin = d.xmin)";
+/// For each table, the sum of the transaction ids that attached it and its ancestors, and whether it is as it
+/// was created. A rename rewrites the table's row type, but not that type's dependency, and attaching rewrites
+/// all its attributes. `SET LOGGED` gives it another file. A standby has no command ids.
+const HISTORIES: &str = "WITH created AS NOT MATERIALIZED (SELECT refobjid AS oid, xmin AS xid, cmin AS command \
+    FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND classid = 'pg_type'::regclass AND deptype = 'i') \
+    SELECT json_build_array(c.oid::bigint, json_build_array(coalesce(links.xids, 0) % 4294967296, \
+    links.are_original IS NOT FALSE AND relfilenode IN (0, c.oid) AND NOT pg_is_in_recovery() \
+    AND EXISTS (SELECT FROM created d, pg_type t WHERE d.oid = c.oid AND t.oid = reltype \
+    AND t.xmin = xid AND t.cmin = command))) \
+    FROM pg_class c, LATERAL (SELECT sum(i.xmin::text::bigint) AS xids, \
+    bool_and(EXISTS (SELECT FROM created d JOIN pg_attribute a ON attrelid = d.oid WHERE d.oid = inhrelid \
+    AND attinhcount > 0 AND a.xmin = xid AND a.cmin = command)) AS are_original \
+    FROM pg_partition_ancestors(c.oid) JOIN pg_inherits i ON inhrelid = relid) links WHERE c.oid = ANY ($1)";
 
 fn oldest_member<'p>(publication: &'p Publication, table: &'p Table) -> Option<&'p Member> {
     let schemas = table.ancestor_schemas.iter().chain([&table.name.0]);
@@ -126,7 +150,8 @@ pub(super) fn usable_key<'t>(
                 flaws => format!("no usable key: index {flaws}"),
             };
             format!(
-                "the table has {cause}; add a primary key, or start once with snapshot.mode=always"
+                "the table has {cause}; add a primary key, or else stop this snapshot and start the \
+                 connector once with snapshot.mode=always"
             )
         })
 }

@@ -62,9 +62,23 @@ impl Check<'_> {
         self.table_problems.push((table.oid, severity, text));
     }
 
+    fn find_signal_table(&mut self, tables: &[Table]) {
+        let options = self.connector.change_events.as_ref();
+        if let Some(signals) = options.and_then(|it| it.signals.as_ref())
+            && !tables.iter().any(|it| signals.is(&it.name.0, &it.name.1))
+        {
+            self.warnings.push(
+                "the table of signal.data.collection does not exist; signals are lost until it does and \
+                 is in the publication"
+                    .to_owned(),
+            );
+        }
+    }
+
     /// For a publication that does not exist.
     pub(super) fn new_for_change_events(&mut self, tables: &[Table]) {
         let connector = self.connector;
+        self.find_signal_table(tables);
         self.key_changes(Operations::for_new(connector, tables));
         if connector.publication.autocreate == Autocreate::NoTables {
             return;
@@ -106,6 +120,7 @@ impl Check<'_> {
         tables: &[Table],
         in_use: bool,
     ) -> Result<(), Failure> {
+        self.find_signal_table(tables);
         let (name, published) = (&publication.name, Operations::of(publication));
         let missing = Operations::wanted(self.connector).without(published);
         if missing.names().is_empty() {

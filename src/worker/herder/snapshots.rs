@@ -47,12 +47,9 @@ impl Herder {
             let text = "the connector has not stored the request, which may still take effect; check its status";
             Refusal::Starting(text.to_owned())
         })?;
-        match () {
-            () if is_stop || !receipt.tables.is_empty() => Ok(receipt),
-            () if receipt.refused.is_empty() => Err(Refusal::Invalid(format!(
-                "no table that the connector selects and its publication contains matches {tables}"
-            ))),
-            () => Err(Refusal::Invalid(format!(
+        match is_stop || !receipt.tables.is_empty() {
+            true => Ok(receipt),
+            false => Err(Refusal::Invalid(format!(
                 "refused {}",
                 receipt.refused.join("; ")
             ))),

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::Seen;
 use super::figures::{DeadLetters, Figures, LossCause, Marking, Obstacle};
 use super::words::{lasting, many, sentence, some_of};
-use crate::observability::{Direction, SnapshotPhase};
+use crate::observability::{Direction, SnapshotPhase, TableSnapshot};
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Kind, State};
 
@@ -121,22 +121,33 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
     let causes = figures.loss_causes.iter().filter(|it| !is_shown(it));
     notes.extend(causes.map(|cause| loss_cause(cause, figures)));
     notes.extend(figures.marking.as_ref().and_then(marking));
-    notes.extend(failed_snapshots(figures));
+    notes.extend(figures.incremental_snapshots.iter().filter_map(snapshot));
     notes.extend(delays(figures));
     notes.extend(paused);
     notes
 }
 
-fn failed_snapshots(figures: &Figures) -> impl Iterator<Item = Note> {
-    let failed =
-        (figures.incremental_snapshots.iter()).filter(|it| it.state == SnapshotPhase::Failed);
-    failed.map(|snapshot| {
-        let title = format!("The snapshot of {} has failed", snapshot.table);
-        let remedy =
-            "Fix the cause, and start the snapshot again. To do without its rows, stop it.";
-        Note::new(&title, remedy, "incremental-snapshots.md#progress")
-            .caused_by(snapshot.cause.as_ref())
-    })
+fn snapshot(snapshot: &TableSnapshot) -> Option<Note> {
+    let (state, remedy, level) = match (snapshot.state, snapshot.waiting_seconds) {
+        (SnapshotPhase::Failed, _) => (
+            "has failed",
+            "Fix the cause, and start the snapshot again. To do without its rows, stop it.",
+            Level::Look,
+        ),
+        (SnapshotPhase::Waiting, Some(seconds)) => (
+            "is waiting",
+            "It continues once the cause is gone. Changes are published meanwhile.",
+            if seconds < STUCK {
+                Level::Waiting
+            } else {
+                Level::Look
+            },
+        ),
+        _ => return None,
+    };
+    let title = format!("The snapshot of {} {state}", snapshot.table);
+    let note = Note::new(&title, remedy, "incremental-snapshots.md#progress").at(level);
+    Some((note.since(snapshot.waiting_seconds)).caused_by(snapshot.cause.as_ref()))
 }
 
 fn paused(seen: &Seen) -> Option<Note> {

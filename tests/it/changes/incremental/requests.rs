@@ -42,9 +42,19 @@ fn signals_start_and_stop_snapshots_and_bad_ones_stop_nothing() {
         &json!({ "data-collections": ["public.none"] }),
     );
     walpost.wait_complaint(&["ignoring the signal a", "not supported"]);
-    walpost.wait_complaint(&["no captured table matches"]);
+    walpost.wait_complaint(&[
+        "public.none",
+        "no table that is selected and published matches",
+    ]);
     for (id, condition, code) in [
         ("c", "nextval('counter') > 0", "25006"),
+        (
+            "c2",
+            r#"note = "secret""#,
+            "unknown column (SQLSTATE 42703)",
+        ),
+        ("c3", "('secret' || note)::regclass is null", "42P01"),
+        ("c4", "secret(note)", "42883"),
         (
             "d",
             "true)) x; commit; delete from orders; select * from (select (true",
@@ -54,6 +64,7 @@ fn signals_start_and_stop_snapshots_and_bad_ones_stop_nothing() {
         signal(&mut scene, id, "execute-snapshot", &filtered(condition));
         wait_cause(&scene, &mut walpost, "orders", ("failed", code));
     }
+    assert!(!walpost.log().contains("secret"));
     walpost.stop();
 
     // Signals wait in the slot.
@@ -221,4 +232,32 @@ fn any_worker_of_a_cluster_takes_a_request() {
     assert!(summary(tail(&scene, "orders").at_least(3)).ends_with("r1 r2 r3"));
     second.stop();
     first.stop();
+}
+
+#[test]
+fn a_name_without_a_table_is_reported() {
+    let mut scene = scene("typo");
+    let connector = without_rows(&scene).set("signal.data.collection", "public.signals");
+    let mut walpost = start(&scene, &connector).allowing("signal");
+    walpost.wait_complaint(&["signal.data.collection does not exist"]);
+    let body = json!({ "tables": ["public.orders", "public.typo"] });
+    let receipt = post(&scene, &mut walpost, "", &body).json();
+    assert_eq!(receipt["tables"], json!(["public.orders"]));
+    assert!(
+        receipt["refused"][0]
+            .as_str()
+            .unwrap()
+            .starts_with("public.typo: ")
+    );
+
+    scene.sql(&format!(
+        "create table signals (id text primary key, type text, data text);
+         alter publication {} add table signals",
+        scene.name
+    ));
+    let mut data = filtered("false");
+    data["additional-conditions"][0]["data-collection"] = json!("orders");
+    signal(&mut scene, "a", "execute-snapshot", &data);
+    walpost.wait_complaint(&["orders", "in a signal: no table"]);
+    walpost.stop();
 }

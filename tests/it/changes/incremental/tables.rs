@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use super::super::{connector, json, scene, summary, tail, topic};
+use super::super::{ORDERS, connector, json, scene, summary, tail, topic};
 use super::{assert_fold_is_table, post, request, start, wait_cause, wait_completed, without_rows};
-use crate::support::Scene;
+use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 fn create_topics(scene: &Scene, tables: &[&str]) {
     let topics = Vec::from_iter(tables.iter().map(|table| (topic(scene, table), 1)));
@@ -50,11 +50,7 @@ fn composite_text_and_uuid_keys_are_ordered_by_postgres() {
 
 #[test]
 fn rows_have_the_columns_and_the_row_filter_of_the_stream() {
-    let mut scene = Scene::bare(
-        "filtered",
-        crate::support::Postgres::at_least(15, &[]),
-        crate::support::Kafka::shared(),
-    );
+    let mut scene = Scene::bare("filtered", Postgres::at_least(15, &[]), Kafka::shared());
     let name = scene.name.clone();
     scene.sql(&format!(
         "create table orders (id int primary key, note text, twice int generated always as (id * 2) stored);
@@ -66,7 +62,8 @@ fn rows_have_the_columns_and_the_row_filter_of_the_stream() {
         .set("publication.autocreate.mode", "disabled")
         .set("publication.mismatch.strategy", "warn");
     let mut walpost = start(&scene, &connector).allowing("row filter");
-    request(&scene, &mut walpost, "orders");
+    let body = json!({ "tables": ["public.orders"], "condition": "false) or (true" });
+    assert_eq!(post(&scene, &mut walpost, "", &body).status, 202);
     wait_completed(&scene, &mut walpost, "orders");
     let records = tail(&scene, "orders").complete().to_vec();
     assert_eq!(summary(&records), "r3 r4 r5 r6 r7 r8 r9 r10 r11 r12");
@@ -107,10 +104,16 @@ fn a_table_without_a_usable_key_is_refused_with_the_cause() {
 
     let mut walpost = walpost.again();
     wait_cause(&scene, &mut walpost, "log", ("failed", "no primary key"));
-    let verdict = |walpost: &mut crate::support::Walpost| {
-        walpost.get("/status").json()["verdict"].to_string()
-    };
+    let verdict = |walpost: &mut Walpost| walpost.get("/status").json()["verdict"].to_string();
     assert!(verdict(&mut walpost).contains("The snapshot of public.log has failed"));
+    // Some rows do not make up for a snapshot of all.
+    scene.sql("alter table log add primary key (id)");
+    let some = json!({ "tables": ["public.log"], "condition": "id = 1" });
+    assert_eq!(post(&scene, &mut walpost, "", &some).status, 202);
+    wait_cause(&scene, &mut walpost, "log", ("failed", "another snapshot"));
+    request(&scene, &mut walpost, "log");
+    wait_completed(&scene, &mut walpost, "log");
+    assert!(verdict(&mut walpost).contains("The snapshot of public.loose has failed"));
     post(&scene, &mut walpost, "/stop", &json!({}));
     assert!(!verdict(&mut walpost).contains("has failed"));
     walpost.stop();
@@ -199,6 +202,10 @@ fn row_security_makes_a_snapshot_wait_and_a_rejected_row_fails_it() {
     let mut walpost = start(&scene, &connector).allowing_any_warning();
     request(&scene, &mut walpost, "orders");
     wait_cause(&scene, &mut walpost, "orders", ("waiting", "GRANT SELECT"));
+    wait::until("the verdict shows it", wait::SOON, || {
+        let verdict = walpost.get("/status").json()["verdict"].to_string();
+        verdict.contains("The snapshot of public.orders is waiting")
+    });
     scene.sql(&format!("grant select on orders to {name}"));
     wait_cause(
         &scene,
@@ -211,4 +218,90 @@ fn row_security_makes_a_snapshot_wait_and_a_rejected_row_fails_it() {
     scene.sql("insert into orders values (3, 'c')");
     assert_eq!(summary(tail(&scene, "orders").at_least(2)), "r1 c3");
     walpost.stop();
+}
+
+/// Returns once the connector has listed its tables, and has published what they lacked.
+fn settle(scene: &Scene, walpost: &mut Walpost) {
+    let answer = post(scene, walpost, "/stop", &json!({ "tables": ["none"] }));
+    assert_eq!(answer.status, 200);
+    let path = format!("/connectors/{}/snapshots", scene.name);
+    wait::until("the snapshots complete", wait::SOON, || {
+        let snapshots = walpost.get(&path).json()["snapshots"].take();
+        (snapshots.as_array().unwrap().iter()).all(|it| it["state"] == "completed")
+    });
+}
+
+#[test]
+fn rows_that_precede_the_publication_in_their_own_transaction_are_read() {
+    let mut scene = Scene::bare(
+        "same_transaction",
+        Postgres::at_least(15, &[]),
+        Kafka::shared(),
+    );
+    scene.sql(ORDERS);
+    let name = scene.name.clone();
+    create_topics(&scene, &["added", "logged"]);
+    scene.sql(&format!("create publication {name} for table orders"));
+    let mut walpost = start(
+        &scene,
+        &connector(&scene).set("table.include.list", "public.*"),
+    );
+    scene.sql(&format!(
+        "create table added (id int primary key); insert into added values (1);
+         alter publication {name} add table added"
+    ));
+    settle(&scene, &mut walpost);
+    assert_eq!(summary(tail(&scene, "added").complete()), "r1");
+    walpost.stop();
+
+    scene.sql(&format!(
+        "alter publication {name} add tables in schema public"
+    ));
+    let mut walpost = walpost.again();
+    walpost.wait_streaming();
+    scene.sql("create unlogged table logged (id int primary key); insert into logged values (1); alter table logged set logged");
+    settle(&scene, &mut walpost);
+    assert_eq!(summary(tail(&scene, "logged").complete()), "r1");
+    walpost.stop();
+}
+
+#[test]
+fn only_the_rows_of_an_attached_partition_are_read() {
+    for via_root in [false, true] {
+        let mut scene = scene("attached");
+        let topics = match via_root {
+            true => vec!["parts"],
+            false => vec!["p1", "p2", "p3"],
+        };
+        create_topics(&scene, &topics);
+        scene.sql(
+            "create table parts (id int primary key, note text) partition by list (id);
+             create table p1 partition of parts for values in (1); insert into parts values (1)",
+        );
+        let connector = (connector(&scene).set("table.include.list", "public.parts"))
+            .set("publish.via.partition.root", &via_root.to_string());
+        let mut walpost = start(&scene, &connector).allowing("detached");
+        scene.sql(
+            "create table p2 partition of parts for values in (2); insert into parts values (2)",
+        );
+        settle(&scene, &mut walpost);
+        for change in [
+            "create table p3 (like parts); insert into p3 values (3)",
+            "alter table parts detach partition p3; update p3 set note = 'unsent'",
+        ] {
+            scene.sql(&format!(
+                "{change}; alter table parts attach partition p3 for values in (3)"
+            ));
+            settle(&scene, &mut walpost);
+        }
+        let records = topics
+            .iter()
+            .map(|it| summary(&assert_fold_is_table(&mut scene, it)));
+        assert_eq!(
+            Vec::from_iter(records).join(" "),
+            "r1 c2 r3 r3",
+            "{via_root}"
+        );
+        walpost.stop();
+    }
 }

@@ -1,0 +1,74 @@
+//! Finds the tables and partitions that have rows which the stream has not sent.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
+use crate::source::incremental::{CapturedTable, Origin, Wanted};
+
+/// The tables whose rows are in Kafka, will be, or are not wanted.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Known {
+    /// A hash of the lists that have selected them.
+    lists: u32,
+    /// By OID, a number that changes when a table or partition is published anew, or gets another topic.
+    tables: BTreeMap<u32, u32>,
+}
+
+impl Known {
+    pub(super) fn new(connector: &SourceConnector, tables: &[CapturedTable]) -> Self {
+        let filter = &connector.tables;
+        let lists = [&filter.schemas, &filter.tables].map(|names| {
+            [&names.include, &names.exclude]
+                .map(|list| Vec::from_iter(list.iter().map(|it| it.as_str())))
+        });
+        let text = serde_json::json!([lists, filter.partitions]).to_string();
+        let fingerprints = tables.iter().flat_map(|table| {
+            let name = format!("{}.{}", table.name.0, table.name.1);
+            let origins = table.partitions.iter().chain([&table.origin]);
+            origins.map(move |it| (it.oid, hash(it.entry, &name)))
+        });
+        Self {
+            lists: hash(0, &text),
+            tables: fingerprints.collect(),
+        }
+    }
+
+    /// The rows of `table`, which is one of `now`, that need a snapshot.
+    pub(super) fn unsent(&self, now: &Self, table: &CapturedTable) -> Vec<Wanted> {
+        let is_streamed = |it: &Origin| match self.tables.get(&it.oid) {
+            None => self.lists == now.lists && it.is_published_from_start,
+            known => known == now.tables.get(&it.oid),
+        };
+        if !is_streamed(&table.origin) {
+            return vec![Wanted::All];
+        }
+        let attached = table.partitions.iter().filter(|it| !is_streamed(it));
+        attached.map(|it| Wanted::Partition(it.oid)).collect()
+    }
+}
+
+fn hash(seed: u32, text: &str) -> u32 {
+    (text.bytes()).fold(seed, |hash, byte| {
+        hash.wrapping_mul(16_777_619) ^ u32::from(byte)
+    })
+}
+
+/// The property that keeps the table's rows, or some of them, out of an initial snapshot.
+pub(super) fn exclusion(
+    connector: &SourceConnector,
+    table: &CapturedTable,
+) -> Option<&'static str> {
+    let wanted = &connector.change_events.as_ref()?.snapshot_tables;
+    let (name, overrides) = (&table.selected_as, &connector.snapshot.select_overrides);
+    if connector.snapshot.mode == SnapshotMode::NoData {
+        Some("snapshot.mode")
+    } else if !wanted.is_empty() && !wanted.iter().any(|pattern| pattern.matches(name)) {
+        Some("snapshot.include.collection.list")
+    } else {
+        let is_overridden = overrides.contains_key(name) || overrides.contains_key(&table.label);
+        is_overridden.then_some("snapshot.select.statement.overrides")
+    }
+}
