@@ -25,7 +25,7 @@ pub(crate) struct Plan {
     pub(crate) facts: TableFacts,
     pub(crate) key: Vec<String>,
     pub(crate) key_positions: Vec<usize>,
-    /// Changes with the table's OID, and with the types and collations of the key.
+    /// Changes with the table's OID and files, and with the types and collations of the key.
     pub(crate) order: String,
     pub(crate) is_standby: bool,
     /// The transactions that were writing to the table after the plan was made.
@@ -39,6 +39,8 @@ pub(crate) struct Plan {
     /// An SQL expression: whether the plan still applies.
     pub(super) is_current: String,
     pub(super) has_condition: bool,
+    /// For each key column, nothing or a cast.
+    casts: Vec<String>,
     /// The table, and a subquery for its wanted rows with the start of a `WHERE` clause.
     from: (String, String),
 }
@@ -46,12 +48,15 @@ pub(crate) struct Plan {
 /// A column's name, type, type modifier and collation.
 type Attribute = (String, u32, i32, u32);
 
-/// An SQL expression for what a plan depends on: a JSON array of attributes, keys and publications.
+/// An SQL expression for what a plan depends on: a JSON array of attributes, files, and keys and publications.
+/// A rewrite can change any value without an event. The files of new partitions do not count.
 fn definition(oid: u32) -> String {
+    let tree = with_descendants(&oid_array([oid]));
     format!(
         "json_build_array(ARRAY(SELECT json_build_array(attname, atttypid::bigint, atttypmod, \
          attcollation::bigint) FROM pg_attribute WHERE attrelid = {oid} AND attnum > 0 AND NOT attisdropped \
-         ORDER BY attnum), concat((SELECT relreplident FROM pg_class WHERE oid = {oid}), \
+         ORDER BY attnum), (SELECT coalesce(sum(relfilenode::bigint), 0) FROM pg_class \
+         WHERE oid = ANY (ARRAY({tree})) AND relfilenode NOT IN (0, oid)), concat((SELECT relreplident FROM pg_class WHERE oid = {oid}), \
          ARRAY(SELECT (indexrelid, indisreplident) FROM pg_index WHERE indrelid = {oid} AND indisunique \
          ORDER BY indexrelid), ARRAY(SELECT oid FROM pg_publication_rel WHERE prrelid = {oid} ORDER BY oid)))::text"
     )
@@ -74,8 +79,9 @@ impl Plan {
         let sql = format!("{LIMITS}; SELECT {}, pg_is_in_recovery()", definition(oid));
         let row = session.row(ATTEMPT, &sql).await?;
         let defined = row.get(0).unwrap_or_default();
-        let (attributes, _): (Vec<Attribute>, String) = serde_json::from_str(defined)
-            .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))?;
+        let (attributes, files, _): (Vec<Attribute>, u64, String) =
+            serde_json::from_str(defined)
+                .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))?;
         let publication = catalog.publication_of(connector).await?;
         let mut tables = catalog.tables(&[oid]).await?;
         tables.retain(|table| publication.sends(table));
@@ -112,7 +118,7 @@ impl Plan {
             oid,
             facts,
             key_positions: key.iter().filter_map(position).collect(),
-            order: of_key.fold(oid.to_string(), |all, it| {
+            order: of_key.fold(format!("{oid} {files}"), |all, it| {
                 format!("{all} {}/{}/{}", it.1, it.2, it.3)
             }),
             is_standby: row.get(1) == Some("t"),
@@ -134,6 +140,7 @@ impl Plan {
             writers: catalog
                 .json("look for the table's writers", &writers(oid))
                 .await?,
+            casts: casts(session, oid, &key).await?,
             relation: Arc::new(relation),
             key,
         })
@@ -159,8 +166,11 @@ impl Plan {
 
     /// The literals have no type, so that they take the type and collation of their columns.
     pub(super) fn select(&self, range: &Range, limit: usize) -> String {
-        let row = |key: &Key| Vec::from_iter(key.iter().map(|part| literal(part))).join(", ");
-        let key = self.key_list("");
+        let list = |parts: &[String], quote: fn(&str) -> String| {
+            let parts = parts.iter().zip(&self.casts);
+            Vec::from_iter(parts.map(|(part, cast)| quote(part) + cast)).join(", ")
+        };
+        let (key, row) = (list(&self.key, identifier), |key: &Key| list(key, literal));
         let condition = match range {
             Range::Start => "true".to_owned(),
             Range::Between(after, last) => {
@@ -173,9 +183,10 @@ impl Plan {
         };
         let columns = self.relation.columns.iter().map(|it| identifier(&it.name));
         format!(
-            "SELECT {} FROM {} AND {condition} ORDER BY {key} LIMIT {limit}",
+            "SELECT {} FROM {} AND {condition} ORDER BY {} LIMIT {limit}",
             Vec::from_iter(columns).join(", "),
-            self.from.1
+            self.from.1,
+            self.key_list("")
         )
     }
 }
@@ -198,6 +209,23 @@ fn relation<'a>(
         replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
         columns: columns.collect(),
     }
+}
+
+/// Postgres finds no operator for a domain over an enum, and cannot read an untyped literal as a composite.
+async fn casts(session: &Session, oid: u32, key: &[String]) -> Result<Vec<String>, Failure> {
+    let sql = format!(
+        "WITH RECURSIVE types (name, oid, is_base) AS (SELECT attname, atttypid, false FROM pg_attribute \
+         WHERE attrelid = {oid} UNION SELECT name, typbasetype, true FROM types JOIN pg_type USING (oid) \
+         WHERE typtype = 'd') SELECT json_build_array(name, '::' || oid::regtype) FROM types \
+         JOIN pg_type USING (oid) WHERE typtype = 'c' OR typtype = 'e' AND is_base"
+    );
+    let casts: Vec<(String, String)> =
+        (Catalog::new(session).json("read the key's types", &sql)).await?;
+    let cast = |name: &String| casts.iter().find(|it| it.0 == *name).map(|it| it.1.clone());
+    Ok(key
+        .iter()
+        .map(|name| cast(name).unwrap_or_default())
+        .collect())
 }
 
 /// A condition for the rows of a partition, with which Postgres skips the other partitions.

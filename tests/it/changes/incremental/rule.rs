@@ -143,6 +143,7 @@ fn a_truncate_a_new_key_and_a_drop_give_a_correct_result_or_an_error() {
         "alter table orders alter id type text",
         "truncate orders; alter table orders alter id type int using id::int;
          insert into orders select generate_series(1, 50), 'new'",
+        "alter table orders alter id type int using id - 100; insert into orders select generate_series(1, 40)",
     ] {
         // In the order of text, 35 is the 29th.
         let gate = "create or replace function text_is(text, int) returns bool immutable language sql as 'select $1 = $2::text';

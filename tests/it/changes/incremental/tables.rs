@@ -23,6 +23,9 @@ fn composite_text_and_uuid_keys_are_ordered_by_postgres() {
          create table parts (id int primary key) partition by hash (id);
          create table part_0 partition of parts for values with (modulus 2, remainder 0);
          create table part_1 partition of parts for values with (modulus 2, remainder 1);
+         create type mood as enum ('sad', 'glad'); create domain known as mood; create type point2 as (x int, y text);
+         create table typed (mood known, at point2, primary key (mood, at));
+         insert into typed select mood, (x, 'a b')::point2 from unnest(enum_range(null::mood)) mood, generate_series(8, 11) x;
          insert into pairs select a, b from unnest(array['a', 'B', 'ä', 'it''s', '\', '_z', '']) a, generate_series(8, 11) b;
          insert into ids select gen_random_uuid() from generate_series(1, 20);
          insert into names select unnest(array['a', 'B', 'c', 'D', 'e', 'F', 'g', 'H']);
@@ -31,19 +34,22 @@ fn composite_text_and_uuid_keys_are_ordered_by_postgres() {
     );
     let tables = ["pairs", "ids", "names", "coded", "parts"];
     create_topics(&scene, &tables);
+    create_topics(&scene, &["typed"]);
     let connector = without_rows(&scene)
         .set(
             "table.include.list",
-            "public.(orders|pairs|ids|names|coded|parts)",
+            "public.(orders|pairs|ids|names|coded|parts|typed)",
         )
         .set("publish.via.partition.root", "true")
         .set("incremental.snapshot.chunk.size", "3");
+    let connector = connector.set("include.unknown.datatypes", "true");
     let mut walpost = start(&scene, &connector);
     request(&scene, &mut walpost, ".*");
     for table in tables {
         let rows = wait_completed(&scene, &mut walpost, table)["rows"].clone();
         assert_eq!(rows, assert_fold_is_table(&mut scene, table).len());
     }
+    assert_eq!(wait_completed(&scene, &mut walpost, "typed")["rows"], 8);
     assert_eq!(wait_completed(&scene, &mut walpost, "orders")["rows"], 0);
     walpost.stop();
 }
