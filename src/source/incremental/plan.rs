@@ -113,6 +113,9 @@ impl Plan {
             "(SELECT * FROM {from} WHERE ({condition}\n)) wanted WHERE ({})",
             filter.as_deref().unwrap_or("true")
         );
+        // Without statistics, Postgres would sort all remaining rows for each chunk. A condition may have a
+        // better index than the key.
+        let has_condition = matches!(wanted, Wanted::Where(_));
         let search_path = search_path(session, oid, &index.name).await?;
         Ok(Self {
             oid,
@@ -125,7 +128,7 @@ impl Plan {
             label: table.label(),
             database: connector.database.clone(),
             settings: format!(
-                "{LIMITS}; SET row_security = {}{search_path}",
+                "{LIMITS}; SET enable_sort = {has_condition}; SET row_security = {}{search_path}",
                 table.row_security
             ),
             lock: format!("LOCK TABLE {from} IN ACCESS SHARE MODE"),
@@ -136,7 +139,7 @@ impl Plan {
                 literal(defined)
             ),
             from: (from, rows),
-            has_condition: matches!(wanted, Wanted::Where(_)),
+            has_condition,
             writers: catalog
                 .json("look for the table's writers", &writers(oid))
                 .await?,

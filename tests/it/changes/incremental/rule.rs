@@ -36,7 +36,7 @@ fn request_with_gate(scene: &mut Scene, walpost: &mut Walpost, id: u32) {
 
 /// With the index, a chunk evaluates the gate only for its own rows.
 fn gated(scene: &Scene) -> crate::support::Connector {
-    let statements = "set enable_seqscan = off; set enable_bitmapscan = off; set enable_sort = off";
+    let statements = "set enable_seqscan = off; set enable_bitmapscan = off";
     (without_rows(scene).set(CHUNK, "10")).set("database.initial.statements", statements)
 }
 
