@@ -1,10 +1,50 @@
 //! The `walpost` binary. Its commands are in the library, so that they can use private items. The
 //! allocator is here, because it replaces `malloc` in every program that links it.
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
 
+use mimalloc::MiMalloc;
+
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+/// mimalloc takes back the blocks that other threads have freed only with every hundredth slow allocation,
+/// which retains 60 MB behind records of 1 MB. This one takes them back before each large allocation.
+struct Allocator;
+
+const LARGE_BYTES: usize = 256 << 10;
+
+#[expect(unsafe_code, reason = "an allocator is unsafe by definition")]
+// SAFETY: each method passes its arguments to the same method of mimalloc.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.size() >= LARGE_BYTES {
+            mi_collect(false);
+        }
+        // SAFETY: see above.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: see above.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: see above.
+        unsafe { MiMalloc.realloc(block, layout, size) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: see above.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+}
 
 /// `mi_option_purge_delay`, which the crate does not export.
 const PURGE_DELAY: c_int = 15;
@@ -14,8 +54,9 @@ const PURGE_DELAY: c_int = 15;
 const PURGE_DELAY_MS: c_long = 100;
 
 #[expect(unsafe_code, reason = "the mimalloc crate has no options")]
-// SAFETY: the signatures are those of mimalloc.h, and both functions ignore an unknown option.
+// SAFETY: the signatures are those of mimalloc.h, and an unknown option is ignored.
 unsafe extern "C" {
+    safe fn mi_collect(force: bool);
     safe fn mi_option_set_default(option: c_int, value: c_long);
     #[cfg(test)]
     safe fn mi_option_get(option: c_int) -> c_long;

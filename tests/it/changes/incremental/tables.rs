@@ -311,3 +311,17 @@ fn only_the_rows_of_an_attached_partition_are_read() {
         walpost.stop();
     }
 }
+
+#[test]
+#[ignore = "extended"]
+fn large_rows_need_memory_for_a_few_of_them() {
+    let mut scene = scene("large_rows");
+    scene.sql("insert into orders select id, repeat(md5(id::text), 30000) from generate_series(1, 200) id");
+    let mut walpost = start(&scene, &without_rows(&scene));
+    let before = walpost.peak_memory();
+    request(&scene, &mut walpost, "orders");
+    assert_eq!(wait_completed(&scene, &mut walpost, "orders")["rows"], 200);
+    let growth = walpost.peak_memory() - before;
+    assert!(growth < 45 << 20, "{growth}");
+    walpost.stop();
+}
