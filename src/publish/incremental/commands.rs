@@ -134,7 +134,9 @@ impl IncrementalSnapshots {
         }
         self.has_listed = true;
         for signal in Vec::from_iter(self.queue.work.signals.drain(..signals)) {
-            self.queue.apply(&signal, tables);
+            for refusal in self.queue.apply(&signal, tables).refused {
+                warn!("a signal starts no snapshot of {refusal}");
+            }
             for name in unmatched(&signal, tables) {
                 warn!("ignoring {name:?} in a signal: {NO_MATCH}");
             }

@@ -56,14 +56,16 @@ fn hash(seed: u32, text: &str) -> u32 {
     })
 }
 
-/// The property that keeps the table's rows, or some of them, out of an initial snapshot.
+/// What rules out an automatic snapshot of the table.
 pub(super) fn exclusion(
     connector: &SourceConnector,
     table: &CapturedTable,
 ) -> Option<&'static str> {
     let wanted = &connector.change_events.as_ref()?.snapshot_tables;
     let (name, overrides) = (&table.selected_as, &connector.snapshot.select_overrides);
-    if connector.snapshot.mode == SnapshotMode::NoData {
+    if table.is_outbox {
+        Some("the Event Router")
+    } else if connector.snapshot.mode == SnapshotMode::NoData {
         Some("snapshot.mode")
     } else if !wanted.is_empty() && !wanted.iter().any(|pattern| pattern.matches(name)) {
         Some("snapshot.include.collection.list")

@@ -43,7 +43,7 @@ const MAX_CALLS: usize = 16;
 pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<(), Failure> {
     let (connector, log) = (&ready.connector, ready.store.snapshots());
     if connector.change_events.is_some() && (replaces || log.current().known.is_none()) {
-        let tables = captured_tables(&ready.session, connector).await?;
+        let tables = captured_tables(&ready.session, connector, route_table).await?;
         if replaces || !tables.is_empty() {
             log.set_known(encode(&Known::new(connector, &tables)));
         }

@@ -19,6 +19,8 @@ use crate::source::incremental::{CapturedTable, Scan, Wanted};
 /// How many failures are stored, so that a restart does not hide them.
 const STORED_FAILURES: usize = 20;
 
+const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
+
 const ANOTHER: &str = "another snapshot of this table has failed: ";
 
 /// The snapshot of one table.
@@ -180,12 +182,18 @@ impl Queue {
             return receipt;
         }
         for table in tables {
-            match matcher(&[table.label.as_str(), table.selected_as.as_str()])
-                .map(|it| self.add(table, it.map_or(Wanted::All, Wanted::Where)))
-            {
-                Some(Ok(())) => receipt.tables.push(table.label.clone()),
-                Some(Err(cause)) => receipt.refused.push(format!("{}: {cause}", table.label)),
-                None => {}
+            let names = [table.label.as_str(), table.selected_as.as_str()];
+            let Some(condition) = matcher(&names) else {
+                continue;
+            };
+            let is_named = request.tables.iter().any(|it| names.contains(&it.as_str()));
+            let added = match table.is_outbox && !is_named {
+                true => Err(OUTBOX.to_owned()),
+                false => self.add(table, condition.map_or(Wanted::All, Wanted::Where)),
+            };
+            match added {
+                Ok(()) => receipt.tables.push(table.label.clone()),
+                Err(cause) => receipt.refused.push(format!("{}: {cause}", table.label)),
             }
         }
         receipt

@@ -174,7 +174,7 @@ impl ChunkReader {
         match command {
             Command::List => {
                 let (session, connector) = self.session().await?;
-                self.tables = captured_tables(&session, &connector).await?;
+                self.tables = captured_tables(&session, &connector, self.routing).await?;
                 let next_xid = session
                     .number("read the next transaction id", NEXT_XID)
                     .await?;

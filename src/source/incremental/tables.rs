@@ -6,6 +6,7 @@ use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::source::catalog::{Catalog, Key, Member, Publication, Table, TableName, oid_array};
+use crate::source::{RouteTable, is_change_table};
 
 /// A selected table, or a partition of one, under whose name the publication sends rows.
 #[derive(Debug, Clone)]
@@ -17,6 +18,8 @@ pub(crate) struct CapturedTable {
     pub(crate) name: TableName,
     /// The `schema.table` by which the connector selects it, which may be that of its root.
     pub(crate) selected_as: String,
+    /// The Event Router takes its rows. Key order is not the order of their events.
+    pub(crate) is_outbox: bool,
     pub(crate) origin: Origin,
     /// The partitions whose rows are sent under its name.
     pub(crate) partitions: Vec<Origin>,
@@ -39,6 +42,7 @@ pub(crate) struct Origin {
 pub(crate) async fn captured_tables(
     session: &Session,
     connector: &SourceConnector,
+    routing: RouteTable,
 ) -> Result<Vec<CapturedTable>, Failure> {
     let (catalog, filter) = (Catalog::new(session), &connector.tables);
     let publication = catalog.publication_of(connector).await?;
@@ -82,6 +86,7 @@ pub(crate) async fn captured_tables(
             oid: table.oid,
             label: table.label(),
             selected_as: format!("{schema}.{selected}"),
+            is_outbox: !is_change_table(connector, routing, &name),
             origin: origin(table),
             partitions: (table.leaves().filter(|it| !it.is_unpublishable))
                 .map(origin)

@@ -325,3 +325,37 @@ fn large_rows_need_memory_for_a_few_of_them() {
     assert!(growth < 45 << 20, "{growth}");
     walpost.stop();
 }
+
+#[test]
+fn an_outbox_is_read_only_if_a_request_has_its_name() {
+    let mut scene = scene("routed");
+    let events = topic(&scene, "events");
+    create_topics(&scene, &["events"]);
+    let connector = (connector(&scene).set("table.include.list", "public.*"))
+        .set("transforms", "outbox")
+        .set(
+            "transforms.outbox.type",
+            "io.debezium.transforms.outbox.EventRouter",
+        )
+        .set("transforms.outbox.route.topic.replacement", &events)
+        .set("transforms.outbox.predicate", "routed")
+        .set("predicates", "routed")
+        .set(
+            "predicates.routed.type",
+            "org.apache.kafka.connect.transforms.predicates.TopicNameMatches",
+        )
+        .set("predicates.routed.pattern", ".*outbox");
+    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    scene.sql(
+        "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload text);
+         insert into outbox values (1, 'a', 'b', 'c')",
+    );
+    walpost.wait_complaint(&["public.outbox", "the Event Router rules out"]);
+    let receipt = post(&scene, &mut walpost, "", &json!({ "tables": [".*"] })).json();
+    assert_eq!(receipt["tables"], json!(["public.orders"]));
+    assert!(receipt["refused"].to_string().contains("its exact name"));
+    assert!(tail(&scene, "events").so_far().is_empty());
+    request(&scene, &mut walpost, "outbox");
+    tail(&scene, "events").exactly(1);
+    walpost.stop();
+}
