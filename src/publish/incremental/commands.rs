@@ -12,7 +12,7 @@ use crate::common::error::Failure;
 use crate::config::SnapshotRequest;
 use crate::observability::SnapshotPhase;
 use crate::source::incremental::{
-    Answer, CapturedTable, Command, Plan, Scan, Window, is_transient,
+    Answer, CapturedTable, CapturedTables, Command, Plan, Scan, Window, is_transient,
 };
 
 /// The pause after a query that has failed.
@@ -65,7 +65,7 @@ impl IncrementalSnapshots {
         }
         self.active = None;
         Some(Command::Plan {
-            table: (job.table.clone(), job.oid),
+            table: job.table.clone(),
             wanted: job.wanted.clone(),
         })
     }
@@ -124,11 +124,12 @@ impl IncrementalSnapshots {
 
     fn on_tables(
         &mut self,
-        tables: &[CapturedTable],
+        captured: &CapturedTables,
         next_xid: u32,
         (signals, calls): (usize, usize),
     ) {
-        let has_changed = self.queue.discover(&self.connector, tables);
+        let tables = &captured.tables;
+        let has_changed = self.queue.discover(&self.connector, captured);
         if has_changed || !self.has_listed {
             self.streamed.distrust_before(next_xid);
         }
@@ -153,7 +154,7 @@ impl IncrementalSnapshots {
         if (self.queue.work.jobs.front()).is_none_or(|job| job.scan.key.is_empty()) {
             (self.active, self.uncommitted.1) = (None, None);
         }
-        self.is_dirty |= has_changed || signals + calls > 0;
+        self.is_dirty = true;
     }
 
     fn on_plan(&mut self, plan: Arc<Plan>, unproven: u64) {

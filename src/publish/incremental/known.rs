@@ -6,41 +6,55 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::source::incremental::{CapturedTable, Origin, Wanted};
+use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed, Wanted};
 
 /// The tables whose rows are in Kafka, will be, or are not wanted.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(super) struct Known {
     /// A hash of the lists that have selected them.
     lists: u32,
     /// By OID, a number that changes when a table or partition is published anew, or gets another topic.
-    tables: BTreeMap<u32, u32>,
+    tables: BTreeMap<u32, (u32, Renamed)>,
+    /// A table up to this OID existed, so it was left out if it is not listed.
+    newest_oid: u32,
 }
 
 impl Known {
-    pub(super) fn new(connector: &SourceConnector, tables: &[CapturedTable]) -> Self {
+    pub(super) fn new(connector: &SourceConnector, captured: &CapturedTables) -> Self {
         let filter = &connector.tables;
         let lists = [&filter.schemas, &filter.tables].map(|names| {
             [&names.include, &names.exclude]
                 .map(|list| Vec::from_iter(list.iter().map(|it| it.as_str())))
         });
         let text = serde_json::json!([lists, filter.partitions]).to_string();
-        let fingerprints = tables.iter().flat_map(|table| {
+        let fingerprints = captured.tables.iter().flat_map(|table| {
             let name = format!("{}.{}", table.name.0, table.name.1);
-            let origins = table.partitions.iter().chain([&table.origin]);
-            origins.map(move |it| (it.oid, hash(it.entry, &name)))
+            let entry = |it: &Origin, renamed| (it.oid, (hash(it.entry, &name), renamed));
+            let partitions = table.partitions.iter().map(|it| entry(it, (0, 0)));
+            Vec::from_iter(partitions.chain([entry(&table.origin, table.origin.renamed)]))
         });
         Self {
             lists: hash(0, &text),
             tables: fingerprints.collect(),
+            newest_oid: captured.newest_oid,
         }
+    }
+
+    pub(super) fn has_same_tables(&self, other: &Self) -> bool {
+        self.tables == other.tables
     }
 
     /// The rows of `table`, which is one of `now`, that need a snapshot.
     pub(super) fn unsent(&self, now: &Self, table: &CapturedTable) -> Vec<Wanted> {
-        let is_streamed = |it: &Origin| match self.tables.get(&it.oid) {
-            None => self.lists == now.lists && it.is_published_from_start,
-            known => known == now.tables.get(&it.oid),
+        let is_streamed = |it: &Origin| match self.tables.get(&it.oid).zip(now.tables.get(&it.oid))
+        {
+            None => {
+                self.lists == now.lists && it.oid > self.newest_oid && it.is_published_from_start
+            }
+            // Unless its owner has changed, the table has had another name meanwhile.
+            Some(((before, (xid, owner)), (after, renamed))) => {
+                before == after && (*xid == renamed.0 || *owner != renamed.1)
+            }
         };
         if !is_streamed(&table.origin) {
             return vec![Wanted::All];

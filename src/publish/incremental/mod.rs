@@ -44,7 +44,7 @@ pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<(),
     let (connector, log) = (&ready.connector, ready.store.snapshots());
     if connector.change_events.is_some() && (replaces || log.current().known.is_none()) {
         let tables = captured_tables(&ready.session, connector, route_table).await?;
-        if replaces || !tables.is_empty() {
+        if replaces || !tables.tables.is_empty() {
             log.set_known(encode(&Known::new(connector, &tables)));
         }
     }

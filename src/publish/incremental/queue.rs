@@ -14,7 +14,7 @@ use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
 use crate::observability::{SnapshotPhase, SnapshotReceipt, TableSnapshot};
 use crate::offset::SnapshotMembers;
-use crate::source::incremental::{CapturedTable, Scan, Wanted};
+use crate::source::incremental::{CapturedTable, CapturedTables, Scan, Wanted};
 
 /// How many failures are stored, so that a restart does not hide them.
 const STORED_FAILURES: usize = 20;
@@ -127,16 +127,16 @@ impl Queue {
     pub(super) fn discover(
         &mut self,
         connector: &SourceConnector,
-        tables: &[CapturedTable],
+        captured: &CapturedTables,
     ) -> bool {
         let (before, now) = (
             decode::<Known>(self.known.as_deref()),
-            Known::new(connector, tables),
+            Known::new(connector, captured),
         );
         self.known = Some(encode(&now));
         // Debezium's offset names no tables.
         let Some(before) = before else { return true };
-        for table in tables {
+        for table in &captured.tables {
             let unsent = before.unsent(&now, table);
             match exclusion(connector, table).filter(|_| !unsent.is_empty()) {
                 Some(property) => warn!(
@@ -149,7 +149,7 @@ impl Queue {
                     .for_each(|wanted| drop(self.add(table, wanted))),
             }
         }
-        before != now
+        !before.has_same_tables(&now)
     }
 
     pub(super) fn apply(

@@ -15,7 +15,7 @@ mod window;
 pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command, is_transient};
 pub(crate) use scan::Scan;
-pub(crate) use tables::{CapturedTable, Origin, captured_tables};
+pub(crate) use tables::{CapturedTable, CapturedTables, Origin, Renamed, captured_tables};
 pub(crate) use visibility::StreamedXids;
 pub(crate) use window::{RowChange, Window};
 

@@ -63,7 +63,7 @@ fn definition(oid: u32) -> String {
 }
 
 pub(super) fn gone() -> Failure {
-    Failure::config("the table was dropped, or is no longer selected and published")
+    Failure::config("the table was dropped or renamed, or is no longer selected and published")
 }
 
 impl Plan {

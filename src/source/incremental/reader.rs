@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{Plan, gone};
-use super::tables::{CapturedTable, captured_tables};
+use super::tables::{CapturedTable, CapturedTables, captured_tables};
 use super::visibility::{Sight, Visibility};
 use super::{Chunk, Extent, Key, Range, Trail, Wanted, key_of};
 use crate::common::error::{Class, Failure};
@@ -49,9 +49,9 @@ const WAL_END: &str = "CASE WHEN NOT pg_is_in_recovery() THEN (SELECT CASE \
 
 pub(crate) enum Command {
     List,
-    /// For a table of the last list, by its name or else its OID.
+    /// For a table of the last list.
     Plan {
-        table: (String, u32),
+        table: String,
         wanted: Wanted,
     },
     /// The chunk must see the transactions `must_see`.
@@ -65,7 +65,7 @@ pub(crate) enum Command {
 
 pub(crate) enum Answer {
     /// The tables, and a transaction id that was unassigned after they were listed.
-    Tables(Vec<CapturedTable>, u32),
+    Tables(CapturedTables, u32),
     Plan(Arc<Plan>),
     Chunk(Chunk),
     /// The table's definition has changed.
@@ -174,15 +174,15 @@ impl ChunkReader {
         match command {
             Command::List => {
                 let (session, connector) = self.session().await?;
-                self.tables = captured_tables(&session, &connector, self.routing).await?;
+                let captured = captured_tables(&session, &connector, self.routing).await?;
+                self.tables.clone_from(&captured.tables);
                 let next_xid = session
                     .number("read the next transaction id", NEXT_XID)
                     .await?;
-                Ok(Answer::Tables(self.tables.clone(), next_xid))
+                Ok(Answer::Tables(captured, next_xid))
             }
             Command::Plan { table, wanted } => {
-                let by_name = self.tables.iter().find(|it| it.label == table.0);
-                let table = by_name.or_else(|| self.tables.iter().find(|it| it.oid == table.1));
+                let table = self.tables.iter().find(|it| it.label == table);
                 let table = table.ok_or_else(gone)?;
                 let (session, connector) = self.session().await?;
                 let plan = Plan::new(&session, &connector, table, &wanted).await?;

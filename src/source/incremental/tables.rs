@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 
+use serde::Deserialize;
+
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
-use crate::postgres::Session;
+use crate::postgres::{Session, literal};
 use crate::source::catalog::{Catalog, Key, Member, Publication, Table, TableName, oid_array};
 use crate::source::{RouteTable, is_change_table};
 
@@ -34,8 +36,19 @@ pub(crate) struct Origin {
     pub(crate) oid: u32,
     /// Changes whenever it is added or attached again.
     pub(crate) entry: u32,
-    /// The catalog proves that it has been published under this name since it was created.
+    pub(crate) renamed: Renamed,
+    /// The catalog shows no time without its name or its publication. Deleted catalog rows do not show.
     pub(crate) is_published_from_start: bool,
+}
+
+/// The transaction that last gave a table its name or its owner, and that owner.
+pub(crate) type Renamed = (u32, u32);
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CapturedTables {
+    pub(crate) tables: Vec<CapturedTable>,
+    /// The highest OID of all tables, also of those that are not captured.
+    pub(crate) newest_oid: u32,
 }
 
 /// Lists them without the signal table, whose rows are no data.
@@ -43,8 +56,9 @@ pub(crate) async fn captured_tables(
     session: &Session,
     connector: &SourceConnector,
     routing: RouteTable,
-) -> Result<Vec<CapturedTable>, Failure> {
+) -> Result<CapturedTables, Failure> {
     let (catalog, filter) = (Catalog::new(session), &connector.tables);
+    let newest_oid = session.number("look for new tables", NEWEST_OID).await?;
     let publication = catalog.publication_of(connector).await?;
     let (mut tables, mut roots) = (Vec::new(), HashMap::new());
     for table in catalog.own_tables(filter).await?.1 {
@@ -67,15 +81,20 @@ pub(crate) async fn captured_tables(
     tables.retain(|table| table.listed_parent.is_none());
     let members = tables.iter().flat_map(Table::with_partitions);
     let sql = HISTORIES.replace("$1", &oid_array(members.map(|table| table.oid)));
-    let histories: Vec<(u32, (u32, bool))> = catalog.json("look for new tables", &sql).await?;
+    let sql = sql.replace("$2", &literal(&publication.name));
+    let histories: Vec<(u32, History)> = catalog.json("look for new tables", &sql).await?;
     let histories: HashMap<_, _> = histories.into_iter().collect();
     let origin = |table: &Table| {
         let member = oldest_member(&publication, table);
-        let (attachments, is_as_created) = histories.get(&table.oid).copied().unwrap_or_default();
+        let history = histories.get(&table.oid).copied().unwrap_or_default();
         Origin {
             oid: table.oid,
-            entry: attachments.wrapping_add(member.map_or(0, |it| it.oid)),
-            is_published_from_start: is_as_created && member.is_none_or(|it| it.oid < table.oid),
+            renamed: history.renamed,
+            entry: history
+                .attachments
+                .wrapping_add(member.map_or(0, |it| it.oid)),
+            is_published_from_start: history.is_as_created
+                && member.is_none_or(|it| it.oid < table.oid),
         }
     };
     let captured = tables.iter().map(|table| {
@@ -96,22 +115,41 @@ pub(crate) async fn captured_tables(
             name,
         }
     });
-    Ok(captured.collect())
+    Ok(CapturedTables {
+        tables: captured.collect(),
+        newest_oid,
+    })
 }
 
-/// For each table, the sum of the transaction ids that attached it and its ancestors, and whether it is as it
-/// was created. A rename rewrites the table's row type, but not that type's dependency, and attaching rewrites
-/// all its attributes. `SET LOGGED` gives it another file. A standby has no command ids.
-const HISTORIES: &str = "WITH created AS NOT MATERIALIZED (SELECT refobjid AS oid, xmin AS xid, cmin AS command \
-    FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND classid = 'pg_type'::regclass AND deptype = 'i') \
-    SELECT json_build_array(c.oid::bigint, json_build_array(coalesce(links.xids, 0) % 4294967296, \
-    links.are_original IS NOT FALSE AND relfilenode IN (0, c.oid) AND NOT pg_is_in_recovery() \
-    AND EXISTS (SELECT FROM created d, pg_type t WHERE d.oid = c.oid AND t.oid = reltype \
-    AND t.xmin = xid AND t.cmin = command))) \
-    FROM pg_class c, LATERAL (SELECT sum(i.xmin::text::bigint) AS xids, \
-    bool_and(EXISTS (SELECT FROM created d JOIN pg_attribute a ON attrelid = d.oid WHERE d.oid = inhrelid \
-    AND attinhcount > 0 AND a.xmin = xid AND a.cmin = command)) AS are_original \
-    FROM pg_partition_ancestors(c.oid) JOIN pg_inherits i ON inhrelid = relid) links WHERE c.oid = ANY ($1)";
+/// What the catalog shows of a table's past.
+#[derive(Clone, Copy, Default, Deserialize)]
+struct History {
+    /// The sum of the transaction ids that attached it and its ancestors.
+    attachments: u32,
+    renamed: Renamed,
+    /// No catalog row that decides on its name or its publication is newer than the table.
+    is_as_created: bool,
+}
+
+/// The dependency of a table's row type dates its creation, because nothing rewrites it. A rename rewrites the
+/// row type, attaching rewrites all attributes, and `SET LOGGED` replaces the file. A standby has no command ids.
+const HISTORIES: &str = "SELECT json_build_array(c.oid::bigint, json_build_array(\
+    (SELECT coalesce(sum(xmin::text::bigint), 0) % 4294967296 FROM pg_inherits WHERE inhrelid = ANY (lineage)), \
+    (SELECT json_build_array(xmin::text::bigint, typowner::bigint) FROM pg_type WHERE oid = reltype), \
+    relfilenode IN (0, c.oid) AND NOT pg_is_in_recovery() AND (NOT relispartition OR EXISTS (\
+    SELECT FROM pg_attribute WHERE attrelid = c.oid AND attinhcount > 0 AND xmin = d.xmin AND cmin = d.cmin)) \
+    AND (SELECT bool_and(age(xid) > age(d.xmin) OR xid = d.xmin AND command::text::bigint <= d.cmin::text::bigint) \
+    FROM (SELECT t.xmin, t.cmin FROM pg_class r JOIN pg_type t ON t.oid = r.reltype WHERE r.oid = ANY (lineage) \
+    UNION ALL SELECT n.xmin, n.cmin FROM pg_class r JOIN pg_namespace n ON n.oid = r.relnamespace \
+    WHERE r.oid = ANY (lineage) \
+    UNION ALL SELECT xmin, cmin FROM pg_inherits WHERE inhrelid = ANY (lineage) AND inhrelid <> c.oid \
+    UNION ALL SELECT xmin, cmin FROM pg_publication WHERE pubname = $2) versions (xid, command)))) \
+    FROM pg_class c JOIN pg_depend d ON classid = 'pg_type'::regclass AND objid = reltype AND deptype = 'i', \
+    LATERAL (SELECT c.oid || ARRAY(SELECT relid::oid FROM pg_partition_ancestors(c.oid))) tree (lineage) \
+    WHERE c.oid = ANY ($1)";
+
+const NEWEST_OID: &str =
+    "SELECT max(oid)::bigint FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't'";
 
 fn oldest_member<'p>(publication: &'p Publication, table: &'p Table) -> Option<&'p Member> {
     let schemas = table.ancestor_schemas.iter().chain([&table.name.0]);

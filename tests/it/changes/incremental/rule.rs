@@ -155,9 +155,17 @@ fn a_truncate_a_new_key_and_a_drop_give_a_correct_result_or_an_error() {
         let rows = scene.number("select count(*) from orders").unwrap();
         assert_eq!(wait_completed(&scene, &mut walpost, "orders")["rows"], rows);
     }
-    request_with_gate(&mut scene, &mut walpost, 35);
-    scene.sql("drop table orders");
-    wait_cause(&scene, &mut walpost, "orders", ("failed", "was dropped"));
+    for change in ["alter table orders rename to other", "drop table orders"] {
+        scene.sql("alter table if exists other rename to orders");
+        request_with_gate(&mut scene, &mut walpost, 35);
+        scene.sql(&format!("{change}; select pg_advisory_unlock(1)"));
+        wait_cause(
+            &scene,
+            &mut walpost,
+            "orders",
+            ("failed", "was dropped or renamed"),
+        );
+    }
     walpost.stop();
 }
 

@@ -359,3 +359,47 @@ fn an_outbox_is_read_only_if_a_request_has_its_name() {
     tail(&scene, "events").exactly(1);
     walpost.stop();
 }
+
+#[test]
+fn a_table_is_read_whichever_statement_has_made_it_captured() {
+    let mut scene = Scene::bare("captured", Postgres::at_least(19, &[]), Kafka::shared());
+    let name = scene.name.clone();
+    let tables = ["excepted", "leaf", "returned", "owned", "created"];
+    create_topics(&scene, &tables);
+    let staged = format!("{name}.app.staged");
+    scene.kafka.create_topic(&staged, 1, &[]);
+    scene.sql(&format!(
+        "create table returned (id int primary key); create table owned (id int primary key);
+         insert into owned values (1); create table excepted (id int primary key); create role {name};
+         create publication {name} for all tables except (table excepted)"
+    ));
+    let connector = (connector(&scene).set("publication.autocreate.mode", "disabled"))
+        .set("publication.mismatch.strategy", "warn")
+        .set(
+            "table.include.list",
+            "app.*,public.(excepted|parts|returned|owned|created)",
+        );
+    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    settle(&scene, &mut walpost);
+    walpost.stop();
+    scene.sql(&format!(
+        "insert into excepted values (1); alter publication {name} set all tables;
+         create schema stage; create table stage.staged (id int primary key);
+         insert into stage.staged values (1); alter schema stage rename to app;
+         create table next (id int primary key) partition by list (id); create table leaf partition of next default;
+         insert into next values (1); alter table next rename to parts;
+         alter table returned rename to away; insert into away values (1); alter table away rename to returned;
+         alter table owned owner to {name};
+         create table created (id int primary key); insert into created values (1)"
+    ));
+    let mut walpost = walpost.again();
+    walpost.wait_streaming();
+    settle(&scene, &mut walpost);
+    let reads = |records: &[crate::support::Record]| summary(records).matches('r').count();
+    assert_eq!(
+        tables.map(|it| reads(tail(&scene, it).complete())),
+        [1, 1, 1, 1, 0]
+    );
+    assert_eq!(reads(scene.follow(&[&staged]).complete()), 1);
+    walpost.stop();
+}
