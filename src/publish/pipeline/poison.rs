@@ -118,9 +118,14 @@ impl PoisonHandler {
         item: &Item<'_>,
         record: &Record<'_>,
     ) -> Option<&String> {
-        if self.rejected_events.is_empty() {
-            return None;
+        match self.rejected_events.is_empty() {
+            true => None,
+            false => self.find_rejection(item, record),
         }
+    }
+
+    #[cold]
+    fn find_rejection(&self, item: &Item<'_>, record: &Record<'_>) -> Option<&String> {
         let id = record.event_id();
         // A repeated snapshot has the row at another LSN.
         let anywhere = id.is_some()

@@ -77,11 +77,14 @@ impl Source {
         })
     }
 
-    pub(super) fn build_details(&self, parts: &EventParts) -> Details<'_> {
+    #[inline]
+    pub(super) fn build_details(&self, mut parts: &EventParts) -> Details<'_> {
+        while let EventParts::Skipped(event) = parts {
+            parts = event;
+        }
         Details {
             deleted: match parts {
                 EventParts::Delete(change) => Some(self.tuple(&change.message, &change.row)),
-                EventParts::Skipped(event) => self.build_details(event).deleted,
                 _ => None,
             },
             previous_commit: Some(self.position.previous_commit),
