@@ -96,11 +96,25 @@ pub(crate) fn threads(pid: u32) -> usize {
 
 /// How many sockets are open.
 pub(crate) fn sockets(pid: u32) -> usize {
-    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd"))
-        .unwrap()
-        .flatten();
+    socket_names(pid).unwrap().len()
+}
+
+/// Each as `socket:[inode]`; `None` if the process has ended.
+fn socket_names(pid: u32) -> Option<Vec<String>> {
+    let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
     let targets = descriptors.filter_map(|descriptor| descriptor.path().read_link().ok());
-    targets
-        .filter(|target| target.to_string_lossy().starts_with("socket:"))
-        .count()
+    let targets = targets.map(|target| target.to_string_lossy().into_owned());
+    Some(targets.filter(|it| it.starts_with("socket:")).collect())
+}
+
+/// The IPv4 port that it listens on, for when its log may have lost that line.
+pub(crate) fn listening_port(pid: u32) -> Option<u16> {
+    const LISTEN: &str = "0A";
+    let own = socket_names(pid)?;
+    let table = std::fs::read_to_string(format!("/proc/{pid}/net/tcp")).ok()?;
+    table.lines().find_map(|line| {
+        let fields = Vec::from_iter(line.split_whitespace());
+        let is_own = fields[3] == LISTEN && own.contains(&format!("socket:[{}]", fields[9]));
+        u16::from_str_radix(fields[1].split_once(':').filter(|_| is_own)?.1, 16).ok()
+    })
 }

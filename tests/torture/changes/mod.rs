@@ -316,7 +316,7 @@ impl Act for Changes<'_> {
 
     fn arrived(&mut self) -> Result<(), String> {
         match self.confirmed() {
-            Some(confirmed) if confirmed >= self.goal => snapshots::completed(&mut self.stage),
+            Some(confirmed) if confirmed >= self.goal => snapshots::completed(&self.stage),
             confirmed => Err(format!(
                 "the stream is at {confirmed:?}, not at {}",
                 self.goal

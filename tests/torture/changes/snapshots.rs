@@ -10,7 +10,7 @@ use super::load::{NEW_VERSION, Statement, Transaction, any_table};
 use super::tables::{TABLES, Table};
 use crate::stage::Stage;
 use crate::support::checker::Findings;
-use crate::support::http;
+use crate::support::{http, usage};
 
 /// Rows whose TOAST values no writer changes, so that only a snapshot brings them to a new consumer.
 const FIRST_COLD_ROW: u32 = 500;
@@ -67,9 +67,9 @@ fn signal(table: Table) -> String {
 }
 
 /// `Ok` once the active process reports every snapshot as completed. It must have streamed the signals.
-pub(super) fn completed(stage: &mut Stage) -> Result<(), String> {
-    let statuses = stage.walposts.iter_mut().filter_map(|walpost| {
-        let port = walpost.is_running().then(|| walpost.port())?;
+pub(super) fn completed(stage: &Stage) -> Result<(), String> {
+    let statuses = stage.walposts.iter().filter_map(|walpost| {
+        let port = usage::listening_port(walpost.pid())?;
         Some(http::get(port, "/status?scope=worker")?.json()["connectors"][0].take())
     });
     let active = Vec::from_iter(statuses.filter(|status| status["state"] == "streaming"));
