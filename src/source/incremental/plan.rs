@@ -84,7 +84,7 @@ impl Plan {
                 .map_err(|error| Failure::internal(ATTEMPT).caused_by(error))?;
         let publication = catalog.publication_of(connector).await?;
         let mut tables = catalog.tables(&[oid]).await?;
-        tables.retain(|table| publication.sends(table));
+        tables.retain(|table| publication.sends(table) && table.label() == captured.label);
         let table = tables.first().ok_or_else(gone)?;
         let index = usable_key(table, &publication).map_err(Failure::config)?;
         verify_access(table, &connector.database.user)?;
