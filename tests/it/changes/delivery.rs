@@ -192,7 +192,7 @@ impl Takeover {
         let notes = Vec::from_iter(notes.map(|record| record.json()["after"]["note"].clone()));
         assert_eq!(notes, ["first", "old", "new"]);
         self.active.stop();
-        assert_eq!(self.standby.log().matches(FENCING).count(), 1);
+        self.standby.stop();
     }
 }
 
@@ -268,12 +268,13 @@ fn a_large_transaction_is_completed_over_a_connection_that_keeps_breaking() {
 #[test]
 #[ignore = "extended"]
 fn only_a_lasting_standby_warns_that_kafka_does_not_fence_it() {
-    const WARNING: &str = "standby without exactly-once delivery";
     let scene = scene("unfenced");
     let mut active = Walpost::start(&scene.worker(), &[&connector(&scene)]);
     active.wait_streaming();
-    let mut standby = Walpost::start(&scene.worker(), &[&connector(&scene)]).allowing(WARNING);
-    standby.wait_log(WARNING);
+    let mut standby = Walpost::start(&scene.worker(), &[&connector(&scene)]).allowing(FENCING);
+    standby.wait_log(FENCING);
+    standby.stop();
     let log = standby.log();
-    assert!(log.find("waiting as standby").unwrap() < log.find(WARNING).unwrap());
+    assert_eq!(log.matches(FENCING).count(), 1);
+    assert!(log.find("waiting as standby").unwrap() < log.find(FENCING).unwrap());
 }
