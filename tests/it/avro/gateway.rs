@@ -2,7 +2,7 @@
 //! Keycloak: authentication, a token endpoint, and the error pages of a proxy.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -34,9 +34,11 @@ pub(super) fn start_for(
             let registry = upstream.load(Ordering::SeqCst);
             // A client may hang up at any point.
             let _ = match &tls {
-                Some(tls) => match tls.accept(socket) {
+                Some(tls) => match tls.accept(&socket) {
                     Ok(stream) => serve(stream, registry, &handler),
-                    Err(_) => continue,
+                    // Closing with unread bytes would reset the connection before the client has the alert.
+                    Err(_) => (socket.shutdown(Shutdown::Write))
+                        .and_then(|()| io::copy(&mut &socket, &mut io::sink()).map(drop)),
                 },
                 None => serve(socket, registry, &handler),
             };
