@@ -9,7 +9,7 @@
 //! A [`worker`] runs any number of these connectors, and serves metrics, a web UI and Kafka Connect's
 //! REST API. [`commands`] has the operations that run once.
 //!
-//! In a source, [`source`] decodes the slot's rows, [`outbox`] routes each to a record, and [`producer`]
+//! In a source, [`source`] decodes the slot's rows, `records` turns each into a record, and [`producer`]
 //! sends the records in order. [`offset`] stores the LSN that Kafka has acknowledged, and only then is
 //! the slot confirmed. See `docs/architecture.md`.
 
@@ -30,8 +30,8 @@ pub mod postgres;
 // Layer 3, stages: the steps from a row to its stored offset.
 pub mod deadletter;
 pub mod offset;
-pub mod outbox;
 pub mod producer;
+mod records;
 mod registry;
 pub mod source;
 
@@ -54,12 +54,12 @@ mod compat;
 pub mod fuzzing;
 pub mod worker;
 
-// The released paths of nested modules.
+// The released paths of nested and renamed modules.
 pub use cli::commands;
 pub use common::{error, foreign, lsn, record, state};
 #[doc(hidden)] // public for their fuzz targets
 pub use common::{keystore, redact};
-pub use compat::paths::{cluster, fleet, herder, http};
+pub use compat::paths::{cluster, fleet, herder, http, outbox};
 pub use outbound::{credentials, traces};
 
 #[doc(hidden)] // public for the binary

@@ -4,8 +4,8 @@ use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
-use crate::outbox::router_of;
 use crate::postgres::Session;
+use crate::records::router_of;
 use crate::recovery::id_header;
 use crate::source::{CleanupSigns, ComparedTable, Server};
 

@@ -9,9 +9,9 @@ use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{ChangeTransform, OffsetStorage, Place, Worker};
 use crate::kafka::sample::{Evidence, KeySample, Samples, sample_keys};
 use crate::kafka::{Inspector, KeyPartitioner, Leaders, RequestError, spawn_detached};
-use crate::outbox::{routed_topic, router_of};
 use crate::postgres::Session;
 use crate::publish::check::broker::{settings, topic_creation_warning};
+use crate::records::{routed_topic, router_of};
 use crate::recovery::may_publish_to;
 use crate::source::ComparedTable;
 

@@ -14,9 +14,9 @@ use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::{SnapshotMode, Worker};
 use crate::offset::{Gap, Policy, Scope, SlotFate, SnapshotState};
-use crate::outbox::{Item, Outbox, Outcome};
 use crate::postgres::Session;
 use crate::publish::produce::{self, flush, send};
+use crate::records::{Item, Outcome, RecordBuilder};
 use crate::recovery::Facts;
 use crate::recovery::horizon::Reading;
 use crate::recovery::{
@@ -163,7 +163,7 @@ async fn repair(
     mut newer: NewerRecords,
 ) -> Result<(u64, Conflicts), Failure> {
     let mut producer = produce::open(worker, connector, "verify")?;
-    let mut outbox = Outbox::for_run(connector, &uuid::Uuid::new_v4().to_string());
+    let mut record_builder = RecordBuilder::for_run(connector, &uuid::Uuid::new_v4().to_string());
     let mut resolver = Resolver::new(&connector.routing.converters);
     let blocked = blocked_aggregates(connector).await?;
     let repaired = Arc::new(AtomicU64::new(0));
@@ -175,7 +175,7 @@ async fn repair(
         let item = match rows.next_event()? {
             Some(Event::Change(change)) => Item::Change(change),
             Some(Event::Relation(relation)) => {
-                outbox.bind(&relation, &Catalog::new(session).facts(&relation).await?)?;
+                record_builder.bind(&relation, &Catalog::new(session).facts(&relation).await?)?;
                 continue;
             }
             _ => {
@@ -183,7 +183,7 @@ async fn repair(
                 continue;
             }
         };
-        let subject = outbox.subject(&item);
+        let subject = record_builder.subject(&item);
         if subject
             .aggregate
             .is_some_and(|aggregate| blocked.contains(&aggregate))
@@ -196,7 +196,7 @@ async fn repair(
             continue;
         }
         let sent = match resolver
-            .record_of(&mut outbox, &item, wall_clock_ms())
+            .record_of(&mut record_builder, &item, wall_clock_ms())
             .await?
         {
             Ok(Outcome::Record(mut record)) => {

@@ -14,8 +14,8 @@ use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
 use crate::config::{Host, Problem, Properties, Query, Renamed, Worker, write_line};
 use crate::offset::{OffsetStore, Policy};
-use crate::outbox::Outbox;
 use crate::producer::Producer;
+use crate::records::RecordBuilder;
 use crate::source::{Replication, SnapshotReader};
 use crate::worker::fleet::{ConnectorAssignment, Fleet};
 use crate::worker::herder::Herder;
@@ -180,7 +180,7 @@ impl SnapshotReader {
     }
 }
 
-impl Outbox {
+impl RecordBuilder {
     /// For one run of `connector`; `run_id` is a value of the context headers.
     pub fn new(connector: &SourceConnector, run_id: &str) -> Self {
         Self::for_run(&connector.convert(), run_id)
@@ -258,8 +258,8 @@ mod session {
     use crate::admin::dlq::try_lock_replay;
     use crate::common::lsn::Lsn;
     use crate::offset::OwnTables;
-    use crate::outbox::route_table;
     use crate::postgres::Session;
+    use crate::records::route_table;
     use crate::source::row::{Relation, TableFacts};
     use crate::source::{
         Catalog, Holder, Inventory, OutboxTable, Preflight, PublicationReport, ReplicationSlot,

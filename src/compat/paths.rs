@@ -1,4 +1,5 @@
-//! The released paths of the modules in `worker`. A public module there would add a second public path.
+//! The released paths of `records` and of the modules in `worker`. If those were public, each item would have
+//! a second public path.
 
 /// Runs the connectors of a Kafka Connect cluster, from its config and status topics.
 pub mod cluster {
@@ -18,4 +19,11 @@ pub mod herder {
 /// The HTTP server: metrics, probes, the web UI and Kafka Connect's REST API.
 pub mod http {
     pub use crate::worker::http::*;
+}
+
+/// Turns rows and logical messages into Kafka records.
+pub mod outbox {
+    pub use crate::records::{
+        Dropped, Item, Notice, Notices, Outcome, Poison, RecordBuilder as Outbox, Replaced, Subject,
+    };
 }

@@ -12,10 +12,10 @@ use crate::common::error::{Class, Failure};
 use crate::common::record::{Now, Origin, Record, wall_clock_ms};
 use crate::config::internal::SourceConnector;
 use crate::config::{SnapshotMode, TopicCreation, Worker};
-use crate::outbox::{Outbox, Poison};
 use crate::producer::{BatchSize, Producer};
 use crate::publish::check::{check_source, probe};
 use crate::publish::producer_options;
+use crate::records::{Poison, RecordBuilder};
 
 /// Well below the timeout of the temporary slot's walsender, which gets no status updates meanwhile.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -31,7 +31,8 @@ pub(super) async fn startup(
         checks.add(Subject::SchemaRegistry, Outcome::Failed(failure));
     }
     if connector.heartbeat.interval.is_some()
-        && let Err(failure) = Outbox::for_run(connector, "").convert_heartbeat(wall_clock_ms())
+        && let Err(failure) =
+            RecordBuilder::for_run(connector, "").convert_heartbeat(wall_clock_ms())
     {
         checks.add(Subject::Heartbeat, Outcome::Failed(failure));
     }

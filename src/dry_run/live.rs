@@ -7,8 +7,8 @@ use super::report::{Report, sample};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::internal::{SourceConnector, TransformKind};
-use crate::outbox::{message_topic, raw_topic};
 use crate::postgres::{Session, literal};
+use crate::records::{message_topic, raw_topic};
 use crate::source::catalog::{Catalog, Publication, Table};
 
 const ATTEMPT: &str = "read the live connector's slot and publication";

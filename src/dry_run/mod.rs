@@ -1,6 +1,6 @@
 //! `walpost preview` and `walpost shadow`: the records that a connector would produce.
 //!
-//! Both use [`crate::source`] and [`crate::outbox`] as `run` does. `shadow` also applies the
+//! Both use [`crate::source`] and [`crate::records`] as `run` does. `shadow` also applies the
 //! checks of the producer and of startup. Neither writes to Kafka or fences the live connector.
 
 pub(crate) mod backlog;
@@ -29,8 +29,8 @@ use std::time::Duration;
 use crate::common::error::Failure;
 use crate::common::record::{Origin, Record, TableIndex, wall_clock_ms, wall_clock_us};
 use crate::config::internal::SourceConnector;
-use crate::outbox::{Conversion, Dropped, Item, Outbox, Outcome, Poison};
 use crate::postgres::Session;
+use crate::records::{Conversion, Dropped, Item, Outcome, Poison, RecordBuilder};
 use crate::registry::Resolver;
 use crate::source::Catalog;
 use crate::source::row::{Boundary, Details, Event, Operation};
@@ -56,7 +56,7 @@ enum Verdict {
 /// Turns events into verdicts.
 struct Router {
     session: Session,
-    outbox: Outbox,
+    record_builder: RecordBuilder,
     resolver: Resolver,
     run_id: String,
     publishes_changes: bool,
@@ -76,7 +76,7 @@ impl Router {
         let run_id = uuid::Uuid::new_v4().to_string();
         Ok(Self {
             session: Session::open(&connector.database, purpose).await?,
-            outbox: Outbox::for_run(connector, &run_id).with_marking(),
+            record_builder: RecordBuilder::for_run(connector, &run_id).with_marking(),
             resolver: Resolver::read_only(&connector.routing.converters, patience),
             run_id,
             publishes_changes: connector.change_events.is_some(),
@@ -103,17 +103,17 @@ impl Router {
 
     /// Takes note of any event, and returns those that may become records.
     async fn item<'e>(&mut self, event: Event<'e>) -> Result<Option<Item<'e>>, Failure> {
-        self.outbox.count(&event);
+        self.record_builder.count(&event);
         match event {
             Event::Relation(relation) => {
                 if self.omitted.recognize(&self.session, &relation).await? {
                     return Ok(None);
                 }
-                let change_events = self.outbox.has_change_events();
+                let change_events = self.record_builder.has_change_events();
                 let facts = Catalog::new(&self.session)
                     .facts_for(&relation, change_events)
                     .await?;
-                self.outbox.bind(&relation, &facts).map(|()| None)
+                self.record_builder.bind(&relation, &facts).map(|()| None)
             }
             Event::Boundary(boundary) => self.boundary(boundary).map(|()| None),
             Event::Commit(_) | Event::Idle(_) | Event::Skipped(_) => Ok(None),
@@ -129,7 +129,8 @@ impl Router {
         details: &Details<'_>,
         now_us: i64,
     ) -> Result<Vec<Verdict>, Failure> {
-        let converted = (self.resolver).change_records_of(&mut self.outbox, item, details, now_us);
+        let converted =
+            (self.resolver).change_records_of(&mut self.record_builder, item, details, now_us);
         let converted = match converted.await? {
             Ok(converted) => converted,
             Err(poison) => return Ok(vec![Verdict::Poison(poison)]),
@@ -157,26 +158,30 @@ impl Router {
             _ => {}
         }
         let now_ms = wall_clock_ms();
-        let outcome = self.resolver.record_of(&mut self.outbox, &item, now_ms);
+        let outcome = self
+            .resolver
+            .record_of(&mut self.record_builder, &item, now_ms);
         Ok(match outcome.await? {
             Ok(Outcome::Record(record)) => Some(publish(record, &item, now_ms)),
             Err(poison) => Some(Verdict::Poison(poison)),
-            Ok(Outcome::Dropped(Dropped::Filtered | Dropped::NotRouted)) => {
-                Some(Verdict::Filtered(self.outbox.subject(&item).event_id))
-            }
+            Ok(Outcome::Dropped(Dropped::Filtered | Dropped::NotRouted)) => Some(
+                Verdict::Filtered(self.record_builder.subject(&item).event_id),
+            ),
             Ok(Outcome::Dropped(_)) => {
                 let is_new = match item {
                     Item::Change(change) => matches!(change.operation, Operation::Insert { .. }),
                     Item::Message(_) => true,
                 };
-                let id = self.outbox.subject(&item).event_id;
+                let id = self.record_builder.subject(&item).event_id;
                 id.filter(|_| is_new).map(Verdict::Unread)
             }
         })
     }
 
     fn boundary(&mut self, boundary: Boundary) -> Result<(), Failure> {
-        if let Conversion::Record(record, _) = self.outbox.boundary(boundary, wall_clock_ms())? {
+        if let Conversion::Record(record, _) =
+            self.record_builder.boundary(boundary, wall_clock_ms())?
+        {
             self.metadata_topic = Some(record.topic.into_owned());
         }
         Ok(())

@@ -17,7 +17,7 @@ use crate::common::lsn::Lsn;
 use crate::common::record::Record;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::kafka::KeyPartitioner;
-use crate::outbox::Poison;
+use crate::records::Poison;
 
 pub(super) const EVENT_BYTES: usize = 32 << 20;
 pub(super) const RECORD_BYTES: usize = 6 << 20;

@@ -11,7 +11,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::text::line;
 use crate::config::internal::{Config, SourceConnector};
-use crate::outbox::route_table;
+use crate::records::route_table;
 use crate::source::{Server, SnapshotReader, TemporaryStream};
 
 const DEFAULT_ROWS: u64 = 10;

@@ -9,9 +9,9 @@ use crate::common::error::Failure;
 use crate::common::record::wall_clock_ms;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
-use crate::outbox::Outbox;
 use crate::postgres::Session;
 use crate::publish::check::broker::topic_creation_warning;
+use crate::records::RecordBuilder;
 
 /// Before the window. Also returns whether the file omits a table of the stored offset.
 pub(super) async fn compare(
@@ -67,7 +67,7 @@ fn compare_transaction_metadata(
 /// Heartbeats can be rarer than the window is long, so only their topic's existence is compared.
 fn compare_heartbeat_topic(connector: &SourceConnector, topics: &Topics, report: &mut Report) {
     // Transforms may rename or drop them. The startup checks report an error.
-    let heartbeat = Outbox::for_run(connector, "").convert_heartbeat(wall_clock_ms());
+    let heartbeat = RecordBuilder::for_run(connector, "").convert_heartbeat(wall_clock_ms());
     let Ok(Some((heartbeat, _))) = heartbeat else {
         return;
     };

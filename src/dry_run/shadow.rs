@@ -17,7 +17,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
 use crate::config::internal::{Config, SourceConnector};
-use crate::outbox::route_table;
+use crate::records::route_table;
 use crate::source::row::Event;
 use crate::source::{Server, TemporaryStream};
 

@@ -21,9 +21,9 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
 use crate::config::{Slot, SnapshotMode, Worker};
 use crate::offset::{Decision, Horizon, MUST_REBUILD, Mode, Partial, Scope, SlotFate, Stored};
-use crate::outbox::route_table;
 use crate::postgres::{ServerIdentity, is_missing_publication};
 use crate::producer::{BatchSize, Producer, ProducerOptions};
+use crate::records::route_table;
 use crate::source::{
     CreatedSlot, Foreign, ProtocolSwitch, Replication, ReplicationSlot, SlotState, StartOptions,
     check_snapshot,

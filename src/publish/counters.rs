@@ -12,7 +12,7 @@ use crate::common::record::{FastMap, Record};
 use crate::config::InvalidOp;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, TopicCounter};
-use crate::outbox::{Dropped, Item, Op, Outbox, Replaced, unrouted_warning};
+use crate::records::{Dropped, Item, Op, RecordBuilder, Replaced, unrouted_warning};
 use crate::source::row::Operation;
 
 /// The minimum time between two log messages about updates of outbox rows.
@@ -175,13 +175,13 @@ impl DropReporter {
 
     /// Adds a batch's dropped events and replaced values to the metrics, and logs the first replacement
     /// in each column.
-    pub(super) fn report(&mut self, telemetry: &Telemetry, outbox: &mut Outbox) {
+    pub(super) fn report(&mut self, telemetry: &Telemetry, record_builder: &mut RecordBuilder) {
         for (reason, count) in self.dropped.drain(..) {
             telemetry.dropped(reason, count);
         }
-        let notices = outbox.take_notices();
+        let notices = record_builder.take_notices();
         let replaced = [("value", notices.values), ("timestamp", notices.times)];
-        for (what, count) in replaced.into_iter().chain(outbox.take_losses()) {
+        for (what, count) in replaced.into_iter().chain(record_builder.take_losses()) {
             if count > 0 {
                 telemetry.replaced(what, count);
             }

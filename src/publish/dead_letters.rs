@@ -19,8 +19,8 @@ use crate::deadletter::{
 };
 use crate::observability::{Awaited, Telemetry};
 use crate::offset::Partial;
-use crate::outbox::{Item, Outbox, Poison};
 use crate::postgres::row::{Cell, Tuple};
+use crate::records::{Item, Poison, RecordBuilder};
 use crate::source::row::{Change, Operation};
 
 /// The longest time that the stream pauses while an aggregate is replayed.
@@ -134,17 +134,21 @@ impl DeadLetterQueue {
 
     /// Whether the event must be dead-lettered to keep order: its aggregate is blocked, or the
     /// event already has a pending dead-letter record.
-    pub(super) fn is_aggregate_blocked(&self, outbox: &Outbox, item: &Item<'_>) -> bool {
+    pub(super) fn is_aggregate_blocked(
+        &self,
+        record_builder: &RecordBuilder,
+        item: &Item<'_>,
+    ) -> bool {
         let Some(order) = self.order.as_ref().filter(|order| !order.waiting.is_idle()) else {
             return false;
         };
-        let aggregate = outbox.subject(item).aggregate;
+        let aggregate = record_builder.subject(item).aggregate;
         if aggregate.is_some_and(|aggregate| order.waiting.holds(&aggregate)) {
             return true;
         }
         order.waiting.expects_any()
             && order.waiting.expects(
-                self.build_letter(outbox, item, Unpublishable::AggregateBlocked)
+                self.build_letter(record_builder, item, Unpublishable::AggregateBlocked)
                     .id(),
             )
     }
@@ -152,7 +156,7 @@ impl DeadLetterQueue {
     /// Builds the dead letter for an event, without registering or sending it.
     pub(super) fn build_letter(
         &self,
-        outbox: &Outbox,
+        record_builder: &RecordBuilder,
         item: &Item<'_>,
         why: Unpublishable,
     ) -> Letter {
@@ -172,9 +176,9 @@ impl DeadLetterQueue {
                 "an earlier event of the aggregate is a dead letter".to_owned(),
             ),
         };
-        let subject = outbox.subject(item);
+        let subject = record_builder.subject(item);
         let (commit, body) = match item {
-            Item::Change(change) => (change.commit, row_body(outbox, change)),
+            Item::Change(change) => (change.commit, row_body(record_builder, change)),
             Item::Message(message) => (
                 message.commit,
                 Body::Message {
@@ -357,7 +361,7 @@ fn limit_failure(full: Full) -> Failure {
 }
 
 /// Copies a row change into a dead-letter body, without excluded columns and with masks applied.
-fn row_body(outbox: &Outbox, change: &Change<'_>) -> Body {
+fn row_body(record_builder: &RecordBuilder, change: &Change<'_>) -> Body {
     let (operation, new, old) = match change.operation {
         Operation::Insert { new } => (RowOperation::Insert, Some(new), None),
         Operation::Read { new } => (RowOperation::Read, Some(new), None),
@@ -367,7 +371,7 @@ fn row_body(outbox: &Outbox, change: &Change<'_>) -> Body {
     let oid = change.relation.oid;
     let mut relation = (**change.relation).clone();
     let shown: Vec<usize> = (0..relation.columns.len())
-        .filter(|index| outbox.shown(oid, *index, b"").is_some())
+        .filter(|index| record_builder.shown(oid, *index, b"").is_some())
         .collect();
     relation.columns = shown
         .iter()
@@ -377,7 +381,7 @@ fn row_body(outbox: &Outbox, change: &Change<'_>) -> Body {
         let mut kept = Kept::default();
         for index in &shown {
             match tuple.cell(*index) {
-                Cell::Text(text) => match outbox.shown(oid, *index, text) {
+                Cell::Text(text) => match record_builder.shown(oid, *index, text) {
                     Some(text) => kept.push(Cell::Text(&text)),
                     None => kept.push(Cell::Null),
                 },

@@ -21,9 +21,9 @@ use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::observability::Telemetry;
 use crate::outbound::credentials::CredentialSource;
-use crate::outbox::{Outbox, Pending};
 use crate::postgres::Session;
 use crate::producer::Producer;
+use crate::records::{Pending, RecordBuilder};
 use crate::registry::Resolver;
 
 /// How long Kafka may take to acknowledge a heartbeat.
@@ -91,7 +91,7 @@ impl Publisher {
         let Some(mut ticks) = heartbeat_ticks(&self.connector) else {
             return;
         };
-        let mut outbox = Outbox::for_run(&self.connector, "");
+        let mut record_builder = RecordBuilder::for_run(&self.connector, "");
         let (mut clients, mut warning) = (None, LastWarning::default());
         loop {
             ticks.tick().await;
@@ -100,12 +100,14 @@ impl Publisher {
             else {
                 return;
             };
-            let heartbeat = match outbox.convert_heartbeat(wall_clock_ms()) {
+            let heartbeat = match record_builder.convert_heartbeat(wall_clock_ms()) {
                 Ok(Some(heartbeat)) => heartbeat,
                 Ok(None) => continue,
                 Err(failure) => return permit.send(Err(failure)),
             };
-            let published = self.publish(&mut clients, &mut outbox, heartbeat).await;
+            let published = self
+                .publish(&mut clients, &mut record_builder, heartbeat)
+                .await;
             let class = published.as_ref().err().map(Failure::class);
             warning.log_if_new(published.map_err(|failure| failure.within("skipping a heartbeat")));
             if let Some(class) = class {
@@ -119,14 +121,14 @@ impl Publisher {
     async fn publish(
         &self,
         clients: &mut Option<Clients>,
-        outbox: &mut Outbox,
+        record_builder: &mut RecordBuilder,
         (mut record, pending): (Record<'static>, Option<Box<Pending>>),
     ) -> Result<(), Failure> {
         let mut open = clients.take().map_or_else(|| self.open_clients(), Ok)?;
         if let Some(mut pending) = pending {
             (open
                 .resolver
-                .complete(outbox, &mut record, &mut pending, wall_clock_ms()))
+                .complete(record_builder, &mut record, &mut pending, wall_clock_ms()))
             .await??;
         }
         open.producer.expire_lookups();

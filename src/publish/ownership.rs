@@ -10,8 +10,8 @@ use crate::config::internal::SourceConnector;
 use crate::kafka::ReadEnd;
 use crate::observability::Telemetry;
 use crate::offset::{ModeMismatch, OffsetStore, Own, OwnTables, Ownership};
-use crate::outbox::route_table;
 use crate::postgres::Session;
+use crate::records::route_table;
 use crate::source::{Deselected, Inventory, Preflight, Server, follow_outboxes, is_change_table};
 
 /// Updates `ownership` from the catalog and logs renamed tables. Returns the connector with the

@@ -18,8 +18,8 @@ use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, Trouble};
 use crate::offset::{HorizonTracker, Ownership};
 use crate::outbound::credentials::CredentialSource;
-use crate::outbox::route_table;
 use crate::postgres::Session;
+use crate::records::route_table;
 use crate::recovery::horizon::postpone_recovery;
 use crate::source::{
     Catalog, Coverage, LateTable, PublicationReport, prepare_publication, read_coverage,

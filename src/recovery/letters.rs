@@ -13,8 +13,8 @@ use super::topics::explain_missing_acl;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::deadletter::{Action, Body, Letter, Log};
-use crate::outbox::timestamp_micros;
 use crate::postgres::row::Cell;
+use crate::records::timestamp_micros;
 use crate::source::ComparedTable;
 
 /// A pending or discarded event. A replayed one belongs in its topic.

@@ -16,8 +16,8 @@ use crate::common::record::{FastMap, Record, wall_clock_ms};
 use crate::config::Place;
 use crate::config::internal::{Router, SourceConnector, TransformKind};
 use crate::kafka::KeyPartitioner;
-use crate::outbox::{Conversion, Item, Outbox, timestamp_micros};
 use crate::postgres::Session;
+use crate::records::{Conversion, Item, RecordBuilder, timestamp_micros};
 use crate::registry::{NOT_REGISTERED_YET, Resolver};
 use crate::source::row::{Change, Operation};
 use crate::source::{Catalog, OutboxReader, RowDetails, RowEvent, RowId, Selection};
@@ -149,7 +149,7 @@ pub(crate) fn id_header(connector: &SourceConnector) -> Result<String, Failure> 
 pub(super) struct RowRouter {
     pub(super) reader: OutboxReader,
     pub(super) session: Session,
-    outbox: Outbox,
+    record_builder: RecordBuilder,
     resolver: Resolver,
     publishes_inserts: bool,
     has_letters: bool,
@@ -178,12 +178,12 @@ impl RowRouter {
         id_header: String,
         reader: OutboxReader,
     ) -> Self {
-        let mut outbox = Outbox::for_run(connector, "");
-        outbox.avro().defer_rejections();
+        let mut record_builder = RecordBuilder::for_run(connector, "");
+        record_builder.avro().defer_rejections();
         Self {
             reader,
             session: session.clone(),
-            outbox,
+            record_builder,
             resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
             publishes_inserts: connector.routing.insert_events,
             progress: Arc::default(),
@@ -270,7 +270,7 @@ impl RowRouter {
                 Some(RowEvent::Relation(relation)) => {
                     let mut facts = Catalog::new(&self.session).facts(&relation).await?;
                     self.reader.allow_omitted_columns(&relation, &mut facts);
-                    self.outbox.bind(&relation, &facts)?;
+                    self.record_builder.bind(&relation, &facts)?;
                     continue;
                 }
                 None => {
@@ -283,7 +283,7 @@ impl RowRouter {
             self.progress.fetch_add(1, Relaxed);
             let item = as_streamed(change, self.publishes_inserts);
             let letter = (self.has_letters && !is_brief).then(|| {
-                let (subject, relation) = (self.outbox.subject(&item), change.relation);
+                let (subject, relation) = (self.record_builder.subject(&item), change.relation);
                 let table = format!("{}.{}", relation.schema, relation.table);
                 letter_key(
                     &subject.event_id.unwrap_or_default(),
@@ -295,7 +295,7 @@ impl RowRouter {
             let mut emit = |routed, id: &str| {
                 visit(&row(&details, letter.unwrap_or(0), routed), id, id_column);
             };
-            let incomplete = match self.outbox.convert(&item, now_ms) {
+            let incomplete = match self.record_builder.convert(&item, now_ms) {
                 Ok(Conversion::Record(record, None)) => {
                     self.records.digest(&record, false, emit);
                     continue;
@@ -310,12 +310,16 @@ impl RowRouter {
                 Ok(Conversion::Dropped(_)) => None,
             };
             let Some((mut record, mut pending)) = incomplete else {
-                let id = self.outbox.subject(&item).event_id;
+                let id = self.record_builder.subject(&item).event_id;
                 emit(Routed::Dropped, &id.unwrap_or_default());
                 continue;
             };
-            let completing =
-                (self.resolver).complete(&mut self.outbox, &mut record, &mut pending, now_ms);
+            let completing = (self.resolver).complete(
+                &mut self.record_builder,
+                &mut record,
+                &mut pending,
+                now_ms,
+            );
             let rejection = completing.await?.err();
             let is_poison = rejection.is_some_and(|why| !why.reason.contains(NOT_REGISTERED_YET));
             self.records.digest(&record, is_poison, emit);

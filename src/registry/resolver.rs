@@ -8,7 +8,7 @@ use super::client::Client;
 use crate::common::error::{Class, Failure};
 use crate::common::record::Record;
 use crate::config::Converters;
-use crate::outbox::{ChangeRecords, Conversion, Item, Outbox, Outcome, Pending, Poison};
+use crate::records::{ChangeRecords, Conversion, Item, Outcome, Pending, Poison, RecordBuilder};
 use crate::source::row::Details;
 
 pub(crate) struct Resolver {
@@ -33,21 +33,21 @@ impl Resolver {
         }
     }
 
-    /// [`Outbox::record_of`] for any converter. The outer error is not the event's fault.
+    /// [`RecordBuilder::record_of`] for any converter. The outer error is not the event's fault.
     pub(crate) async fn record_of(
         &mut self,
-        outbox: &mut Outbox,
+        record_builder: &mut RecordBuilder,
         item: &Item<'_>,
         now_ms: i64,
     ) -> Result<Result<Outcome<'static>, Poison>, Failure> {
-        let (mut record, pending) = match outbox.convert(item, now_ms) {
+        let (mut record, pending) = match record_builder.convert(item, now_ms) {
             Ok(Conversion::Record(record, pending)) => (record.into_owned(), pending),
             Ok(Conversion::Dropped(dropped)) => return Ok(Ok(Outcome::Dropped(dropped))),
             Err(poison) => return Ok(Err(poison)),
         };
         let completed = match pending {
             Some(mut pending) => {
-                self.complete(outbox, &mut record, &mut pending, now_ms)
+                self.complete(record_builder, &mut record, &mut pending, now_ms)
                     .await?
             }
             None => Ok(()),
@@ -55,22 +55,27 @@ impl Resolver {
         Ok(completed.map(|()| Outcome::Record(record)))
     }
 
-    /// [`Outbox::convert_change_event`] with all schema ids. The outer error is not the event's fault.
+    /// [`RecordBuilder::convert_change_event`] with all schema ids. The outer error is not the event's fault.
     pub(crate) async fn change_records_of(
         &mut self,
-        outbox: &mut Outbox,
+        record_builder: &mut RecordBuilder,
         item: &Item<'_>,
         details: &Details<'_>,
         now_us: i64,
     ) -> Result<Result<ChangeRecords<'static>, Poison>, Failure> {
-        let mut converted = match outbox.convert_change_event(item, details, now_us) {
+        let mut converted = match record_builder.convert_change_event(item, details, now_us) {
             Ok(converted) => converted.into_owned(),
             Err(poison) => return Ok(Err(poison)),
         };
         for change in &mut converted.records {
             if let Some(mut pending) = change.pending.take()
-                && let Err(poison) =
-                    (self.complete(outbox, &mut change.record, &mut pending, now_us / 1000)).await?
+                && let Err(poison) = (self.complete(
+                    record_builder,
+                    &mut change.record,
+                    &mut pending,
+                    now_us / 1000,
+                ))
+                .await?
             {
                 return Ok(Err(poison));
             }
@@ -81,13 +86,13 @@ impl Resolver {
     /// Writes the pending key and value into `record`. Cancel-safe.
     pub(crate) async fn complete(
         &mut self,
-        outbox: &mut Outbox,
+        record_builder: &mut RecordBuilder,
         record: &mut Record<'static>,
         pending: &mut Pending,
         now_ms: i64,
     ) -> Result<Result<(), Poison>, Failure> {
         loop {
-            let request = match outbox.avro().advance(record, pending, now_ms) {
+            let request = match record_builder.avro().advance(record, pending, now_ms) {
                 Ok(Some(request)) => request,
                 Ok(None) => break,
                 Err(reason) => return pending.verdict(&record.topic, reason).map(Err),
@@ -113,7 +118,7 @@ impl Resolver {
                 Err(failure) if failure.class() == Class::Poison => Err(failure.to_string()),
                 Err(failure) => return Err(failure),
             };
-            outbox
+            record_builder
                 .avro()
                 .resolved(&record.topic, &request, response, now_ms);
         }

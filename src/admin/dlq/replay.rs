@@ -19,9 +19,9 @@ use crate::common::error::Failure;
 use crate::common::record::{Now, wall_clock_ms};
 use crate::config::internal::SourceConnector;
 use crate::deadletter::{Action, Audit, Body, FoundLetter, Letter, Log, News, RowOperation, Tail};
-use crate::outbox::{Item, Outbox, Outcome};
 use crate::postgres::{Session, literal};
 use crate::publish::produce::{flush, send};
+use crate::records::{Item, Outcome, RecordBuilder};
 use crate::registry::Resolver;
 use crate::source::row::{Change, LogicalMessage, Operation, Relation};
 use crate::source::{Catalog, ReplicationSlot};
@@ -67,7 +67,7 @@ pub(super) struct Replay<'c> {
     connector: &'c SourceConnector,
     log: Log,
     session: Session,
-    outbox: Outbox,
+    record_builder: RecordBuilder,
     resolver: Resolver,
     /// Tables as they were last described to the router.
     bound: HashMap<u32, Arc<Relation>>,
@@ -95,7 +95,7 @@ impl<'c> Replay<'c> {
             log,
             repeats: Repeats::new(&session, connector).await?,
             session,
-            outbox: Outbox::for_run(connector, &uuid::Uuid::new_v4().to_string()),
+            record_builder: RecordBuilder::for_run(connector, &uuid::Uuid::new_v4().to_string()),
             resolver: Resolver::new(&connector.routing.converters),
             bound: HashMap::new(),
             audits: Auditor::open(source, by).await?,
@@ -219,7 +219,7 @@ impl<'c> Replay<'c> {
         let mut audit = self.audits.of(letter, Action::Replayed);
         match self
             .resolver
-            .record_of(&mut self.outbox, &item, now)
+            .record_of(&mut self.record_builder, &item, now)
             .await?
         {
             Err(poison) => return Ok(Some(poison.into())),
@@ -268,7 +268,7 @@ impl<'c> Replay<'c> {
         }
         let relation = Arc::new(relation.clone());
         let facts = Catalog::new(&self.session).facts(&relation).await?;
-        self.outbox.bind(&relation, &facts)?;
+        self.record_builder.bind(&relation, &facts)?;
         self.bound.insert(relation.oid, relation);
         Ok(())
     }

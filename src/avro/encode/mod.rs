@@ -15,7 +15,7 @@ use super::{MAX_DEPTH, Record, Schema, TimeUnit, Type};
 
 type Encoded = Result<(), Mismatch>;
 
-/// A value to encode. Its types belong to `outbox`, which this module cannot import.
+/// A value to encode. Its types belong to `records`, which this module cannot import.
 pub(crate) trait Datum<'d>: Copy {
     fn shape(self) -> Shape<'d>;
     /// An item of an array, or a member of an object.

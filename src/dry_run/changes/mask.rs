@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use crate::common::record::{Header, Record};
-use crate::outbox::{Item, SOURCE_VERSION};
+use crate::records::{Item, SOURCE_VERSION};
 
 /// A value that may differ, by how it is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

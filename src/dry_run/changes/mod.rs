@@ -29,7 +29,7 @@ use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_us;
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
-use crate::outbox::{Item, fixed_change_topic, message_topic, raw_topic, route_table};
+use crate::records::{Item, fixed_change_topic, message_topic, raw_topic, route_table};
 use crate::source::row::{Details, Event};
 use crate::source::{Catalog, Server, TemporaryStream, follow_outboxes};
 use mask::Volatile;

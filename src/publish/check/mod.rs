@@ -13,9 +13,9 @@ use crate::config::{DeadLetters, SnapshotMode, Worker};
 use crate::deadletter::Log;
 use crate::kafka::Inspector;
 use crate::offset::{Decision, OffsetStore, Policy};
-use crate::outbox::route_table;
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits};
+use crate::records::route_table;
 use crate::recovery::horizon::LateTables;
 use crate::recovery::{Comparison, Facts, Recovery, State};
 use crate::source::{

@@ -27,7 +27,7 @@ use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
 use crate::observability::{SnapshotCall, SnapshotReceipt, Telemetry};
 use crate::offset::OffsetStore;
-use crate::outbox::route_table;
+use crate::records::route_table;
 use crate::source::incremental::{
     Answer, ChunkReader, Command, Plan, Scan, StreamedXids, Trail, Window, captured_tables,
 };

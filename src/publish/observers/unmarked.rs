@@ -5,7 +5,7 @@ use std::collections::{HashSet, VecDeque};
 
 use crate::common::lsn::Lsn;
 use crate::mark::{Ids, MAX_BYTES, MarkQueue};
-use crate::outbox::Item;
+use crate::records::Item;
 use crate::recovery::horizon::Witnesses;
 
 /// The rows up to one resume point.

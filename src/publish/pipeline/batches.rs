@@ -63,7 +63,7 @@ impl Pipeline {
         relation: &Arc<Relation>,
         facts: &TableFacts,
     ) -> Result<(), Failure> {
-        self.outbox.bind(relation, facts)
+        self.record_builder.bind(relation, facts)
     }
 
     /// Ends a chunk of an incremental snapshot like a transaction, at the unchanged resume point. With
@@ -157,7 +157,7 @@ impl Pipeline {
         while let Some(needed) = self.process_buffered(events, to_commit)? {
             match needed {
                 Lookup::Binding(relation) => {
-                    let change_events = self.outbox.has_change_events();
+                    let change_events = self.record_builder.has_change_events();
                     let facts = Catalog::new(session).facts_for(&relation, change_events);
                     let facts = events.with_keepalive(facts).await?;
                     self.bind(&relation, &facts)?;
@@ -187,7 +187,7 @@ impl Pipeline {
         self.committer.on_batch_sealed(&self.sender.producer);
         self.sender.seal_counts();
         self.drop_reporter
-            .report(&self.sender.telemetry, &mut self.outbox);
+            .report(&self.sender.telemetry, &mut self.record_builder);
         batch
     }
 

@@ -12,7 +12,7 @@ use super::sender::PreparedTopic;
 use super::{Pipeline, resume_point_after};
 use crate::common::error::Failure;
 use crate::common::record::{Now, Origin};
-use crate::outbox::{Item, Op};
+use crate::records::{Item, Op};
 use crate::source::row::{Details, Relation, TableFacts};
 
 enum RowOutcome {
@@ -31,9 +31,9 @@ impl Pipeline {
         relation: &Arc<Relation>,
         facts: &TableFacts,
     ) -> Result<(), Failure> {
-        let before = self.outbox.change_key(relation.oid);
-        self.outbox.bind(relation, facts)?;
-        if let Some((before, now)) = before.zip(self.outbox.change_key(relation.oid))
+        let before = self.record_builder.change_key(relation.oid);
+        self.record_builder.bind(relation, facts)?;
+        if let Some((before, now)) = before.zip(self.record_builder.change_key(relation.oid))
             && before != now
         {
             warn!(
@@ -83,10 +83,14 @@ impl Pipeline {
         origin: Origin,
         now: Now,
     ) -> Result<RowOutcome, Failure> {
-        let mut converted = match self.outbox.convert_change_event(item, details, now.unix_us) {
-            Ok(converted) => converted,
-            Err(poison) => return Ok(RowOutcome::Poison(poison.into())),
-        };
+        let mut converted =
+            match self
+                .record_builder
+                .convert_change_event(item, details, now.unix_us)
+            {
+                Ok(converted) => converted,
+                Err(poison) => return Ok(RowOutcome::Poison(poison.into())),
+            };
         if let Some(dropped) = converted.dropped.filter(|_| converted.records.is_empty()) {
             self.drop_reporter.dropped(item, dropped);
             return Ok(RowOutcome::Dropped);

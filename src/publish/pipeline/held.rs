@@ -9,8 +9,8 @@ use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record};
 use crate::deadletter::Letter;
-use crate::outbox::{Conversion, Item, Op, Pending, Poison};
 use crate::publish::dead_letters::Unpublishable;
+use crate::records::{Conversion, Item, Op, Pending, Poison};
 use crate::source::row::Boundary;
 
 /// A longer wait for the schema registry makes the connector unready.
@@ -51,8 +51,8 @@ impl Pipeline {
         let letter = self.poison.dead_letters.as_ref().map(|letters| {
             // The reason is not known yet.
             let trouble = Unpublishable::RejectedByKafka(String::new());
-            let letter = letters.build_letter(&self.outbox, item, trouble);
-            (letter, self.outbox.raw_topic(item))
+            let letter = letters.build_letter(&self.record_builder, item, trouble);
+            (letter, self.record_builder.raw_topic(item))
         });
         self.held = Some(HeldRecord {
             parts,
@@ -70,7 +70,7 @@ impl Pipeline {
         boundary: Boundary,
         now_ms: i64,
     ) -> Result<bool, Failure> {
-        match self.outbox.boundary(boundary, now_ms) {
+        match self.record_builder.boundary(boundary, now_ms) {
             Ok(Conversion::Record(record, pending)) => {
                 self.held = Some(HeldRecord {
                     parts: vec![(record, pending)],
@@ -154,7 +154,7 @@ impl Pipeline {
             if let Some(pending) = pending {
                 let now_ms = wall_clock_ms();
                 let completing =
-                    (self.resolver).complete(&mut self.outbox, record, pending, now_ms);
+                    (self.resolver).complete(&mut self.record_builder, record, pending, now_ms);
                 prepared = wait_for_registry(sender, completing).await;
             }
             let topic = match prepared {

@@ -34,8 +34,8 @@ use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record, wall_clock_ms};
 use crate::offset::OffsetStore;
-use crate::outbox::{Conversion, Item, Outbox, Pending};
 use crate::producer::Producer;
+use crate::records::{Conversion, Item, Pending, RecordBuilder};
 use crate::registry::Resolver;
 use crate::source::Unfinished;
 use crate::source::row::{Change, Details, Event, Operation, Relation};
@@ -96,7 +96,7 @@ pub(super) struct BatchEnd {
 
 /// The way from events to offsets.
 pub(super) struct Pipeline {
-    outbox: Outbox,
+    record_builder: RecordBuilder,
     /// `change.events`.
     publishes_changes: bool,
     resolver: Resolver,
@@ -145,7 +145,8 @@ impl Pipeline {
             producer.precheck_records();
         }
         Self {
-            outbox: Outbox::for_run(&context.connector, &context.run_id).with_marking(),
+            record_builder: RecordBuilder::for_run(&context.connector, &context.run_id)
+                .with_marking(),
             publishes_changes,
             resolver: Resolver::new(&context.connector.routing.converters),
             tables: TableNames::default(),
@@ -188,7 +189,7 @@ impl Pipeline {
             let Some((event, details)) = events.next_event()? else {
                 return Ok(None);
             };
-            self.outbox.count(&event);
+            self.record_builder.count(&event);
             let item = match event {
                 Event::Boundary(boundary) if self.hold_boundary(boundary, now.wall_ms())? => {
                     return Ok(Some(Lookup::Topic));
@@ -237,9 +238,9 @@ impl Pipeline {
             }
             EventOutcome::Enqueued => true,
             EventOutcome::Unpublishable(why) => {
-                let (outbox, sender) = (&self.outbox, &mut self.sender);
+                let (record_builder, sender) = (&self.record_builder, &mut self.sender);
                 (self.poison).dead_letter_or_skip(
-                    outbox,
+                    record_builder,
                     sender,
                     (item, origin),
                     why,
@@ -258,8 +259,8 @@ impl Pipeline {
         origin: Origin,
         now: Now,
     ) -> Result<EventOutcome, Failure> {
-        let is_blocked = self.poison.is_aggregate_blocked(&self.outbox, item);
-        let (mut record, pending) = match self.outbox.convert(item, now.wall_ms()) {
+        let is_blocked = self.poison.is_aggregate_blocked(&self.record_builder, item);
+        let (mut record, pending) = match self.record_builder.convert(item, now.wall_ms()) {
             Ok(Conversion::Record(record, pending)) => (record, pending),
             Ok(Conversion::Dropped(dropped)) => {
                 self.drop_reporter.dropped(item, dropped);

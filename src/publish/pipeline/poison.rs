@@ -12,10 +12,10 @@ use crate::common::lsn::Lsn;
 use crate::common::record::{Now, Origin, Record, TableIndex};
 use crate::deadletter::{Audit, Letter};
 use crate::observability::{Awaited, Telemetry};
-use crate::outbox::{Item, Outbox};
 use crate::publish::context::Context;
 use crate::publish::dead_letters::{DeadLetterQueue, ReadFrom, Unpublishable};
 use crate::publish::retry::{RejectedEvent, RetryPlan};
+use crate::records::{Item, RecordBuilder};
 use crate::source::row::Operation;
 
 /// What an attempt does about poison events.
@@ -48,16 +48,20 @@ impl PoisonHandler {
     }
 
     /// Whether the event's aggregate has a pending dead-letter record.
-    pub(super) fn is_aggregate_blocked(&self, outbox: &Outbox, item: &Item<'_>) -> bool {
+    pub(super) fn is_aggregate_blocked(
+        &self,
+        record_builder: &RecordBuilder,
+        item: &Item<'_>,
+    ) -> bool {
         let letters = self.dead_letters.as_ref();
-        letters.is_some_and(|letters| letters.is_aggregate_blocked(outbox, item))
+        letters.is_some_and(|letters| letters.is_aggregate_blocked(record_builder, item))
     }
 
     /// Dead-letters a tolerated event that cannot be published, or skips it if there is no
     /// dead-letter queue.
     pub(super) fn dead_letter_or_skip(
         &mut self,
-        outbox: &Outbox,
+        record_builder: &RecordBuilder,
         sender: &mut Sender,
         (item, origin): (&Item<'_>, Origin),
         why: Unpublishable,
@@ -68,8 +72,8 @@ impl PoisonHandler {
             return Ok(());
         }
         if let Some(letters) = &self.dead_letters {
-            let letter = letters.build_letter(outbox, item, why);
-            let raw_topic = outbox.raw_topic(item);
+            let letter = letters.build_letter(record_builder, item, why);
+            let raw_topic = record_builder.raw_topic(item);
             return self.send_dead_letter(sender, &letter, &raw_topic, origin, now_ms);
         }
         match why {

@@ -8,8 +8,8 @@ use tokio::time::sleep_until;
 use super::{Pipeline, wall_clock_ms};
 use crate::common::error::Failure;
 use crate::common::record::{Origin, Record, wall_clock_us};
-use crate::outbox::{Item, Outcome};
 use crate::postgres::Session;
+use crate::records::{Item, Outcome};
 use crate::source::row::Event;
 use crate::source::{Catalog, Source};
 
@@ -63,23 +63,27 @@ impl Pipeline {
                 Event::Commit(_) => return Ok(NextEvent::Harmless),
                 Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {}
                 Event::Relation(relation) => {
-                    let change_events = self.outbox.has_change_events();
+                    let change_events = self.record_builder.has_change_events();
                     let facts = Catalog::new(session)
                         .facts_for(&relation, change_events)
                         .await?;
-                    self.outbox.bind(&relation, &facts)?;
+                    self.record_builder.bind(&relation, &facts)?;
                 }
                 Event::Change(change) => break (Item::Change(change), details),
                 Event::Message(message) => break (Item::Message(message), details),
             }
         };
         let origin = self.tables.origin(&item);
-        let (resolver, outbox) = (&mut self.resolver, &mut self.outbox);
+        let (resolver, record_builder) = (&mut self.resolver, &mut self.record_builder);
         let records = if self.publishes_changes {
-            let converted = resolver.change_records_of(outbox, &item, &details, wall_clock_us());
+            let converted =
+                resolver.change_records_of(record_builder, &item, &details, wall_clock_us());
             Vec::from_iter(converted.await??.records.into_iter().map(|it| it.record))
         } else {
-            match resolver.record_of(outbox, &item, wall_clock_ms()).await?? {
+            match resolver
+                .record_of(record_builder, &item, wall_clock_ms())
+                .await??
+            {
                 Outcome::Record(record) => vec![record],
                 Outcome::Dropped(_) => Vec::new(),
             }

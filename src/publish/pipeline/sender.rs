@@ -6,9 +6,9 @@ use super::late::LateRecords;
 use crate::common::error::Failure;
 use crate::common::record::{Now, Origin, Record};
 use crate::observability::{Queue, Telemetry, Trouble};
-use crate::outbox::Op;
 use crate::producer::Producer;
 use crate::publish::counters::DeliveryCounters;
+use crate::records::Op;
 
 /// A topic that the producer has looked up.
 #[derive(Clone, Copy)]

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use crate::common::lsn::Lsn;
 use crate::common::record::{FastMap, Origin, TableIndex};
-use crate::outbox::Item;
+use crate::records::Item;
 use crate::source::row::Relation;
 
 /// The index of every table that has none of its own. Their records are told apart by LSN.

@@ -6,8 +6,8 @@ use crate::common::lsn::ResumePoint;
 use crate::common::record::{FastMap, wall_clock_ms};
 use crate::config::internal::SourceConnector;
 use crate::offset::{HorizonTracker, Ownership, Witness};
-use crate::outbox::{router_of, timestamp_micros};
 use crate::postgres::row::Cell;
+use crate::records::{router_of, timestamp_micros};
 use crate::source::RowColumns;
 use crate::source::row::{Change, Operation, Relation};
 

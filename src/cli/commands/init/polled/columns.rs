@@ -4,8 +4,8 @@ use super::RelayOptions;
 use super::catalog::{Column, Kind, Table, among, any, names};
 use super::questions::Questions;
 use crate::common::error::Failure;
-use crate::outbox::is_topic;
 use crate::postgres::Session;
+use crate::records::is_topic;
 
 // Plain names, the most certain first.
 const ID: &str = "id eventid messageid outboxid outboxeventid outboxmessageid uuid guid";

@@ -9,8 +9,8 @@ use super::order::{self, Order};
 use super::questions::Questions;
 use crate::common::error::Failure;
 use crate::dry_run::relay::RelayRows;
-use crate::outbox::is_topic;
 use crate::postgres::Session;
+use crate::records::is_topic;
 
 pub(super) struct Layout<'t> {
     pub(super) table: &'t Table,

@@ -1,0 +1,309 @@
+//! The Avro converters. A key or value whose schema id is not cached stays [`Pending`]; the caller
+//! asks the registry, so that no I/O happens here. So does one that the cached latest schema cannot
+//! hold completely, in case there is a newer version.
+
+mod cache;
+mod datum;
+mod names;
+mod schema;
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use cache::{Cache, Cause, Key};
+use datum::Source;
+
+use super::json;
+use crate::avro::{EncodeOptions, Registered, Side, Subject, frame};
+use crate::common::error::Failure;
+use crate::common::lsn::CommitInfo;
+use crate::common::record::Record;
+use crate::config::{AvroConverter, Converter, Converters, RegistryApi, SchemaSelection};
+use crate::records::Poison;
+use crate::records::draft::Part;
+use crate::records::expand::half_expanded;
+use crate::records::losses::Losses;
+use crate::records::schema::Schema;
+use crate::records::value::Value;
+
+/// Spares the registry a request per event in a run of rejected ones.
+const REJECTION_TTL_MS: u128 = 1000;
+
+/// The parts of a record that wait for a schema id. The record must not be sent without them.
+#[derive(Default)]
+pub(crate) struct Pending {
+    parts: VecDeque<(Side, Arc<Schema>, Value<'static>)>,
+    /// The event, still without a reason; `None` for the connector's own records.
+    pub(in crate::records) event: Option<Poison>,
+}
+
+impl Pending {
+    /// Blames the event. A record that is no event, such as a heartbeat, would always fail.
+    pub(crate) fn verdict(&self, topic: &str, reason: String) -> Result<Poison, Failure> {
+        match self.event.clone() {
+            Some(event) => Ok(Poison { reason, ..event }),
+            None => Err(Failure::config(format!(
+                "write a record for topic {topic:?}: {reason}"
+            ))),
+        }
+    }
+}
+
+/// What to ask the registry.
+pub(crate) struct SchemaRequest {
+    pub(crate) side: Side,
+    pub(crate) subject: Subject,
+    /// The Avro schema derived from the event; empty for a latest or fixed schema.
+    pub(crate) text: String,
+    /// Names in it that the subject may spell differently.
+    pub(crate) scrubbed: Vec<String>,
+    schema: Arc<Schema>,
+}
+
+/// The Avro converters of a connector, with their schema caches.
+pub(crate) struct AvroWriters {
+    key: Option<Writer>,
+    value: Option<Writer>,
+    /// The commit time of the last event; 0 in a snapshot.
+    committed_ms: i64,
+    pub(in crate::records) omitted: Losses,
+    /// See [`AvroWriters::defer_rejections`].
+    defers_rejections: bool,
+}
+
+struct Writer {
+    side: Side,
+    options: Box<AvroConverter>,
+    /// It is the delegate of `BinaryDataConverter`, which keeps bytes for itself.
+    delegate: bool,
+    cache: Cache,
+    /// Why the last part had to wait for the registry.
+    cause: Cause,
+}
+
+impl AvroWriters {
+    pub(in crate::records) fn new(converters: &Converters) -> Self {
+        let writer = |side, converter: &Converter| {
+            converter.avro().map(|options| Writer {
+                side,
+                options: Box::new(options.clone()),
+                delegate: matches!(converter, Converter::BinaryData(_)),
+                cache: Cache::default(),
+                cause: Cause::Omission,
+            })
+        };
+        Self {
+            key: writer(Side::Key, &converters.key),
+            value: writer(Side::Value, &converters.value),
+            committed_ms: 0,
+            omitted: Losses::omitted_fields(),
+            defers_rejections: false,
+        }
+    }
+
+    /// Makes only [`AvroWriters::advance`] report a rejection, so that the caller has the rest of the
+    /// record whether or not the registry's response was cached.
+    pub(crate) fn defer_rejections(&mut self) {
+        self.defers_rejections = true;
+    }
+
+    /// Whether values are written with a latest or fixed schema, and need no inferred one.
+    pub(in crate::records) fn has_registered_schema(&self, side: Side) -> bool {
+        let writer = side.pick(&self.key, &self.value).as_ref();
+        writer.is_some_and(|writer| uses_registered_schema(&writer.options))
+    }
+
+    pub(in crate::records) fn begin_event(&mut self, commit: Option<CommitInfo>) {
+        self.committed_ms = commit.map_or(0, |commit| commit.time_us / 1000);
+    }
+
+    /// Whether `part` needs a schema id. NULL never does.
+    pub(in crate::records) fn handles(&self, side: Side, part: &Part<'_>) -> bool {
+        side.pick(&self.key, &self.value)
+            .as_ref()
+            .is_some_and(|writer| match part.value {
+                Value::Null => false,
+                Value::Buffer(_) | Value::Bytes(_) => !writer.delegate,
+                _ => true,
+            })
+    }
+
+    fn writer(&mut self, side: Side) -> Result<&mut Writer, &'static str> {
+        side.pick(&mut self.key, &mut self.value)
+            .as_mut()
+            .ok_or("no Avro converter is configured")
+    }
+
+    /// Writes `part` into `record`, or adds it to `pending`.
+    pub(in crate::records) fn write(
+        &mut self,
+        side: Side,
+        part: Part<'_>,
+        record: &mut Record<'_>,
+        pending: &mut Option<Box<Pending>>,
+        now_ms: i64,
+    ) -> Result<(), String> {
+        let schema = part
+            .schema
+            .ok_or("an empty JSON array has no Avro schema; put it into an object")?;
+        if let Some(reason) = half_expanded(&schema, &part.value) {
+            return Err(reason.to_owned());
+        }
+        // The value waits behind the key, which keeps Apicurio's headers in order.
+        let is_written = pending.is_none()
+            && match self.write_cached(side, &schema, &part.value, record, now_ms) {
+                Err(_) if self.defers_rejections => false,
+                written => written?,
+            };
+        if !is_written {
+            pending.get_or_insert_default().parts.push_back((
+                side,
+                schema,
+                part.value.into_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// `false`: the registry must be asked first.
+    fn write_cached(
+        &mut self,
+        side: Side,
+        schema: &Arc<Schema>,
+        value: &Value<'_>,
+        record: &mut Record<'_>,
+        now_ms: i64,
+    ) -> Result<bool, String> {
+        let committed_ms = self.committed_ms;
+        let writer = self.writer(side)?;
+        let omitted = writer.write(schema, value, record, committed_ms, now_ms)?;
+        self.omitted.add(&record.topic, omitted.unwrap_or(0));
+        Ok(omitted.is_some())
+    }
+
+    /// Writes pending parts until one needs the registry. `None`: the record is complete.
+    pub(crate) fn advance(
+        &mut self,
+        record: &mut Record<'_>,
+        pending: &mut Pending,
+        now_ms: i64,
+    ) -> Result<Option<SchemaRequest>, String> {
+        while let Some((side, schema, value)) = pending.parts.front() {
+            let explain = |reason: String| super::unwritable(*side, &reason);
+            let written = self.write_cached(*side, schema, value, record, now_ms);
+            if !written.map_err(explain)? {
+                let request = self.writer(*side)?.request(&record.topic, schema);
+                return request.map(Some).map_err(explain);
+            }
+            pending.parts.pop_front();
+        }
+        Ok(None)
+    }
+
+    /// Caches the registry's response: a schema, or the reason for its rejection.
+    pub(crate) fn resolved(
+        &mut self,
+        topic: &str,
+        request: &SchemaRequest,
+        response: Result<Registered, String>,
+        now_ms: i64,
+    ) {
+        let Ok(writer) = self.writer(request.side) else {
+            return;
+        };
+        let ttl_ms = match (&response, &writer.options.selection) {
+            (Err(_), _) => REJECTION_TTL_MS,
+            (_, SchemaSelection::Latest { ttl: Some(ttl) }) => ttl.as_millis(),
+            _ => u128::MAX,
+        };
+        let key = match uses_registered_schema(&writer.options) {
+            true => Key::Subject(&request.subject),
+            false => Key::Derived(topic, &request.schema),
+        };
+        writer
+            .cache
+            .insert(&key, writer.cause, response, now_ms, ttl_ms);
+    }
+}
+
+/// Whether the converter writes with a latest or fixed schema, instead of the event's own.
+fn uses_registered_schema(options: &AvroConverter) -> bool {
+    !matches!(
+        options.selection,
+        SchemaSelection::Register | SchemaSelection::Lookup
+    )
+}
+
+/// Whether the registry may return another schema later.
+fn follows_latest(options: &AvroConverter) -> bool {
+    match &options.selection {
+        SchemaSelection::Latest { .. } => true,
+        // Apicurio also accepts `latest` and `branch=...`.
+        SchemaSelection::Version(version) => version == "latest" || version.starts_with("branch="),
+        _ => false,
+    }
+}
+
+impl Writer {
+    /// Returns the number of omitted fields, or `None` if the registry must be asked first.
+    fn write(
+        &mut self,
+        schema: &Arc<Schema>,
+        value: &Value<'_>,
+        record: &mut Record<'_>,
+        committed_ms: i64,
+        now_ms: i64,
+    ) -> Result<Option<u64>, String> {
+        let (options, side) = (&*self.options, self.side);
+        let subject = uses_registered_schema(options)
+            .then(|| names::subject(options, side, &record.topic, schema))
+            .transpose()?;
+        let key = subject
+            .as_ref()
+            .map_or(Key::Derived(&record.topic, schema), Key::Subject);
+        let Some(entry) = self.cache.get(&key, now_ms) else {
+            self.cause = Cause::Omission;
+            return Ok(None);
+        };
+        let Registered { id, schema: target } = entry.response.as_ref()?;
+        let mut bytes = Vec::with_capacity(1 + options.framing.id_bytes + json::size(value));
+        let headers = record.headers.len();
+        frame::write(options.framing, side, *id, &mut bytes, &mut record.headers);
+        let encoding = EncodeOptions {
+            strict_names: options.strict,
+            unsized_bytes: options.api == RegistryApi::Confluent,
+        };
+        let omitted = target.encode(Source::new(options, schema, value), encoding, &mut bytes);
+        self.cause = match omitted {
+            Ok(_) => Cause::Omission,
+            Err(_) => Cause::Rejection,
+        };
+        if !matches!(omitted, Ok(0))
+            && follows_latest(options)
+            && entry.may_refresh(self.cause, committed_ms, now_ms)
+        {
+            record.headers.truncate(headers);
+            return Ok(None);
+        }
+        let omitted = omitted.map_err(|mismatch| {
+            format!("the event is incompatible with schema id {id}: {mismatch}")
+        })?;
+        *side.pick(&mut record.key, &mut record.value) = Some(Cow::Owned(bytes));
+        Ok(Some(omitted))
+    }
+
+    fn request(&self, topic: &str, schema: &Arc<Schema>) -> Result<SchemaRequest, String> {
+        let text = match uses_registered_schema(&self.options) {
+            true => String::new(),
+            false => schema::derive(&self.options, schema)?,
+        };
+        Ok(SchemaRequest {
+            side: self.side,
+            text,
+            scrubbed: names::with_older_spelling(&self.options, schema),
+            subject: names::subject(&self.options, self.side, topic, schema)?,
+            schema: Arc::clone(schema),
+        })
+    }
+}

@@ -1,0 +1,568 @@
+//! Turns rows and logical messages into Kafka records, in both modes of a source. No I/O, no clock, no async.
+//!
+//! `event_router` makes the record of an outbox row, and `changes` makes change events. They share the rest:
+//! column types (`types`), Connect's schemas and values, transforms (`transform`), converters (`convert`) and
+//! topic names. A record has the bytes that Debezium on Kafka Connect would have produced. Where that has no
+//! defined result, or would hide a loss, the event is [`Poison`].
+//!
+//! Columns are resolved once per Relation message, and routing allocates only headers.
+
+mod bound;
+mod changes;
+mod columns;
+mod convert;
+mod defaults;
+mod document;
+mod draft;
+mod emitted;
+mod event_router;
+mod expand;
+mod guess;
+mod heartbeat;
+mod java;
+mod json;
+mod losses;
+mod names;
+mod offline;
+mod poison;
+mod problem;
+mod schema;
+mod table_router;
+mod topic;
+mod transaction;
+mod transform;
+mod types;
+mod value;
+
+#[cfg(test)]
+mod golden_tests;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+pub(crate) use changes::{ChangeRecords, Op, SOURCE_VERSION};
+pub(crate) use convert::avro::Pending;
+pub(crate) use names::is_topic;
+pub use poison::Poison;
+pub(crate) use table_router::{
+    ChangeColumns, fixed_change_topic, raw_topic, route_table, routed_topic, router_of,
+    unrouted_warning,
+};
+pub(crate) use types::calendar::timestamp_micros;
+
+use bound::{Admitted, BoundTable};
+use changes::{Blocks, Body, Envelope, Metadata};
+use convert::avro::AvroWriters;
+use draft::{DraftHeader, Part};
+use losses::Losses;
+use problem::RowProblem;
+use schema::{Kind, Schema};
+use transform::{ChainState, Raw, RawContent, Routed};
+use value::Value;
+
+use crate::avro::Side;
+use crate::common::error::Failure;
+use crate::common::lsn::{CommitInfo, Lsn};
+use crate::common::record::{FastMap, Record};
+use crate::config::internal::SourceConnector;
+use crate::config::{InvalidOp, RecordTime};
+use crate::source::row::{Change, LogicalMessage, Operation, Relation, TableFacts};
+
+/// Notices kept until they are taken; later ones are only counted.
+const NOTICES_MAX: usize = 100;
+
+/// Builds the records of one connector run: outbox events or change events.
+pub struct RecordBuilder {
+    connector: SourceConnector,
+    chain: ChainState,
+    context_headers: Vec<(&'static str, String)>,
+    context_schema: Arc<Schema>,
+    blocks: Blocks,
+    tables: Vec<BoundTable>,
+    by_oid: FastMap<u32, usize>,
+    notices: Notices,
+    avro: AvroWriters,
+    altered: Losses,
+    transaction: Option<transaction::Metadata>,
+    /// Whether an UPDATE of the primary key counts as a delete and an insert, as in Debezium.
+    splits_key_updates: bool,
+}
+
+/// What became of a change.
+#[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "one at a time, taken apart at once; a box would be an allocation per record"
+)]
+pub enum Outcome<'a> {
+    /// A record to publish.
+    Record(Record<'a>),
+    /// Nothing to publish, and why.
+    Dropped(Dropped),
+}
+
+/// An [`Outcome`] whose record may still wait for schema ids.
+#[expect(clippy::large_enum_variant, reason = "as for `Outcome`")]
+pub(crate) enum Conversion<'a> {
+    Record(Record<'a>, Option<Box<Pending>>),
+    Dropped(Dropped),
+}
+
+/// What may become a record.
+#[derive(Debug, Clone, Copy)]
+pub enum Item<'a> {
+    /// A change of a table.
+    Change(Change<'a>),
+    /// A logical message.
+    Message(LogicalMessage<'a>),
+}
+
+impl Item<'_> {
+    /// Its position.
+    pub fn lsn(&self) -> Lsn {
+        match self {
+            Item::Change(change) => change.lsn,
+            Item::Message(message) => message.lsn,
+        }
+    }
+
+    /// Its transaction, if it is known.
+    pub fn commit(&self) -> Option<CommitInfo> {
+        match self {
+            Item::Change(change) => change.commit,
+            Item::Message(message) => message.commit,
+        }
+    }
+}
+
+/// Whom an event is about.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Subject {
+    /// Event id, where it can be read.
+    pub event_id: Option<String>,
+    /// Aggregate id, where it can be read: the key column as text.
+    pub aggregate: Option<Vec<u8>>,
+}
+
+/// Why a change is not published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dropped {
+    /// An UPDATE, which an outbox should not see; `Warn` or `Error` says how to log it.
+    Update(InvalidOp),
+    /// A DELETE.
+    Delete,
+    /// A TRUNCATE.
+    Truncate,
+    /// An operation that `skipped.operations` names.
+    Skipped,
+    /// A logical message whose prefix is not wanted.
+    Prefix,
+    /// A Filter of the chain took it.
+    Filtered,
+    /// No router of the chain took it: its predicate said no, or a message was not decoded.
+    NotRouted,
+}
+
+/// What a value of a row was published as instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Replaced {
+    /// NULL, because it has no Connect form (`event.converting.failure.handling.mode=warn`).
+    Value,
+    /// The time of `record.timestamp`, because Kafka has no timestamp for the moment.
+    Time,
+}
+
+/// A value that was published otherwise than it stands in the row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notice {
+    /// What it was, and so what stands for it.
+    pub what: Replaced,
+    /// `schema.table`.
+    pub table: String,
+    /// Column.
+    pub column: Arc<str>,
+    /// Event id, where it can be read.
+    pub event_id: Option<String>,
+    /// WAL position of the row.
+    pub lsn: Lsn,
+}
+
+/// What [`RecordBuilder::take_notices`] gives.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Notices {
+    /// The first ones since the last call.
+    pub kept: Vec<Notice>,
+    /// How many there were of [`Replaced::Value`].
+    pub values: u64,
+    /// How many there were of [`Replaced::Time`].
+    pub times: u64,
+}
+
+impl Notices {
+    fn add(&mut self, notice: Notice) {
+        match notice.what {
+            Replaced::Value => self.values += 1,
+            Replaced::Time => self.times += 1,
+        }
+        if self.kept.len() < NOTICES_MAX {
+            self.kept.push(notice);
+        }
+    }
+}
+
+impl RecordBuilder {
+    /// Completes records that are [`Pending`].
+    pub(crate) fn avro(&mut self) -> &mut AvroWriters {
+        &mut self.avro
+    }
+
+    /// For one run of `connector`; `run_id` is a value of the context headers.
+    pub(crate) fn for_run(connector: &SourceConnector, run_id: &str) -> Self {
+        let avro = AvroWriters::new(&connector.routing.converters);
+        Self {
+            connector: connector.clone(),
+            chain: ChainState::new(&connector.routing.transforms, &avro),
+            context_headers: context_headers(connector, run_id),
+            context_schema: Arc::new(Schema::new(Kind::String)),
+            blocks: Blocks::new(connector),
+            tables: Vec::new(),
+            by_oid: FastMap::default(),
+            notices: Notices::default(),
+            avro,
+            altered: Losses::json_expansion(),
+            transaction: connector
+                .routing
+                .transaction_topic
+                .clone()
+                .map(transaction::Metadata::new),
+            splits_key_updates: true,
+        }
+    }
+
+    /// Adapts the builder to `mark.sent.statement`, which may update a row's primary key. Publishing
+    /// that update would mark the row again, without end.
+    pub(crate) fn with_marking(self) -> Self {
+        Self {
+            splits_key_updates: self.connector.recovery.mark_statement.is_none(),
+            ..self
+        }
+    }
+
+    /// Takes a description of a table, before its rows. Wanted columns are looked up here, once.
+    ///
+    /// # Errors
+    /// `facts` do not describe the columns of `relation`.
+    pub fn bind(&mut self, relation: &Arc<Relation>, facts: &TableFacts) -> Result<(), Failure> {
+        if facts.columns.len() != relation.columns.len() {
+            return Err(Failure::internal(format!(
+                "bind table {}.{}: {} columns in the stream, catalog facts of {}",
+                relation.schema,
+                relation.table,
+                relation.columns.len(),
+                facts.columns.len()
+            )));
+        }
+        let bound = BoundTable::new(relation, facts, self);
+        match self.by_oid.get(&relation.oid) {
+            Some(&at) => {
+                if let Some(slot) = self.tables.get_mut(at) {
+                    *slot = bound;
+                }
+            }
+            None => {
+                self.by_oid.insert(relation.oid, self.tables.len());
+                self.tables.push(bound);
+            }
+        }
+        Ok(())
+    }
+
+    /// What becomes of an item. `now_ms` is the wall clock.
+    ///
+    /// # Errors
+    /// It cannot become a record.
+    pub(crate) fn convert<'a>(
+        &'a mut self,
+        item: &Item<'a>,
+        now_ms: i64,
+    ) -> Result<Conversion<'a>, Poison> {
+        self.avro.begin_event(item.commit());
+        match item {
+            Item::Change(change) => self.convert_change(change, now_ms),
+            Item::Message(message) => self.convert_message(message, None, now_ms),
+        }
+    }
+
+    /// Routes a change. `now_ms` is the wall clock.
+    ///
+    /// # Errors
+    /// The change cannot become a record.
+    fn convert_change<'a>(
+        &'a mut self,
+        change: &Change<'a>,
+        now_ms: i64,
+    ) -> Result<Conversion<'a>, Poison> {
+        let time_ms = self.record_time(change.commit, now_ms);
+        let RecordBuilder {
+            connector,
+            chain,
+            context_headers,
+            context_schema,
+            tables,
+            by_oid,
+            notices,
+            avro,
+            altered,
+            splits_key_updates,
+            ..
+        } = self;
+        let connector: &'a SourceConnector = connector;
+        let tables: &'a [BoundTable] = tables;
+        let Some(bound) = described(tables, by_oid, change.relation.oid) else {
+            return Err(undescribed(change));
+        };
+        let admitted = match bound.admit(connector, &change.operation, *splits_key_updates) {
+            Ok(Admitted::Row(admitted)) => admitted,
+            Ok(Admitted::Dropped(dropped)) => return Ok(Conversion::Dropped(dropped)),
+            Err((problem, tuple)) => return Err(bound.poison(problem, tuple, change.lsn)),
+        };
+        let tuple = admitted.row.new;
+        let poison = |problem| bound.poison(problem, Some(tuple), change.lsn);
+        if let (Some(plain), false) = (&bound.plain, admitted.key_changed)
+            && let Some(slices) = plain.slice(tuple, time_ms)
+        {
+            // A plain table was made for the chain's only router.
+            let [router] = chain.routers.as_mut_slice() else {
+                return Err(poison(RowProblem::new(
+                    "the router of a plain table is missing",
+                )));
+            };
+            return slices
+                .route(router)
+                .map(|record| Conversion::Record(record, None))
+                .map_err(poison);
+        }
+        let context = context_headers
+            .iter()
+            .map(|(name, value)| context_header(name, value, context_schema));
+        let (draft, replaced) = bound
+            .run(admitted, connector, chain, context, time_ms)
+            .map_err(poison)?;
+        for (what, column) in replaced {
+            notices.add(Notice {
+                what,
+                table: bound.table.name.clone(),
+                column,
+                event_id: bound.event_id(tuple),
+                lsn: change.lsn,
+            });
+        }
+        finish(draft, connector, avro, altered, now_ms, poison)
+    }
+
+    /// Routes a logical message. With `metadata`, it is a change event unless a router takes it. `now_ms`
+    /// is the wall clock.
+    ///
+    /// # Errors
+    /// The message cannot become a record.
+    fn convert_message<'a>(
+        &'a mut self,
+        message: &LogicalMessage<'a>,
+        mut metadata: Option<Metadata<'a>>,
+        now_ms: i64,
+    ) -> Result<Conversion<'a>, Poison> {
+        if !self
+            .connector
+            .routing
+            .message_prefixes
+            .takes(message.prefix)
+        {
+            return Ok(Conversion::Dropped(Dropped::Prefix));
+        }
+        let topic = message_topic(&self.connector);
+        let form = emitted::payload_form(&self.connector, &topic);
+        let registered = self.avro.has_registered_schema(Side::Value);
+        let time_ms = self.record_time(message.commit, now_ms);
+        let (connector, blocks): (&'a SourceConnector, &'a Blocks) =
+            (&self.connector, &self.blocks);
+        if let (Some(metadata), Some(counts)) = (&mut metadata, &self.transaction) {
+            metadata.order = Some(counts.order(transaction::MESSAGES, 0));
+        }
+        let envelope = metadata.as_ref().map(|metadata| Envelope {
+            op: Op::Message,
+            body: Body::Message(*message),
+            metadata,
+            blocks,
+            connector,
+        });
+        let raw = |payload_as_text| Raw {
+            topic: Cow::Owned(topic.clone()),
+            headers: Vec::new(),
+            content: RawContent::Message {
+                bytes: message.content,
+                payload_as_text,
+                registered,
+            },
+            time_ms,
+            envelope: envelope.as_ref(),
+        };
+        let (chain, avro, altered) = (&mut self.chain, &mut self.avro, &mut self.altered);
+        let mut routed =
+            transform::run(connector, chain, raw(form != emitted::PayloadForm::Struct));
+        if routed.is_err() && form == emitted::PayloadForm::TextIfPossible {
+            routed = transform::run(connector, chain, raw(false));
+        }
+        let poison = |problem: RowProblem| Poison {
+            reason: problem.reason,
+            event_id: None,
+            table: None,
+            column: problem.column,
+            lsn: message.lsn,
+        };
+        finish(
+            routed.map_err(poison)?,
+            connector,
+            avro,
+            altered,
+            now_ms,
+            poison,
+        )
+    }
+
+    /// Whom an event is about, read from its columns whether or not it can become a record.
+    pub fn subject(&self, event: &Item<'_>) -> Subject {
+        match event {
+            Item::Change(change) => {
+                let (Operation::Insert { new }
+                | Operation::Read { new }
+                | Operation::Update { new, .. }) = change.operation
+                else {
+                    return Subject::default();
+                };
+                let bound = described(&self.tables, &self.by_oid, change.relation.oid);
+                bound.map_or_else(Subject::default, |bound| Subject {
+                    event_id: bound.event_id(new),
+                    aggregate: bound.aggregate(new),
+                })
+            }
+            Item::Message(message) => {
+                transform::subject(&self.connector.routing.transforms, message.content)
+            }
+        }
+    }
+
+    /// What of a column's text may leave the database, as `column.*` says; `None` for a column that
+    /// may not.
+    pub fn shown<'a>(&'a self, oid: u32, index: usize, text: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        described(&self.tables, &self.by_oid, oid)?
+            .table
+            .shown(index, text)
+    }
+
+    /// The topic that raw changes of a table, or messages, would go to without a router.
+    pub fn raw_topic(&self, event: &Item<'_>) -> String {
+        let described = match event {
+            Item::Change(change) => described(&self.tables, &self.by_oid, change.relation.oid),
+            Item::Message(_) => None,
+        };
+        described.map_or_else(
+            || message_topic(&self.connector),
+            |bound| bound.table.topic.clone(),
+        )
+    }
+
+    /// Values that were published otherwise than they stand since the last call.
+    pub fn take_notices(&mut self) -> Notices {
+        std::mem::take(&mut self.notices)
+    }
+
+    /// What records lacked of their events since the last call: metric labels and counts.
+    pub(crate) fn take_losses(&mut self) -> [(&'static str, u64); 2] {
+        [self.avro.omitted.take(), self.altered.take()]
+    }
+
+    fn record_time(&self, commit: Option<CommitInfo>, now_ms: i64) -> i64 {
+        match (self.connector.routing.record_time, commit) {
+            (RecordTime::Commit, Some(commit)) => commit.time_us / 1000,
+            _ => now_ms,
+        }
+    }
+}
+
+/// The topic of logical messages before any transform.
+pub(crate) fn message_topic(connector: &SourceConnector) -> String {
+    format!("{}.message", connector.topic_prefix)
+}
+
+fn described<'a>(
+    tables: &'a [BoundTable],
+    by_oid: &FastMap<u32, usize>,
+    oid: u32,
+) -> Option<&'a BoundTable> {
+    match tables {
+        [only] if only.oid == oid => Some(only),
+        _ => by_oid.get(&oid).and_then(|&at| tables.get(at)),
+    }
+}
+
+fn undescribed(change: &Change<'_>) -> Poison {
+    let relation = change.relation;
+    Poison {
+        reason: "the stream sent a row of a table that it had not described".to_owned(),
+        event_id: None,
+        table: Some(format!("{}.{}", relation.schema, relation.table)),
+        column: None,
+        lsn: change.lsn,
+    }
+}
+
+/// The names and values of `extended.headers.enabled`.
+fn context_headers(connector: &SourceConnector, run_id: &str) -> Vec<(&'static str, String)> {
+    if !connector.routing.context_headers {
+        return Vec::new();
+    }
+    vec![
+        (
+            "__debezium.context.connectorLogicalName",
+            connector.topic_prefix.clone(),
+        ),
+        ("__debezium.context.taskId", "0".to_owned()),
+        ("__debezium.context.connectorName", "postgresql".to_owned()),
+        ("__debezium.context.runId", run_id.to_owned()),
+    ]
+}
+
+fn context_header<'a>(name: &'a str, value: &'a str, schema: &Arc<Schema>) -> DraftHeader<'a> {
+    let part = Part {
+        schema: Some(Arc::clone(schema)),
+        value: Value::String(Cow::Borrowed(value)),
+    };
+    (Cow::Borrowed(name), part)
+}
+
+fn finish<'a>(
+    routed: Routed<'a>,
+    connector: &SourceConnector,
+    avro: &mut AvroWriters,
+    altered: &mut Losses,
+    now_ms: i64,
+    poison: impl Fn(RowProblem) -> Poison,
+) -> Result<Conversion<'a>, Poison> {
+    let mut draft = match routed {
+        Ok(draft) => draft,
+        Err(dropped) => return Ok(Conversion::Dropped(dropped)),
+    };
+    draft.expand_key_and_headers(avro).map_err(&poison)?;
+    let is_altered = draft.altered;
+    let (record, mut pending) = draft
+        .finish(&connector.routing.converters, avro, now_ms)
+        .map_err(&poison)?;
+    altered.add(&record.topic, is_altered.into());
+    if let Some(pending) = &mut pending {
+        // The row is gone by the time the registry responds.
+        pending.event = Some(poison(RowProblem::new("")));
+    }
+    Ok(Conversion::Record(record, pending))
+}

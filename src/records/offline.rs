@@ -1,0 +1,70 @@
+//! Routing for callers without a schema registry client. A record that needs one is an error here.
+
+use super::convert::avro::AvroWriters;
+use super::{Conversion, Item, Outcome, Poison, RecordBuilder, heartbeat};
+use crate::common::error::Failure;
+use crate::common::record::Record;
+use crate::source::row::{Change, LogicalMessage};
+
+const NO_REGISTRY: &str = "Avro records cannot be written without a schema registry";
+
+impl RecordBuilder {
+    /// What becomes of an item. `now_ms` is the wall clock.
+    ///
+    /// # Errors
+    /// It cannot become a record, or needs a schema id.
+    pub fn record_of<'a>(
+        &'a mut self,
+        item: &Item<'a>,
+        now_ms: i64,
+    ) -> Result<Outcome<'a>, Poison> {
+        match self.convert(item, now_ms)? {
+            Conversion::Record(record, None) => Ok(Outcome::Record(record)),
+            Conversion::Dropped(dropped) => Ok(Outcome::Dropped(dropped)),
+            Conversion::Record(record, Some(pending)) => Err(Poison {
+                reason: NO_REGISTRY.to_owned(),
+                event_id: record.event_id(),
+                table: pending.event.and_then(|event| event.table),
+                column: None,
+                lsn: item.lsn(),
+            }),
+        }
+    }
+
+    /// Routes a change.
+    ///
+    /// # Errors
+    /// As [`RecordBuilder::record_of`].
+    pub fn route<'a>(
+        &'a mut self,
+        change: &Change<'a>,
+        now_ms: i64,
+    ) -> Result<Outcome<'a>, Poison> {
+        self.record_of(&Item::Change(*change), now_ms)
+    }
+
+    /// Routes a logical message.
+    ///
+    /// # Errors
+    /// As [`RecordBuilder::record_of`].
+    pub fn message<'a>(
+        &'a mut self,
+        message: &LogicalMessage<'a>,
+        now_ms: i64,
+    ) -> Result<Outcome<'a>, Poison> {
+        self.record_of(&Item::Message(*message), now_ms)
+    }
+
+    /// The record of `heartbeat.interval.ms`.
+    ///
+    /// # Errors
+    /// `Config` when a converter cannot write it, or needs a schema id.
+    pub fn heartbeat(&self, now_ms: i64) -> Result<Record<'static>, Failure> {
+        let mut avro = AvroWriters::new(&self.connector.routing.converters);
+        let draft = heartbeat::draft(&self.connector, now_ms);
+        match heartbeat::convert(&self.connector, draft, &mut avro, now_ms)? {
+            (record, None) => Ok(record),
+            (_, Some(_)) => Err(Failure::config(NO_REGISTRY)),
+        }
+    }
+}
