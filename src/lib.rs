@@ -35,11 +35,11 @@ mod records;
 mod registry;
 pub mod source;
 
-// Layer 4, connectors: the three types, and a source's recovery and marking.
+// Layer 4, connectors: the three types, and a source's marking, recovery and verification.
+mod comparison;
 mod mark;
 pub mod publish;
 pub mod reconcile;
-mod recovery;
 mod sink;
 
 // Layer 5, operations: what an operator asks for, through the CLI or the REST API.

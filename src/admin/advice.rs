@@ -2,9 +2,9 @@
 
 use super::locate::Located;
 use super::shell;
+use crate::comparison::{LocatedEvent, State};
 use crate::config::internal::{Config, Connector};
 use crate::config::printable;
-use crate::recovery::{LocatedEvent, State};
 use crate::sink::{REPLAY_CAVEAT, SinkState, replay_may_reorder};
 
 /// What follows the state of the source and of each sink: nothing, or "; " and the next step.

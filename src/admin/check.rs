@@ -9,6 +9,7 @@ use super::check_topics::{check_topics, topics_of_rows};
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
+use crate::comparison::outbox_tables;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::config::{OffsetStorage, Worker};
 use crate::deadletter::Log;
@@ -18,7 +19,6 @@ use crate::kafka::sample::Samples;
 use crate::kafka::{Inspector, KeyPartitioner};
 use crate::postgres::Transactional;
 use crate::publish::check::{check_dead_letters, check_startup, probe};
-use crate::recovery::outbox_tables;
 use crate::sink;
 
 /// One line of the report.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::common::check_result::{Checks, Outcome, Subject, name_topics};
 use crate::common::error::Failure;
 use crate::common::text::counted;
+use crate::comparison::may_publish_to;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{ChangeTransform, OffsetStorage, Place, Worker};
 use crate::kafka::sample::{Evidence, KeySample, Samples, sample_keys};
@@ -12,7 +13,6 @@ use crate::kafka::{Inspector, KeyPartitioner, Leaders, RequestError, spawn_detac
 use crate::postgres::Session;
 use crate::publish::check::broker::{settings, topic_creation_warning};
 use crate::records::{routed_topic, router_of};
-use crate::recovery::may_publish_to;
 use crate::source::ComparedTable;
 
 const MAX_SAMPLED_TOPICS: usize = 20;

@@ -2,7 +2,7 @@
 
 use super::verify::Verified;
 use crate::common::text::counted;
-use crate::recovery::State;
+use crate::comparison::State;
 
 /// The numbers of a verification that decide its verdict.
 #[derive(Debug, Default)]

@@ -3,11 +3,11 @@
 use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;
+use crate::comparison::recovery::Facts;
+use crate::comparison::{Comparison, LocateRequest, LocatedEvent, State, Target};
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::dry_run::backlog::Backlog;
-use crate::recovery::Facts;
-use crate::recovery::{Comparison, LocateRequest, LocatedEvent, State, Target};
 use crate::sink::{self, SinkState};
 
 pub(crate) struct Located {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use crate::common::error::Failure;
+use crate::comparison::recovery::horizon::LateTables;
+use crate::comparison::recovery::{Facts, RecoverOptions, Recovery};
 use crate::config::internal::{Config, SourceConnector};
 use crate::kafka::ReadEnd;
 use crate::offset::Policy;
 use crate::postgres::Session;
 use crate::publish::ownership::resolve_stored_renames;
 use crate::publish::{self, Recovered};
-use crate::recovery::horizon::LateTables;
-use crate::recovery::{Facts, RecoverOptions, Recovery};
 
 /// Closes the gap of a stopped source, and stores the offset from which it continues.
 pub(crate) async fn recover(
@@ -47,7 +47,7 @@ pub(super) async fn connect(
     purpose: &str,
 ) -> Result<(Session, Arc<SourceConnector>), Failure> {
     connector.require_outbox(purpose)?;
-    crate::recovery::id_header(connector)?;
+    crate::comparison::id_header(connector)?;
     let session = Session::open(&connector.database, purpose).await?;
     let pinned = connector.at(session.host());
     let following =

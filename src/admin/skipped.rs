@@ -4,13 +4,13 @@ use tracing::warn;
 
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::comparison::recovery::Facts;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
     Decision, Gap, MUST_REBUILD, Mode, OffsetStore, Policy, SlotFate, SnapshotState,
 };
 use crate::postgres::ServerIdentity;
-use crate::recovery::Facts;
 use crate::source::SlotState;
 
 /// The facts from before a change. The change does not depend on them, since it is also the remedy for

@@ -11,17 +11,17 @@ use super::recover::connect;
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 use crate::common::record::{Header, Record, wall_clock_ms};
+use crate::comparison::recovery::Facts;
+use crate::comparison::recovery::horizon::Reading;
+use crate::comparison::{
+    Comparison, Report, VerifyRequest, blocked_aggregates, log_progress, wait_for_connector,
+};
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::{SnapshotMode, Worker};
 use crate::offset::{Gap, Policy, Scope, SlotFate, SnapshotState};
 use crate::postgres::Session;
 use crate::publish::produce::{self, flush, send};
 use crate::records::{Item, Outcome, RecordBuilder};
-use crate::recovery::Facts;
-use crate::recovery::horizon::Reading;
-use crate::recovery::{
-    Comparison, Report, VerifyRequest, blocked_aggregates, log_progress, wait_for_connector,
-};
 use crate::registry::Resolver;
 use crate::source::row::Event;
 use crate::source::{Catalog, OutboxReader, ReplicationSlot, SetupLock, TableSummary};

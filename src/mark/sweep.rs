@@ -9,10 +9,10 @@ use super::queue::BATCH_ROWS;
 use super::session::{LEFT_UNSENT, MarkSession};
 use super::{Ids, MAX_BYTES};
 use crate::common::error::Failure;
+use crate::comparison::Comparison;
 use crate::config::internal::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
-use crate::recovery::Comparison;
 use crate::source::{Condition, Server};
 
 /// Without an unsent condition: the transactions whose rows may be unmarked. Marking gives a row a

@@ -1,9 +1,9 @@
 //! What marking requires of the outbox tables.
 
 use crate::common::error::Failure;
+use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, identifier};
-use crate::recovery::outbox_tables;
 use crate::source::ComparedTable;
 use crate::source::catalog::{self, oid_array};
 

@@ -12,14 +12,14 @@ use super::retry::RetryPlan;
 use super::slot_monitor::{MonitorHandle, SlotMonitor};
 use crate::common::control::Control;
 use crate::common::lsn::Lsn;
+use crate::comparison::recovery::RecoverOptions;
+use crate::comparison::recovery::horizon::LateTables;
 use crate::config::Worker;
 use crate::config::internal::{Definition, SourceConnector};
 use crate::observability::Telemetry;
 use crate::offset::Ownership;
 use crate::outbound::credentials::{CredentialSource, Credentials};
 use crate::producer::BatchSize;
-use crate::recovery::RecoverOptions;
-use crate::recovery::horizon::LateTables;
 use crate::source::SessionFactory;
 use crate::source::Streaming;
 

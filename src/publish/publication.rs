@@ -14,13 +14,13 @@ use super::heartbeat::LastWarning;
 use super::observers::LossCauses;
 use super::ownership::{report_deselected, track_renames};
 use crate::common::error::Failure;
+use crate::comparison::recovery::horizon::postpone_recovery;
 use crate::config::internal::SourceConnector;
 use crate::observability::{Telemetry, Trouble};
 use crate::offset::{HorizonTracker, Ownership};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
 use crate::records::route_table;
-use crate::recovery::horizon::postpone_recovery;
 use crate::source::{
     Catalog, Coverage, LateTable, PublicationReport, prepare_publication, read_coverage,
     set_identities,

@@ -12,10 +12,11 @@ use super::startup::Prepared;
 use super::{publication, snapshot};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::comparison::recovery::horizon::LateTables;
+use crate::comparison::recovery::{History, Recovery};
+use crate::comparison::{Comparison, Reason, Report, State};
 use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::Session;
-use crate::recovery::horizon::LateTables;
-use crate::recovery::{Comparison, History, Reason, Recovery, Report, State};
 use crate::source::{CreatedSlot, Replication, ReplicationSlot, TableSummary};
 
 /// A finished recovery, or one that a dry run would make.

@@ -14,6 +14,8 @@ use super::pipeline::Pipeline;
 use crate::common::control::SlotPermit;
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::comparison::recovery::horizon::Sampler;
+use crate::comparison::recovery::{Facts, Recovery, server_facts, slot_facts};
 use crate::config::OffsetStorage;
 use crate::config::internal::SourceConnector;
 use crate::observability::Awaited;
@@ -22,9 +24,6 @@ use crate::offset::{
     StoredOffset, decide_in_mode,
 };
 use crate::postgres::{ServerIdentity, Session};
-use crate::recovery::Recovery;
-use crate::recovery::horizon::Sampler;
-use crate::recovery::{Facts, server_facts, slot_facts};
 use crate::source::{
     Catalog, Foreign, Preflight, Replication, ReplicationSlot, Server, SetupLock, SlotState,
 };
@@ -77,7 +76,7 @@ pub(super) async fn prepare(
 ) -> Result<Option<(Prepared, Start)>, Failure> {
     context.refresh_credentials();
     if context.connector.recovery.reads_topics() || context.recover_once.is_some() {
-        crate::recovery::id_header(&context.configured)?;
+        crate::comparison::id_header(&context.configured)?;
     }
     if !learned.has_streamed {
         crate::registry::verify_access(&context.configured.routing.converters).await?;

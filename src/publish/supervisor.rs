@@ -18,12 +18,12 @@ use super::retry::{Next, Reason, Remedy, Situation, decide};
 use super::slot_monitor::{DropOutcome, SlotMonitor};
 use crate::common::control::{Control, SlotPermits};
 use crate::common::error::{Class, Failure, Restart};
+use crate::comparison::recovery::RecoverOptions;
 use crate::config::internal::{Definition, SourceConnector};
 use crate::config::{OffsetStorage, Worker};
 use crate::kafka::missing_key_advice;
 use crate::observability::{About, Direction, Observability, State, Telemetry};
 use crate::outbound::backoff::Backoff;
-use crate::recovery::RecoverOptions;
 
 /// The backoff is reset after an attempt that stored a newer offset or, for idle servers, ran this
 /// long.

@@ -9,12 +9,12 @@ use tracing::warn;
 
 use crate::common::error::Failure;
 use crate::common::record::Record;
+use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
 use crate::deadletter::{Body, Letter, LetterId, RowOperation};
 use crate::mark::find_table_without_unique_ids;
 use crate::postgres::row::Cell;
 use crate::postgres::{Session, array};
-use crate::recovery::outbox_tables;
 use crate::source::ComparedTable;
 
 pub(super) struct Repeats {

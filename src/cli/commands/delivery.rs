@@ -9,11 +9,11 @@ use crate::admin::shell;
 use crate::admin::verify::Verified;
 use crate::common::error::{Class, Failure};
 use crate::common::text::counted;
+use crate::comparison::recovery::RecoverOptions;
+use crate::comparison::{Report, State};
 use crate::config::internal::Config;
 use crate::config::printable;
 use crate::offset::SlotFate;
-use crate::recovery::RecoverOptions;
-use crate::recovery::{Report, State};
 use crate::source::{TableSummary, rfc3339};
 
 /// The most ids in a text result.

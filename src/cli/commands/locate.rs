@@ -9,9 +9,9 @@ use crate::admin::advice::advice;
 use crate::admin::locate::Located;
 use crate::admin::verify::SlotUse;
 use crate::common::error::Failure;
+use crate::comparison::Target;
 use crate::config::internal::Config;
 use crate::config::printable;
-use crate::recovery::Target;
 
 /// Finds the events of `target` in a source and its sinks, and returns what to print.
 ///

@@ -20,12 +20,12 @@ use self::pairs::{Message, Row, Topic};
 use super::{Router, Verdict};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::comparison::outbox_tables;
 use crate::config::internal::SourceConnector;
 use crate::kafka::KeyPartitioner;
 use crate::kafka::sample::{KeySample, Samples, sample_records, topic_names};
 use crate::postgres::row::Cell;
 use crate::records::Item;
-use crate::recovery::outbox_tables;
 use crate::source::row::{Change, Event, Operation};
 use crate::source::{ComparedTable, OutboxReader, ReplicationSlot, RowEvent};
 

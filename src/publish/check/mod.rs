@@ -8,6 +8,9 @@ use super::producer_options;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
+use crate::comparison::recovery::horizon::LateTables;
+use crate::comparison::recovery::{Facts, Recovery};
+use crate::comparison::{Comparison, State};
 use crate::config::internal::SourceConnector;
 use crate::config::{DeadLetters, SnapshotMode, Worker};
 use crate::deadletter::Log;
@@ -16,8 +19,6 @@ use crate::offset::{Decision, OffsetStore, Policy};
 use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits};
 use crate::records::route_table;
-use crate::recovery::horizon::LateTables;
-use crate::recovery::{Comparison, Facts, Recovery, State};
 use crate::source::{
     Deselected, Inventory, Preflight, Replication, ReplicationSlot, SYNCHRONOUS_STANDBY, Server,
     SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot, follow_outboxes,

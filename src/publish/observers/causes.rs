@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use crate::common::error::{Class, Failure};
+use crate::comparison::{Finished, TableDoubts};
 use crate::observability::{LossCause, Telemetry};
 use crate::offset::{HorizonTracker, OpenCause};
-use crate::recovery::{Finished, TableDoubts};
 
 /// The offset is written many times a second.
 const STORED_CHARS: usize = 300;

@@ -3,10 +3,10 @@
 use super::unmarked::UndeliveredRows;
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::comparison::recovery::horizon::{LateTables, Witnesses};
 use crate::postgres::Session;
 use crate::publish::context::Context;
 use crate::records::Item;
-use crate::recovery::horizon::{LateTables, Witnesses};
 use crate::source::row::Relation;
 
 /// Observes the pipeline of one attempt.

@@ -10,10 +10,10 @@ use tokio_util::sync::DropGuard;
 use super::verifier;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::comparison::recovery::horizon::{Sampler, SamplerTask};
 use crate::kafka::WrittenEnds;
 use crate::postgres::Session;
 use crate::publish::context::Context;
-use crate::recovery::horizon::{Sampler, SamplerTask};
 
 /// How long a clean stop reads on to reach a last sample of the horizon. By default, Postgres flushes
 /// an asynchronous commit within 600 ms.

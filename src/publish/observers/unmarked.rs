@@ -4,9 +4,9 @@
 use std::collections::{HashSet, VecDeque};
 
 use crate::common::lsn::Lsn;
+use crate::comparison::recovery::horizon::Witnesses;
 use crate::mark::{Ids, MAX_BYTES, MarkQueue};
 use crate::records::Item;
-use crate::recovery::horizon::Witnesses;
 
 /// The rows up to one resume point.
 #[derive(Default)]

@@ -14,11 +14,11 @@ use tracing::{Instrument as _, debug, error, warn};
 use super::LossCauses;
 use crate::common::background;
 use crate::common::error::Failure;
+use crate::comparison::{Finished, Request, Verification, explain_unverified};
 use crate::config::internal::SourceConnector;
 use crate::observability::{Proof, Telemetry, Unproven};
 use crate::offset::{HorizonTracker, Unverified, Verified};
 use crate::publish::context::Context;
-use crate::recovery::{Finished, Request, Verification, explain_unverified};
 use crate::source::SessionFactory;
 
 /// The longest delay of the first run, so that restarts do not postpone it forever.

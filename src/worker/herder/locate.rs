@@ -14,9 +14,9 @@ use super::{Herder, PATIENCE, Refusal};
 use crate::admin::locate::{Located, locate};
 use crate::admin::verify::SlotUse;
 use crate::common::error::Failure;
+use crate::comparison::{Target, may_publish_to};
 use crate::config::Topics;
 use crate::config::internal::{Config, Connector, Definition, SinkConnector, SourceConnector};
-use crate::recovery::{Target, may_publish_to};
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 

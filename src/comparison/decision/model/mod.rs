@@ -2,14 +2,14 @@
 //! are deleted oldest first, and that a time column holds the start of the row's transaction. For the
 //! assumption about versions, see [`versions_mislead`].
 
-mod continuous;
+mod background;
 mod observe;
 mod setup;
 mod world;
 
 use std::collections::BTreeMap;
 
-use crate::recovery::verdict::{Reason, State};
+use crate::comparison::verdict::{Reason, State};
 use observe::Verdicts;
 use setup::{Cleanup, Version};
 use world::{Event, HOUR, RETENTION, World};
@@ -28,7 +28,7 @@ fn run(seed: u64) -> (Outcome, World) {
         world.step(true);
     }
     let outcome = match seed % 4 {
-        _ if seed >= HISTORIES => continuous::check(&mut world),
+        _ if seed >= HISTORIES => background::check(&mut world),
         0 => check_verification(&mut world),
         _ => check_recovery(&mut world),
     };

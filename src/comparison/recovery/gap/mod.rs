@@ -7,11 +7,11 @@ mod restore;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::decision::Rules;
-use super::fingerprints::is_uuid;
-use super::{Comparison, Reason, Report};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::comparison::decision::Rules;
+use crate::comparison::fingerprints::is_uuid;
+use crate::comparison::{Comparison, Reason, Report};
 use crate::offset::Checkpoint;
 use crate::offset::{Horizon, Scope, Witness};
 use crate::source::{ComparedTable, Condition, FoundRow, Selection};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use super::run::Run;
 use crate::common::error::Failure;
+use crate::comparison::recovery::horizon::Reading;
 use crate::offset::Updates;
-use crate::recovery::horizon::Reading;
 
 impl Run<'_> {
     /// Call this after the statistics of the parts have been read.

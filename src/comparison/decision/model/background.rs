@@ -2,9 +2,9 @@
 
 use super::Outcome;
 use super::world::World;
+use crate::comparison::decision::{Moment, Window};
+use crate::comparison::verdict::State;
 use crate::offset::Horizon;
-use crate::recovery::decision::{Moment, Window};
-use crate::recovery::verdict::State;
 
 /// What the runs remember, and what they have done to each event.
 #[derive(Default)]

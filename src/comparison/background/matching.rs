@@ -10,11 +10,11 @@ use super::logs::Follower;
 use super::recent::CAPACITY;
 use super::run::{Part, Run};
 use crate::common::error::Failure;
+use crate::comparison::decision::{Rules, TableRules};
+use crate::comparison::fingerprints::Fingerprint;
+use crate::comparison::report::{LISTED_IDS, Report};
+use crate::comparison::rows::{Routed, Row};
 use crate::offset::{Checkpoint, Scope, Verified, XidRanges};
-use crate::recovery::decision::{Rules, TableRules};
-use crate::recovery::fingerprints::Fingerprint;
-use crate::recovery::report::{LISTED_IDS, Report};
-use crate::recovery::rows::{Routed, Row};
 use crate::source::Condition;
 
 /// The events that earlier runs have found missing.

@@ -7,10 +7,10 @@ use rdkafka::message::{BorrowedMessage, Headers as _, OwnedMessage};
 use tokio::runtime::Handle;
 use uuid::Uuid;
 
-use super::fingerprints::Fingerprint;
 use crate::avro::Side;
 use crate::common::error::Failure;
 use crate::common::event_id::decode_event_id;
+use crate::comparison::fingerprints::Fingerprint;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::registry::Reader;
 

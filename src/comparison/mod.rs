@@ -1,5 +1,8 @@
-//! Compares outbox rows with the connector's topics, for recovery, `verify` and `locate`. It writes
-//! nothing.
+//! Compares outbox rows with the connector's topics. It writes nothing. Change events are not compared, because a
+//! table keeps no history.
+//!
+//! Four modules use the comparison: `recovery` closes a gap in the slot, `verify` checks a period on request,
+//! `background` checks each new row while the connector runs, and `locate` finds single events. They share the rest.
 //!
 //! Rows are routed with the connector's configuration and reduced to fingerprints, which one scan of
 //! the topics ticks off. Only if some remain are the rows read again, to explain each absence.
@@ -7,21 +10,17 @@
 //! Before a verification reports a loss, it repeats the scan from the start of the topics, in case
 //! the time column is wrong.
 
-mod continuous;
+mod background;
 mod decision;
 mod edited;
 mod evidence;
-mod facts;
 mod fingerprints;
-mod gap;
-pub(crate) mod horizon;
 mod letters;
 mod locate;
-mod plan;
 mod progress;
+pub(crate) mod recovery;
 mod report;
 mod rows;
-mod search;
 mod topics;
 mod unsent;
 mod verdict;
@@ -36,21 +35,17 @@ use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::records::router_of;
 use crate::source::{ComparedTable, Condition, OutboxReader, RowId, Selection};
-pub(crate) use continuous::{Finished, Request, TableDoubts, Verification, explain_unverified};
+pub(crate) use background::{Finished, Request, TableDoubts, Verification, explain_unverified};
 use decision::{Evidence, LastEvents, Rules, TableRules};
-pub(crate) use facts::{Facts, server_facts, slot_facts};
 use fingerprints::{Fingerprint, Fingerprints};
-pub(crate) use gap::{GapRequest, History};
 pub(crate) use letters::blocked_aggregates;
-pub(crate) use locate::{LocateRequest, LocatedEvent};
-pub(crate) use plan::{RecoverOptions, Recovery};
+pub use locate::Target;
+pub(crate) use locate::{LocateRequest, LocatedEvent, may_publish_to};
 pub(crate) use progress::log_progress;
 pub(crate) use report::Report;
 use report::Tally;
 pub(crate) use rows::id_header;
 use rows::{Routed, Row, RowRouter};
-pub use search::Target;
-pub(crate) use search::may_publish_to;
 use topics::Topics;
 use verdict::Verdict;
 pub(crate) use verdict::{Reason, State};

@@ -9,8 +9,8 @@ use std::cmp::Ordering::{self, Equal};
 use std::collections::{HashMap, HashSet};
 
 use super::{Evidence, Rules, TableRules};
-use crate::recovery::rows::{Order, Row, compare};
-use crate::recovery::verdict::{Reason, Verdict};
+use crate::comparison::rows::{Order, Row, compare};
+use crate::comparison::verdict::{Reason, Verdict};
 use crate::source::{RowId, UNKNOWN_COMMAND};
 
 /// How a row relates to another by each kind of evidence; `Equal` if that kind cannot tell.

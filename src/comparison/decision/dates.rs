@@ -5,8 +5,8 @@
 //! renews `xmin`, which then dates nothing.
 
 use super::{Gap, Window};
+use crate::comparison::rows::{Order, Row};
 use crate::offset::{Checkpoint, Sample, Scope};
-use crate::recovery::rows::{Order, Row};
 use crate::source::TableActivity;
 
 /// How far from UTC a `timestamp` column can be.

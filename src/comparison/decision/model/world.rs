@@ -3,9 +3,9 @@
 use fastrand::Rng;
 
 use super::setup::{Cleanup, Setup, Version};
+use crate::comparison::decision::Moment;
+use crate::comparison::rows::Order;
 use crate::offset::{Sample, Scope};
-use crate::recovery::decision::Moment;
-use crate::recovery::rows::Order;
 
 pub(super) const HOUR: i64 = 3_600_000;
 pub(super) const RETENTION: i64 = 24 * HOUR;

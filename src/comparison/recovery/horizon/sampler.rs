@@ -16,12 +16,13 @@ use super::reading::{OpenTransactions, Reading};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_ms;
+use crate::comparison::recovery::Facts;
+use crate::comparison::{check_tables, routed_tables};
 use crate::config::internal::SourceConnector;
 use crate::kafka::WrittenEnds;
 use crate::offset::{Horizon, HorizonTracker, LateJoin, Sample, Scope};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
-use crate::recovery::{Facts, check_tables, routed_tables};
 use crate::source::{Catalog, ComparedTable, LateTable, Server};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use super::Request;
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::comparison::decision::{Moment, Window};
+use crate::comparison::recovery::horizon::Reading;
+use crate::comparison::{Comparison, wait_for_connector};
 use crate::config::Autocreate;
 use crate::offset::{Horizon, Updates, Verified, Witness};
 use crate::postgres::Session;
-use crate::recovery::decision::{Moment, Window};
-use crate::recovery::horizon::Reading;
-use crate::recovery::{Comparison, wait_for_connector};
 use crate::source::{ComparedTable, Condition, Selection, Server, TableActivity, counted_deletes};
 
 /// An idle connector stores its offset once a second. If it takes longer, the WAL may not be flushed.

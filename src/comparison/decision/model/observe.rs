@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use super::world::{RETENTION, World, hash};
 use crate::common::lsn::Lsn;
-use crate::kafka::TopicEnds;
-use crate::offset::{Checkpoint, Sample, Scope, Witness};
-use crate::recovery::decision::{
+use crate::comparison::decision::{
     Evidence, Gap, LastEvents, LastRecord, Moment, Partition, Rules, TableRules, Topic, Window,
 };
-use crate::recovery::fingerprints::Fingerprint;
-use crate::recovery::rows::{Routed, RoutedRecord, Row};
-use crate::recovery::verdict::Verdict;
+use crate::comparison::fingerprints::Fingerprint;
+use crate::comparison::rows::{Routed, RoutedRecord, Row};
+use crate::comparison::verdict::Verdict;
+use crate::kafka::TopicEnds;
+use crate::offset::{Checkpoint, Sample, Scope, Witness};
 use crate::source::{Condition, FoundRow, TableActivity, has_cutoff};
 
 /// The verdicts on the absent rows, with the indexes of their events, in the order of publishing.

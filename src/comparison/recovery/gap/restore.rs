@@ -6,8 +6,8 @@
 
 use super::is_same_row;
 use crate::common::error::Failure;
+use crate::comparison::Comparison;
 use crate::offset::Horizon;
-use crate::recovery::Comparison;
 use crate::source::{ComparedTable, Condition};
 
 impl Comparison {

@@ -4,8 +4,8 @@ use rdkafka::Message as _;
 
 use super::GapRequest;
 use crate::common::error::Failure;
-use crate::recovery::Comparison;
-use crate::recovery::decision::{TableRules, UNEXPLAINED_DELETES};
+use crate::comparison::Comparison;
+use crate::comparison::decision::{TableRules, UNEXPLAINED_DELETES};
 use crate::source::{ComparedTable, Condition};
 
 impl Comparison {

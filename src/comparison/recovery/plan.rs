@@ -2,15 +2,15 @@
 
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::ResumePoint;
+use crate::comparison::Comparison;
+use crate::comparison::recovery::horizon::{LateTables, postpone_recovery};
+use crate::comparison::recovery::{Facts, GapRequest, History};
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::offset::{
     Decision, Gap, Horizon, HorizonTracker, Partial, Policy, RecoveryMark, SlotFate, SnapshotState,
 };
 use crate::postgres::Session;
-use crate::recovery::Facts;
-use crate::recovery::horizon::{LateTables, postpone_recovery};
-use crate::recovery::{Comparison, GapRequest, History};
 use crate::source::Server;
 
 /// The options of `walpost recover`.

@@ -5,8 +5,8 @@
 //! so that a long transaction hides no loss, but compares those again once they are settled.
 
 use super::TableRules;
+use crate::comparison::rows::Row;
 use crate::offset::Horizon;
-use crate::recovery::rows::Row;
 use crate::source::Condition;
 
 /// The server's state just before a snapshot.

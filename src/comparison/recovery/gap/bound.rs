@@ -3,9 +3,9 @@
 use super::{GapRequest, History, is_same_row};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
+use crate::comparison::Comparison;
+use crate::comparison::decision::{Gap, TableRules};
 use crate::offset::{LateJoin, Scope};
-use crate::recovery::Comparison;
-use crate::recovery::decision::{Gap, TableRules};
 use crate::source::{ComparedTable, Condition};
 
 impl Comparison {

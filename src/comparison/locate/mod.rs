@@ -1,5 +1,7 @@
 //! Finds the events with an id or a key: their rows, their records and their dead-letter records.
 
+mod search;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use rdkafka::Message as _;
@@ -10,13 +12,15 @@ use super::decision::{Rules, TableRules};
 use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
 use super::letters::LetteredEvent;
 use super::rows::Row;
-use super::search::{FoundRecord, RecordSearch, Target, may_publish_to};
 use super::{Comparison, SCAN_MARGIN_MS, State, letters};
 use crate::common::error::{Class, Failure};
 use crate::common::event_id::decode_event_id;
 use crate::config::Topics as Subscription;
 use crate::offset::Horizon;
 use crate::source::Condition;
+pub use search::Target;
+pub(crate) use search::may_publish_to;
+use search::{FoundRecord, RecordSearch};
 
 pub(crate) struct LocateRequest<'a> {
     pub(crate) target: &'a Target,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::continuous::known_missing;
+use super::background::known_missing;
 use super::decision::{MAX_ZONE_OFFSET_MS, Rules, TableRules};
 use super::{Comparison, Reason, Report, State};
 use crate::common::error::Failure;

@@ -10,10 +10,10 @@ use tokio_util::sync::CancellationToken;
 use super::recent::RecentRecords;
 use crate::common::error::Failure;
 use crate::common::record::FastMap;
+use crate::comparison::fingerprints::Fingerprint;
+use crate::comparison::topics::{Topics, event_id};
 use crate::kafka::{Offsets, ScanStart, ScannedPartition, TopicReader, short_topic_id};
 use crate::offset::{ReadLog, ReadPartition};
-use crate::recovery::fingerprints::Fingerprint;
-use crate::recovery::topics::{Topics, event_id};
 
 /// How far before the end of a new log to look for an anchor. Transaction markers take offsets too.
 const ANCHOR_SEARCH: i64 = 8;

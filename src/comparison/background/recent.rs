@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::record::FastMap;
-use crate::recovery::fingerprints::Fingerprint;
+use crate::comparison::fingerprints::Fingerprint;
 
 /// The most records in a generation: 9 MB. The rows of further ones are looked up by their time.
 pub(super) const CAPACITY: usize = 450_000;

@@ -12,9 +12,9 @@ use std::cmp::Ordering;
 
 use super::order::{Precedence, agreed};
 use super::{Absence, TableRules};
+use crate::comparison::rows::{Order, RoutedRecord, compare};
+use crate::comparison::verdict::Reason;
 use crate::offset::Checkpoint;
-use crate::recovery::rows::{Order, RoutedRecord, compare};
-use crate::recovery::verdict::Reason;
 
 /// The default is a topic that does not exist.
 #[derive(Debug, Clone, Default)]
