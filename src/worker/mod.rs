@@ -1,13 +1,15 @@
 //! `walpost run`: the connectors of one process and its listeners, from startup to shutdown.
 //!
 //! `fleet` runs a thread for each connector. `herder` manages the connectors, from files or from the
-//! topics that `cluster` follows. `http` and `systemd` are the interfaces to the outside.
+//! topics that `cluster` follows. `verdict` sums up their state for an operator. `http` and `systemd` are
+//! the interfaces to the outside.
 
 pub(crate) mod cluster;
 pub(crate) mod fleet;
 pub(crate) mod herder;
 pub(crate) mod http;
 mod systemd;
+pub(crate) mod verdict;
 
 use tokio_util::sync::CancellationToken;
 

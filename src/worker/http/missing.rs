@@ -8,10 +8,10 @@ use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 
 use super::connect::{Answer, Body, Of};
+use super::gather::see;
 use super::letters::{in_progress, requester};
 use super::peers::Peers;
 use super::users::LoggedIn;
-use super::verdict::see;
 use crate::worker::herder::{Herder, Refusal};
 
 pub(super) fn routes() -> Router<Herder> {

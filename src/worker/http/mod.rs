@@ -6,6 +6,7 @@
 mod access;
 pub mod bodies;
 mod connect;
+mod gather;
 mod letters;
 mod listeners;
 mod missing;
@@ -15,7 +16,6 @@ mod probe;
 mod snapshots;
 mod tls;
 mod users;
-mod verdict;
 mod worker;
 
 use std::time::Duration;
@@ -32,8 +32,8 @@ pub use probe::probe;
 use crate::config::{Login, Writers};
 use crate::observability::{Format, Health, Observability, Status};
 use crate::worker::herder::{Away, Herder};
+use crate::worker::verdict::{self, Verdict};
 use peers::Peers;
-use verdict::Verdict;
 
 fn router(herder: Herder, writers: Writers, login: Option<Login>) -> Router {
     let observability = herder.observability().clone();
@@ -112,7 +112,7 @@ async fn status(
             .iter()
             .any(|it| it.split('&').any(|it| it == parameter))
     };
-    let verdict = match verdict::statuses(&herder) {
+    let verdict = match gather::statuses(&herder) {
         // Another worker asks, so asking the others would never end.
         _ if has("scope=worker") => None,
         Ok(statuses) => {
@@ -122,7 +122,7 @@ async fn status(
                 false => herder.last_kafka_away(),
             };
             let login = headers.get(header::AUTHORIZATION).cloned();
-            let seen = verdict::see(&herder, statuses, &peers, login).await;
+            let seen = gather::see(&herder, statuses, &peers, login).await;
             Some(Verdict::new(Ok(&seen), away))
         }
         Err(refusal) => Some(Verdict::new(Err(&refusal), None)),

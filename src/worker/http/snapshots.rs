@@ -9,10 +9,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::connect::{Answer, Body, Of, Query, encoded};
+use super::gather::see;
 use super::letters::requester;
 use super::peers::Peers;
 use super::users::LoggedIn;
-use super::verdict::see;
 use crate::config::SnapshotRequest;
 use crate::observability::SnapshotReceipt;
 use crate::worker::herder::{Herder, Refusal};

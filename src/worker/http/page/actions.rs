@@ -120,7 +120,7 @@ fn restart(seen: &Seen) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::worker::http::verdict::tests::{seen, working};
+    use crate::worker::verdict::tests::{seen, working};
 
     #[test]
     fn a_paused_connector_can_be_resumed() {

@@ -24,10 +24,11 @@ use axum::{Extension, Router};
 
 use super::access::MayWrite;
 use super::connect::Of;
+use super::gather::{see, statuses};
 use super::peers::Peers;
-use super::verdict::{Seen, Verdict, figures, notes, see, statuses, words};
 use super::{error, not_found};
 use crate::worker::herder::{Herder, Refusal, Status};
+use crate::worker::verdict::{Seen, Verdict, figures, notes, words};
 use view::Row;
 
 /// Nothing from elsewhere, nothing written into the page, and no other page around it.

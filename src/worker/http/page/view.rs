@@ -8,7 +8,7 @@ use super::words::{bytes, count, duration, lasting, many, rate, timestamp};
 use crate::observability::Direction;
 use crate::worker::herder::Kind;
 use crate::worker::http::connect::encoded;
-use crate::worker::http::verdict::{ConnectorVerdict, Seen};
+use crate::worker::verdict::{ConnectorVerdict, Seen};
 
 /// What is further away than a week says only that nothing is amiss.
 const FORESEEABLE: f64 = 7.0 * 86_400.0;

@@ -1,45 +1,23 @@
-//! Collects what is known about each connector, from this process and from the workers that run the others.
+//! Collects the input of the verdict, from this process and from the workers that run the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::HeaderValue;
 use tokio::task::JoinSet;
 
-use super::figures::{self, Figures};
+use super::peers::{PeerError, Peers};
 use crate::worker::herder::{Herder, Refusal, Status};
-use crate::worker::http::peers::{PeerError, Peers};
+use crate::worker::verdict::Seen;
+use crate::worker::verdict::figures::{self, Figures};
 
-/// A connector's status in Connect's terms, and its figures or the reason why they are unknown.
-#[derive(Debug)]
-pub(crate) struct Seen {
-    pub(crate) status: Status,
-    pub(crate) figures: Result<Figures, String>,
-    /// Its worker, if there are several.
-    pub(crate) worker: Option<String>,
-    pub(crate) is_from_file: bool,
-}
-
-impl Seen {
-    /// `advice` to restart the connector, and what else a changed configuration needs.
-    pub(crate) fn with_file_advice(&self, advice: &str) -> String {
-        match self.is_from_file {
-            true => format!(
-                "{advice} If you edit a configuration file, restart the process instead: it reads \
-                 its files only at startup."
-            ),
-            false => advice.to_owned(),
-        }
-    }
-}
-
-pub(crate) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
+pub(super) fn statuses(herder: &Herder) -> Result<Vec<Status>, Refusal> {
     let names = herder.names()?.into_iter();
     // One that has only just come, or goes, is there the next time.
     Ok(names.filter_map(|name| herder.status(&name).ok()).collect())
 }
 
 /// Adds the figures of each connector, from the process that runs it.
-pub(crate) async fn see(
+pub(super) async fn see(
     herder: &Herder,
     statuses: Vec<Status>,
     peers: &Peers,

@@ -222,8 +222,8 @@ fn every_runbook_is_a_heading_of_the_manual() {
     let source = [
         include_str!("notes.rs"),
         include_str!("mod.rs"),
-        include_str!("../../../observability/recent.rs"),
-        include_str!("../../../observability/comparisons.rs"),
+        include_str!("../../observability/recent.rs"),
+        include_str!("../../observability/comparisons.rs"),
     ]
     .concat();
     let links: Vec<_> = source

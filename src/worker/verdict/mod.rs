@@ -1,12 +1,12 @@
 //! The verdict that the web UI, `/status` and `walpost status` show: whether anything waits for a person,
-//! why, and the next step. Only `gather` has I/O.
+//! why, and the next step. It covers every type of connector, and both modes of a source. No I/O:
+//! `http/gather` collects its input.
 
 mod delivery;
 #[cfg(test)]
 mod delivery_tests;
 pub(super) mod figures;
-mod gather;
-pub(super) mod notes;
+pub(crate) mod notes;
 #[cfg(test)]
 pub(super) mod tests;
 pub(super) mod words;
@@ -14,14 +14,36 @@ pub(super) mod words;
 use serde::Serialize;
 
 use crate::observability::Direction;
-use crate::worker::herder::{Away, Refusal, State};
+use crate::worker::herder::{Away, Refusal, State, Status};
 use figures::Figures;
-pub(super) use gather::{Seen, see, statuses};
 use notes::{Level, Note, STUCK, notes};
 use words::{duration, lasting, many, rate, sentence};
 
 /// A broker can be slow to answer for this many seconds without an outage.
 pub(super) const NOTICEABLE: f64 = 3.0;
+
+/// A connector's status in Connect's terms, and its figures or the reason why they are unknown.
+#[derive(Debug)]
+pub(crate) struct Seen {
+    pub(crate) status: Status,
+    pub(crate) figures: Result<Figures, String>,
+    /// Its worker, if there are several.
+    pub(crate) worker: Option<String>,
+    pub(crate) is_from_file: bool,
+}
+
+impl Seen {
+    /// `advice` to restart the connector, and what else a changed configuration needs.
+    pub(crate) fn with_file_advice(&self, advice: &str) -> String {
+        match self.is_from_file {
+            true => format!(
+                "{advice} If you edit a configuration file, restart the process instead: it reads \
+                 its files only at startup."
+            ),
+            false => advice.to_owned(),
+        }
+    }
+}
 
 /// The verdict on a set of connectors.
 #[derive(Debug, Serialize)]
