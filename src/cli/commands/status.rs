@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::ListFormat;
 use crate::common::error::Failure;
 use crate::outbound::http_client::{HttpClient, HttpOptions};
+use crate::worker::verdict::notes::Level;
 
 /// The exit code if something waits for a person, as for a failed `verify`.
 const NOT_WELL: u8 = 3;
@@ -24,7 +25,7 @@ pub(crate) async fn status(url: &str, format: ListFormat) -> Result<(String, u8)
         ListFormat::Text => render(&verdict),
         ListFormat::Json => format!("{verdict}\n"),
     };
-    let is_well = verdict["level"] == "well";
+    let is_well = verdict["level"] == serde_json::json!(Level::Well);
     Ok((text, if is_well { 0 } else { NOT_WELL }))
 }
 

@@ -81,7 +81,7 @@ fn everything_is_delivered_only_with_proof() {
         ),
     ] {
         let verdict = verdict(&[&source("a", verification)]);
-        assert_eq!(verdict.level, Level::Good);
+        assert_eq!(verdict.level, Level::Well);
         assert_eq!(
             verdict.summary,
             format!("The connector has caught up. {expected}")
@@ -129,7 +129,7 @@ fn several_connectors_are_verified_only_as_far_as_each_of_them_is() {
         ),
     ] {
         let verdict = verdict(&connectors);
-        assert_eq!(verdict.level, Level::Good);
+        assert_eq!(verdict.level, Level::Well);
         assert_eq!(
             format!("{}. {}", verdict.headline, verdict.summary),
             expected
@@ -173,7 +173,7 @@ fn a_cause_needs_attention_and_says_what_clears_it() {
         });
         active.merge(&former);
         let verdict = verdict(&[&active]);
-        assert_eq!(verdict.level, Level::Look);
+        assert_eq!(verdict.level, Level::Attention);
         assert!(verdict.summary.starts_with("Events may be missing. "));
         assert!(verdict.summary.contains(expected), "{}", verdict.summary);
     }

@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::observability::Direction;
 use crate::worker::herder::{Away, Refusal, State, Status};
 use figures::Figures;
-use notes::{Level, Note, STUCK, notes};
+use notes::{Level, Note, STALL_SECONDS, notes};
 use words::{duration, lasting, many, rate, sentence};
 
 /// A broker can be slow to answer for this many seconds without an outage.
@@ -73,14 +73,14 @@ pub(super) struct ConnectorVerdict {
 impl ConnectorVerdict {
     pub(super) fn new(seen: &Seen) -> Self {
         let mut problems = notes(seen);
-        for note in problems.iter_mut().filter(|it| it.level == Level::Stopped) {
+        for note in problems.iter_mut().filter(|it| it.level == Level::Failed) {
             note.remedy = seen.with_file_advice(&note.remedy);
         }
         problems.sort_by_key(|note| note.level);
-        let level = problems.first().map_or(Level::Good, |note| note.level);
+        let level = problems.first().map_or(Level::Well, |note| note.level);
         let state = match (level, &seen.figures) {
-            (Level::Stopped, _) => "failed",
-            (Level::Stuck, _) => "stalled",
+            (Level::Failed, _) => "failed",
+            (Level::Stalled, _) => "stalled",
             (_, Ok(figures)) => &figures.state,
             (_, Err(_)) => seen.status.connector.state.label(),
         };
@@ -103,7 +103,7 @@ impl Verdict {
         let kafka = away.and_then(kafka_outage);
         let (level, headline, summary) = match (&kafka, seen, connectors.first()) {
             // A failed connector does not resume with Kafka.
-            (Some(outage), _, worst) if worst.is_none_or(|it| it.level != Level::Stopped) => (
+            (Some(outage), _, worst) if worst.is_none_or(|it| it.level != Level::Failed) => (
                 // The probe may have begun long after the outage.
                 worst.map_or(outage.level, |it| it.level.min(outage.level)),
                 "Kafka is unreachable".to_owned(),
@@ -117,7 +117,7 @@ impl Verdict {
                 sentence(&refusal.to_string()),
             ),
             (_, _, None) => (
-                Level::Good,
+                Level::Well,
                 "No connector yet".to_owned(),
                 "Create one with POST /connectors.".to_owned(),
             ),
@@ -127,7 +127,7 @@ impl Verdict {
                 match worst.problems.first() {
                     None => delivery::summary(&figures(known)),
                     // The headline is its title.
-                    Some(note) if matches!(note.level, Level::Stopped | Level::Off) => {
+                    Some(note) if matches!(note.level, Level::Failed | Level::Paused) => {
                         note.remedy.clone()
                     }
                     Some(note) => format!("{}. {}", note.title, note.remedy),
@@ -152,21 +152,21 @@ fn headline(worst: &ConnectorVerdict, all: &[ConnectorVerdict], seen: &[Seen]) -
     let is_paused =
         |one: &Seen| one.status.name == *name && one.status.connector.state == State::Paused;
     match (worst.level, alike) {
-        (Level::Good, _) => match standbys(seen)[..] {
+        (Level::Well, _) => match standbys(seen)[..] {
             [] => "All is well".to_owned(),
             [name] => format!("{name} stands by"),
             ref names => format!("{} of {} connectors stand by", names.len(), all.len()),
         },
-        (Level::Stopped, 1) => format!("{name} was stopped by an error"),
-        (Level::Stuck, 1) => format!("{name} is stalled"),
-        (Level::Stopped | Level::Stuck, _) => format!("{several} are stalled"),
-        (Level::Look, 1) => format!("{name} needs attention"),
-        (Level::Look, _) => format!("{several} need attention"),
+        (Level::Failed, 1) => format!("{name} was stopped by an error"),
+        (Level::Stalled, 1) => format!("{name} is stalled"),
+        (Level::Failed | Level::Stalled, _) => format!("{several} are stalled"),
+        (Level::Attention, 1) => format!("{name} needs attention"),
+        (Level::Attention, _) => format!("{several} need attention"),
         (Level::Waiting, 1) => format!("{name} is waiting"),
         (Level::Waiting, _) => format!("{several} are waiting"),
-        (Level::Off, 1) if seen.iter().any(is_paused) => format!("{name} is paused"),
-        (Level::Off, 1) => format!("{name} is stopped"),
-        (Level::Off, _) => format!("{several} are paused or stopped"),
+        (Level::Paused, 1) if seen.iter().any(is_paused) => format!("{name} is paused"),
+        (Level::Paused, 1) => format!("{name} is stopped"),
+        (Level::Paused, _) => format!("{several} are paused or stopped"),
     }
 }
 
@@ -182,9 +182,9 @@ fn standbys(seen: &[Seen]) -> Vec<&str> {
 fn kafka_outage(away: Away) -> Option<Note> {
     let seconds = away.since.elapsed().as_secs_f64();
     (seconds >= NOTICEABLE).then(|| Note {
-        level: match seconds < STUCK {
+        level: match seconds < STALL_SECONDS {
             true => Level::Waiting,
-            false => Level::Stuck,
+            false => Level::Stalled,
         },
         title: "No response".to_owned(),
         lasting: Some(lasting(seconds)),
@@ -210,12 +210,12 @@ fn tally(connectors: &[ConnectorVerdict], seen: &[Seen]) -> String {
         return String::new();
     }
     let words = [
-        (Level::Stopped, "failed"),
-        (Level::Stuck, "stalled"),
-        (Level::Look, "degraded"),
+        (Level::Failed, "failed"),
+        (Level::Stalled, "stalled"),
+        (Level::Attention, "degraded"),
         (Level::Waiting, "waiting"),
-        (Level::Off, "paused or stopped"),
-        (Level::Good, "healthy"),
+        (Level::Paused, "paused or stopped"),
+        (Level::Well, "healthy"),
     ];
     let counted = words.into_iter().filter_map(|(level, word)| {
         let number = connectors.iter().filter(|one| one.level == level).count();

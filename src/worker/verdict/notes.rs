@@ -10,7 +10,7 @@ use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Kind, State};
 
 /// After this many seconds without progress a wait is a stall, as for readiness.
-pub(crate) const STUCK: f64 = 30.0;
+pub(crate) const STALL_SECONDS: f64 = 30.0;
 
 /// The lag in seconds from which events are late, as in the alert `WalpostLate`.
 const LATE: f64 = 60.0;
@@ -26,33 +26,28 @@ const TROUBLESHOOTING: &str = "troubleshooting.md#symptoms";
 
 /// The worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Level {
-    #[serde(rename = "failed")]
-    Stopped,
-    #[serde(rename = "stalled")]
-    Stuck,
+    Failed,
+    Stalled,
     /// It delivers, but something waits for a person.
-    #[serde(rename = "attention")]
-    Look,
-    /// For less than [`STUCK`].
-    #[serde(rename = "waiting")]
+    Attention,
+    /// For less than [`STALL_SECONDS`].
     Waiting,
     /// An operator has paused or stopped it.
-    #[serde(rename = "paused")]
-    Off,
-    #[serde(rename = "well")]
-    Good,
+    Paused,
+    Well,
 }
 
 impl Level {
     /// For the style sheet.
     pub(crate) fn class(self) -> &'static str {
         match self {
-            Level::Stopped | Level::Stuck => "bad",
-            Level::Look => "look",
+            Level::Failed | Level::Stalled => "bad",
+            Level::Attention => "look",
             Level::Waiting => "wait",
-            Level::Off => "off",
-            Level::Good => "good",
+            Level::Paused => "off",
+            Level::Well => "good",
         }
     }
 }
@@ -74,7 +69,7 @@ impl Note {
     /// A problem that needs attention. `runbook` is relative to `docs/`.
     fn new(title: &str, remedy: &str, runbook: &str) -> Self {
         Self {
-            level: Level::Look,
+            level: Level::Attention,
             title: title.to_owned(),
             lasting: None,
             cause: None,
@@ -132,15 +127,15 @@ fn snapshot(snapshot: &TableSnapshot) -> Option<Note> {
         (SnapshotPhase::Failed, _) => (
             "has failed",
             "Fix the cause, and start the snapshot again. To do without its rows, stop it.",
-            Level::Look,
+            Level::Attention,
         ),
         (SnapshotPhase::Waiting, Some(seconds)) => (
             "is waiting",
             "It continues once the cause is gone. Changes are published meanwhile.",
-            if seconds < STUCK {
+            if seconds < STALL_SECONDS {
                 Level::Waiting
             } else {
-                Level::Look
+                Level::Attention
             },
         ),
         _ => return None,
@@ -163,7 +158,7 @@ fn paused(seen: &Seen) -> Option<Note> {
         ),
         _ => ("Resume the connector.", TROUBLESHOOTING),
     };
-    Some(Note::new(title, remedy, runbook).at(Level::Off))
+    Some(Note::new(title, remedy, runbook).at(Level::Paused))
 }
 
 /// An error that only Connect's status has, such as an invalid configuration or another worker's.
@@ -174,11 +169,11 @@ fn failure(seen: &Seen) -> Option<Note> {
     let note = match standing.state {
         State::Failed => {
             let remedy = "Fix the reported problem, then restart the connector.";
-            Note::new("Stopped by an error", remedy, TROUBLESHOOTING).at(Level::Stopped)
+            Note::new("Stopped by an error", remedy, TROUBLESHOOTING).at(Level::Failed)
         }
         _ => {
             let remedy = "Run the connector in Kafka Connect, or delete it.";
-            Note::new("Not run by walpost", remedy, TROUBLESHOOTING).at(Level::Off)
+            Note::new("Not run by walpost", remedy, TROUBLESHOOTING).at(Level::Paused)
         }
     };
     Some(note.caused_by(standing.trace.as_ref()))
@@ -209,9 +204,9 @@ fn not_ready(figures: &Figures) -> Option<Note> {
 
 fn obstacle(figures: &Figures, obstacle: &Obstacle) -> Note {
     let level = match (figures.state.as_str(), obstacle.seconds) {
-        ("stopped", _) => Level::Stopped,
-        (_, Some(seconds)) if seconds < STUCK => Level::Waiting,
-        _ => Level::Stuck,
+        ("stopped", _) => Level::Failed,
+        (_, Some(seconds)) if seconds < STALL_SECONDS => Level::Waiting,
+        _ => Level::Stalled,
     };
     let runbook = match figures.direction {
         Direction::Sink => "alerts.md#walpostsinkstands",

@@ -59,7 +59,7 @@ fn what_status_says_of_each_kind_of_connector_can_be_read() {
     ] {
         let figures = working(direction);
         assert_eq!(figures.direction, direction);
-        assert_eq!(level(&figures), Level::Good, "{figures:?}");
+        assert_eq!(level(&figures), Level::Well, "{figures:?}");
     }
 }
 
@@ -78,11 +78,11 @@ fn a_short_wait_is_a_fact_a_long_one_is_stuck_and_an_error_is_worse() {
     let (short, long) = (after(4.0), after(31.0));
     assert_eq!(
         (level(&short), level(&long)),
-        (Level::Waiting, Level::Stuck)
+        (Level::Waiting, Level::Stalled)
     );
     let mut failed = long.clone();
     failed.state = "stopped".to_owned();
-    assert_eq!(level(&failed), Level::Stopped);
+    assert_eq!(level(&failed), Level::Failed);
 
     let mut seen = [
         seen("a", State::Running, working(Direction::Source)),
@@ -112,13 +112,13 @@ fn late_events_differences_and_blocked_aggregates_are_worth_a_look() {
     findings.insert("IN_FLIGHT".to_owned(), 3);
     assert_eq!(
         level(&different),
-        Level::Good,
+        Level::Well,
         "what is on its way is no difference"
     );
     let findings = &mut different.reconciliation.as_mut().unwrap().findings;
     findings.insert("LOST".to_owned(), 1);
     for figures in [late, blocked, different] {
-        assert_eq!(level(&figures), Level::Look, "{figures:?}");
+        assert_eq!(level(&figures), Level::Attention, "{figures:?}");
     }
 }
 
@@ -174,7 +174,7 @@ fn all_is_well_only_if_nothing_waits_for_a_person() {
         let text = format!("{}. {}", verdict.headline, verdict.summary);
         assert!(text.starts_with(expected), "{text}");
         assert_eq!(
-            verdict.level == Level::Good,
+            verdict.level == Level::Well,
             text.starts_with("All is well") || text.contains("stands by")
         );
     }
@@ -205,9 +205,9 @@ fn a_level_does_not_improve_because_kafka_was_probed() {
     });
     skipping.skipped_events = 1;
     for (figures, outage, expected) in [
-        (stalled, 4, Level::Stuck),
-        (skipping.clone(), 4, Level::Look),
-        (skipping, 31, Level::Stuck),
+        (stalled, 4, Level::Stalled),
+        (skipping.clone(), 4, Level::Attention),
+        (skipping, 31, Level::Stalled),
         (working(Direction::Source), 4, Level::Waiting),
     ] {
         let since = std::time::Instant::now() - std::time::Duration::from_secs(outage);
@@ -253,11 +253,11 @@ fn all_is_not_well_before_the_latest_dead_letter_can_have_been_counted() {
     let now = || level(&own(&observability)[0]);
     assert_eq!(now(), Level::Waiting);
     telemetry.dead_letters_pending(Ok(0));
-    assert_eq!(now(), Level::Good);
+    assert_eq!(now(), Level::Well);
     telemetry.dead_letter("poison");
     assert_eq!(now(), Level::Waiting);
     telemetry.dead_letters_pending(Ok(1));
-    assert_eq!(now(), Level::Look);
+    assert_eq!(now(), Level::Attention);
 }
 
 #[test]
@@ -268,8 +268,8 @@ fn a_sink_has_the_problems_of_all_its_workers() {
         own.merge(&other);
         level(&own)
     };
-    assert_eq!(merged(|_| {}), Level::Good);
-    assert_eq!(merged(|it| it.skipped_events = 1), Level::Look);
+    assert_eq!(merged(|_| {}), Level::Well);
+    assert_eq!(merged(|it| it.skipped_events = 1), Level::Attention);
     let stall = |it: &mut Figures| {
         it.obstacles.push(Obstacle {
             what: "a partition is stalled".to_owned(),
@@ -278,5 +278,5 @@ fn a_sink_has_the_problems_of_all_its_workers() {
             remedy: String::new(),
         });
     };
-    assert_eq!(merged(stall), Level::Stuck);
+    assert_eq!(merged(stall), Level::Stalled);
 }
