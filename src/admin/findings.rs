@@ -4,7 +4,7 @@ use super::verify::Verified;
 use crate::common::text::counted;
 use crate::comparison::State;
 
-/// The numbers of a verification that decide its verdict.
+/// The numbers of a verification that decide its conclusion.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) has_gap: bool,
@@ -19,9 +19,9 @@ pub(crate) struct Findings {
     pub(crate) overwriting: u64,
 }
 
-/// The worst finding.
+/// The worst finding, which `walpost verify` prints as `verdict`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Conclusion {
     Overwritten,
     Gap,
     Missing,
@@ -31,7 +31,7 @@ pub(crate) enum Verdict {
     Verified,
 }
 
-impl Verdict {
+impl Conclusion {
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Overwritten => "overwritten",
@@ -63,11 +63,11 @@ impl Findings {
         }
     }
 
-    /// The verdict, and a sentence that also has the lesser findings.
-    pub(crate) fn verdict(&self) -> (Verdict, String) {
+    /// The conclusion, and a sentence that also has the lesser findings.
+    pub(crate) fn conclusion(&self) -> (Conclusion, String) {
         let mut found = Vec::new();
-        let mut add = |applies: bool, verdict, text: &str| {
-            found.extend(applies.then(|| (verdict, text.to_owned())));
+        let mut add = |applies: bool, conclusion, text: &str| {
+            found.extend(applies.then(|| (conclusion, text.to_owned())));
         };
         let is_proven_missing = self.missing > 0;
         let overwritten = counted(
@@ -75,43 +75,47 @@ impl Findings {
             "repaired event has overwritten a newer record of its key",
             "repaired events have overwritten a newer record of their key",
         );
-        add(self.overwriting > 0, Verdict::Overwritten, &overwritten);
-        add(self.has_gap, Verdict::Gap, "the slot has a gap");
+        add(self.overwriting > 0, Conclusion::Overwritten, &overwritten);
+        add(self.has_gap, Conclusion::Gap, "the slot has a gap");
         let lacking = self.missing.saturating_sub(self.repaired);
         let missing = counted(lacking, "event is", "events are") + " missing from Kafka";
-        add(lacking > 0, Verdict::Missing, &missing);
+        add(lacking > 0, Conclusion::Missing, &missing);
         let repaired = counted(self.repaired, "missing event was", "missing events were");
         add(
             self.repaired > 0,
-            Verdict::Repaired,
+            Conclusion::Repaired,
             &(repaired + " published"),
         );
         let is_empty = self.verified == 0 && !is_proven_missing;
-        add(is_empty, Verdict::NothingVerified, "nothing was verified");
+        add(
+            is_empty,
+            Conclusion::NothingVerified,
+            "nothing was verified",
+        );
         let has_no_rows = is_empty && self.unverified == 0;
         add(
             has_no_rows,
-            Verdict::NothingVerified,
+            Conclusion::NothingVerified,
             "the period has no rows",
         );
         let unverified = counted(self.unverified, "row is", "rows are")
             + " pending or unknown, and so not verified";
-        add(self.unverified > 0, Verdict::PartlyVerified, &unverified);
+        add(self.unverified > 0, Conclusion::PartlyVerified, &unverified);
         let is_complete = !is_empty && !is_proven_missing && !self.has_gap;
         let complete = match self.unverified {
             0 => "no event is missing",
             _ => "no other event is missing",
         };
-        add(is_complete, Verdict::Verified, complete);
+        add(is_complete, Conclusion::Verified, complete);
         let letters =
             counted(self.dead_lettered, "event is", "events are") + " in the dead-letter queue";
-        add(self.dead_lettered > 0, Verdict::Verified, &letters);
-        let (verdicts, texts): (Vec<_>, Vec<_>) = found.into_iter().unzip();
+        add(self.dead_lettered > 0, Conclusion::Verified, &letters);
+        let (conclusions, texts): (Vec<_>, Vec<_>) = found.into_iter().unzip();
         (
-            verdicts
+            conclusions
                 .first()
                 .copied()
-                .unwrap_or(Verdict::NothingVerified),
+                .unwrap_or(Conclusion::NothingVerified),
             texts.join("; "),
         )
     }
@@ -182,9 +186,9 @@ mod tests {
                 repaired,
                 overwriting,
             };
-            let (verdict, text) = findings.verdict();
-            let code = if verdict.is_failure() { 3 } else { 0 };
-            assert_eq!(format!("{code} {}: {text}", verdict.label()), expected);
+            let (conclusion, text) = findings.conclusion();
+            let code = if conclusion.is_failure() { 3 } else { 0 };
+            assert_eq!(format!("{code} {}: {text}", conclusion.label()), expected);
         }
     }
 }

@@ -17,7 +17,7 @@ use super::Comparison;
 use super::decision::{Rules, TableRules};
 use super::fingerprints::{Fingerprints, is_uuid};
 use super::rows::{Row, topic_and_key};
-use super::verdict::{Reason, State, Verdict};
+use super::state::{Reason, RowDecision, State};
 use crate::common::error::Failure;
 use crate::source::RowId;
 
@@ -31,17 +31,17 @@ const RECORD_SKEW_MS: i64 = 1_000;
 const CAPACITY: usize = 1_000_000;
 
 impl Comparison {
-    /// The verdicts of the absent rows that a record with their id and key may stand for. A record that
+    /// The decisions of the absent rows that a record with their id and key may stand for. A record that
     /// is much older than a new row cannot.
     pub(super) async fn find_edited(
         &mut self,
         absent: &Fingerprints,
         table_rules: &[TableRules],
         rules: &Rules,
-    ) -> Result<HashMap<RowId, Verdict>, Failure> {
-        let mut verdicts = HashMap::new();
+    ) -> Result<HashMap<RowId, RowDecision>, Failure> {
+        let mut decisions = HashMap::new();
         if !(rules.ids_are_stable || rules.is_continuous) {
-            return Ok(verdicts);
+            return Ok(decisions);
         }
         let names = self.router.topic_names().to_vec();
         let identity_of = |row: &Row, id: &str| {
@@ -66,7 +66,7 @@ impl Comparison {
         })
         .await?;
         if newest_ms.is_empty() {
-            return Ok(verdicts);
+            return Ok(decisions);
         }
         let (topics, from_ms) = (names.clone(), self.topics.last_start_ms);
         let reading = self
@@ -91,13 +91,13 @@ impl Comparison {
             };
             if rules.is_continuous {
                 let committed_ms = table.committed_from_ms(&row.order).filter(|_| has_dates);
-                let verdict = match committed_ms > Some(record_ms.saturating_add(skew_ms)) {
+                let decision = match committed_ms > Some(record_ms.saturating_add(skew_ms)) {
                     true => State::Missing.into(),
                     false if same_key_ms.is_some() => Reason::MayBeEdited.into(),
                     false if table.has_original_xid(&row.order) => State::Missing.into(),
                     false => Reason::Rerouted.into(),
                 };
-                verdicts.insert(row.id, verdict);
+                decisions.insert(row.id, decision);
                 return;
             }
             let inserted_ms = table.inserted_ms(&row.order);
@@ -111,15 +111,15 @@ impl Comparison {
                 return;
             }
             let existed = !is_new && inserted_ms.is_some_and(|ms| ms <= record_ms);
-            let verdict = match existed && is_only_table {
+            let decision = match existed && is_only_table {
                 true => State::Published.into(),
                 false if rules.force => return,
-                false => Verdict::needing_force(Reason::MayBeEdited),
+                false => RowDecision::needing_force(Reason::MayBeEdited),
             };
-            verdicts.insert(row.id, verdict);
+            decisions.insert(row.id, decision);
         })
         .await?;
-        Ok(verdicts)
+        Ok(decisions)
     }
 }
 

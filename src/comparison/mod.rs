@@ -21,9 +21,9 @@ mod progress;
 pub(crate) mod recovery;
 mod report;
 mod rows;
+mod state;
 mod topics;
 mod unsent;
-mod verdict;
 mod verify;
 
 use std::collections::{HashMap, HashSet};
@@ -46,9 +46,9 @@ pub(crate) use report::Report;
 use report::Tally;
 pub(crate) use rows::id_header;
 use rows::{Routed, Row, RowRouter};
+use state::RowDecision;
+pub(crate) use state::{Reason, State};
 use topics::Topics;
-use verdict::Verdict;
-pub(crate) use verdict::{Reason, State};
 pub(crate) use verify::{VerifyRequest, wait_for_connector};
 
 /// Up to this many rows are kept in memory instead of being read again.
@@ -182,27 +182,27 @@ impl Comparison {
         let edited = self.find_edited(&absent, &table_rules, rules).await?;
         let evidence = self.gather_evidence(&absent, &table_rules, rules).await?;
         report.tables_with_published = evidence.published.iter().map(Option::is_some).collect();
-        let decide = |row: &Row| -> Verdict {
+        let decide = |row: &Row| -> RowDecision {
             if row.is_published(&absent) {
                 return State::Published.into();
             }
-            let verdict = evidence.decide(row, &table_rules, rules);
-            let is_open = verdict.state == State::Missing || verdict.needs_force;
-            *edited.get(&row.id).filter(|_| is_open).unwrap_or(&verdict)
+            let decision = evidence.decide(row, &table_rules, rules);
+            let is_open = decision.state == State::Missing || decision.needs_force;
+            *edited.get(&row.id).filter(|_| is_open).unwrap_or(&decision)
         };
         let last_events = (self.find_last_events(&evidence, &table_rules, rules, &decide)).await?;
         let (mut to_publish, mut key_tables) = (HashSet::new(), HashMap::new());
         self.for_each_row(|row, id| {
-            let verdict = last_events.judge(row, decide(row), rules);
-            report.add(row, id, verdict);
+            let decision = last_events.judge(row, decide(row), rules);
+            report.add(row, id, decision);
             report
                 .tally
-                .add(row, verdict, &table_rules[row.table], rules);
-            if verdict.state == State::Missing && !rules.is_known_missing(row) {
+                .add(row, decision, &table_rules[row.table], rules);
+            if decision.state == State::Missing && !rules.is_known_missing(row) {
                 report.has_new_missing = true;
                 report.has_reused_id |= edited.contains_key(&row.id);
             }
-            if rules.publishes && verdict.is_to_be_published() {
+            if rules.publishes && decision.is_to_be_published() {
                 to_publish.insert(row.id);
                 if let Some(key) = row
                     .record()
@@ -227,7 +227,7 @@ impl Comparison {
         evidence: &Evidence,
         tables: &[TableRules],
         rules: &Rules,
-        decide: impl Fn(&Row) -> Verdict,
+        decide: impl Fn(&Row) -> RowDecision,
     ) -> Result<LastEvents, Failure> {
         let mut last = LastEvents::default();
         let key =

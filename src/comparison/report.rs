@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use super::decision::{Rules, TableRules};
 use super::fingerprints::Fingerprint;
 use super::rows::Row;
-use super::verdict::{Reason, State, Verdict};
+use super::state::{Reason, RowDecision, State};
 use crate::offset::XidRanges;
 
 /// The most ids in a list.
@@ -65,9 +65,15 @@ impl Tally {
             || (row.order.xid < table.window.settled && rules.is_known_missing(row))
     }
 
-    pub(super) fn add(&mut self, row: &Row, verdict: Verdict, table: &TableRules, rules: &Rules) {
+    pub(super) fn add(
+        &mut self,
+        row: &Row,
+        decision: RowDecision,
+        table: &TableRules,
+        rules: &Rules,
+    ) {
         let xid = row.order.xid;
-        match (verdict.state, verdict.reason) {
+        match (decision.state, decision.reason) {
             (State::Pending, _) => {}
             (State::Missing, _) => {
                 self.missing_xids.add((xid, xid + 1));
@@ -104,25 +110,25 @@ impl Report {
         self.counts[state as usize] += rows;
     }
 
-    pub(super) fn add(&mut self, row: &Row, id: &str, verdict: Verdict) {
+    pub(super) fn add(&mut self, row: &Row, id: &str, decision: RowDecision) {
         let list =
             |ids: &mut Vec<String>| ids.extend((ids.len() < LISTED_IDS).then(|| id.to_owned()));
-        self.add_count(verdict.state, 1);
-        let is_missing = verdict.state == State::Missing;
-        if verdict.is_unordered {
+        self.add_count(decision.state, 1);
+        let is_missing = decision.state == State::Missing;
+        if decision.is_unordered {
             self.unordered += 1;
             list(&mut self.unordered_ids);
         }
-        if verdict.is_overtaken && (verdict.is_superseded || is_missing) {
+        if decision.is_overtaken && (decision.is_superseded || is_missing) {
             self.overtaken += 1;
-            self.superseded += u64::from(verdict.is_superseded);
+            self.superseded += u64::from(decision.is_superseded);
             list(&mut self.overtaken_ids);
         }
-        if let Some(reason) = verdict.reason {
+        if let Some(reason) = decision.reason {
             let rows = self.unknown.entry(reason).or_default();
             rows.count += 1;
             list(&mut rows.ids);
-            if verdict.needs_force {
+            if decision.needs_force {
                 self.needing_force
                     .entry(reason)
                     .or_insert_with(|| (0, id.to_owned()))
@@ -133,7 +139,7 @@ impl Report {
             return;
         }
         list(&mut self.missing_ids);
-        self.lower_versions += u64::from(verdict.has_lower_version);
+        self.lower_versions += u64::from(decision.has_lower_version);
         if let Some(record) = row.record().filter(|_| self.missing.len() < REMEMBERED) {
             self.missing.insert(record.fingerprint);
         }

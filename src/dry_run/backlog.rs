@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::rows::Rows;
-use super::{Router, Verdict, poison_reason};
+use super::{Prediction, Router, poison_reason};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::record::Record;
@@ -234,9 +234,9 @@ impl Scan {
 
     async fn route(&mut self, event: Event<'_>, details: &Details<'_>) -> Result<(), Failure> {
         let bytes = size(&event);
-        for verdict in self.router.route(event, details).await? {
-            let (id, poison) = match verdict {
-                Verdict::Publish(mut record, origin, _) => {
+        for prediction in self.router.route(event, details).await? {
+            let (id, poison) = match prediction {
+                Prediction::Publish(mut record, origin, _) => {
                     // The connector renews a commit time that is too old for the topic.
                     if record.timestamp_ms == origin.committed_us.map(|us| us / 1000) {
                         record.timestamp_ms = None;
@@ -245,18 +245,18 @@ impl Scan {
                     let reason = why.map(|why| format!("topic {:?}: {why}", record.topic));
                     (record.event_id(), reason)
                 }
-                Verdict::Poison(poison) if poison.reason.contains(NOT_REGISTERED_YET) => {
+                Prediction::Poison(poison) if poison.reason.contains(NOT_REGISTERED_YET) => {
                     self.found.has_new_schema = true;
                     (poison.event_id, None)
                 }
-                Verdict::Poison(poison) | Verdict::Rejected(poison) => {
+                Prediction::Poison(poison) | Prediction::Rejected(poison) => {
                     let table = poison.table.as_ref().filter(|_| poison.event_id.is_none());
                     let table = table.map_or(String::new(), |table| format!("table {table}, "));
                     let reason = table + &poison_reason(&poison);
                     (poison.event_id, Some(reason))
                 }
-                Verdict::Filtered(id) => (id, None),
-                Verdict::Unread(_) | Verdict::Omitted(_) | Verdict::Skipped => continue,
+                Prediction::Filtered(id) => (id, None),
+                Prediction::Unread(_) | Prediction::Omitted(_) | Prediction::Skipped => continue,
             };
             if let Some(reason) = poison {
                 self.add_poison(id.clone(), reason);

@@ -1,7 +1,7 @@
 //! Why two records differ, and the property that removes the difference.
 
 use super::fingerprint::{Encoding, Fingerprint};
-use super::{Verdict, poison_reason};
+use super::{Prediction, poison_reason};
 
 const CONTEXT: &str = "__debezium.context.";
 pub(super) const RUN_ID: &str = "__debezium.context.runId";
@@ -25,15 +25,15 @@ impl Cause {
 }
 
 /// The cause for a poison event that the connector does not tolerate.
-pub(super) fn would_stop(verdict: &Verdict) -> Option<Cause> {
-    let (poison, remedy) = match verdict {
-        Verdict::Poison(poison) => (
+pub(super) fn would_stop(prediction: &Prediction) -> Option<Cause> {
+    let (poison, remedy) = match prediction {
+        Prediction::Poison(poison) => (
             poison,
             "for an Avro schema, use the live key.converter.* and value.converter.* options; \
              for a value that cannot be converted, event.converting.failure.handling.mode=warn \
              publishes NULL as Debezium does; errors.tolerance=all continues without the event",
         ),
-        Verdict::Rejected(poison) => (
+        Prediction::Rejected(poison) => (
             poison,
             "raise the limit that the cause names, or use the live producer.override.compression.type; \
              for a partition, check COLUMN:partition in table.fields.additional.placement",

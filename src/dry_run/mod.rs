@@ -38,7 +38,7 @@ use fingerprint::Time;
 use omitted::{OmittedRow, OmittedTables};
 
 /// What `run` would do with an event.
-enum Verdict {
+enum Prediction {
     Publish(Box<Record<'static>>, Origin, Time),
     Poison(Poison),
     /// The producer would reject its record.
@@ -53,7 +53,7 @@ enum Verdict {
     Skipped,
 }
 
-/// Turns events into verdicts.
+/// Turns events into predictions.
 struct Router {
     session: Session,
     record_builder: RecordBuilder,
@@ -86,12 +86,12 @@ impl Router {
         })
     }
 
-    /// One verdict for each record of a change event, and otherwise at most one.
+    /// One prediction for each record of a change event, and otherwise at most one.
     async fn route(
         &mut self,
         event: Event<'_>,
         details: &Details<'_>,
-    ) -> Result<Vec<Verdict>, Failure> {
+    ) -> Result<Vec<Prediction>, Failure> {
         match self.item(event).await? {
             None => Ok(Vec::new()),
             Some(item) if self.publishes_changes => {
@@ -128,17 +128,17 @@ impl Router {
         item: &Item<'_>,
         details: &Details<'_>,
         now_us: i64,
-    ) -> Result<Vec<Verdict>, Failure> {
+    ) -> Result<Vec<Prediction>, Failure> {
         let converted =
             (self.resolver).change_records_of(&mut self.record_builder, item, details, now_us);
         let converted = match converted.await? {
             Ok(converted) => converted,
-            Err(poison) => return Ok(vec![Verdict::Poison(poison)]),
+            Err(poison) => return Ok(vec![Prediction::Poison(poison)]),
         };
         if converted.records.is_empty() {
             return Ok(vec![match converted.dropped {
-                Some(Dropped::Filtered | Dropped::NotRouted) => Verdict::Filtered(None),
-                _ => Verdict::Skipped,
+                Some(Dropped::Filtered | Dropped::NotRouted) => Prediction::Filtered(None),
+                _ => Prediction::Skipped,
             }]);
         }
         let records = converted.records.into_iter();
@@ -146,14 +146,14 @@ impl Router {
     }
 
     /// `None` for a change that is no outbox event, such as a delete.
-    async fn outbox_event(&mut self, item: Item<'_>) -> Result<Option<Verdict>, Failure> {
+    async fn outbox_event(&mut self, item: Item<'_>) -> Result<Option<Prediction>, Failure> {
         match item {
             Item::Change(change) if self.omitted.contains(change.relation) => {
-                return Ok(self.omitted.row(&change).map(Verdict::Omitted));
+                return Ok(self.omitted.row(&change).map(Prediction::Omitted));
             }
             Item::Message(message) if !self.wants_messages => {
                 let id = self.omitted.message_id(message.content);
-                return Ok(id.map(Verdict::Unread));
+                return Ok(id.map(Prediction::Unread));
             }
             _ => {}
         }
@@ -163,9 +163,9 @@ impl Router {
             .record_of(&mut self.record_builder, &item, now_ms);
         Ok(match outcome.await? {
             Ok(Outcome::Record(record)) => Some(publish(record, &item, now_ms)),
-            Err(poison) => Some(Verdict::Poison(poison)),
+            Err(poison) => Some(Prediction::Poison(poison)),
             Ok(Outcome::Dropped(Dropped::Filtered | Dropped::NotRouted)) => Some(
-                Verdict::Filtered(self.record_builder.subject(&item).event_id),
+                Prediction::Filtered(self.record_builder.subject(&item).event_id),
             ),
             Ok(Outcome::Dropped(_)) => {
                 let is_new = match item {
@@ -173,7 +173,7 @@ impl Router {
                     Item::Message(_) => true,
                 };
                 let id = self.record_builder.subject(&item).event_id;
-                id.filter(|_| is_new).map(Verdict::Unread)
+                id.filter(|_| is_new).map(Prediction::Unread)
             }
         })
     }
@@ -189,14 +189,14 @@ impl Router {
 }
 
 /// `now_ms` is the processing time with which `record` was built.
-fn publish(record: Record<'static>, item: &Item<'_>, now_ms: i64) -> Verdict {
+fn publish(record: Record<'static>, item: &Item<'_>, now_ms: i64) -> Prediction {
     let origin = Origin {
         lsn: item.lsn(),
         table: TableIndex(0),
         committed_us: item.commit().map(|commit| commit.time_us),
     };
     let time = Time::of_event(&record, origin, now_ms);
-    Verdict::Publish(Box::new(record), origin, time)
+    Prediction::Publish(Box::new(record), origin, time)
 }
 
 fn poison_reason(poison: &Poison) -> String {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
-use super::Verdict;
+use super::Prediction;
 use super::causes::{self, Cause, RUN_ID};
 use super::fingerprint::{Fingerprint, Fingerprinter, Placement, Time};
 use super::omitted::OmittedRow;
@@ -153,10 +153,10 @@ impl Pairing {
     }
 
     /// Takes an event of the slot.
-    pub(super) fn event(&mut self, verdict: Verdict, topics: &mut Topics) {
-        match verdict {
-            Verdict::Publish(..) if !self.has_room_for_events() => self.report.not_compared += 1,
-            Verdict::Publish(record, _, time) => {
+    pub(super) fn event(&mut self, prediction: Prediction, topics: &mut Topics) {
+        match prediction {
+            Prediction::Publish(..) if !self.has_room_for_events() => self.report.not_compared += 1,
+            Prediction::Publish(record, _, time) => {
                 if self.events.is_empty() {
                     self.progressed = Instant::now();
                 }
@@ -170,27 +170,27 @@ impl Pairing {
                 self.event_bytes += event.memory();
                 self.events.insert((event.identity, read_ns), event);
             }
-            Verdict::Poison(ref poison) | Verdict::Rejected(ref poison)
+            Prediction::Poison(ref poison) | Prediction::Rejected(ref poison)
                 if !self.tolerates_poison =>
             {
                 self.report.different += 1;
-                if let Some(cause) = causes::would_stop(&verdict) {
+                if let Some(cause) = causes::would_stop(&prediction) {
                     let id = poison.event_id.as_deref().unwrap_or("(no id)");
                     self.report.explain(cause, id, None);
                 }
             }
-            Verdict::Poison(Poison { event_id: id, .. })
-            | Verdict::Rejected(Poison { event_id: id, .. })
-            | Verdict::Filtered(id) => {
+            Prediction::Poison(Poison { event_id: id, .. })
+            | Prediction::Rejected(Poison { event_id: id, .. })
+            | Prediction::Filtered(id) => {
                 self.report.not_published += 1;
                 match id {
                     Some(id) => self.unpublished(&id, topics),
                     None => self.report.not_compared += 1,
                 }
             }
-            Verdict::Unread(id) => self.unpublished(&id, topics),
-            Verdict::Omitted(row) => self.omitted(&row, topics),
-            Verdict::Skipped => {}
+            Prediction::Unread(id) => self.unpublished(&id, topics),
+            Prediction::Omitted(row) => self.omitted(&row, topics),
+            Prediction::Skipped => {}
         }
     }
 

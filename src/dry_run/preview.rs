@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::display::{self, text};
 use super::rows::Rows;
-use super::{Router, Verdict, poison_reason};
+use super::{Prediction, Router, poison_reason};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::text::line;
@@ -111,8 +111,8 @@ struct Printer<'a> {
 
 impl Printer<'_> {
     /// Prints all records of one row.
-    fn print(&mut self, verdicts: Vec<Verdict>) -> Result<(), Failure> {
-        let objects: Vec<Value> = verdicts.into_iter().filter_map(object).collect();
+    fn print(&mut self, predictions: Vec<Prediction>) -> Result<(), Failure> {
+        let objects: Vec<Value> = predictions.into_iter().filter_map(object).collect();
         self.remaining -= u64::from(!objects.is_empty());
         objects.iter().try_for_each(|object| {
             (self.output)(&match self.json {
@@ -123,16 +123,16 @@ impl Printer<'_> {
     }
 }
 
-fn object(verdict: Verdict) -> Option<Value> {
-    Some(match verdict {
-        Verdict::Publish(record, ..) => display::record(&record),
-        Verdict::Poison(poison) | Verdict::Rejected(poison) => {
+fn object(prediction: Prediction) -> Option<Value> {
+    Some(match prediction {
+        Prediction::Publish(record, ..) => display::record(&record),
+        Prediction::Poison(poison) | Prediction::Rejected(poison) => {
             json!({ "id": poison.event_id, "table": poison.table, "poison": poison_reason(&poison) })
         }
-        Verdict::Filtered(id) => {
+        Prediction::Filtered(id) => {
             json!({ "id": id, "dropped": "by a Filter, a predicate or another of the transforms" })
         }
-        Verdict::Unread(_) | Verdict::Omitted(_) | Verdict::Skipped => return None,
+        Prediction::Unread(_) | Prediction::Omitted(_) | Prediction::Skipped => return None,
     })
 }
 

@@ -12,7 +12,7 @@ use super::omitted::OmittedTables;
 use super::pairing::Pairing;
 use super::report::Report;
 use super::topics::Topics;
-use super::{Router, Verdict, changes, live, setup};
+use super::{Prediction, Router, changes, live, setup};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::config::Worker;
@@ -272,26 +272,31 @@ impl Run<'_> {
             {
                 self.position = Some(point.lsn());
             }
-            for verdict in self.router.route(event, &details).await? {
+            for prediction in self.router.route(event, &details).await? {
                 self.awaits_commit = true;
-                self.take(verdict).await?;
+                self.take(prediction).await?;
             }
         }
         Ok(())
     }
 
-    async fn take(&mut self, verdict: Verdict) -> Result<(), Failure> {
-        self.events += u64::from(!matches!(verdict, Verdict::Unread(_) | Verdict::Omitted(_)));
-        let mut rejection = match &verdict {
-            Verdict::Publish(record, origin, _) => {
+    async fn take(&mut self, prediction: Prediction) -> Result<(), Failure> {
+        self.events += u64::from(!matches!(
+            prediction,
+            Prediction::Unread(_) | Prediction::Omitted(_)
+        ));
+        let mut rejection = match &prediction {
+            Prediction::Publish(record, origin, _) => {
                 self.checks.rejection(record, *origin, &self.topics).await
             }
             _ => Ok(None),
         };
         let poison = rejection.as_mut().ok().and_then(Option::take);
         // Also if the check has failed, so that the event counts as pending.
-        self.pairing
-            .event(poison.map_or(verdict, Verdict::Rejected), &mut self.topics);
+        self.pairing.event(
+            poison.map_or(prediction, Prediction::Rejected),
+            &mut self.topics,
+        );
         rejection.map(drop)
     }
 

@@ -73,7 +73,7 @@ struct Observed {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Resolution {
     /// This partition has records to apply, which may include the parent.
     WaitFor(TopicPartition),
     /// No partition has; the blocked ones must now fail once more, or reject an older record.
@@ -106,7 +106,7 @@ impl Barrier {
         (own, violation): (&TopicPartition, &Violation),
         logs: &BTreeMap<TopicPartition, PartitionLog>,
         stored: &StoredOffsets,
-    ) -> Result<Verdict, Failure> {
+    ) -> Result<Resolution, Failure> {
         let end_of = |log: &PartitionLog| Position {
             topic_id: log.topic_id,
             next: log.end,
@@ -134,7 +134,7 @@ impl Barrier {
                 continue;
             }
             let Some(violation) = position.and(stored.violation(topic_partition)) else {
-                return Ok(Verdict::WaitFor(topic_partition.clone()));
+                return Ok(Resolution::WaitFor(topic_partition.clone()));
             };
             blocked.insert(
                 topic_partition.clone(),
@@ -152,7 +152,7 @@ impl Barrier {
         let Some(earlier) = self.blocked.take().filter(is_unchanged) else {
             // Our own attempt may have preceded the parent's commit.
             self.blocked = Some(blocked);
-            return Ok(Verdict::Retry);
+            return Ok(Resolution::Retry);
         };
         for (then, now) in earlier.values().zip(blocked.values_mut()) {
             now.attempts = then.attempts + u32::from(then.violation != now.violation);
@@ -163,9 +163,9 @@ impl Barrier {
         });
         self.blocked = Some(blocked);
         Ok(if is_oldest {
-            Verdict::Reject
+            Resolution::Reject
         } else {
-            Verdict::Retry
+            Resolution::Retry
         })
     }
 }
@@ -180,7 +180,7 @@ mod tests {
     type Step = (i64, i64, Option<(i64, u64)>);
 
     /// Partition 0 is blocked at timestamp 50.
-    fn verdicts(steps: &[Step]) -> String {
+    fn resolutions(steps: &[Step]) -> String {
         let (mut barrier, partition) = (Barrier::new(), |number| ("t".to_owned(), number));
         let violation = |(time_ms, attempt)| Violation {
             time_ms,
@@ -188,7 +188,7 @@ mod tests {
             progress: attempt / 10,
             attempt,
         };
-        let verdicts = steps.iter().map(|&(end, next, blocked)| {
+        let resolutions = steps.iter().map(|&(end, next, blocked)| {
             let log = PartitionLog {
                 topic_id: TopicId(1),
                 partitions: 2,
@@ -219,42 +219,42 @@ mod tests {
                 .judge((&partition(0), &violation((50, 0))), &logs, &stored)
                 .unwrap()
             {
-                Verdict::WaitFor(_) => 'w',
-                Verdict::Retry => 'r',
-                Verdict::Reject => 'X',
+                Resolution::WaitFor(_) => 'w',
+                Resolution::Retry => 'r',
+                Resolution::Reject => 'X',
             }
         });
-        verdicts.collect()
+        resolutions.collect()
     }
 
     #[test]
     fn a_record_is_rejected_only_after_all_others_are_done_or_blocked() {
         assert_eq!(
-            verdicts(&[(9, 5, None), (9, 8, None), (20, 9, None), (30, 9, None)]),
+            resolutions(&[(9, 5, None), (9, 8, None), (20, 9, None), (30, 9, None)]),
             "wwrX"
         );
         assert_eq!(
-            verdicts(&[(9, 5, None), (5, 5, None), (5, 5, None)]),
+            resolutions(&[(9, 5, None), (5, 5, None), (5, 5, None)]),
             "wrX",
             "truncated"
         );
         let blocked = |next, time_ms, attempt| (9, next, Some((time_ms, attempt)));
         let attempts = |time_ms| [1, 1, 2, 2, 3].map(|attempt| blocked(5, time_ms, attempt));
-        assert_eq!(verdicts(&attempts(60)), "rrrrX");
+        assert_eq!(resolutions(&attempts(60)), "rrrrX");
         assert_eq!(
-            verdicts(&attempts(40)),
+            resolutions(&attempts(40)),
             "rrrrr",
             "the other record is older"
         );
         let moving = [(5, 1), (5, 2), (6, 13), (6, 14), (6, 15)]
             .map(|(next, attempt)| blocked(next, 60, attempt));
-        assert_eq!(verdicts(&moving), "rrrrX");
+        assert_eq!(resolutions(&moving), "rrrrX");
         let rejecting = [
             blocked(5, 40, 1),
             blocked(5, 40, 2),
             (9, 6, None),
             blocked(6, 60, 3),
         ];
-        assert_eq!(verdicts(&rejecting), "rrwX");
+        assert_eq!(resolutions(&rejecting), "rrwX");
     }
 }

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::ListFormat;
 use crate::admin;
-use crate::admin::findings::{Findings, Verdict};
+use crate::admin::findings::{Conclusion, Findings};
 use crate::admin::shell;
 use crate::admin::verify::Verified;
 use crate::common::error::{Class, Failure};
@@ -137,8 +137,8 @@ pub(crate) async fn verify(
         tables,
     } = &verified;
     let findings = Findings::of(&verified);
-    let (verdict, sentence) = findings.verdict();
-    let code = match verdict.is_failure() {
+    let (conclusion, sentence) = findings.conclusion();
+    let code = match conclusion.is_failure() {
         true => Class::Gap.exit_code(),
         false => 0,
     };
@@ -149,7 +149,7 @@ pub(crate) async fn verify(
     if format == ListFormat::Json {
         let listed = |ids: &[String]| json!(ids[..ids.len().min(LISTED_IDS)]);
         let more = json!({
-            "repaired": repaired, "verdict": verdict.label(), "since": since, "slot": state,
+            "repaired": repaired, "verdict": conclusion.label(), "since": since, "slot": state,
             "gap": slot.gap, "tables": tables_json(tables),
             "withheld_ids": listed(&conflicts.withheld), "overwriting_ids": listed(&conflicts.overwriting),
         });
@@ -184,15 +184,15 @@ pub(crate) async fn verify(
         .as_deref()
         .map_or(vec!["--all"], |time| vec!["--since", time]);
     let again = |more: &[&str]| command(config, &[&["verify"], &same_period[..], more].concat());
-    text += &match verdict {
+    text += &match conclusion {
         _ if findings.has_gap => advice("to close the gap", &command(config, &["recover"])),
-        Verdict::Missing if !request.repair => {
+        Conclusion::Missing if !request.repair => {
             advice("to publish the missing events", &again(&["--repair"]))
         }
-        Verdict::Missing if !conflicts.withheld.is_empty() => {
+        Conclusion::Missing if !conflicts.withheld.is_empty() => {
             advice("to compare with the newer records", &again(&[]))
         }
-        Verdict::NothingVerified if findings.unverified == 0 && since.is_some() => advice(
+        Conclusion::NothingVerified if findings.unverified == 0 && since.is_some() => advice(
             "to compare older rows",
             &command(config, &["verify", "--all"]),
         ),

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use super::fingerprints::Fingerprint;
 use super::letters::LetteredEvent;
 use super::rows::{Order, Routed, RoutedRecord, Row};
-use super::verdict::{Reason, State, Verdict};
+use super::state::{Reason, RowDecision, State};
 use crate::offset::{Checkpoint, Scope};
 pub(super) use dates::{MAX_ZONE_OFFSET_MS, TableRules};
 pub(super) use gap::{Gap, UNEXPLAINED_DELETES};
@@ -101,8 +101,8 @@ impl Evidence {
         }
     }
 
-    /// The verdict on a row that is not published.
-    pub(super) fn decide(&self, row: &Row, tables: &[TableRules], rules: &Rules) -> Verdict {
+    /// The decision on a row that is not published.
+    pub(super) fn decide(&self, row: &Row, tables: &[TableRules], rules: &Rules) -> RowDecision {
         if matches!(row.routed, Routed::Dropped) {
             return State::Dropped.into();
         }
@@ -120,24 +120,24 @@ impl Evidence {
             if !(letter.is_deleted && rules.is_recovery) || absence.precedes_gap() {
                 return letter.state.into();
             } else if !rules.force {
-                return Verdict::needing_force(Reason::MayBeDiscarded);
+                return RowDecision::needing_force(Reason::MayBeDiscarded);
             }
         }
         if table.is_pending(row) {
             return State::Pending.into();
         }
-        let verdict = absence.verdict(absence.key_order(tables));
+        let decision = absence.decision(absence.key_order(tables));
         match record.filter(|record| !self.is_rejected(record)) {
-            _ if !self.skips_poison => verdict,
-            None => Verdict {
-                is_retried: rules.is_recovery && verdict.is_to_be_published(),
+            _ if !self.skips_poison => decision,
+            None => RowDecision {
+                is_retried: rules.is_recovery && decision.is_to_be_published(),
                 ..State::Dropped.into()
             },
             // Only the broker knows whether it was small enough after compression.
             Some(record) if !rules.is_recovery && absence.topic.is_too_large(record) => {
                 Reason::TooLarge.into()
             }
-            Some(_) => verdict,
+            Some(_) => decision,
         }
     }
 
@@ -151,15 +151,15 @@ impl Evidence {
 }
 
 impl Absence<'_> {
-    fn verdict(&self, order: Ordering) -> Verdict {
+    fn decision(&self, order: Ordering) -> RowDecision {
         // Later records of its key may have been removed since the loss.
         let is_old = self.rules.is_known_missing(self.row)
             && (self.removal().is_some() || self.tombstone_may_have_expired());
         let is_overtaken = order.is_le() || is_old;
         let may_overwrite = is_overtaken && self.topic.may_be_compacted;
-        let mut verdict = if !self.rules.is_recovery {
+        let mut decision = if !self.rules.is_recovery {
             self.explanation(order)
-                .map_or(State::Missing.into(), Verdict::from)
+                .map_or(State::Missing.into(), RowDecision::from)
         } else if order.is_lt() && self.topic.is_compacted() {
             Reason::Compacted.into()
         } else if self.precedes_gap() {
@@ -171,15 +171,15 @@ impl Absence<'_> {
             }
         } else {
             match self.doubt(may_overwrite).filter(|_| !self.rules.force) {
-                Some(reason) => return Verdict::needing_force(reason),
+                Some(reason) => return RowDecision::needing_force(reason),
                 None => State::Missing.into(),
             }
         };
-        verdict.is_overtaken = is_overtaken;
-        verdict.has_lower_version = !is_overtaken && self.has_lower_version();
-        verdict.is_superseded =
-            may_overwrite && !(self.rules.is_recovery && verdict.state == State::Missing);
-        verdict
+        decision.is_overtaken = is_overtaken;
+        decision.has_lower_version = !is_overtaken && self.has_lower_version();
+        decision.is_superseded =
+            may_overwrite && !(self.rules.is_recovery && decision.state == State::Missing);
+        decision
     }
 
     /// Why a recovery must not publish a row of the gap without an operator.

@@ -10,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::{Evidence, Rules, TableRules};
 use crate::comparison::rows::{Order, Row, compare};
-use crate::comparison::verdict::{Reason, Verdict};
+use crate::comparison::state::{Reason, RowDecision};
 use crate::source::{RowId, UNKNOWN_COMMAND};
 
 /// How a row relates to another by each kind of evidence; `Equal` if that kind cannot tell.
@@ -154,18 +154,18 @@ impl LastEvents {
         known.is_last &= order.known().is_gt();
     }
 
-    /// Changes the verdict on a row that would be published, if its key's last event is not known.
-    pub(crate) fn judge(&self, row: &Row, verdict: Verdict, rules: &Rules) -> Verdict {
+    /// Changes the decision on a row that would be published, if its key's last event is not known.
+    pub(crate) fn judge(&self, row: &Row, decision: RowDecision, rules: &Rules) -> RowDecision {
         let known = row.record().and_then(|record| self.keys.get(&record.key?));
-        if !verdict.is_to_be_published() || known.is_none_or(|known| known.is_last) {
-            verdict
+        if !decision.is_to_be_published() || known.is_none_or(|known| known.is_last) {
+            decision
         } else if rules.is_recovery && !rules.force {
-            Verdict::needing_force(Reason::UnknownOrder)
+            RowDecision::needing_force(Reason::UnknownOrder)
         } else {
-            Verdict {
+            RowDecision {
                 is_unordered: true,
                 is_superseded: !rules.is_recovery,
-                ..verdict
+                ..decision
             }
         }
     }

@@ -179,13 +179,15 @@ impl Case {
         self
     }
 
-    fn verdict(&self) -> String {
+    fn decision(&self) -> String {
         let tables = std::slice::from_ref(&self.table);
-        let verdict = self.evidence.decide(&self.row, tables, &self.rules);
-        let word = verdict.reason.map_or(verdict.state.label(), Reason::label);
-        match (verdict.needs_force, verdict.is_to_be_published()) {
+        let decision = self.evidence.decide(&self.row, tables, &self.rules);
+        let word = decision
+            .reason
+            .map_or(decision.state.label(), Reason::label);
+        match (decision.needs_force, decision.is_to_be_published()) {
             (true, _) => format!("stop: {word}"),
-            (_, true) if verdict.is_overtaken => "publish out of order".to_owned(),
+            (_, true) if decision.is_overtaken => "publish out of order".to_owned(),
             (_, true) => "publish".to_owned(),
             _ => word.to_owned(),
         }
@@ -197,7 +199,7 @@ type Change = fn(&mut Case) -> &mut Case;
 #[track_caller]
 fn assert_verdicts(base: fn() -> Case, cases: &[(&str, Change, &str)]) {
     for (name, change, expected) in cases {
-        assert_eq!(change(&mut base()).verdict(), *expected, "{name}");
+        assert_eq!(change(&mut base()).decision(), *expected, "{name}");
     }
 }
 

@@ -13,7 +13,7 @@ use std::cmp::Ordering;
 use super::order::{Precedence, agreed};
 use super::{Absence, TableRules};
 use crate::comparison::rows::{Order, RoutedRecord, compare};
-use crate::comparison::verdict::Reason;
+use crate::comparison::state::Reason;
 use crate::offset::Checkpoint;
 
 /// The default is a topic that does not exist.

@@ -23,7 +23,7 @@ use super::shadow::{
     TICK, UNREADABLE, WAL_PAGE, log_progress,
 };
 use super::topics::Topics;
-use super::{Router, Verdict, live, setup};
+use super::{Prediction, Router, live, setup};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::common::record::wall_clock_us;
@@ -318,27 +318,27 @@ impl Run<'_> {
         let commit_us = item.commit().map_or(0, |commit| commit.time_us);
         let now_us = wall_clock_us().max(commit_us + 1000);
         details.previous_commit = None;
-        let mut verdicts = self.router.change_event(item, &details, now_us).await?;
+        let mut predictions = self.router.change_event(item, &details, now_us).await?;
         let counts = self.is_open;
         if counts {
-            self.events += verdicts.len() as u64;
+            self.events += predictions.len() as u64;
             self.is_open = self.request.events.is_none_or(|limit| self.events < limit);
             (self.awaits_commit, self.progressed) = (true, Instant::now());
         }
         // The records of a change are published together or not at all.
         let mut rejection = None;
-        for verdict in &verdicts {
-            if let (Verdict::Publish(record, origin, _), None) = (verdict, &rejection) {
+        for prediction in &predictions {
+            if let (Prediction::Publish(record, origin, _), None) = (prediction, &rejection) {
                 rejection = self.checks.rejection(record, *origin, &self.topics).await?;
             }
         }
         if let Some(poison) = rejection {
-            verdicts = vec![Verdict::Rejected(poison)];
+            predictions = vec![Prediction::Rejected(poison)];
         }
         let volatile = Volatile::new(item, now_us, &self.router.run_id);
-        for verdict in &verdicts {
-            let stops = causes::would_stop(verdict).filter(|_| !self.connector.errors.tolerate);
-            if let Verdict::Publish(record, origin, time) = verdict {
+        for prediction in &predictions {
+            let stops = causes::would_stop(prediction).filter(|_| !self.connector.errors.tolerate);
+            if let Prediction::Publish(record, origin, time) = prediction {
                 self.topics.expect(&record.topic);
                 (self.pairing).event((&**record, *origin, *time), &volatile, counts);
             } else if let Some(cause) = stops {

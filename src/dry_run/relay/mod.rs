@@ -17,7 +17,7 @@ pub(crate) use self::compare::{Comparison, Likeness, MarkerDoubt};
 
 use self::compare::Evidence;
 use self::pairs::{Message, Row, Topic};
-use super::{Router, Verdict};
+use super::{Prediction, Router};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::outbox_tables;
@@ -162,7 +162,7 @@ async fn route_rows(
             Some(RowEvent::Relation(it)) => drop(router.item(Event::Relation(it)).await?),
             Some(RowEvent::Row(change, _)) => {
                 read += 1;
-                if let Some(Verdict::Publish(record, ..)) =
+                if let Some(Prediction::Publish(record, ..)) =
                     router.outbox_event(Item::Change(change)).await?
                 {
                     rows.push(Row {

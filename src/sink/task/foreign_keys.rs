@@ -6,7 +6,7 @@ use super::Task;
 use crate::common::error::Failure;
 use crate::postgres::sqlstate;
 use crate::sink::assignment::PartitionBatch;
-use crate::sink::foreign_keys::{Barrier, Blocked, Verdict, Violation, token};
+use crate::sink::foreign_keys::{Barrier, Blocked, Resolution, Violation, token};
 use crate::sink::store::{OffsetChanges, StoredOffsets};
 
 const FOREIGN_KEY_VIOLATION: &str = "23503";
@@ -46,25 +46,25 @@ impl Task {
             progress: blocked.barrier.progress,
             attempt: token(),
         };
-        let verdict = match waited >= timeout {
+        let resolution = match waited >= timeout {
             true => self.judge_wait(batch, &violation, &mut blocked)?,
             false => None,
         };
-        let is_rejected = verdict == Some(Verdict::Reject);
+        let is_rejected = resolution == Some(Resolution::Reject);
         if !is_rejected && waited >= ANNOUNCE_AFTER.min(timeout) {
             let mut changes = OffsetChanges::default();
             changes.announce(&batch.topic_partition, batch.from, &violation);
             self.store(&changes)?;
         }
         blocked.retry_at = Instant::now()
-            + match &verdict {
-                Some(Verdict::Retry) => CONFIRMATION_RETRY,
+            + match &resolution {
+                Some(Resolution::Retry) => CONFIRMATION_RETRY,
                 // A partition that has just rejected a record is about to announce its next one.
                 Some(_) if blocked.barrier.is_confirming() => 4 * CONFIRMATION_RETRY,
                 _ => (waited / 2).clamp(MIN_RETRY, MAX_RETRY),
             };
-        let waiting = match verdict {
-            Some(Verdict::WaitFor((topic, partition))) => {
+        let waiting = match resolution {
+            Some(Resolution::WaitFor((topic, partition))) => {
                 format!("its parent may be in topic {topic}, partition {partition}")
             }
             _ => "apply.foreign.key.timeout.ms".to_owned(),
@@ -80,7 +80,7 @@ impl Task {
         batch: &PartitionBatch<'_>,
         violation: &Violation,
         blocked: &mut Blocked,
-    ) -> Result<Option<Verdict>, Failure> {
+    ) -> Result<Option<Resolution>, Failure> {
         let sink = &self.context.sink;
         let stored = self.block_on(StoredOffsets::read(self.read_model()?.db(), sink))?;
         if blocked

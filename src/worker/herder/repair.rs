@@ -56,7 +56,7 @@ impl Herder {
 impl Repair {
     fn new(verified: &Verified) -> Self {
         let findings = Findings::of(verified);
-        let (verdict, mut message) = findings.verdict();
+        let (conclusion, mut message) = findings.conclusion();
         let (report, conflicts) = (&verified.report, &verified.conflicts);
         for (what, ids) in [
             (
@@ -88,10 +88,10 @@ impl Repair {
         }
         Self {
             message,
-            verdict: verdict.label(),
+            verdict: conclusion.label(),
             missing: findings.missing,
             repaired: findings.repaired,
-            has_failed: verdict.is_failure(),
+            has_failed: conclusion.is_failure(),
         }
     }
 }

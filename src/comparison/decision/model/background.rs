@@ -3,7 +3,7 @@
 use super::Outcome;
 use super::world::World;
 use crate::comparison::decision::{Moment, Window};
-use crate::comparison::verdict::State;
+use crate::comparison::state::State;
 use crate::offset::Horizon;
 
 /// What the runs remember, and what they have done to each event.
@@ -58,7 +58,7 @@ pub(super) fn check(world: &mut World) -> Outcome {
     let all = world.verify();
     let mut missing = all
         .iter()
-        .filter(|(_, verdict)| verdict.state == State::Missing);
+        .filter(|(_, decision)| decision.state == State::Missing);
     Ok(
         match missing.any(|(index, _)| runs.missing & (1 << index) == 0) {
             true => "a run calls a row unknown that verify finds missing",
@@ -110,13 +110,13 @@ impl Runs {
                 .extend(window.is_new(row.order.xid).then_some(counted));
         }
         let first = *self.first.get_or_insert(now);
-        for (index, verdict) in world.verify_window(&window, first, self.updated_below) {
+        for (index, decision) in world.verify_window(&window, first, self.updated_below) {
             let event = &world.events[index];
             let is_lost = !(event.was_delivered || event.is_excluded) && index < world.streamed;
-            if verdict.state == State::Missing && !is_lost {
+            if decision.state == State::Missing && !is_lost {
                 return Err("a run raises a false alarm");
             }
-            self.missing |= u128::from(verdict.state == State::Missing) << index;
+            self.missing |= u128::from(decision.state == State::Missing) << index;
         }
         for (index, event) in world.events.iter().enumerate() {
             // An update moves a row to a later run.

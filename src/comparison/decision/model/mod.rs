@@ -9,7 +9,7 @@ mod world;
 
 use std::collections::BTreeMap;
 
-use crate::comparison::verdict::{Reason, State};
+use crate::comparison::state::{Reason, State};
 use observe::Verdicts;
 use setup::{Cleanup, Version};
 use world::{Event, HOUR, RETENTION, World};
@@ -53,25 +53,25 @@ fn check_verification(world: &mut World) -> Outcome {
     }
     world.commit_all();
     world.catch_up();
-    let verdicts = world.verify();
+    let decisions = world.verify();
     let is_missing =
-        |index| (verdicts.iter()).any(|(at, one)| *at == index && one.state == State::Missing);
-    for (index, verdict) in &verdicts {
+        |index| (decisions.iter()).any(|(at, one)| *at == index && one.state == State::Missing);
+    for (index, decision) in &decisions {
         let event = &world.events[*index];
-        if verdict.state == State::Missing && (event.was_delivered || event.is_excluded) {
+        if decision.state == State::Missing && (event.was_delivered || event.is_excluded) {
             return Err("verify raises a false alarm");
         }
-        if verdict.is_to_be_published()
+        if decision.is_to_be_published()
             && world.setup.is_compacted
             && has_later_record(world, *index)
         {
             return Err("a repair overwrites newer state");
         }
-        if (verdict.state == State::Unknown) != verdict.reason.is_some() {
+        if (decision.state == State::Unknown) != decision.reason.is_some() {
             return Err("an unknown row has no reason");
         }
     }
-    if ends_with_older_event(world, &verdicts) {
+    if ends_with_older_event(world, &decisions) {
         return Err("a repair leaves a key with an older event");
     }
     let setup = world.setup;
@@ -126,14 +126,14 @@ fn check_recovery(world: &mut World) -> Outcome {
         && !(world.was_updated || world.rewritten_by.is_some())
         && (setup.cleanup == Cleanup::None || !world.has_deletes)
         && world.now - stopped_ms < RETENTION;
-    let verdicts = world.recover(shared);
-    let mut all = verdicts.iter().flatten();
-    let is_unordered = all.any(|(_, verdict)| verdict.reason == Some(Reason::UnknownOrder));
+    let decisions = world.recover(shared);
+    let mut all = decisions.iter().flatten();
+    let is_unordered = all.any(|(_, decision)| decision.reason == Some(Reason::UnknownOrder));
     let has_order = setup.has_commit_times
         || (setup.version == Version::OfAggregate && setup.has_sequence && setup.writers == 1);
     let is_lost = |one: &Event| !(one.has_row || one.was_delivered || one.is_excluded);
-    match verdicts.filter(|all| all.iter().all(|(_, verdict)| !verdict.needs_force)) {
-        Some(verdicts) => check_published(world, &verdicts)?,
+    match decisions.filter(|all| all.iter().all(|(_, decision)| !decision.needs_force)) {
+        Some(decisions) => check_published(world, &decisions)?,
         None if world.events.iter().any(is_lost) => return Ok("a gap with deleted rows stops"),
         None if is_unordered && is_ordinary && has_order && !setup.has_fork => {
             return Err("a known order needs an operator");
@@ -151,11 +151,12 @@ fn check_recovery(world: &mut World) -> Outcome {
     })
 }
 
-fn check_published(world: &World, verdicts: &Verdicts) -> Result<(), &'static str> {
+fn check_published(world: &World, decisions: &Verdicts) -> Result<(), &'static str> {
     let setup = world.setup;
     for (index, event) in world.events.iter().enumerate() {
-        let verdict = verdicts.iter().find(|(at, _)| *at == index);
-        let Some((_, verdict)) = verdict.filter(|(_, verdict)| verdict.is_to_be_published()) else {
+        let decision = decisions.iter().find(|(at, _)| *at == index);
+        let Some((_, decision)) = decision.filter(|(_, decision)| decision.is_to_be_published())
+        else {
             let is_superseded = || setup.is_compacted && has_later_record(world, index);
             if !(event.was_delivered || event.is_excluded || is_superseded()) {
                 return Err(match event.has_row {
@@ -171,7 +172,7 @@ fn check_published(world: &World, verdicts: &Verdicts) -> Result<(), &'static st
             continue;
         } else if is_overtaken && setup.is_compacted {
             return Err("newer state is overwritten");
-        } else if is_overtaken && !verdict.is_overtaken {
+        } else if is_overtaken && !decision.is_overtaken {
             return Err("a key is reordered unannounced");
         } else if event.is_excluded {
             return Err("a row is published that snapshot.mode has skipped");
@@ -179,16 +180,16 @@ fn check_published(world: &World, verdicts: &Verdicts) -> Result<(), &'static st
             return Err("exactly-once delivery publishes a duplicate");
         }
     }
-    match ends_with_older_event(world, verdicts) {
+    match ends_with_older_event(world, decisions) {
         true => Err("a recovery leaves a key with an older event"),
         false => Ok(()),
     }
 }
 
 /// Whether compaction would keep another than the newest of a key's published events.
-fn ends_with_older_event(world: &World, verdicts: &Verdicts) -> bool {
+fn ends_with_older_event(world: &World, decisions: &Verdicts) -> bool {
     let is_wrong = |key: u64| {
-        let published = verdicts.iter().filter(|(_, one)| one.is_to_be_published());
+        let published = decisions.iter().filter(|(_, one)| one.is_to_be_published());
         let indexes = published.map(|(index, _)| *index);
         let mut of_key = indexes.filter(|index| world.events[*index].key == key);
         of_key.clone().max() != of_key.next_back() && !versions_mislead(world, key)

@@ -10,13 +10,13 @@ use crate::comparison::decision::{
 };
 use crate::comparison::fingerprints::Fingerprint;
 use crate::comparison::rows::{Routed, RoutedRecord, Row};
-use crate::comparison::verdict::Verdict;
+use crate::comparison::state::RowDecision;
 use crate::kafka::TopicEnds;
 use crate::offset::{Checkpoint, Sample, Scope, Witness};
 use crate::source::{Condition, FoundRow, TableActivity, has_cutoff};
 
-/// The verdicts on the absent rows, with the indexes of their events, in the order of publishing.
-pub(super) type Verdicts = Vec<(usize, Verdict)>;
+/// The decisions on the absent rows, with the indexes of their events, in the order of publishing.
+pub(super) type Verdicts = Vec<(usize, RowDecision)>;
 
 impl World {
     /// `shared` is the position up to which the server has the stored offset's history. `None` if

@@ -153,8 +153,9 @@ impl Reason {
     }
 }
 
+/// The state of a row, and what a recovery or repair does with the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct RowDecision {
     pub(super) state: State,
     /// Set if the state is unknown.
     pub(super) reason: Option<Reason>,
@@ -172,7 +173,7 @@ pub(super) struct Verdict {
     pub(super) is_retried: bool,
 }
 
-impl From<State> for Verdict {
+impl From<State> for RowDecision {
     fn from(state: State) -> Self {
         Self {
             state,
@@ -187,7 +188,7 @@ impl From<State> for Verdict {
     }
 }
 
-impl From<Reason> for Verdict {
+impl From<Reason> for RowDecision {
     fn from(reason: Reason) -> Self {
         Self {
             reason: Some(reason),
@@ -196,7 +197,7 @@ impl From<Reason> for Verdict {
     }
 }
 
-impl Verdict {
+impl RowDecision {
     pub(super) fn needing_force(reason: Reason) -> Self {
         Self {
             needs_force: true,
