@@ -10,7 +10,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 
 use super::error;
-use super::listeners::Door;
+use super::listeners::ListenerInfo;
 use super::users::LoggedIn;
 use crate::config::Writers;
 
@@ -42,8 +42,8 @@ fn may_write(writers: Writers, parts: &Parts) -> Result<(), &'static str> {
     let is_known = parts.extensions.get::<LoggedIn>().is_some();
     let local = parts
         .extensions
-        .get::<Door>()
-        .is_some_and(|door| door.local);
+        .get::<ListenerInfo>()
+        .is_some_and(|listener| listener.local);
     if !local && !is_known && writers == Writers::Local {
         return Err(
             "this listener is read-only because it is reachable from other hosts without \

@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
 use super::access::{self, MayWrite};
-use super::listeners::Door;
+use super::listeners::ListenerInfo;
 use super::{bodies, error, letters, missing, not_found, page, snapshots, worker};
 use crate::config::{Properties, Writers};
 use crate::worker::herder::{Herder, Info, Refusal, Restart, Status, Target, TaskId, TaskStanding};
@@ -126,8 +126,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Base {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
         let scheme = parts
             .extensions
-            .get::<Door>()
-            .map_or("http", |door| door.scheme);
+            .get::<ListenerInfo>()
+            .map_or("http", |listener| listener.scheme);
         let host = parts.headers.get(header::HOST);
         let host = host.and_then(|host| host.to_str().ok());
         Ok(Base(format!("{scheme}://{}", host.unwrap_or_default())))

@@ -46,9 +46,9 @@ pub struct Listeners {
     peers: Peers,
 }
 
-/// Where a request came in.
+/// The listener that accepted a request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Door {
+pub(super) struct ListenerInfo {
     /// Only this machine can reach it.
     pub(super) local: bool,
     /// `http` or `https`.
@@ -264,11 +264,11 @@ fn run(
                     let local = listener
                         .local_addr()
                         .is_ok_and(|address| address.ip().is_loopback());
-                    let door = Door {
+                    let info = ListenerInfo {
                         local,
                         scheme: scheme(https.is_some()),
                     };
-                    let router = router.clone().layer(Extension(door));
+                    let router = router.clone().layer(Extension(info));
                     accepting.spawn(accept(listener, https, router));
                 }
                 Err(error) => registered = Err(error),
