@@ -2,28 +2,158 @@
 
 use tracing_subscriber::filter::{EnvFilter, ParseError};
 
-/// The released paths of modules that log, and their current paths.
-const MOVED: [(&str, &str); 8] = [
+/// The released paths of modules that log, and their current paths. A child that has moved within its parent
+/// needs its own entry.
+const MOVED: &[(&str, &str)] = &[
     ("walpost::cluster", "walpost::worker::cluster"),
     ("walpost::commands", "walpost::cli::commands"),
     ("walpost::credentials", "walpost::outbound::credentials"),
     ("walpost::fleet", "walpost::worker::fleet"),
     ("walpost::herder", "walpost::worker::herder"),
     ("walpost::http", "walpost::worker::http"),
+    ("walpost::outbox", "walpost::records"),
+    (
+        "walpost::outbox::json_headers",
+        "walpost::records::event_router::json_headers",
+    ),
+    ("walpost::recovery", "walpost::comparison"),
+    (
+        "walpost::recovery::continuous",
+        "walpost::comparison::background",
+    ),
+    (
+        "walpost::recovery::gap",
+        "walpost::comparison::recovery::gap",
+    ),
+    (
+        "walpost::recovery::horizon",
+        "walpost::comparison::recovery::horizon",
+    ),
+    (
+        "walpost::recovery::plan",
+        "walpost::comparison::recovery::plan",
+    ),
     ("walpost::systemd", "walpost::worker::systemd"),
     ("walpost::traces", "walpost::outbound::traces"),
 ];
 
 /// Parses a filter in the syntax of `tracing`.
 pub(super) fn parse_filter(text: &str) -> Result<EnvFilter, ParseError> {
-    let directives: Vec<String> = text.split(',').map(with_current_path).collect();
-    EnvFilter::builder().parse(directives.join(","))
+    let directives: Vec<(&str, &str)> = text.split(',').map(split_target).collect();
+    let mut translated = Vec::new();
+    for &(target, rest) in &directives {
+        let path = current_path(target);
+        translated.push(format!("{path}{rest}"));
+        // A target also selects each path that it is a prefix of, unless a longer target does.
+        for &(released, current) in MOVED {
+            let prefixes = directives.iter().filter(|it| released.starts_with(it.0));
+            let longest = prefixes.map(|it| it.0).max_by_key(|it| it.len());
+            if longest == Some(target) && !current.starts_with(&path) {
+                translated.push(format!("{current}{rest}"));
+            }
+        }
+    }
+    EnvFilter::builder().parse(translated.join(","))
 }
 
-fn with_current_path(directive: &str) -> String {
-    let moved = MOVED.iter().find_map(|(released, current)| {
-        let rest = directive.trim_start().strip_prefix(released)?;
-        Some(format!("{current}{rest}"))
-    });
-    moved.unwrap_or_else(|| directive.to_owned())
+/// Splits a directive into its target, and its span and level.
+fn split_target(directive: &str) -> (&str, &str) {
+    let directive = directive.trim();
+    directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()))
+}
+
+fn current_path(target: &str) -> String {
+    let parents = MOVED.iter().filter(|it| target.starts_with(it.0));
+    match parents.max_by_key(|it| it.0.len()) {
+        Some((released, current)) => target.replacen(released, current, 1),
+        None => target.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    use super::*;
+
+    /// Modules that log, by their paths in 0.4.0 and today.
+    const MODULES: &[(&str, &str)] = &[
+        ("outbound::traces", "outbound::traces"),
+        (
+            "outbox::json_headers",
+            "records::event_router::json_headers",
+        ),
+        ("outbox::losses", "records::losses"),
+        ("publish::recovery", "publish::recovery"),
+        ("recovery::continuous", "comparison::background"),
+        ("recovery::gap", "comparison::recovery::gap"),
+        (
+            "recovery::horizon::sampler",
+            "comparison::recovery::horizon::sampler",
+        ),
+        ("recovery::locate", "comparison::locate"),
+        ("recovery::plan", "comparison::recovery::plan"),
+        ("recovery::progress", "comparison::progress"),
+        ("recovery::topics", "comparison::topics"),
+        ("worker::http::listeners", "worker::http::listeners"),
+        ("worker::http::peers", "worker::http::peers"),
+    ];
+
+    #[test]
+    fn the_current_paths_are_modules() {
+        let moved = MOVED.iter().map(|it| it.1.trim_start_matches("walpost::"));
+        for module in moved.chain(MODULES.iter().map(|it| it.1)) {
+            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+            let path = source.join(module.replace("::", "/"));
+            assert!(
+                path.is_dir() || path.with_extension("rs").is_file(),
+                "{module}"
+            );
+        }
+    }
+
+    #[test]
+    fn any_two_released_targets_select_the_same_modules() {
+        let mut targets = vec![
+            "walpost",
+            "walpost::outbo",
+            "walpost::outbox",
+            "walpost::outbox::json",
+            "walpost::recov",
+            "walpost::recovery",
+            "walpost::recovery::cont",
+            "walpost::recovery::horizon",
+            "walpost::recovery::p",
+            "walpost::worker",
+            "walpost::worker::http",
+            "walpost::worker::http::verdict",
+        ];
+        let released: Vec<_> = MODULES
+            .iter()
+            .map(|it| format!("walpost::{}", it.0))
+            .collect();
+        targets.extend(released.iter().map(String::as_str));
+        for first in &targets {
+            for second in &targets {
+                assert_same_selection(&format!("warn,{first}=debug,{second}=off"));
+            }
+        }
+    }
+
+    fn assert_same_selection(filter: &str) {
+        let before: Targets = filter.parse().unwrap();
+        let now: Targets = parse_filter(filter).unwrap().to_string().parse().unwrap();
+        for (released, current) in MODULES {
+            for level in [Level::WARN, Level::DEBUG] {
+                assert_eq!(
+                    now.would_enable(&format!("walpost::{current}"), &level),
+                    before.would_enable(&format!("walpost::{released}"), &level),
+                    "{filter}: {released} at {level}"
+                );
+            }
+        }
+    }
 }

@@ -167,6 +167,15 @@ mod tests {
     }
 
     #[test]
+    fn a_logger_with_a_released_path_overrides_the_filter_of_the_start() {
+        let mut set = BTreeMap::new();
+        change(&mut set, "walpost::recovery::continuous", "DEBUG", 1);
+        let start = parse_filter("walpost::recovery::continuous=off").unwrap();
+        let filter = parse_filter(&with(&start.to_string(), &set)).unwrap();
+        assert_eq!(filter.to_string(), "walpost::comparison::background=debug");
+    }
+
+    #[test]
     fn a_level_holds_for_all_loggers_below() {
         let mut set = BTreeMap::new();
         let mut change = |name: &str, level: &str| change(&mut set, name, level, 1);
