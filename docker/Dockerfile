@@ -27,7 +27,7 @@ RUN mkdir /offsets
 # glibc and libgcc, CA certificates, time zones, and no shell.
 FROM gcr.io/distroless/cc-debian12:nonroot
 LABEL org.opencontainers.image.title="walpost" \
-      org.opencontainers.image.description="Committed outbox rows from Postgres to Kafka" \
+      org.opencontainers.image.description="Outbox rows and change events from Postgres to Kafka" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /walpost /usr/local/bin/walpost
 COPY --from=build --chown=65532:65532 /offsets /var/lib/walpost

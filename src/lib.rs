@@ -1,8 +1,10 @@
-//! walpost implements both halves of the transactional outbox pattern.
+//! walpost publishes outbox rows or change events from Postgres to Kafka, and applies events to read models.
 //!
-//! - A *source* ([`publish`]) streams committed outbox rows from a Postgres replication slot to Kafka,
-//!   with the records of Debezium's Outbox Event Router. If the slot is lost, it can recover the missing
-//!   events from the table.
+//! - A *source* ([`publish`]) streams a Postgres replication slot to Kafka, in one of two modes.
+//!   - With an *outbox*, each row becomes the record of Debezium's Outbox Event Router. `comparison` verifies
+//!     that Kafka has these events, and recovers them from the table if the slot is lost.
+//!   - With *change events*, the inserts, updates and deletes of ordinary tables become Debezium's envelopes.
+//!     Incremental snapshots publish a table's rows again while the stream continues.
 //! - A *sink* applies each event from Kafka once to a read model in Postgres, through an inbox table.
 //! - A *reconciliation* ([`reconcile`]) compares business rows, events and the read model.
 //!

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: walpost
-description: Committed outbox rows from Postgres to Kafka, and on to read models
+description: Outbox rows and change events from Postgres to Kafka, and on to read models
 type: application
 version: 0.5.0
 appVersion: "0.5.0" # the image's tag; the same as in Cargo.toml

@@ -50,7 +50,8 @@ Exit codes:
 
 const EXAMPLES: &str = "\
 Examples:
-  walpost init                                    generate a connector file
+  walpost init                                    generate a connector file for an outbox
+  walpost init --change-events --table TABLE      generate one for change events
   walpost validate orders.json                    validate it offline
   walpost check -w worker.properties orders.json  check it against Postgres and Kafka
   walpost preview orders.json                     print the records of ten rows
@@ -68,10 +69,11 @@ Examples:
   walpost completions zsh > \"${fpath[1]}/_walpost\"
   walpost completions fish > ~/.config/fish/completions/walpost.fish";
 
-/// Moves committed outbox rows from Postgres to Kafka.
+/// Publishes outbox rows or change events from Postgres to Kafka.
 ///
-/// walpost reads a connector file as Kafka Connect and Debezium read it, and publishes each row of
-/// the outbox table as Debezium's Outbox Event Router would.
+/// walpost reads a connector file as Kafka Connect and Debezium read it. By default, it publishes each
+/// row of an outbox table as Debezium's Outbox Event Router would. With change.events=true, it publishes
+/// the inserts, updates and deletes of ordinary tables as Debezium's change events.
 #[derive(Debug, Parser)]
 #[command(version, long_version = long_version(), after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) struct Cli {
@@ -140,7 +142,7 @@ pub(crate) enum Command {
     /// Inspect a database and generate a connector file.
     ///
     /// Detects the outbox table, its columns, and any existing slot and publication. Shows the SQL for
-    /// missing objects and offers to run it.
+    /// missing objects and offers to run it. With `--change-events`, the file is for ordinary tables instead.
     #[command(after_help = init::AFTER_HELP)]
     Init(Box<Init>),
     /// Run connectors until stopped.
@@ -180,15 +182,15 @@ pub(crate) enum Command {
     /// name must exist.
     #[command(after_help = EXIT_CODES)]
     Validate(Files),
-    /// Print the records that outbox rows would become.
+    /// Print the records that rows would become.
     ///
     /// Reads the table only: it needs no Kafka, slot or replication privilege, and changes nothing.
     Preview(dry_run::Preview),
     /// Compare the records that walpost would produce with those of the live connector.
     ///
     /// Reads new events from a temporary slot and the live connector's records from Kafka, pairs them by
-    /// event ID, and names the property that removes each difference. Changes nothing. Ctrl-C prints
-    /// the report.
+    /// event ID, or by key for change events, and names the property that removes each difference. Changes
+    /// nothing. Ctrl-C prints the report.
     #[command(after_help = dry_run::SHADOW_CODES)]
     Shadow(dry_run::Shadow),
     /// Show, set or reset a connector's offsets.

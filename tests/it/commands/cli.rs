@@ -26,6 +26,7 @@ fn worker() -> Worker {
 #[test]
 fn help_teaches_commands_and_exit_codes() {
     let help = run(&["--help"]).expect(0);
+    let help = help.says(&["outbox table", "change.events=true"]);
     for word in [
         "run",
         "check",
