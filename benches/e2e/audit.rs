@@ -111,9 +111,10 @@ fn read(bootstrap: &str, topic: &str, mut visit: impl FnMut(&BorrowedMessage<'_>
 
 /// Each row exactly once, each key in the order of commits, each value made from its own row.
 pub(crate) fn records(backlog: &Backlog<'_>, topic: &str) {
-    match backlog.workload.has_change_events() {
-        true => change_events(backlog, topic),
-        false => decoded_records(backlog, topic, <[u8]>::to_vec),
+    if backlog.workload.has_change_events() {
+        change_events(backlog, topic);
+    } else {
+        decoded_records(backlog, topic, <[u8]>::to_vec);
     }
 }
 

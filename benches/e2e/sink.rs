@@ -198,9 +198,10 @@ impl<'o> Bench<'o> {
 
     fn start(&self, delayed: bool, properties: &[(&str, &str)]) -> Walpost {
         let scene = &self.scene;
-        let (port, brokers) = match delayed {
-            true => (self.relay.port(), scene.kafka.delayed_bootstrap()),
-            false => (scene.postgres.port(), scene.kafka.bootstrap()),
+        let (port, brokers) = if delayed {
+            (self.relay.port(), scene.kafka.delayed_bootstrap())
+        } else {
+            (scene.postgres.port(), scene.kafka.bootstrap())
         };
         let mut connector = Connector::new(&random::name("sink"), properties)
             .set("topics", &scene.topic("loan"))

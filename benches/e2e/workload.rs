@@ -172,9 +172,10 @@ impl Workload {
 
     /// The topic of its records.
     pub(crate) fn topic(&self, prefix: &str) -> String {
-        match self.has_change_events() {
-            true => format!("{prefix}.public.outbox"),
-            false => format!("{prefix}.order"),
+        if self.has_change_events() {
+            format!("{prefix}.public.outbox")
+        } else {
+            format!("{prefix}.order")
         }
     }
 

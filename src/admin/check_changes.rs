@@ -47,9 +47,10 @@ pub(super) async fn check_change_events(
         let generated = unsent_generated(connector, table, name, &publication);
         surprises.extend((!generated.is_empty()).then_some((Surprise::Generated, generated)));
         for (surprise, names) in surprises {
-            let mut entry = match names.is_empty() {
-                true => table.label(),
-                false => format!("{} ({})", table.label(), names.join(", ")),
+            let mut entry = if names.is_empty() {
+                table.label()
+            } else {
+                format!("{} ({})", table.label(), names.join(", "))
             };
             if matches!(
                 surprise,
@@ -189,9 +190,10 @@ fn surprises<'c>(
     });
     // An empty table shows nothing about its values.
     let is_likely = files().any(|it| it.1.toast_bytes > 0) || files().all(|it| it.1.bytes == 0);
-    let placeholder = match is_likely {
-        true => Surprise::Placeholder,
-        false => Surprise::FuturePlaceholder,
+    let placeholder = if is_likely {
+        Surprise::Placeholder
+    } else {
+        Surprise::FuturePlaceholder
     };
     let unknown = columns.unknown.iter().map(String::as_str).collect();
     let mut found = vec![
@@ -287,12 +289,13 @@ async fn snapshot_size(
     Ok(limit.filter(|_| takes_snapshot).map(|limit| {
         let size = bytes.div_ceil(MEGABYTE);
         let text = format!("the snapshot reads about {size} MB, and max_slot_wal_keep_size is {limit} MB");
-        match size > limit {
-            true => Outcome::Warning(format!(
+        if size > limit {
+            Outcome::Warning(format!(
                 "{text}; if the server writes more WAL than that during the snapshot, Postgres invalidates \
                  the slot; raise the limit until the snapshot is complete, or start at a quiet time"
-            )),
-            false => Outcome::Passed(text),
+            ))
+        } else {
+            Outcome::Passed(text)
         }
     }))
 }

@@ -91,9 +91,12 @@ impl Topics {
         let admin = Inspector::open(&connector.delivery.producer)?;
         let mut leaders = admin.topics().await?;
         let is_guessed = named.is_empty();
-        leaders.retain(|topic, _| match is_guessed {
-            true => may_publish_to(connector, topic) && !is_storage_topic(worker, topic),
-            false => named.contains(topic),
+        leaders.retain(|topic, _| {
+            if is_guessed {
+                may_publish_to(connector, topic) && !is_storage_topic(worker, topic)
+            } else {
+                named.contains(topic)
+            }
         });
         // A listing also omits the topics without an ACL or a leader.
         let mut unlisted = named;
@@ -131,12 +134,15 @@ impl Topics {
         let warning = topic_creation_warning(connector).await;
         let is_ours = connector.delivery.topic_creation.is_some();
         if self.missing.is_empty() {
-            return warning.map(|warning| match is_ours || self.leaders.is_empty() {
-                true => Outcome::Warning(warning),
-                false => Outcome::Passed(
+            return warning.map(|warning| {
+                if is_ours || self.leaders.is_empty() {
+                    Outcome::Warning(warning)
+                } else {
+                    Outcome::Passed(
                     "the broker creates none, so create each further topic before its first event"
                         .to_owned(),
-                ),
+                )
+                }
             });
         }
         let missing = format!("events need the missing {}", name_topics(&self.missing));
@@ -145,11 +151,12 @@ impl Topics {
         }
         let is_created = is_ours
             || (settings(connector).await).is_some_and(|it| it.auto_create_topics == Some(true));
-        Some(match is_created {
-            true => Outcome::Passed(format!("{missing}, which will be created")),
-            false => Outcome::NotChecked(format!(
+        Some(if is_created {
+            Outcome::Passed(format!("{missing}, which will be created"))
+        } else {
+            Outcome::NotChecked(format!(
                 "{missing}; whether the broker creates topics needs DESCRIBE_CONFIGS on the cluster"
-            )),
+            ))
         })
     }
 
@@ -177,9 +184,10 @@ impl Topics {
     }
 
     fn caveat(&self) -> &'static str {
-        match self.is_guessed {
-            true => " (without rows, topics are found by name and may not be the connector's)",
-            false => "",
+        if self.is_guessed {
+            " (without rows, topics are found by name and may not be the connector's)"
+        } else {
+            ""
         }
     }
 

@@ -164,9 +164,10 @@ struct Keys {
 impl Keys {
     fn admit(&mut self, record: Hashes, id: &str) -> bool {
         let is_overtaken = self.newer.contains(&record.0);
-        match is_overtaken {
-            true => self.conflicts.withheld.push(id.to_owned()),
-            false => drop(self.sent.insert(record, id.to_owned())),
+        if is_overtaken {
+            self.conflicts.withheld.push(id.to_owned());
+        } else {
+            self.sent.insert(record, id.to_owned());
         }
         !is_overtaken
     }
@@ -203,9 +204,10 @@ mod tests {
             for step in steps.split(' ') {
                 let (key, id) = (&step[1..2], &step[2..]);
                 let record = hashes("t", key.as_bytes(), Some(id.as_bytes()));
-                match step.starts_with('>') {
-                    true => assert_eq!(keys.admit(record, id), !withheld.contains(id), "{steps}"),
-                    false => keys.observe(record),
+                if step.starts_with('>') {
+                    assert_eq!(keys.admit(record, id), !withheld.contains(id), "{steps}");
+                } else {
+                    keys.observe(record);
                 }
             }
             let found = [keys.conflicts.withheld, keys.conflicts.overwriting];

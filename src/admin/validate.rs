@@ -28,9 +28,10 @@ pub(crate) fn validate(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
             }
         }
     }
-    match problems.is_empty() {
-        true => Ok(loaded),
-        false => Err(problems),
+    if problems.is_empty() {
+        Ok(loaded)
+    } else {
+        Err(problems)
     }
 }
 

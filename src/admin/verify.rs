@@ -52,9 +52,10 @@ pub(crate) async fn verify(
 ) -> Result<Verified, Failure> {
     let configured = config.single_source("verify")?;
     let (session, connector) = connect(config, configured, "verify").await?;
-    let newer = match repairs {
-        true => Some(NewerRecords::watch(&connector).await?),
-        false => None,
+    let newer = if repairs {
+        Some(NewerRecords::watch(&connector).await?)
+    } else {
+        None
     };
     let mut comparison = Comparison::open(&session, &connector, None).await?;
     let (facts, pending_from, slot) =

@@ -151,9 +151,10 @@ impl<'a> Decoder<'a, '_> {
                     self.json.push(b':');
                     let value_start = self.json.len();
                     self.value(schema.get(field.kind), depth + 1)?;
-                    match (self.keep)(field, &self.json[value_start..]) {
-                        true => self.json.push(b','),
-                        false => self.json.truncate(member_start),
+                    if (self.keep)(field, &self.json[value_start..]) {
+                        self.json.push(b',');
+                    } else {
+                        self.json.truncate(member_start);
                     }
                 }
                 self.close(b'}');

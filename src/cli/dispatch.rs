@@ -87,9 +87,10 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         }),
         Command::Check(files) => with(load(&files.request())?, |loaded| {
             let (text, code) = crate::common::check_result::render(&block_on(async {
-                Ok(match loaded.config.connectors.is_empty() {
-                    true => cluster::survey::check_cluster(&loaded.config).await,
-                    false => admin::check::check_connectors(&loaded.config).await,
+                Ok(if loaded.config.connectors.is_empty() {
+                    cluster::survey::check_cluster(&loaded.config).await
+                } else {
+                    admin::check::check_connectors(&loaded.config).await
                 })
             })?);
             answer(&text).map(|()| code)
@@ -113,9 +114,10 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 ))?)
             }),
             Offsets::Reset { file, dry_run } => with(load(&file.request())?, |loaded| {
-                answer(&match dry_run {
-                    true => block_on(commands::offsets::preview_reset(&loaded.config))?,
-                    false => block_on(commands::offsets::reset_offset(&loaded.config))?,
+                answer(&if dry_run {
+                    block_on(commands::offsets::preview_reset(&loaded.config))?
+                } else {
+                    block_on(commands::offsets::reset_offset(&loaded.config))?
                 })
             }),
             Offsets::Adopt { file, from } => with(load(&file.request())?, |loaded| {
@@ -257,9 +259,10 @@ fn stop_on_signals(stop: &CancellationToken) -> Result<(), Failure> {
     };
     let mut terminate = listen(SignalKind::terminate())?;
     let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut hangup = match ignores_hangup() {
-        true => None,
-        false => Some(listen(SignalKind::hangup())?),
+    let mut hangup = if ignores_hangup() {
+        None
+    } else {
+        Some(listen(SignalKind::hangup())?)
     };
     let stop = stop.clone();
     tokio::spawn(async move {

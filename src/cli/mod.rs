@@ -450,9 +450,10 @@ fn zoned(text: &str) -> Option<SystemTime> {
         _ => return None,
     };
     let offset = Duration::from_secs(minutes * 60);
-    match zone.starts_with('-') {
-        true => time.checked_add(offset),
-        false => time.checked_sub(offset),
+    if zone.starts_with('-') {
+        time.checked_add(offset)
+    } else {
+        time.checked_sub(offset)
     }
 }
 

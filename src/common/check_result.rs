@@ -165,12 +165,11 @@ impl Checks {
     /// `topics` have one replica on a cluster with more brokers.
     pub(crate) fn warn_of_single_replicas(&mut self, topics: &[String], is_exactly_once: bool) {
         if !topics.is_empty() {
-            let markers = match is_exactly_once {
-                true => {
-                    ", and on Kafka 4.3 and 4.4 even its restart can lose or duplicate events that \
-                         are delivered exactly once (KAFKA-20734)"
-                }
-                false => "",
+            let markers = if is_exactly_once {
+                ", and on Kafka 4.3 and 4.4 even its restart can lose or duplicate events that \
+                     are delivered exactly once (KAFKA-20734)"
+            } else {
+                ""
             };
             let text = format!(
                 "the replication factor of {} is 1 on a cluster with more brokers, so the loss of one \

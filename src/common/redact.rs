@@ -212,9 +212,10 @@ pub(crate) struct RedactedLines<W>(pub(crate) W);
 impl<W: Write> Write for RedactedLines<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let line = String::from_utf8_lossy(bytes);
-        let redacted = match line.starts_with('{') {
-            true => Cow::Owned(redact_json(&line)),
-            false => redact(&line),
+        let redacted = if line.starts_with('{') {
+            Cow::Owned(redact_json(&line))
+        } else {
+            redact(&line)
         };
         self.0.write_all(redacted.as_bytes())?;
         Ok(bytes.len())

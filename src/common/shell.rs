@@ -3,13 +3,13 @@
 /// Quotes what a shell would take apart.
 pub(crate) fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+=,".contains(c);
-    match !word.is_empty() && word.chars().all(plain) {
-        true => word.to_owned(),
+    if !word.is_empty() && word.chars().all(plain) {
+        word.to_owned()
+    } else if word.contains('\'') && !word.contains(['"', '$', '`', '\\', '!']) {
         // Easier to read than an escape for each single quote, as in an SQL condition.
-        false if word.contains('\'') && !word.contains(['"', '$', '`', '\\', '!']) => {
-            format!("\"{word}\"")
-        }
-        false => format!("'{}'", word.replace('\'', "'\\''")),
+        format!("\"{word}\"")
+    } else {
+        format!("'{}'", word.replace('\'', "'\\''"))
     }
 }
 

@@ -91,11 +91,14 @@ impl Comparison {
             };
             if rules.is_continuous {
                 let committed_ms = table.committed_from_ms(&row.order).filter(|_| has_dates);
-                let decision = match committed_ms > Some(record_ms.saturating_add(skew_ms)) {
-                    true => State::Missing.into(),
-                    false if same_key_ms.is_some() => Reason::MayBeEdited.into(),
-                    false if table.has_original_xid(&row.order) => State::Missing.into(),
-                    false => Reason::Rerouted.into(),
+                let decision = if committed_ms > Some(record_ms.saturating_add(skew_ms)) {
+                    State::Missing.into()
+                } else if same_key_ms.is_some() {
+                    Reason::MayBeEdited.into()
+                } else if table.has_original_xid(&row.order) {
+                    State::Missing.into()
+                } else {
+                    Reason::Rerouted.into()
                 };
                 decisions.insert(row.id, decision);
                 return;
@@ -111,10 +114,12 @@ impl Comparison {
                 return;
             }
             let existed = !is_new && inserted_ms.is_some_and(|ms| ms <= record_ms);
-            let decision = match existed && is_only_table {
-                true => State::Published.into(),
-                false if rules.force => return,
-                false => RowDecision::needing_force(Reason::MayBeEdited),
+            let decision = if existed && is_only_table {
+                State::Published.into()
+            } else if rules.force {
+                return;
+            } else {
+                RowDecision::needing_force(Reason::MayBeEdited)
             };
             decisions.insert(row.id, decision);
         })

@@ -259,9 +259,10 @@ impl RowRouter {
         self.readings += u32::from(!selections.is_empty());
         let id_positions = selections.iter().map(|one| one.table.id_position());
         let id_positions: Vec<_> = id_positions.collect();
-        match is_brief {
-            true => self.reader.select_brief(selections),
-            false => self.reader.select(selections),
+        if is_brief {
+            self.reader.select_brief(selections);
+        } else {
+            self.reader.select(selections);
         }
         let now_ms = self.records.now_ms;
         while self.reader.ask().await? {

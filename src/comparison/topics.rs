@@ -395,8 +395,9 @@ pub(super) fn event_id<'r>(record: &'r BorrowedMessage<'_>, header: &str) -> Opt
 
 /// Producing waits for an ACL, but a source has never needed this one.
 pub(super) fn explain_missing_acl(failure: Failure) -> Failure {
-    match failure.is_about_rights() {
-        true => Failure::config("comparing rows with Kafka needs the Read ACL").caused_by(failure),
-        false => failure,
+    if failure.is_about_rights() {
+        Failure::config("comparing rows with Kafka needs the Read ACL").caused_by(failure)
+    } else {
+        failure
     }
 }

@@ -81,9 +81,10 @@ impl Comparison {
             }
             report = self.run(tables.clone(), &rules).await?;
         }
-        match report.has_new_missing {
-            true => self.run_from_start(tables, rules).await,
-            false => Ok(report),
+        if report.has_new_missing {
+            self.run_from_start(tables, rules).await
+        } else {
+            Ok(report)
         }
     }
 

@@ -150,9 +150,10 @@ fn worker_scope(settings: &Settings, name: &str) -> Scope {
 /// Settings of producers and consumers, below the first of `prefixes` that fits.
 fn client_scope(name: &str, prefixes: &[&str]) -> Option<Scope> {
     let prefix = prefixes.iter().find(|prefix| name.starts_with(**prefix))?;
-    let families: Vec<&'static Family> = match prefix.starts_with("consumer.") {
-        true => vec![&CONSUMER, &KAFKA, &LIBRDKAFKA],
-        false => vec![&KAFKA, &LIBRDKAFKA],
+    let families: Vec<&'static Family> = if prefix.starts_with("consumer.") {
+        vec![&CONSUMER, &KAFKA, &LIBRDKAFKA]
+    } else {
+        vec![&KAFKA, &LIBRDKAFKA]
     };
     Some(Scope::Families((*prefix).to_owned(), families))
 }

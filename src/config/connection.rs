@@ -118,16 +118,17 @@ fn settings(url: &Url, view: &View<'_>, findings: &mut Findings) -> Vec<String> 
     let mut settings = options(text).unwrap_or_else(|| {
         const SUPPORTED: &str = "only -c name=value and --name=value are supported";
         // A setting among them may restrict the session, as role does.
-        match text
+        if text
             .split([' ', '+'])
             .any(|word| word.starts_with("-c") || word.starts_with("--"))
         {
-            true => view.problem(
+            view.problem(
                 URL,
                 format!("is not valid: in options, {SUPPORTED}"),
                 findings,
-            ),
-            false => view.notice(URL, format!("options has no effect: {SUPPORTED}"), findings),
+            );
+        } else {
+            view.notice(URL, format!("options has no effect: {SUPPORTED}"), findings);
         }
         Vec::new()
     });

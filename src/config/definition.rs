@@ -187,10 +187,11 @@ impl Definition {
         if definition.clustered {
             worker.insert(0, as_connect(worker));
         }
-        match findings.problems.is_empty() {
-            true => Ok(definition),
+        if findings.problems.is_empty() {
+            Ok(definition)
+        } else {
             // Half a file would only raise problems that are not there.
-            false => Err(std::mem::take(findings).into_problems()),
+            Err(std::mem::take(findings).into_problems())
         }
     }
 
@@ -350,9 +351,10 @@ impl Definition {
             of_connectors.extend(all(&self.connectors));
         }
         let for_worker = Placeholders::new(&self.environment, &own, &of_connectors);
-        let for_connectors = match self.clustered {
-            true => Placeholders::declared(&self.environment, &own),
-            false => for_worker.clone(),
+        let for_connectors = if self.clustered {
+            Placeholders::declared(&self.environment, &own)
+        } else {
+            for_worker.clone()
         };
         [for_worker, for_connectors].map(|placeholders| placeholders.with_remote(&self.remote))
     }

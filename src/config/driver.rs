@@ -31,9 +31,10 @@ pub(super) fn tls(mode: SslMode, get: Lookup<'_>) -> Tls {
 
 /// The mode if `sslmode` is not set.
 pub(super) fn default_mode(ssl: bool, get: Lookup<'_>) -> SslMode {
-    match ssl || get("sslrootcert").is_some_and(|path| path == "system") {
-        true => SslMode::VerifyFull,
-        false => SslMode::Prefer,
+    if ssl || get("sslrootcert").is_some_and(|path| path == "system") {
+        SslMode::VerifyFull
+    } else {
+        SslMode::Prefer
     }
 }
 

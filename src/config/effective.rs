@@ -40,9 +40,10 @@ impl EffectiveConfig {
             prefixes.clear();
         }
         prefixes.extend(OF_EVERY_WORKER);
-        match is_source(&own) {
-            true => prefixes.extend(OF_A_SOURCES_WORKER),
-            false => prefixes.push("consumer."),
+        if is_source(&own) {
+            prefixes.extend(OF_A_SOURCES_WORKER);
+        } else {
+            prefixes.push("consumer.");
         }
         let inherits = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
         let mut inherited = worker.clone();

@@ -70,13 +70,14 @@ pub(super) fn reject(settings: &Settings, findings: &mut Findings) {
 impl SourceConnector {
     /// Fails for a connector that publishes change events. `command` needs event ids.
     pub(crate) fn require_outbox(&self, command: &str) -> Result<(), Failure> {
-        match self.has_event_ids() {
-            false => Err(Failure::config(format!(
+        if self.has_event_ids() {
+            Ok(())
+        } else {
+            Err(Failure::config(format!(
                 "connector {:?}: {command} is not available with change.events=true: {NO_ID}; see \
                  docs/change-events.md#what-is-not-available",
                 self.name
-            ))),
-            true => Ok(()),
+            )))
         }
     }
 }

@@ -167,14 +167,15 @@ impl Placeholders {
 
     fn look_up(&self, name: &str, path: &str, key: &str) -> Result<String, String> {
         let Some(provider) = self.providers.get(name) else {
-            return Err(match self.declared_only {
-                false => format!(
-                    "unknown provider {name:?}; use env, file or dir, or set config.providers.{name}.class"
-                ),
-                true => format!(
+            return Err(if self.declared_only {
+                format!(
                     "the worker file declares no provider {name:?}; add \
                      config.providers.{name}.class to it, and list it in config.providers"
-                ),
+                )
+            } else {
+                format!(
+                    "unknown provider {name:?}; use env, file or dir, or set config.providers.{name}.class"
+                )
             });
         };
         match provider.kind {

@@ -211,9 +211,10 @@ impl SnapshotRequest {
 
 /// A name with double quotes, such as `"public"."My.Table"`, is no expression.
 fn pattern(text: &str) -> Result<Pattern, super::RegexError> {
-    match text.contains('"') {
-        true => Pattern::new(&escape(&text.trim().replace('"', ""))),
-        false => Pattern::new(text.trim()),
+    if text.contains('"') {
+        Pattern::new(&escape(&text.trim().replace('"', "")))
+    } else {
+        Pattern::new(text.trim())
     }
 }
 

@@ -138,9 +138,10 @@ fn passed_over(text: &str) -> usize {
         [b':', b':', ..] => 2,
         [b'$', ..] => {
             let tag = 1 + self::word(&text[1..]);
-            match text[tag..].starts_with('$') {
-                true => to(&text[..=tag], tag + 1),
-                false => 1,
+            if text[tag..].starts_with('$') {
+                to(&text[..=tag], tag + 1)
+            } else {
+                1
             }
         }
         _ if word > 0 => word,

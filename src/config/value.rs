@@ -159,12 +159,14 @@ pub(super) fn choice(text: &str, allowed: &[&'static str]) -> Result<&'static st
 /// Whether all words are allowed; `none` must stand alone, and no word at all is a mistake.
 fn choices(words: &[String], allowed: &[&'static str]) -> Result<(), String> {
     let alone = words.len() == 1;
-    match words.iter().any(|word| word.eq_ignore_ascii_case("none")) {
-        true if !alone => Err("none cannot be combined with other values".to_owned()),
-        _ if words.is_empty() => Err(format!("some of {} are expected", allowed.join(", "))),
-        _ => words
+    if !alone && words.iter().any(|word| word.eq_ignore_ascii_case("none")) {
+        Err("none cannot be combined with other values".to_owned())
+    } else if words.is_empty() {
+        Err(format!("some of {} are expected", allowed.join(", ")))
+    } else {
+        words
             .iter()
-            .try_for_each(|word| choice(word, allowed).map(drop)),
+            .try_for_each(|word| choice(word, allowed).map(drop))
     }
 }
 

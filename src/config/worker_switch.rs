@@ -106,9 +106,10 @@ impl Definition {
             .retain(|(origin, _)| !skipped.contains(origin));
         for origin in skipped {
             let text = format!("skipped: it declares no Event Router, and {HAS_OUTBOX_OFFSET}");
-            match self.connectors.is_empty() {
-                true => findings.problem(&origin, NAME, text),
-                false => findings.warn(&origin, NAME, text),
+            if self.connectors.is_empty() {
+                findings.problem(&origin, NAME, text);
+            } else {
+                findings.warn(&origin, NAME, text);
             }
         }
     }

@@ -128,9 +128,10 @@ fn has_login(value: &str) -> bool {
     value.match_indices("://").any(|(at, _)| {
         let (scheme, rest) = (&value[..at], &value[at + 3..]);
         // The password in a database URL may contain any of the delimiters.
-        let authority = match scheme.ends_with("postgresql") || scheme.ends_with("postgres") {
-            true => rest,
-            false => rest.split(['/', '?', '#', ',']).next().unwrap_or_default(),
+        let authority = if scheme.ends_with("postgresql") || scheme.ends_with("postgres") {
+            rest
+        } else {
+            rest.split(['/', '?', '#', ',']).next().unwrap_or_default()
         };
         authority
             .rsplit_once('@')

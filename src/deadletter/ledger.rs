@@ -66,9 +66,10 @@ mod tests {
             let mut ledger = Ledger::default();
             for (offset, record) in (0..).zip(records.chars()) {
                 let id = LetterId::of(&[&record.to_lowercase().to_string()]);
-                match record.is_lowercase() {
-                    true => ledger.add(id, 0, offset),
-                    false => ledger.settle(id),
+                if record.is_lowercase() {
+                    ledger.add(id, 0, offset);
+                } else {
+                    ledger.settle(id);
                 }
             }
             let mut found: Vec<i64> = ledger.pending().map(|(_, offset)| offset).collect();

@@ -288,9 +288,10 @@ impl Log {
     ) -> Result<(LetterId, Letter), Unlike> {
         let letter = Letter::decode(record.payload().unwrap_or_default());
         let letter = letter.map_err(|_| Unlike::Letter)?;
-        match letter.connector == self.connector {
-            true => Ok((letter.id(), letter)),
-            false => Err(Unlike::Connector),
+        if letter.connector == self.connector {
+            Ok((letter.id(), letter))
+        } else {
+            Err(Unlike::Connector)
         }
     }
 

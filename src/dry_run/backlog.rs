@@ -97,9 +97,10 @@ impl Backlog {
             },
         };
         let reading = async {
-            match is_snapshot {
-                true => scan.read_snapshot(connector).await,
-                false => scan.read_slot(connector, facts).await,
+            if is_snapshot {
+                scan.read_snapshot(connector).await
+            } else {
+                scan.read_slot(connector, facts).await
             }
         };
         let read = tokio::time::timeout(TIME_LIMIT, reading).await;
@@ -119,9 +120,10 @@ impl Backlog {
             None if is_change => "a change event".to_owned(),
             None => "an event without a readable id".to_owned(),
         };
-        let fix = match self.is_snapshot {
-            true => "correct or delete the row, or fix the cause",
-            false => "it is in the WAL, so changing its row does not help; fix the cause",
+        let fix = if self.is_snapshot {
+            "correct or delete the row, or fix the cause"
+        } else {
+            "it is in the WAL, so changing its row does not help; fix the cause"
         };
         let effect = match (connector.errors.tolerate, connector.errors.letters_in_use()) {
             (_, Some(letters)) => format!("it will go to topic {:?}", letters.topic),

@@ -72,12 +72,13 @@ pub(super) fn between(ours: &Fingerprint, live: &Fingerprint, router: Option<&st
         ),
     ] {
         if differs {
-            causes.push(match has_schema_header(live, part) && !has_schema_header(ours, part) {
-                true => Cause::new(
+            causes.push(if has_schema_header(live, part) && !has_schema_header(ours, part) {
+                Cause::new(
                     format!("{part}: live records are Avro with the schema id in a header"),
                     format!("set {part}.converter to the live connector's AvroConverter, with its registry options"),
-                ),
-                false => of_part(part, encodings, router),
+                )
+            } else {
+                of_part(part, encodings, router)
             });
         }
     }
@@ -269,9 +270,10 @@ fn of_headers(
                 }
                 Some(_) => Cause::new(
                     format!("headers: the value of {name:?} differs"),
-                    match name.starts_with(CONTEXT) {
-                        true => "check topic.prefix".to_owned(),
-                        false => format!("check {placement} and header.converter"),
+                    if name.starts_with(CONTEXT) {
+                        "check topic.prefix".to_owned()
+                    } else {
+                        format!("check {placement} and header.converter")
                     },
                 ),
             });

@@ -56,11 +56,10 @@ pub(super) async fn startup(
             Outcome::Failed(failure) => failures.push(failure),
         }
     }
-    match failures.is_empty() {
-        true => Ok(unchecked),
-        false => {
-            Err(crate::publish::combine_failures(failures).within("walpost run would not start"))
-        }
+    if failures.is_empty() {
+        Ok(unchecked)
+    } else {
+        Err(crate::publish::combine_failures(failures).within("walpost run would not start"))
     }
 }
 

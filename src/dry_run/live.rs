@@ -88,14 +88,16 @@ pub(super) async fn compare_publications(
     let lacking: Vec<u32> = lacking.into_iter().map(|(oid, _)| oid).collect();
     let (mut outboxes, mut others) = (BTreeSet::new(), BTreeSet::new());
     for table in catalog.tables(&lacking).await? {
-        let name = match table.is_visible {
-            true => table.name.1.clone(),
-            false => table.label(),
+        let name = if table.is_visible {
+            table.name.1.clone()
+        } else {
+            table.label()
         };
-        match may_be_outbox(connector, &publication, &table) {
-            true => outboxes.insert(name),
-            false => others.insert(name),
-        };
+        if may_be_outbox(connector, &publication, &table) {
+            outboxes.insert(name);
+        } else {
+            others.insert(name);
+        }
     }
     if !outboxes.is_empty() {
         report.note(Cause::new(

@@ -454,9 +454,10 @@ pub(super) fn compare(
             .ignored
             .insert("the run id (__debezium.context.runId)");
     }
-    match causes.is_empty() {
-        true => report.identical += 1,
-        false => report.different += 1,
+    if causes.is_empty() {
+        report.identical += 1;
+    } else {
+        report.different += 1;
     }
     for cause in causes {
         report.explain(cause, &ours.id, Some([ours, live]));

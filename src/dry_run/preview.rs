@@ -49,9 +49,10 @@ pub(crate) async fn preview(
         json: request.json,
         output: &output,
     };
-    match request.follow {
-        true => follow(&connector, &mut router, &mut printer).await,
-        false => read_tables(&connector, &mut router, &mut printer).await,
+    if request.follow {
+        follow(&connector, &mut router, &mut printer).await
+    } else {
+        read_tables(&connector, &mut router, &mut printer).await
     }
 }
 
@@ -115,9 +116,10 @@ impl Printer<'_> {
         let objects: Vec<Value> = predictions.into_iter().filter_map(object).collect();
         self.remaining -= u64::from(!objects.is_empty());
         objects.iter().try_for_each(|object| {
-            (self.output)(&match self.json {
-                true => line(&object.to_string()),
-                false => paragraph(object),
+            (self.output)(&if self.json {
+                line(&object.to_string())
+            } else {
+                paragraph(object)
             })
         })
     }

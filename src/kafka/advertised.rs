@@ -50,19 +50,23 @@ pub(super) fn explain<'a>(reason: &'a str, servers: &str) -> Cow<'a, str> {
 pub(super) fn untried(metadata: &Metadata, servers: &str) -> Vec<String> {
     let brokers = metadata.brokers().iter();
     let others = brokers.filter(|broker| broker.id() != metadata.orig_broker_id());
-    let addresses = others.map(|broker| match broker.host().contains(':') {
-        true => format!("[{}]:{}", broker.host(), broker.port()),
-        false => format!("{}:{}", broker.host(), broker.port()),
+    let addresses = others.map(|broker| {
+        if broker.host().contains(':') {
+            format!("[{}]:{}", broker.host(), broker.port())
+        } else {
+            format!("{}:{}", broker.host(), broker.port())
+        }
     });
     addresses.filter(|it| !is_bootstrap(it, servers)).collect()
 }
 
 pub(super) fn record_response(metadata: &Metadata, servers: &str) {
     let addresses = untried(metadata, servers);
-    match !addresses.is_empty() && addresses.len() == metadata.brokers().len() {
-        true => unconfirmed().insert(servers.to_owned(), addresses),
-        false => unconfirmed().remove(servers),
-    };
+    if !addresses.is_empty() && addresses.len() == metadata.brokers().len() {
+        unconfirmed().insert(servers.to_owned(), addresses);
+    } else {
+        unconfirmed().remove(servers);
+    }
 }
 
 /// The hint for a timeout, if only a bootstrap server has responded.

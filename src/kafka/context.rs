@@ -259,9 +259,10 @@ pub(crate) fn record_client_error(errors: &ClientErrors, error: &KafkaError, rea
         }
         return;
     }
-    match is_refusal(reason) {
-        true => errors.record(RDKafkaErrorCode::BrokerTransportFailure, reason),
-        false => errors.record(code_of(error), reason),
+    if is_refusal(reason) {
+        errors.record(RDKafkaErrorCode::BrokerTransportFailure, reason);
+    } else {
+        errors.record(code_of(error), reason);
     }
 }
 

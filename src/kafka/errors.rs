@@ -8,12 +8,11 @@ use crate::common::error::{Class, Failure};
 
 /// How a change event comes to lack the key that a compacted topic needs, if `error` is about that.
 pub(crate) fn missing_key_advice(error: &str) -> &'static str {
-    match error.contains("a compacted topic needs a key") {
-        true => {
-            "; a truncate has no key, so skip it with skipped.operations=t; a table without a primary key \
-             needs message.key.columns"
-        }
-        false => "",
+    if error.contains("a compacted topic needs a key") {
+        "; a truncate has no key, so skip it with skipped.operations=t; a table without a primary key \
+         needs message.key.columns"
+    } else {
+        ""
     }
 }
 

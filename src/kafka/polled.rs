@@ -156,9 +156,10 @@ fn poll_until_stopped<C: ProducerContext + RebootstrapContext>(
             continue;
         }
         if last_check.elapsed() >= REBOOTSTRAP_CHECK_INTERVAL {
-            pause = match rebootstrap_if_lost(client.client()) {
-                true => REBOOTSTRAP_CHECK_INTERVAL,
-                false => CONNECTED_CHECK_INTERVAL,
+            pause = if rebootstrap_if_lost(client.client()) {
+                REBOOTSTRAP_CHECK_INTERVAL
+            } else {
+                CONNECTED_CHECK_INTERVAL
             };
             last_check = Instant::now();
         }

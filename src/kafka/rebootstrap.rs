@@ -123,9 +123,10 @@ impl Rebootstrap {
             };
             return false;
         }
-        let backoff = match knows_brokers {
-            true => NO_BROKER_REACHABLE,
-            false => NO_BROKER_KNOWN,
+        let backoff = if knows_brokers {
+            NO_BROKER_REACHABLE
+        } else {
+            NO_BROKER_KNOWN
         };
         let now = Instant::now();
         let Connectivity {

@@ -94,9 +94,10 @@ impl KeySample {
         let share = |count: u32| 1.0 / f64::from(count);
         let mut all = KeyPartitioner::ALL.into_iter();
         if let Some(one) = all.clone().find(|one| self.fits(*one)) {
-            return match share(count).powi(keys) < MAX_COINCIDENCE {
-                true => Evidence::Written(one),
-                false => Evidence::TooFewKeys,
+            return if share(count).powi(keys) < MAX_COINCIDENCE {
+                Evidence::Written(one)
+            } else {
+                Evidence::TooFewKeys
             };
         }
         // Each earlier count is another chance of a coincidence.

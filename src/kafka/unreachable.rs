@@ -67,9 +67,10 @@ impl Attempts {
         }
         let cause = |entry: &str| {
             let server = entry.split_once("://").map_or(entry, |(_, rest)| rest);
-            let server = match server.ends_with(']') || !server.contains(':') {
-                true => format!("{server}:9092"),
-                false => server.to_owned(),
+            let server = if server.ends_with(']') || !server.contains(':') {
+                format!("{server}:9092")
+            } else {
+                server.to_owned()
             };
             if self.unresolved.contains(&server) {
                 return Some(format!("{server}: the host name does not resolve"));

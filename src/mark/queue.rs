@@ -236,9 +236,12 @@ impl MarkQueue {
         // Each rejected attempt can leave dead tuples and WAL behind.
         let longest = Duration::from_secs(if batch.error.is_some() { 300 } else { 2 });
         let delay = (batch.since.elapsed() / 8).clamp(Duration::from_millis(10), longest);
-        self.update(|state| match state.is_closed && batch.error.is_some() {
-            true => state.has_given_up = true,
-            false => state.add_retry(Instant::now() + delay, batch),
+        self.update(|state| {
+            if state.is_closed && batch.error.is_some() {
+                state.has_given_up = true;
+            } else {
+                state.add_retry(Instant::now() + delay, batch);
+            }
         });
     }
 
@@ -273,10 +276,11 @@ impl MarkQueue {
         let (since, after) = state.sweep_due?;
         let has_caught_up = state.delivered >= Some(after) || after == Lsn::MIN;
         let is_due = has_caught_up || state.is_closed || since.elapsed() > CATCH_UP_WAIT;
-        let has_rows = match state.is_closed {
-            true => !state.fresh.is_empty() || state.running.is_some(),
+        let has_rows = if state.is_closed {
+            !state.fresh.is_empty() || state.running.is_some()
+        } else {
             // Under load, one batch is always filling.
-            false => state.fresh.len() > 1,
+            state.fresh.len() > 1
         };
         let is_drained = !has_rows && state.bytes < MAX_BYTES / 2;
         let target = state.target.clone().filter(|_| is_due && is_drained)?;

@@ -69,9 +69,10 @@ impl StatementRunner<'_> {
             self.session = None;
             (self.queue).set_error(Step::Statement, Some(failure.to_string()));
             // Until the tables pass the check, an id may be that of another table's row.
-            match failure.class() == Class::Config && sqlstate(&failure).is_none() {
-                true => self.queue.sweep_instead(batch.since),
-                false => self.queue.put_back(batch),
+            if failure.class() == Class::Config && sqlstate(&failure).is_none() {
+                self.queue.sweep_instead(batch.since);
+            } else {
+                self.queue.put_back(batch);
             }
             self.queue.finish_batch(0);
             if self.queue.is_closed() {
@@ -103,9 +104,10 @@ impl StatementRunner<'_> {
             let changed = session.mark(&batch.ids).await?;
             if session.has_left_unsent(&batch.ids, changed).await? {
                 queue.set_error(Step::Verification, Some(LEFT_UNSENT.to_owned()));
-                match queue.is_closed() {
-                    true => queue.give_up_sweep(),
-                    false => queue.sweep_instead(batch.since),
+                if queue.is_closed() {
+                    queue.give_up_sweep();
+                } else {
+                    queue.sweep_instead(batch.since);
                 }
                 return Ok(0);
             }

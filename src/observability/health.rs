@@ -101,9 +101,10 @@ pub(crate) fn summary(observability: &Observability) -> String {
         .iter()
         .map(|(state, count)| format!("{count} {state}"))
         .collect();
-    match states.is_empty() {
-        true => "ready, without connectors".to_owned(),
-        false => format!("ready: {}", states.join(", ")),
+    if states.is_empty() {
+        "ready, without connectors".to_owned()
+    } else {
+        format!("ready: {}", states.join(", "))
     }
 }
 

@@ -135,9 +135,10 @@ impl Observability {
         let own = reporters
             .iter()
             .find(|reporter| reporter.about.name == name)?;
-        Some(match own.about.slot.is_some() {
-            true => Role::of(own.board().current_state()),
-            false => Role::None,
+        Some(if own.about.slot.is_some() {
+            Role::of(own.board().current_state())
+        } else {
+            Role::None
         })
     }
 

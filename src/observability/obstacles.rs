@@ -230,9 +230,10 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
         (None, Some(lookup)) => ("waiting for kafka", Some(lookup), OF_LOOKUP),
         _ => ("waiting for kafka", kafka, OF_KAFKA),
     };
-    let stored = match reporter.about.offsets.starts_with("topic") {
-        true => ("waiting for kafka to store the offset", kafka, OF_KAFKA),
-        false => ("waiting for the offset to be stored", None, OF_OFFSETS),
+    let stored = if reporter.about.offsets.starts_with("topic") {
+        ("waiting for kafka to store the offset", kafka, OF_KAFKA)
+    } else {
+        ("waiting for the offset to be stored", None, OF_OFFSETS)
     };
     let starved = match board.standby_wait.as_deref() {
         Some(cause) => ("postgres waits for a standby", Some(cause), OF_STANDBY),

@@ -259,9 +259,12 @@ fn parse(bytes: &[u8]) -> Result<Entries, FormatError> {
         .windows(FORMAT.len())
         .take(64)
         .any(|window| window == FORMAT.as_bytes());
-    let header_error = || match recognised || bytes.iter().all(|byte| *byte == 0) {
-        true => FormatError::Damaged("its header cannot be read"),
-        false => FormatError::UnknownFormat,
+    let header_error = || {
+        if recognised || bytes.iter().all(|byte| *byte == 0) {
+            FormatError::Damaged("its header cannot be read")
+        } else {
+            FormatError::UnknownFormat
+        }
     };
     let text = std::str::from_utf8(bytes).map_err(|_| header_error())?;
     let (first, body) = text.split_once('\n').ok_or_else(header_error)?;

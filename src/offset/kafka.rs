@@ -139,9 +139,10 @@ impl KafkaStore {
             return Ok(None);
         };
         let admin = Inspector::open(&fallback.properties)?;
-        match StorageKind::exists(&admin, &fallback.topic).await? {
-            true => self.read_from(fallback).await,
-            false => Ok(None),
+        if StorageKind::exists(&admin, &fallback.topic).await? {
+            self.read_from(fallback).await
+        } else {
+            Ok(None)
         }
     }
 

@@ -137,10 +137,12 @@ pub(super) fn match_key(bytes: Option<&[u8]>, connector: &str, topic_prefix: &st
     match parts.as_slice() {
         [Value::String(name), Value::Object(partition)] => {
             let server = partition.get("server").and_then(Value::as_str);
-            match name == connector {
-                true if partition.len() == 1 && server == Some(topic_prefix) => KeyMatch::Ours,
-                true => KeyMatch::OtherPrefix,
-                false => KeyMatch::Other,
+            if name != connector {
+                KeyMatch::Other
+            } else if partition.len() == 1 && server == Some(topic_prefix) {
+                KeyMatch::Ours
+            } else {
+                KeyMatch::OtherPrefix
             }
         }
         // Connect's REST API accepts an offset without a source partition.

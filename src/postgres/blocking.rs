@@ -42,12 +42,13 @@ impl BlockingWatch {
 
     /// The reader's failure, or its reason if the watch has caused it.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
-        match self.has_yielded.load(Relaxed) {
-            true => Failure::retriable(
+        if self.has_yielded.load(Relaxed) {
+            Failure::retriable(
                 "stopped reading the outbox, because another session was waiting for a lock, for \
                  example in a migration; try again afterwards",
-            ),
-            false => failure,
+            )
+        } else {
+            failure
         }
     }
 

@@ -200,9 +200,10 @@ impl<'a> Attempts<'a> {
             Some(earlier) => {
                 let stopping = stopping || earlier.is_server_stopping();
                 let both = Failure::retriable(format!("{earlier}; then {failure}"));
-                match stopping {
-                    true => both.about_server_stopping(),
-                    false => both,
+                if stopping {
+                    both.about_server_stopping()
+                } else {
+                    both
                 }
             }
         });

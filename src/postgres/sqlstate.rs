@@ -53,9 +53,10 @@ impl ServerError {
     pub(crate) fn new(code: &str, message: &str) -> Self {
         Self {
             code: code.to_owned(),
-            message: match rejection::quotes_values(code) {
-                true => rejection::REJECTED.to_owned(),
-                false => message.to_owned(),
+            message: if rejection::quotes_values(code) {
+                rejection::REJECTED.to_owned()
+            } else {
+                message.to_owned()
             },
             raised: false,
             too_short_type: None,

@@ -60,9 +60,10 @@ impl BacklogDetector {
 
     /// How long records should linger for a broker with `busy` partitions; zero without a backlog.
     pub(super) fn linger(&self, busy: u32, now: Instant) -> Duration {
-        match self.is_backlog(now) {
-            true => LONGEST_LINGER.min(LINGER_PER_PARTITION * busy.saturating_sub(FEW_PARTITIONS)),
-            false => Duration::ZERO,
+        if self.is_backlog(now) {
+            LONGEST_LINGER.min(LINGER_PER_PARTITION * busy.saturating_sub(FEW_PARTITIONS))
+        } else {
+            Duration::ZERO
         }
     }
 }

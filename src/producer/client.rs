@@ -290,9 +290,10 @@ impl Client {
     /// Fails if batches may be larger than the `bytes` that `topic` accepts, so that a new producer
     /// uses that size.
     pub(super) fn require_batch_size(&self, topic: &str, bytes: usize) -> Result<(), Failure> {
-        match bytes < self.batch_bytes {
-            true => Err(self.reduce_batch_size(topic, bytes)),
-            false => Ok(()),
+        if bytes < self.batch_bytes {
+            Err(self.reduce_batch_size(topic, bytes))
+        } else {
+            Ok(())
         }
     }
 

@@ -261,11 +261,14 @@ impl Producer {
         for window in self.window.iter_mut().chain(of_transactions) {
             window.update(self.tracker.acknowledged_bytes());
         }
-        self.dispatcher.dispatch(match self.has_room() {
-            _ if self.is_committing() => Urgency::Flush,
-            true => Urgency::Normal,
-            false => Urgency::Full,
-        });
+        let urgency = if self.is_committing() {
+            Urgency::Flush
+        } else if self.has_room() {
+            Urgency::Normal
+        } else {
+            Urgency::Full
+        };
+        self.dispatcher.dispatch(urgency);
     }
 
     /// Closes the current batch. `end` is the position reached once this batch and all earlier ones
@@ -366,9 +369,10 @@ impl Producer {
         {
             return preparing::expired_failure(&topic);
         }
-        let cause = match client.has_causal_rejection() {
-            true => None,
-            false => self.transaction_failure(Code::State),
+        let cause = if client.has_causal_rejection() {
+            None
+        } else {
+            self.transaction_failure(Code::State)
         };
         cause.unwrap_or_else(|| client.failure())
     }

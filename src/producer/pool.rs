@@ -175,11 +175,12 @@ fn connect_to_leaders(client: &Client, topics: &[Arc<str>]) -> Result<(), Failur
                 .map_err(|code| failed_with(attempt, code))?;
         }
     }
-    match client.has_failed() {
-        true => Err(Failure::retriable(format!(
+    if client.has_failed() {
+        Err(Failure::retriable(format!(
             "{attempt}{}",
             client.errors().message_suffix()
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }

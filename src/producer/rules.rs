@@ -113,10 +113,7 @@ impl Rules {
         if self.topics.is_empty() {
             return None;
         }
-        let size = match self.compresses {
-            true => 0,
-            false => record.size(),
-        };
+        let size = if self.compresses { 0 } else { record.size() };
         if let Some(most) = self.request_bytes.flatten()
             && size + REQUEST_OVERHEAD > most
         {

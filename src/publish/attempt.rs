@@ -278,9 +278,10 @@ impl<'c> Attempt<'c> {
             (None, SlotFate::Keep(at)) => (None, ResumePoint::slot_start(at)),
             (None, _) => return Err(Failure::internal("no slot was created")),
         };
-        let read_from = match with_snapshot {
-            true => ReadFrom::Snapshot(at.lsn()),
-            false => ReadFrom::Stream(at.lsn(), None),
+        let read_from = if with_snapshot {
+            ReadFrom::Snapshot(at.lsn())
+        } else {
+            ReadFrom::Stream(at.lsn(), None)
         };
         let pipeline = &mut ready.pipeline;
         pipeline.open_dead_letters(self.context, read_from).await?;
@@ -345,9 +346,10 @@ impl<'c> Attempt<'c> {
             }
         };
         let creation = async {
-            match temporary {
-                true => replication.create_temporary_slot(&slot).await,
-                false => replication.create_slot(&slot).await,
+            if temporary {
+                replication.create_temporary_slot(&slot).await
+            } else {
+                replication.create_slot(&slot).await
             }
         };
         let created = slot_creation::wait_and_log_blockers(

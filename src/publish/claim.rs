@@ -177,9 +177,10 @@ impl Claim {
             // The active instance holds the lock while it replaces its replication connection.
             let is_locked =
                 !held && self.lock.is_none() && SetupLock::is_held(session, slot).await?;
-            return Ok(match is_locked {
-                true => ClaimOutcome::LockedByOther,
-                false => ClaimOutcome::Proceed,
+            return Ok(if is_locked {
+                ClaimOutcome::LockedByOther
+            } else {
+                ClaimOutcome::Proceed
             });
         }
         if held {

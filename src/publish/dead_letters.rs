@@ -110,9 +110,10 @@ impl DeadLetterQueue {
             &context.connector.delivery.producer,
         );
         log.create(topics.by_aggregate).await?;
-        let order = match topics.by_aggregate {
-            true => Some(AggregateOrder::recover(&log, read_from).await?),
-            false => None,
+        let order = if topics.by_aggregate {
+            Some(AggregateOrder::recover(&log, read_from).await?)
+        } else {
+            None
         };
         let letters = Self {
             connector: context.connector.name.clone(),

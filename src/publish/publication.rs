@@ -57,11 +57,10 @@ struct Logged {
 impl TableLog {
     pub(super) fn new(connector: &SourceConnector, causes: LossCauses) -> Self {
         let has_change_events = connector.change_events.is_some();
-        let earlier_events = match connector.recovery.recovers_gaps {
-            true => "its earlier rows are recovered automatically (offset.gap.strategy=recover)",
-            false => {
-                "its earlier events are missing; to publish them, stop the connector and run \"walpost recover\""
-            }
+        let earlier_events = if connector.recovery.recovers_gaps {
+            "its earlier rows are recovered automatically (offset.gap.strategy=recover)"
+        } else {
+            "its earlier events are missing; to publish them, stop the connector and run \"walpost recover\""
         };
         Self {
             logged: Arc::default(),

@@ -136,9 +136,10 @@ impl<'c> Attempt<'c> {
                     .drop()
                     .await?;
             }
-            match is_repeated {
-                true => Ok(()),
-                false => ready.store.cancel_recovery().await,
+            if is_repeated {
+                Ok(())
+            } else {
+                ready.store.cancel_recovery().await
             }
         };
         if failure.class() != Class::Retriable

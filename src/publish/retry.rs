@@ -173,9 +173,10 @@ impl RetryPlan {
     }
 
     fn commit_earlier_or_fail(&mut self, situation: &Situation<'_>) -> Next {
-        match self.force_commits(situation) {
-            true => Next::Restart(Remedy::CommitEarlier),
-            false => Next::Fail,
+        if self.force_commits(situation) {
+            Next::Restart(Remedy::CommitEarlier)
+        } else {
+            Next::Fail
         }
     }
 
@@ -192,9 +193,10 @@ impl RetryPlan {
             Some(_) => Remedy::DeadLetter,
             None => Remedy::Skip,
         };
-        match was_rejected_before {
-            true => Next::Retry(Some(remedy)),
-            false => Next::Restart(remedy),
+        if was_rejected_before {
+            Next::Retry(Some(remedy))
+        } else {
+            Next::Restart(remedy)
         }
     }
 }

@@ -38,11 +38,12 @@ pub(super) async fn wait_and_log_blockers(
             .creation_waits_for()
             .await?;
         let names: Vec<String> = holders.iter().map(ToString::to_string).collect();
-        let why = match names.is_empty() {
-            false => format!("the server waits for the end of {}", names.join(", ")),
-            true => "the server has not reached a consistent point; for a standby, run \
+        let why = if names.is_empty() {
+            "the server has not reached a consistent point; for a standby, run \
                      pg_log_standby_snapshot() on its primary"
-                .to_owned(),
+                .to_owned()
+        } else {
+            format!("the server waits for the end of {}", names.join(", "))
         };
         let text = format!("slot {slot:?} is not created yet: {why}");
         let pids: Vec<i32> = holders.iter().map(|holder| holder.pid).collect();

@@ -49,9 +49,10 @@ impl<'c> SlotReader<'c> {
 
     /// Waits until there is something to read, unless the pipeline `has_work` already. Cancel-safe.
     pub(super) async fn fill_unless(&mut self, has_work: bool) -> Result<(), Failure> {
-        match has_work {
-            true => Ok(()),
-            false => self.source.fill().await,
+        if has_work {
+            Ok(())
+        } else {
+            self.source.fill().await
         }
     }
 
@@ -115,9 +116,10 @@ impl EventSource for SlotReader<'_> {
     }
 
     fn exclusion(&self) -> Exclusion {
-        match self.source.is_reconnecting() {
-            true => Exclusion::Reconnect,
-            false => Exclusion::Walsender(self.source.backend_pid()),
+        if self.source.is_reconnecting() {
+            Exclusion::Reconnect
+        } else {
+            Exclusion::Walsender(self.source.backend_pid())
         }
     }
 

@@ -162,9 +162,10 @@ async fn produce_rows<R: TableRows>(
 }
 
 pub(super) fn report_state(context: &Context) {
-    context.telemetry.state(match context.control.is_paused() {
-        true => State::Paused,
-        false => State::Snapshotting,
+    context.telemetry.state(if context.control.is_paused() {
+        State::Paused
+    } else {
+        State::Snapshotting
     });
 }
 

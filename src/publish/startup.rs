@@ -439,8 +439,9 @@ pub(crate) fn combine_failures(mut failures: Vec<Failure>) -> Failure {
         class,
         format!("{} problems: {}", texts.len(), texts.join("; ")),
     );
-    match about_access {
-        true => failure.about_access(),
-        false => failure,
+    if about_access {
+        failure.about_access()
+    } else {
+        failure
     }
 }

@@ -89,9 +89,10 @@ impl Comparison {
             (Some(source), Some(read)) => (source.min(read), source.cmp(read)),
         };
         let key = key.to_owned();
-        let source = match order.is_le() {
-            true => self.source.take().await?,
-            false => QueryStates::default(),
+        let source = if order.is_le() {
+            self.source.take().await?
+        } else {
+            QueryStates::default()
         };
         let [read, _] = match &mut self.read {
             Some(read) if order.is_ge() => read.take().await?,

@@ -336,10 +336,7 @@ impl DescribedQuery {
         } else {
             "NULL"
         };
-        let filter = match by_key {
-            true => self.key.filter(),
-            false => "",
-        };
+        let filter = if by_key { self.key.filter() } else { "" };
         // The text may end in a comment.
         format!(
             "SELECT part.key::text AS key, {of} AS of, {version}::bigint AS version, \

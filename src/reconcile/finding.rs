@@ -53,12 +53,13 @@ impl KeyFinding {
     /// The side that is right, and the one that differs from it.
     pub(super) fn differing_sides(&self) -> (Named<'_>, Named<'_>) {
         let sides = &self.sides;
-        match self.class.is_of_source() {
-            true => (
+        if self.class.is_of_source() {
+            (
                 ("business", sides.business.as_ref()),
                 ("log", sides.log.as_ref()),
-            ),
-            false => (sides.right(self.scope), ("read", sides.read.as_ref())),
+            )
+        } else {
+            (sides.right(self.scope), ("read", sides.read.as_ref()))
         }
     }
 }

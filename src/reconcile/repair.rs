@@ -45,13 +45,15 @@ impl Repairs {
         let log = Some((&reconciliation.database, reconciliation.repair_log.as_ref()));
         let read = read.map(|read| (&read.database, read.repair.as_ref()));
         Ok(Self {
-            log: match request.repair_log {
-                true => Some(RepairStatement::prepare("reconcile.repair.log", log).await?),
-                false => None,
+            log: if request.repair_log {
+                Some(RepairStatement::prepare("reconcile.repair.log", log).await?)
+            } else {
+                None
             },
-            read: match request.repair_read {
-                true => Some(RepairStatement::prepare("reconcile.repair.read", read).await?),
-                false => None,
+            read: if request.repair_read {
+                Some(RepairStatement::prepare("reconcile.repair.read", read).await?)
+            } else {
+                None
             },
             refused: BTreeMap::new(),
             unchanged: BTreeMap::new(),

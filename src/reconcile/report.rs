@@ -190,9 +190,10 @@ async fn has_table(session: &Session) -> Result<bool, Failure> {
 
 /// What there is to say of the server before a run.
 pub(super) async fn check(session: &Session) -> Result<String, Failure> {
-    let reports = match has_table(session).await? {
-        true => "reports are kept",
-        false => "no reports are kept, sql/reconcile.sql creates their table",
+    let reports = if has_table(session).await? {
+        "reports are kept"
+    } else {
+        "no reports are kept, sql/reconcile.sql creates their table"
     };
     Ok(format!("{} can be compared; {reports}", session.host()))
 }

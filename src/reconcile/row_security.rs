@@ -5,12 +5,16 @@ use crate::common::error::Failure;
 
 /// Adds the remedies that the server's error lacks.
 pub(super) fn with_remedy(failure: Failure) -> Failure {
-    match failure.to_string().contains("affected by row-level security") {
-        true => Failure::config(format!(
+    if failure
+        .to_string()
+        .contains("affected by row-level security")
+    {
+        Failure::config(format!(
             "{failure}; give the role BYPASSRLS or a policy FOR SELECT USING (true) on each such table, or set \
              reconcile.row.security=true to compare only the visible rows"
         ))
-        .about_access(),
-        false => failure,
+        .about_access()
+    } else {
+        failure
     }
 }

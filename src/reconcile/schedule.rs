@@ -69,13 +69,13 @@ pub(crate) async fn run(
                 reconciliation.interval
             }
             Err(failure) => {
-                let failure = match has_worked {
+                let failure = if failure.is_caused_by::<UnknownGroup>() {
                     // The consumer may start later, and other connectors may share this process.
-                    _ if failure.is_caused_by::<UnknownGroup>() => {
-                        Failure::retriable(failure.to_string())
-                    }
-                    true => failure.once_worked(),
-                    false => failure,
+                    Failure::retriable(failure.to_string())
+                } else if has_worked {
+                    failure.once_worked()
+                } else {
+                    failure
                 };
                 let wait = PAUSE
                     .saturating_mul(1 << failed.min(8))

@@ -174,9 +174,10 @@ impl KeySides {
 
     /// What the read model should have, where business rows and log agree, and who says so.
     pub(super) fn right(&self, scope: ComparedSides) -> (&'static str, Option<&VersionedState>) {
-        match scope.log && (self.told_by_log().is_some() || self.business.is_none()) {
-            true => ("log", self.log.as_ref()),
-            false => ("business", self.business.as_ref()),
+        if scope.log && (self.told_by_log().is_some() || self.business.is_none()) {
+            ("log", self.log.as_ref())
+        } else {
+            ("business", self.business.as_ref())
         }
     }
 

@@ -60,9 +60,10 @@ impl<'a> Draft<'a> {
             .headers
             .into_iter()
             .map(|(name, part)| {
-                let converter = match json_headers::is_verbatim(&part) {
-                    true => &Converter::String,
-                    false => &converters.header,
+                let converter = if json_headers::is_verbatim(&part) {
+                    &Converter::String
+                } else {
+                    &converters.header
                 };
                 let value = part.write(converter).map_err(|ConversionError(reason)| {
                     RowProblem::new(format!("the header {name:?} cannot be written: {reason}"))

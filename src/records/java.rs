@@ -20,16 +20,18 @@ where
 {
     let magnitude = value.into().abs();
     let scientific = magnitude > 0.0 && !(1e-3..1e7).contains(&magnitude);
-    let shortest = match scientific {
-        true => format!("{value:e}"),
-        false => format!("{value:?}"),
+    let shortest = if scientific {
+        format!("{value:e}")
+    } else {
+        format!("{value:?}")
     };
     let (_, fraction) = shortest.split_once('.').unwrap_or(("", "0"));
     let digits = fraction.find('e').unwrap_or(fraction.len());
     // Of two that are equally near Java takes the even one, as Rust does only for a given length.
-    let even = match scientific {
-        true => format!("{value:.digits$e}"),
-        false => format!("{value:.digits$}"),
+    let even = if scientific {
+        format!("{value:.digits$e}")
+    } else {
+        format!("{value:.digits$}")
     };
     let text = Some(even).filter(|text| text.parse().ok() == Some(value));
     let text = text.unwrap_or(shortest).replace('e', "E");

@@ -151,9 +151,10 @@ impl Metadata {
             )
             .value
         });
-        let (status, total, collections) = match boundary.is_end {
-            true => ("END", total, Value::List(collections.collect())),
-            false => ("BEGIN", Value::Null, Value::Null),
+        let (status, total, collections) = if boundary.is_end {
+            ("END", total, Value::List(collections.collect()))
+        } else {
+            ("BEGIN", Value::Null, Value::Null)
         };
         let id = Value::String(format!("{}:{}", boundary.commit.xid, boundary.lsn).into());
         let committed_ms = Value::Int64(boundary.commit.time_us / 1000);

@@ -126,11 +126,12 @@ fn reject_rules(found: &Value) -> Result<(), Failure> {
         .into_iter()
         .filter_map(|kind| found["ruleSet"][kind].as_array())
         .flatten();
-    match rules.any(|rule| rule["disabled"] != true) {
-        true => Err(Failure::config(
+    if rules.any(|rule| rule["disabled"] != true) {
+        Err(Failure::config(
             "the schema has data contract rules, which are not supported",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -45,9 +45,10 @@ fn with_sightings<T>(
 /// The other schemas that `id` has named, unless it has also named this one.
 pub(super) fn others(registry: &RegistryAccess, id: SchemaId, fingerprint: u64) -> Vec<Sighting> {
     with_sightings(registry, id, |seen| {
-        match seen.iter().any(|it| it.fingerprint == fingerprint) {
-            true => Vec::new(),
-            false => seen.clone(),
+        if seen.iter().any(|it| it.fingerprint == fingerprint) {
+            Vec::new()
+        } else {
+            seen.clone()
         }
     })
 }

@@ -258,10 +258,11 @@ impl<'g> Assignment<'g> {
         }
         let polled = self.group.poll(timeout);
         for (topic_partition, assigned) in self.group.assignment_changes() {
-            match assigned {
-                true => self.partitions.insert(topic_partition, None),
-                false => self.partitions.remove(&topic_partition),
-            };
+            if assigned {
+                self.partitions.insert(topic_partition, None);
+            } else {
+                self.partitions.remove(&topic_partition);
+            }
         }
         let Some(message) = polled? else {
             return Ok(false);
@@ -407,12 +408,13 @@ impl<'g> Assignment<'g> {
             let blocked = active.as_ref().and_then(|active| active.blocked.as_ref());
             let report = PartitionReport {
                 position: state.checkpoints.get(topic_partition).map(|it| it.position),
-                blocked: match active.is_none() && self.deferred.contains_key(topic_partition) {
-                    true => Some(
+                blocked: if active.is_none() && self.deferred.contains_key(topic_partition) {
+                    Some(
                         "a producer's open transaction blocks the search for the sink's position"
                             .to_owned(),
-                    ),
-                    false => blocked.map(|blocked| blocked.cause.clone()),
+                    )
+                } else {
+                    blocked.map(|blocked| blocked.cause.clone())
                 },
             };
             (topic_partition.clone(), report)

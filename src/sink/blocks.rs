@@ -138,12 +138,13 @@ impl BlockChanges {
             return Err(Failure::poison("a dead letter blocks a key of the batch"));
         }
         added?;
-        match released? == self.release.len() {
-            true => Ok(()),
-            false => Err(Failure::config(
+        if released? == self.release.len() {
+            Ok(())
+        } else {
+            Err(Failure::config(
                 "another replay or discard is in progress for the same dead letters; wait for it to \
                  end, and replay what is still pending",
-            )),
+            ))
         }
     }
 }

@@ -177,11 +177,12 @@ async fn check_time_zone(db: &Transactional) -> Result<String, Failure> {
         "Etc/UTC" | "GMT" | "Etc/GMT" => "UTC",
         zone => zone,
     });
-    Ok(match ours == default {
-        true => format!("apply.statement runs in {ours}"),
-        false => format!(
+    Ok(if ours == default {
+        format!("apply.statement runs in {ours}")
+    } else {
+        format!(
             "apply.statement runs in {ours}, but the database's time zone is {default}; to use that, put \
              options=-c%20TimeZone={default} in connection.url"
-        ),
+        )
     })
 }

@@ -54,9 +54,10 @@ impl AuthenticatedOnce {
 
     /// Makes an authentication failure retriable once a connection has succeeded.
     pub(super) fn reclassify(&self, failure: Failure) -> Failure {
-        match self.0.load(Ordering::Acquire) {
-            true => failure.once_worked(),
-            false => failure,
+        if self.0.load(Ordering::Acquire) {
+            failure.once_worked()
+        } else {
+            failure
         }
     }
 

@@ -184,9 +184,10 @@ impl Decoder {
         suffix: IdSuffix,
     ) -> Result<Event<'r>, DecodeError> {
         let converters = &self.converters;
-        let version = match self.uses_version {
-            true => header(record, "version", &converters.header)?,
-            false => None,
+        let version = if self.uses_version {
+            header(record, "version", &converters.header)?
+        } else {
+            None
         };
         if version
             .as_ref()

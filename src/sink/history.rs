@@ -131,9 +131,10 @@ impl History {
     /// Forgets all but the last records.
     pub(super) fn trim(&mut self) {
         let mut last = self.records.iter().rev().take(RECORDS_WITHOUT_IDS);
-        let kept = match last.all(|record| record.has_id) {
-            true => RECORDS_WITH_IDS,
-            false => RECORDS_WITHOUT_IDS,
+        let kept = if last.all(|record| record.has_id) {
+            RECORDS_WITH_IDS
+        } else {
+            RECORDS_WITHOUT_IDS
         };
         self.records
             .drain(..self.records.len().saturating_sub(kept));

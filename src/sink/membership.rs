@@ -180,9 +180,10 @@ impl ConsumerContext for Membership {
         partitions: &mut TopicPartitionList,
     ) {
         let assigned = event == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS;
-        let done = match assigned {
-            true => self.assign(consumer, partitions),
-            false => self.revoke(consumer, partitions),
+        let done = if assigned {
+            self.assign(consumer, partitions)
+        } else {
+            self.revoke(consumer, partitions)
         };
         let mut state = self.state();
         for topic_partition in partitions.elements().iter().map(topic_partition_of) {

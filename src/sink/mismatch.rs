@@ -162,9 +162,10 @@ fn sample(sink: &SinkConnector, cancel: &CancellationToken) -> Result<Vec<OwnedM
         let size = sizes.entry(topic_partition).or_default();
         *size += record.key_len() + record.payload_len();
         records.push(record.detach());
-        match *size < share {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
+        if *size < share {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         }
     })?;
     Ok(records)

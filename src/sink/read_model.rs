@@ -158,12 +158,11 @@ impl ReadModel {
             )
         };
         let (advanced, blocks) = self.db.begin(pipeline).await?;
-        match advanced? {
-            true => {
-                blocks?;
-                self.db.commit().await.map(|()| true)
-            }
-            false => self.db.rollback().await.map(|()| false),
+        if advanced? {
+            blocks?;
+            self.db.commit().await.map(|()| true)
+        } else {
+            self.db.rollback().await.map(|()| false)
         }
     }
 
@@ -273,12 +272,13 @@ impl ReadModel {
             self.apply_each(&due).await?;
         }
         // After an error in the count, COMMIT rolls back.
-        let (duplicates, committed) = match self.db.is_pooled() {
-            true => (
+        let (duplicates, committed) = if self.db.is_pooled() {
+            (
                 self.count_duplicates(events, &due).await,
                 self.db.commit().await,
-            ),
-            false => tokio::join!(biased; self.count_duplicates(events, &due), self.db.commit()),
+            )
+        } else {
+            tokio::join!(biased; self.count_duplicates(events, &due), self.db.commit())
         };
         let duplicates = duplicates?;
         committed?;
@@ -346,9 +346,10 @@ impl ReadModel {
         let mut rest: Vec<_> = events.iter().copied().map(Some).collect();
         let mut released = HashSet::new();
         for due in due {
-            match due.waited {
-                true => drop(released.insert(&*due.event.id)),
-                false => rest[due.index] = None,
+            if due.waited {
+                released.insert(&*due.event.id);
+            } else {
+                rest[due.index] = None;
             }
         }
         // An event may have waited for a later one of the same batch.

@@ -305,14 +305,15 @@ async fn skip_or_fail_on_gaps(
         partitions.truncate(GAPS_SHOWN);
     }
     // In a replaced topic, the sink may not trust an offset that another tool has set.
-    let with_kafka_tools = match is_replaced {
-        true => String::new(),
-        false => format!(
+    let with_kafka_tools = if is_replaced {
+        String::new()
+    } else {
+        format!(
             " or `kafka-consumer-groups --bootstrap-server HOST:PORT --group {} --reset-offsets \
              --to-earliest --execute --topic {}`",
             shell_word(sink.group()),
             partitions.join(" --topic ")
-        ),
+        )
     };
     Err(Failure::gap(format!(
         "Kafka deleted records before they were applied: {}; to continue without them, set \

@@ -148,10 +148,10 @@ pub(super) async fn run(mut context: Context) -> Failure {
             }
             Err(failure) => {
                 // The tasks report an outage, or stop, long before the fourth attempt.
-                match failure.class() != Class::Retriable && retry > RETRY * 4 || retry == INTERVAL
-                {
-                    true => warn!("inbox cleanup failed: {failure}"),
-                    false => debug!("inbox cleanup failed: {failure}"),
+                if failure.class() != Class::Retriable && retry > RETRY * 4 || retry == INTERVAL {
+                    warn!("inbox cleanup failed: {failure}");
+                } else {
+                    debug!("inbox cleanup failed: {failure}");
                 }
                 retry = INTERVAL.min(retry * 2);
                 retry

@@ -391,14 +391,15 @@ pub(super) async fn cleaned_before_us(
 pub(super) async fn ensure_no_restore_running(db: &Transactional) -> Result<(), Failure> {
     const RESTORING: &str = "SELECT pid FROM pg_catalog.pg_stat_activity \
         WHERE datname = current_database() AND application_name = 'pg_restore'";
-    match db
+    if db
         .session()
         .rows("look for pg_restore", RESTORING)
         .await?
         .is_empty()
     {
-        true => Ok(()),
-        false => Err(Failure::retriable("waiting for pg_restore to finish")),
+        Ok(())
+    } else {
+        Err(Failure::retriable("waiting for pg_restore to finish"))
     }
 }
 

@@ -81,9 +81,10 @@ pub(super) async fn durability_warning(
     );
     let rows = db.rows("look for unlogged tables", &sql).await?;
     let tables: Vec<_> = rows.iter().filter_map(|row| row.get(0)).collect();
-    let consequence = match rows.iter().any(|row| row.get(1) == Some("t")) {
-        true => "events could be applied twice or not at all",
-        false => "the sink would not apply the lost events again, because the inbox survives",
+    let consequence = if rows.iter().any(|row| row.get(1) == Some("t")) {
+        "events could be applied twice or not at all"
+    } else {
+        "the sink would not apply the lost events again, because the inbox survives"
     };
     let remedy = tables
         .iter()
@@ -121,8 +122,9 @@ pub(super) async fn name_too_short_columns(
         Err(error) => return Err(error),
     };
     let columns: Vec<_> = rows.iter().filter_map(|row| row.get(0)).collect();
-    Ok(match columns.is_empty() {
-        true => failure,
-        false => failure.within(&format!("column {}", columns.join(" or "))),
+    Ok(if columns.is_empty() {
+        failure
+    } else {
+        failure.within(&format!("column {}", columns.join(" or ")))
     })
 }

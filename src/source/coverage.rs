@@ -106,9 +106,10 @@ impl Coverage {
             missing,
         }) = self.changes.first()
         {
-            let mut sql = match self.slot_exists {
-                true => format!("{LOCK_TIMEOUT}; {statement}"),
-                false => statement.clone(),
+            let mut sql = if self.slot_exists {
+                format!("{LOCK_TIMEOUT}; {statement}")
+            } else {
+                statement.clone()
             };
             let mut attempt = format!("run: {statement}");
             if let Some(safeguard) = safeguard {

@@ -108,9 +108,10 @@ pub(super) fn needs_updates(connector: &SourceConnector) -> bool {
 
 /// The option for a publication whose tables need no replica identity.
 pub(super) fn inserts_only(connector: &SourceConnector) -> &'static str {
-    match connector.routing.truncate_events {
-        true => "publish = 'insert, truncate'",
-        false => "publish = 'insert'",
+    if connector.routing.truncate_events {
+        "publish = 'insert, truncate'"
+    } else {
+        "publish = 'insert'"
     }
 }
 
@@ -137,11 +138,10 @@ pub(super) fn create_statement(
 ) -> Result<String, Failure> {
     let name = identifier(&connector.publication.name);
     if tables.is_empty() && !may_be_empty(connector) {
-        let hint = match connector.decodes_messages() {
-            true => {
-                "; for only logical messages, replace the include lists with table.exclude.list=.*"
-            }
-            false => "",
+        let hint = if connector.decodes_messages() {
+            "; for only logical messages, replace the include lists with table.exclude.list=.*"
+        } else {
+            ""
         };
         return Err(Failure::config(format!(
             "publication {name} does not exist and cannot be created, since no table of database \
@@ -166,17 +166,19 @@ pub(super) fn create_statement(
     if connector.publication.via_partition_root {
         options.push("publish_via_partition_root = true".to_owned());
     }
-    let with = match options.is_empty() {
-        true => String::new(),
-        false => format!(" WITH ({})", options.join(", ")),
+    let with = if options.is_empty() {
+        String::new()
+    } else {
+        format!(" WITH ({})", options.join(", "))
     };
     let members: Vec<String> = (tables.iter())
         .filter(|table| has_tables && !is_left_out(connector, table))
         .map(|table| member(&table.name, table.has_children))
         .collect();
-    let members = match members.is_empty() {
-        true => String::new(),
-        false => format!(" FOR TABLE {}", members.join(", ")),
+    let members = if members.is_empty() {
+        String::new()
+    } else {
+        format!(" FOR TABLE {}", members.join(", "))
     };
     let further = further.map_or_else(String::new, |statements| format!("; {statements}"));
     Ok(format!("CREATE PUBLICATION {name}{members}{with}{further}"))

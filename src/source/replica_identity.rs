@@ -117,11 +117,10 @@ pub(super) fn remedy(table: &Table, publication: &Publication) -> String {
         Some(found) => {
             let is_full = found.iter().any(|(setting, _)| *setting == 'f');
             let statements: Vec<String> = found.into_iter().map(|(_, sql)| sql).collect();
-            let choice = match is_full {
-                true => {
-                    "give it a primary key as its identity, or, to log whole rows at the cost of more WAL, "
-                }
-                false => "",
+            let choice = if is_full {
+                "give it a primary key as its identity, or, to log whole rows at the cost of more WAL, "
+            } else {
+                ""
             };
             format!("{choice}run: {}", statements.join("; "))
         }
@@ -250,9 +249,12 @@ impl<'c> Autoset<'c> {
         let named = |name: &str| owner.keys.iter().find(|key| key.name == name);
         let index = named(name).or_else(|| named(&name.to_lowercase()));
         let is_it = |key: &&Key| {
-            index.is_some_and(|index| match owner.oid == table.oid {
-                true => key.name == index.name,
-                false => key.key_columns().eq(index.key_columns()),
+            index.is_some_and(|index| {
+                if owner.oid == table.oid {
+                    key.name == index.name
+                } else {
+                    key.key_columns().eq(index.key_columns())
+                }
             })
         };
         let mut keys = table.keys.iter().filter(is_it);
@@ -273,9 +275,10 @@ impl<'c> Autoset<'c> {
         let matching = entries.filter(|(pattern, _)| pattern.matches(&label));
         let mut identities = matching.map(|(_, identity)| identity);
         let first = identities.next();
-        match identities.all(|other| Some(other) == first) {
-            true => Ok(first),
-            false => Err("entries with different identities match it".to_owned()),
+        if identities.all(|other| Some(other) == first) {
+            Ok(first)
+        } else {
+            Err("entries with different identities match it".to_owned())
         }
     }
 }

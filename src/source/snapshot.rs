@@ -178,9 +178,10 @@ impl SnapshotReader {
         attempt: &str,
         sql: &str,
     ) -> Result<Vec<TextRow>, Failure> {
-        let sql = match self.releases_locks {
-            true => &format!("{sql}; ROLLBACK TO unlocked"),
-            false => sql,
+        let sql = if self.releases_locks {
+            &format!("{sql}; ROLLBACK TO unlocked")
+        } else {
+            sql
         };
         let rows = self.connection.query(attempt, Doing::Anything, sql).await;
         rows.map_err(|failure| self.blocking_watch.explain(failure))
@@ -247,11 +248,12 @@ impl SnapshotReader {
     pub(super) async fn verify_not_rewritten(&mut self, oid: u32) -> Result<(), Failure> {
         let sql = rewritten(oid);
         let attempt = self.attempt();
-        match self.query(&attempt, &sql).await?.is_empty() {
-            true => Ok(()),
-            false => Err(Failure::retriable(format!(
+        if self.query(&attempt, &sql).await?.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::retriable(format!(
                 "{attempt}: the table was rewritten or truncated meanwhile, so rows may be hidden"
-            ))),
+            )))
         }
     }
 

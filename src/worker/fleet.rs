@@ -382,9 +382,10 @@ impl Runner {
     }
 
     fn tell_at_work(&self) {
-        self.tell(match *self.paused.borrow() {
-            true => RunState::Paused,
-            false => RunState::Running,
+        self.tell(if *self.paused.borrow() {
+            RunState::Paused
+        } else {
+            RunState::Running
         });
     }
 

@@ -86,9 +86,10 @@ impl Reports {
             if self.watchdog.is_some() && alive() {
                 self.say("WATCHDOG=1");
             }
-            let line = match stopping {
-                true => "stopping".to_owned(),
-                false => one_line(&state()),
+            let line = if stopping {
+                "stopping".to_owned()
+            } else {
+                one_line(&state())
             };
             if line != told {
                 self.say(&format!("STATUS={line}"));

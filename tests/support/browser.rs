@@ -220,8 +220,9 @@ fn send(method: &str, url: &str, body: &Value) -> Result<Value, String> {
         .read_to_string();
     let text = text.map_err(|error| error.to_string())?;
     let mut said: Value = serde_json::from_str(&text).map_err(|error| error.to_string())?;
-    match answer.status().is_success() {
-        true => Ok(said["value"].take()),
-        false => Err(said["value"]["message"].to_string()),
+    if answer.status().is_success() {
+        Ok(said["value"].take())
+    } else {
+        Err(said["value"]["message"].to_string())
     }
 }

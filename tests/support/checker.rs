@@ -200,9 +200,10 @@ impl Checker {
             );
             key.excused.remove(&number);
             self.events += 1;
-            match allowance.reorders {
-                true => self.swaps.push(text),
-                false => self.out_of_order(record, text),
+            if allowance.reorders {
+                self.swaps.push(text);
+            } else {
+                self.out_of_order(record, text);
             }
         } else if allowance.repeats_deleted && number <= key.deleted {
             self.repeats += 1;
@@ -300,9 +301,10 @@ impl Checker {
     pub(crate) fn end_recovery(&mut self, has_warned: bool) {
         self.allowance = Allowance::default();
         for text in std::mem::take(&mut self.swaps) {
-            match has_warned {
-                true => self.reordered += 1,
-                false => self.breach(Breach::Reordered, text + ", without a warning"),
+            if has_warned {
+                self.reordered += 1;
+            } else {
+                self.breach(Breach::Reordered, text + ", without a warning");
             }
         }
     }

@@ -105,9 +105,10 @@ impl Scene {
 
     /// [`Scene::worker`], delivering exactly once or at least once.
     pub(crate) fn worker_for(&self, exactly_once: bool) -> Worker {
-        match exactly_once {
-            true => self.worker().set("exactly.once.source.support", "enabled"),
-            false => self.worker(),
+        if exactly_once {
+            self.worker().set("exactly.once.source.support", "enabled")
+        } else {
+            self.worker()
         }
     }
 

@@ -126,9 +126,10 @@ impl Judge {
                 ));
             }
         }
-        match missing.is_empty() {
-            true => Verdict::Complete,
-            false => Verdict::Behind(format!("events without effect: {}", missing.join(", "))),
+        if missing.is_empty() {
+            Verdict::Complete
+        } else {
+            Verdict::Behind(format!("events without effect: {}", missing.join(", ")))
         }
     }
 

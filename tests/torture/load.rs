@@ -69,16 +69,17 @@ const MOVE: &str = "
 /// The statements that fill the database `name`.
 pub(crate) fn schema(name: &str, layout: Layout) -> String {
     let (columns, id_function) = layout.columns_and_id_function();
-    let table = match layout.is_partitioned {
-        true => format!(
+    let table = if layout.is_partitioned {
+        format!(
             "create table outbox ({columns}, primary key (id, aggregateid))
              partition by hash (aggregateid); {PARTITIONS}"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "create table outbox ({columns}, primary key (id));
              create function rename_one() returns void language sql as '';
              create function replace_one() returns void language sql as '';"
-        ),
+        )
     };
     format!(
         "{table} {id_function} {SCHEMA} {MOVE} alter database {name} set search_path = public, attic"

@@ -138,9 +138,10 @@ fn torture(settings: &Settings) -> Result<Tally, String> {
         let results = jobs.into_iter().map(|job| job.join().unwrap());
         results.filter_map(Result::err).collect()
     });
-    match reports.is_empty() {
-        true => Ok(tally.into_inner().unwrap()),
-        false => Err(reports),
+    if reports.is_empty() {
+        Ok(tally.into_inner().unwrap())
+    } else {
+        Err(reports)
     }
 }
 

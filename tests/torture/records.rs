@@ -146,13 +146,12 @@ impl Writer {
             }
             self.produce(&producer, *event, !commit)?;
         }
-        match commit {
-            true => producer.commit_transaction(ANSWER)?,
-            false => {
-                // What arrives behind the abort would belong to the next transaction.
-                producer.flush(ANSWER)?;
-                producer.abort_transaction(ANSWER)?;
-            }
+        if commit {
+            producer.commit_transaction(ANSWER)?;
+        } else {
+            // What arrives behind the abort would belong to the next transaction.
+            producer.flush(ANSWER)?;
+            producer.abort_transaction(ANSWER)?;
         }
         self.producer = Some(producer);
         Ok(())

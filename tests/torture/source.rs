@@ -282,17 +282,19 @@ impl Act for Source {
     }
 
     fn broker_fault(&mut self, fault: BrokerFault, ends: bool) {
-        match ends {
-            false => self.topics.begin(fault, &mut self.stage, &mut self.checker),
-            true => self.topics.end(fault, &mut self.stage),
+        if ends {
+            self.topics.end(fault, &mut self.stage);
+        } else {
+            self.topics.begin(fault, &mut self.stage, &mut self.checker);
         }
     }
 
     fn look(&mut self, patience: Duration) {
         // The lookup of a new topic would block on a frozen broker, and delay the end of the fault.
-        let records = match self.stage.kafka_away {
-            true => Vec::new(),
-            false => self.topics.drain(),
+        let records = if self.stage.kafka_away {
+            Vec::new()
+        } else {
+            self.topics.drain()
         };
         if records.is_empty() {
             thread::sleep(patience);
@@ -307,9 +309,10 @@ impl Act for Source {
         if self.stage.kafka_away || self.stage.postgres_away {
             return;
         }
-        let confirmed = match self.loses_slot {
-            true => Some(0),
-            false => self.confirmed(),
+        let confirmed = if self.loses_slot {
+            Some(0)
+        } else {
+            self.confirmed()
         };
         let Some(confirmed) = confirmed else {
             return;
@@ -399,9 +402,10 @@ impl Act for Source {
         }
         let goal = &self.goal;
         if confirmed > goal.position {
-            return match self.marks {
-                true => marking::all_marked(&mut self.stage),
-                false => Ok(()),
+            return if self.marks {
+                marking::all_marked(&mut self.stage)
+            } else {
+                Ok(())
             };
         }
         Err(format!(
@@ -466,14 +470,15 @@ impl Act for Source {
         ));
         let absent = absent.into_iter().map(|(id, _)| id).collect();
         Some(
-            match recovery::agrees(&verified, (rows, self.checker.removed()), &absent) {
-                true => Ok(absent.len()),
-                false => Err(Violation {
+            if recovery::agrees(&verified, (rows, self.checker.removed()), &absent) {
+                Ok(absent.len())
+            } else {
+                Err(Violation {
                     breach: Breach::Misreported,
                     text: format!(
                         "of {rows} events Kafka lacks {absent:?}, but verify: {verified:?}"
                     ),
-                }),
+                })
             },
         )
     }

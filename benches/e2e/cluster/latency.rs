@@ -111,11 +111,12 @@ pub(super) fn compare(
 impl<'a> Row<'a> {
     fn new(stage: &'a Stage, load: Load, options: &'a Options) -> Self {
         let prefix = random::name("cluster");
-        let topics: Vec<String> = match load.has_change_events {
-            true => vec![CHANGES.topic(&prefix)],
-            false => (0..load.partitions.min(8))
+        let topics: Vec<String> = if load.has_change_events {
+            vec![CHANGES.topic(&prefix)]
+        } else {
+            (0..load.partitions.min(8))
                 .map(|n| format!("{prefix}.{n}"))
-                .collect(),
+                .collect()
         };
         let count = topics.len();
         for topic in &topics {
@@ -140,9 +141,10 @@ impl<'a> Row<'a> {
             self.stage
                 .files_for(self.load.workload(), &slot, &self.prefix, setup);
         let files = (worker, connector.set("poll.interval.ms", "5"));
-        let mut warm_up = match debezium.is_running(setup.delivery) {
-            true => warm_up,
-            false => warm_up * 3,
+        let mut warm_up = if debezium.is_running(setup.delivery) {
+            warm_up
+        } else {
+            warm_up * 3
         };
         debezium.run(setup.delivery, files, |pid| {
             for _ in 0..self.options.rounds {
@@ -179,12 +181,13 @@ impl<'a> Row<'a> {
         let mut client = self.stage.connect();
         let insert = workload::spread_insert(self.topics.len());
         // Every contender gets the same ids.
-        let (reset, statements) = match self.load.has_change_events {
-            true => ("truncate outbox", [workload::update_previous_row(), insert]),
-            false => (
+        let (reset, statements) = if self.load.has_change_events {
+            ("truncate outbox", [workload::update_previous_row(), insert])
+        } else {
+            (
                 "alter table outbox drop constraint if exists outbox_pkey",
                 [insert.clone(), insert],
-            ),
+            )
         };
         client.batch_execute(reset).unwrap();
         let [even, odd] = statements.map(|sql| client.prepare(&sql).unwrap());

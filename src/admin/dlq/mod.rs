@@ -97,9 +97,10 @@ impl<'c> Queue<'c> {
             return Ok(0);
         }
         let reading = source::each(&self.log, async |found| {
-            match (all || found.settled.is_none()) && filter.takes(Entry::Source(&found)) {
-                true => visit(Entry::Source(&found)),
-                false => Ok(()),
+            if (all || found.settled.is_none()) && filter.takes(Entry::Source(&found)) {
+                visit(Entry::Source(&found))
+            } else {
+                Ok(())
             }
         });
         Ok(reading.await?.foreign)

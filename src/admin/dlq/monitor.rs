@@ -215,9 +215,10 @@ impl Seen {
         (self.next).insert((record.topic().to_owned(), partition), offset + 1);
         let is_sink = matches!(of, Connector::Sink(_));
         if is_letter {
-            let id = match is_sink {
-                true => sink::decode_letter(record, of.name()).map(|(id, _)| id),
-                false => log.decode(record).map(|(id, _)| id),
+            let id = if is_sink {
+                sink::decode_letter(record, of.name()).map(|(id, _)| id)
+            } else {
+                log.decode(record).map(|(id, _)| id)
             };
             if let Ok(id) = id {
                 self.ledger.add(id, partition, offset);

@@ -118,9 +118,10 @@ impl<'c> Replay<'c> {
         // A handover publishes later records too, and can pause the connector. Without it, the connector
         // releases the aggregate once none of its records is pending.
         let hands_over = self.by_aggregate && matches!(filter, Selection::Matching(_));
-        let stays = match hands_over && !freed.is_empty() && self.is_running().await? {
-            true => self.hand_over(freed, news).await?,
-            false => 0,
+        let stays = if hands_over && !freed.is_empty() && self.is_running().await? {
+            self.hand_over(freed, news).await?
+        } else {
+            0
         };
         let text = format!("replayed {}", letters(self.published));
         if let Some(poison) = self.poison {
@@ -168,9 +169,10 @@ impl<'c> Replay<'c> {
             self.left += usize::from(wanted);
             return Ok(());
         }
-        let failure = match wanted {
-            true => self.publish(letter).await?,
-            false => None,
+        let failure = if wanted {
+            self.publish(letter).await?
+        } else {
+            None
         };
         let published = wanted && failure.is_none();
         if let Some(failure) = failure {

@@ -200,9 +200,10 @@ fn exact_text<'s>(kind: &Type, shape: &'s Shape<'_>, scale: i16) -> Result<Cow<'
     };
     // Each binary place of a fraction takes one decimal place.
     let places = scale.max(0);
-    match (number.fract() * 2_f64.powi(places.into())).fract() == 0.0 {
-        true => Ok(format!("{number:.0$}", usize::from(places.unsigned_abs())).into()),
-        false => number_text(kind, shape),
+    if (number.fract() * 2_f64.powi(places.into())).fract() == 0.0 {
+        Ok(format!("{number:.0$}", usize::from(places.unsigned_abs())).into())
+    } else {
+        number_text(kind, shape)
     }
 }
 

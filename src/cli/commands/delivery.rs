@@ -65,9 +65,10 @@ pub(crate) async fn recover(
         words.extend(force.then_some("--force"));
         command(config, &words)
     };
-    let recovered = match request.dry_run {
-        true => admin::recover::dry_run(config, options).await,
-        false => admin::recover::recover(config, options).await,
+    let recovered = if request.dry_run {
+        admin::recover::dry_run(config, options).await
+    } else {
+        admin::recover::recover(config, options).await
     };
     let recovered = recovered.map_err(|failure| {
         failure.in_words(&[
@@ -112,9 +113,10 @@ pub(crate) async fn recover(
         text += &advice("to recover", &again(request.force));
     }
     let rows = counted(rows, "row", "rows");
-    text += &match request.dry_run {
-        true => format!("would publish {rows}; nothing was changed\n"),
-        false => format!("published {rows}; the connector can be started\n"),
+    text += &if request.dry_run {
+        format!("would publish {rows}; nothing was changed\n")
+    } else {
+        format!("published {rows}; the connector can be started\n")
     };
     Ok(text)
 }
@@ -138,9 +140,10 @@ pub(crate) async fn verify(
     } = &verified;
     let findings = Findings::of(&verified);
     let (conclusion, sentence) = findings.conclusion();
-    let code = match conclusion.is_failure() {
-        true => Class::Gap.exit_code(),
-        false => 0,
+    let code = if conclusion.is_failure() {
+        Class::Gap.exit_code()
+    } else {
+        0
     };
     let (since, state) = (
         request.since_ms.map(rfc3339),

@@ -90,9 +90,12 @@ async fn fetch(url: &str) -> Result<Value, Failure> {
 /// A member as one line. Names and causes contain users' text, which must not control the terminal.
 pub(super) fn text(object: &Value, member: &str) -> String {
     let characters = object[member].as_str().unwrap_or_default().chars();
-    let escaped = |character: char| match character.is_control() {
-        true => character.escape_default().to_string(),
-        false => character.to_string(),
+    let escaped = |character: char| {
+        if character.is_control() {
+            character.escape_default().to_string()
+        } else {
+            character.to_string()
+        }
     };
     characters.map(escaped).collect()
 }

@@ -24,9 +24,10 @@ unsafe extern "C" {
 /// Must precede the creation of every TLS context and Kafka client, because the table has no lock.
 pub(crate) fn allow_partial_chains() -> Result<(), Failure> {
     static REPLACED: LazyLock<bool> = LazyLock::new(replace_parameters);
-    match *REPLACED {
-        true => Ok(()),
-        false => Err(Failure::internal("set OpenSSL's verification parameters")),
+    if *REPLACED {
+        Ok(())
+    } else {
+        Err(Failure::internal("set OpenSSL's verification parameters"))
     }
 }
 

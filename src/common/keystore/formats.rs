@@ -75,9 +75,10 @@ fn pem(label: &str, der: &[u8]) -> String {
 }
 
 fn non_empty(certificates: Vec<Vec<u8>>) -> Result<Vec<CertificateDer<'static>>> {
-    match certificates.is_empty() {
-        true => Err(StoreError::NoCertificate),
-        false => Ok(certificates.into_iter().map(Into::into).collect()),
+    if certificates.is_empty() {
+        Err(StoreError::NoCertificate)
+    } else {
+        Ok(certificates.into_iter().map(Into::into).collect())
     }
 }
 

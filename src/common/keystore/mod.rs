@@ -187,17 +187,17 @@ impl Stores {
         // During a renewal a file may be missing or half written.
         let failure =
             |text: String| Failure::config(format!("{prefix}{name}{text}")).about_access();
-        let (file, bytes) = match name.ends_with(".location") {
-            true => (format!(" {value}"), crate::common::file::read(value)),
+        let (file, bytes) = if name.ends_with(".location") {
+            (format!(" {value}"), crate::common::file::read(value))
+        } else if APICURIO_PEM.contains(&name) && !value.contains("-----BEGIN ") {
             // Not quoted, since it may be a key that lacks its header.
-            false if APICURIO_PEM.contains(&name) && !value.contains("-----BEGIN ") => {
-                let files = value
-                    .split(',')
-                    .map(|path| crate::common::file::read(path.trim()));
-                let files: Result<Vec<_>, _> = files.collect();
-                (String::new(), files.map(|files| files.join(&b'\n')))
-            }
-            false => (String::new(), Ok(value.as_bytes().to_vec())),
+            let files = value
+                .split(',')
+                .map(|path| crate::common::file::read(path.trim()));
+            let files: Result<Vec<_>, _> = files.collect();
+            (String::new(), files.map(|files| files.join(&b'\n')))
+        } else {
+            (String::new(), Ok(value.as_bytes().to_vec()))
         };
         let bytes = bytes.map_err(|error| failure(format!("{file} cannot be read: {error}")))?;
         decode(&bytes).map(Some).map_err(|error| {

@@ -29,9 +29,10 @@ impl Run<'_> {
         let settled: u64 = self.parts.iter().map(|part| part.rows.settled).sum();
         let may_be_renewed =
             |part: &Part| part.activity.has_updates || part.replaced_by().is_some();
-        let remaining = match self.parts.iter().any(may_be_renewed) {
-            true => settled.saturating_sub(new_rows).max(kept),
-            false => kept,
+        let remaining = if self.parts.iter().any(may_be_renewed) {
+            settled.saturating_sub(new_rows).max(kept)
+        } else {
+            kept
         };
         // The statistics may show only now that rows which went earlier were updated.
         let is_marked = self.comparison.connector.recovery.mark_statement.is_some();
@@ -86,9 +87,10 @@ impl Run<'_> {
         }
         let counts = DeleteCounts {
             rows: settled,
-            counted: match members == self.previous.members || is_filtered {
-                true => counted,
-                false => counted_deletes(self.session, &members).await?,
+            counted: if members == self.previous.members || is_filtered {
+                counted
+            } else {
+                counted_deletes(self.session, &members).await?
             },
             uncounted,
         };

@@ -113,9 +113,10 @@ impl Follower {
         cancel: &CancellationToken,
     ) -> Result<Vec<ScannedPartition>, Failure> {
         let names = Vec::from_iter(self.logs.keys().cloned());
-        match names.is_empty() {
-            true => Ok(Vec::new()),
-            false => reader.scan(&names, &ScanStart::Time(i64::MAX), cancel, |_| {}),
+        if names.is_empty() {
+            Ok(Vec::new())
+        } else {
+            reader.scan(&names, &ScanStart::Time(i64::MAX), cancel, |_| {})
         }
     }
 

@@ -216,10 +216,12 @@ impl Verification {
             return Ok(None);
         }
         let next = Instant::now() + began.elapsed().saturating_mul(DUTY_CYCLE);
-        self.recheck_at = match run.adopt_topics(follower).await? {
-            true => None,
-            false if known.is_due || known.fingerprints.is_empty() => Some(next),
-            false => self.recheck_at,
+        self.recheck_at = if run.adopt_topics(follower).await? {
+            None
+        } else if known.is_due || known.fingerprints.is_empty() {
+            Some(next)
+        } else {
+            self.recheck_at
         };
         Ok(Some((matched, report)))
     }

@@ -101,9 +101,10 @@ impl<'a> Run<'a> {
         };
         let is_same_server =
             previous.server_start_ms == server_start_ms && previous.below <= now.xmax;
-        let (below, earlier) = match is_same_server {
-            true => (previous.below, earlier),
-            false => (0, Default::default()),
+        let (below, earlier) = if is_same_server {
+            (previous.below, earlier)
+        } else {
+            (0, Default::default())
         };
         let start = (below, previous.through_ms);
         let mut window = Window::after(start, now, delivered_below, earlier, &horizon);

@@ -164,10 +164,12 @@ impl Absence<'_> {
             Reason::Compacted.into()
         } else if self.precedes_gap() {
             // Time columns can be wrong, and Kafka can lose records. A recreated topic shows neither.
-            match self.has_old_records() && self.explanation(order).is_none() {
-                _ if may_overwrite => Reason::Compacted.into(),
-                true => State::Missing.into(),
-                false => return Reason::BeforeGap.into(),
+            if may_overwrite {
+                Reason::Compacted.into()
+            } else if self.has_old_records() && self.explanation(order).is_none() {
+                State::Missing.into()
+            } else {
+                return Reason::BeforeGap.into();
             }
         } else {
             match self.doubt(may_overwrite).filter(|_| !self.rules.force) {

@@ -43,11 +43,14 @@ impl Precedence {
         // Subtransactions have their own ids, but share the commit timestamp and the count of statements.
         let is_one_transaction = row.xid == other_row.xid
             || (row.commit_us.is_some() && row.commit_us == other_row.commit_us);
-        let by_commit = match has_xids {
-            false => Equal,
-            true if !is_one_transaction => compare(row.commit_us, other_row.commit_us),
-            true if version == sequence.reverse() => by_command,
-            true => by_command.then(sequence),
+        let by_commit = if !has_xids {
+            Equal
+        } else if !is_one_transaction {
+            compare(row.commit_us, other_row.commit_us)
+        } else if version == sequence.reverse() {
+            by_command
+        } else {
+            by_command.then(sequence)
         };
         let by_place = by_command
             .then((row.place.1, row.place.2).cmp(&(other_row.place.1, other_row.place.2)));
@@ -78,9 +81,10 @@ impl Precedence {
 
 /// What either of two sources says, unless the other contradicts it.
 pub(super) fn agreed(one: Ordering, other: Ordering) -> Ordering {
-    match one == other.reverse() {
-        true => Equal,
-        false => one.then(other),
+    if one == other.reverse() {
+        Equal
+    } else {
+        one.then(other)
     }
 }
 

@@ -199,9 +199,10 @@ impl Comparison {
                 Err(failure) => return Err(failure),
             }
         }
-        match topics.is_empty() {
-            true => Err(denial),
-            false => Ok(topics),
+        if topics.is_empty() {
+            Err(denial)
+        } else {
+            Ok(topics)
         }
     }
 
@@ -279,9 +280,12 @@ impl Comparison {
             return Ok(vec![State::Published; rows.len()]);
         }
         let evidence = self.gather_evidence(absent, tables, rules).await?;
-        let state = |(row, _): &(Row, String)| match row.is_published(absent) {
-            true => State::Published,
-            false => evidence.decide(row, tables, rules).state,
+        let state = |(row, _): &(Row, String)| {
+            if row.is_published(absent) {
+                State::Published
+            } else {
+                evidence.decide(row, tables, rules).state
+            }
         };
         Ok(rows.iter().map(state).collect())
     }

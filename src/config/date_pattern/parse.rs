@@ -33,9 +33,10 @@ impl DatePattern {
                 Piece::Literal(literal) => rest.strip_prefix(literal)?,
                 Piece::Field(letter, count) if is_number(piece) => {
                     // Only its width separates a number from the next one.
-                    let width = match self.pieces.get(at + 1).is_some_and(is_number) {
-                        true => count,
-                        false => rest.len(),
+                    let width = if self.pieces.get(at + 1).is_some_and(is_number) {
+                        count
+                    } else {
+                        rest.len()
                     };
                     let (number, length) = number(rest.get(..width)?)?;
                     let digits = skip_blanks(&rest[..length]);
@@ -140,9 +141,10 @@ fn strip_name<'t>(text: &'t str, name: &str) -> Option<&'t str> {
 /// The minutes east of UTC for `z` and `Z`, and the rest.
 fn zone(text: &str) -> Option<(i64, &str)> {
     if let Some(rest) = strip_name(text, "GMT") {
-        return match rest.starts_with(['+', '-']) {
-            true => offset(rest, Some(":")),
-            false => Some((0, rest)),
+        return if rest.starts_with(['+', '-']) {
+            offset(rest, Some(":"))
+        } else {
+            Some((0, rest))
         };
     }
     let utc = strip_name(text, "UTC").or_else(|| strip_name(text, "Coordinated Universal Time"));

@@ -129,21 +129,21 @@ fn select(
     let mut selected = Vec::new();
     for entry in entries {
         let properties = Properties(entry.pairs.iter().cloned().collect());
-        let origin = match several {
+        let origin = if several {
             // Every setting and message has a copy.
-            true => {
-                let name: String = properties.name().chars().take(255).collect();
-                format!("{origin}[{}]", name.escape_debug())
-            }
-            false => origin.to_owned(),
+            let name: String = properties.name().chars().take(255).collect();
+            format!("{origin}[{}]", name.escape_debug())
+        } else {
+            origin.to_owned()
         };
         match entry.halted_by {
             _ if several && !runs(&properties) => {
-                let text = match POSTGRES_CLASSES.contains(&properties.class().trim()) {
-                    true => format!(
+                let text = if POSTGRES_CLASSES.contains(&properties.class().trim()) {
+                    format!(
                         "skipped: it has no Event Router; to publish its change events, {ADD_LINE}"
-                    ),
-                    false => "skipped: not a Postgres connector".to_owned(),
+                    )
+                } else {
+                    "skipped: not a Postgres connector".to_owned()
                 };
                 findings.warn(&origin, "connector.class", text);
             }

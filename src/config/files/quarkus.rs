@@ -62,9 +62,12 @@ impl<'a> Sources<'a> {
             .environment
             .keys()
             .filter(|name| !in_file.contains(&variable(name).to_uppercase()));
-        let added = variables.map(|name| match name.contains('.') {
-            true => (*name).to_owned(),
-            false => name.to_lowercase().replace('_', "."),
+        let added = variables.map(|name| {
+            if name.contains('.') {
+                (*name).to_owned()
+            } else {
+                name.to_lowercase().replace('_', ".")
+            }
         });
         self.file
             .keys()

@@ -100,9 +100,10 @@ fn report_unused(origin: &str, file: &Pairs, sources: &Sources<'_>, findings: &m
     for (name, _) in file {
         if let Some(meant) = correction(name) {
             let text = format!("no such property; did you mean {meant}?");
-            match lenient {
-                true => findings.warn(origin, name, format!("ignored: {text}")),
-                false => findings.problem(origin, name, text),
+            if lenient {
+                findings.warn(origin, name, format!("ignored: {text}"));
+            } else {
+                findings.problem(origin, name, text);
             }
         } else if used(name).is_none() {
             match section(name) {

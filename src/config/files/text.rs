@@ -21,11 +21,12 @@ const MAX_ENTRIES: usize = 100_000;
 
 /// Rejects more properties than a connector or a worker can have.
 pub(in crate::config) fn limit(properties: usize) -> Result<(), String> {
-    match properties > MAX_PROPERTIES {
-        true => Err(format!(
+    if properties > MAX_PROPERTIES {
+        Err(format!(
             "too many properties: the limit is {MAX_PROPERTIES}"
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -63,9 +64,10 @@ pub(in crate::config) fn properties(
             Some(line) => format!(" (line {line})"),
             None => String::new(),
         })?;
-    match entries > MAX_ENTRIES {
-        true => Err(format!(" (too many entries: the limit is {MAX_ENTRIES})")),
-        false => Ok(()),
+    if entries > MAX_ENTRIES {
+        Err(format!(" (too many entries: the limit is {MAX_ENTRIES})"))
+    } else {
+        Ok(())
     }
 }
 

@@ -64,11 +64,12 @@ impl Offered {
 
     /// The classes by which files name it.
     pub(in crate::config) fn classes(&self) -> Vec<String> {
-        match self.for_key_and_value {
-            true => ["Key", "Value"]
+        if self.for_key_and_value {
+            ["Key", "Value"]
                 .map(|side| format!("{}${side}", self.class))
-                .into(),
-            false => vec![self.class.to_owned()],
+                .into()
+        } else {
+            vec![self.class.to_owned()]
         }
     }
 

@@ -56,8 +56,8 @@ impl Database {
 
     /// What the properties that messages name are called here, where they are not `database.*`.
     pub(crate) fn words(&self) -> &'static [(&'static str, &'static str)] {
-        match self.by_url {
-            true => &[
+        if self.by_url {
+            &[
                 ("database.hostname and database.port", "connection.url"),
                 ("database.user", "connection.username"),
                 ("database.password", "connection.password"),
@@ -68,8 +68,9 @@ impl Database {
                     "database.target.session.attrs",
                     "connection.url's target_session_attrs",
                 ),
-            ],
-            false => &[],
+            ]
+        } else {
+            &[]
         }
     }
 }

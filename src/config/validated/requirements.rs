@@ -39,9 +39,12 @@ impl Requirements {
     /// Adds a value of `require_auth`: the allowed methods, or the forbidden ones, each after `!`.
     pub(crate) fn require_auth(&mut self, list: &str) -> Result<(), String> {
         let is_negated = list.starts_with('!');
-        let listed = list.split(',').map(|item| match is_negated {
-            true => item.trim().strip_prefix('!'),
-            false => Some(item.trim()),
+        let listed = list.split(',').map(|item| {
+            if is_negated {
+                item.trim().strip_prefix('!')
+            } else {
+                Some(item.trim())
+            }
         });
         let listed: Option<Vec<&str>> = listed
             .map(|method| method.filter(|method| METHODS.contains(method)))

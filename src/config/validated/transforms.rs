@@ -31,9 +31,10 @@ impl Transform {
 
     /// The `<alias>` in the names of its properties.
     pub(crate) fn property_alias(&self) -> &str {
-        match self.replaces_change_events() {
-            true => Self::DEFAULT_ALIAS,
-            false => &self.alias,
+        if self.replaces_change_events() {
+            Self::DEFAULT_ALIAS
+        } else {
+            &self.alias
         }
     }
 }

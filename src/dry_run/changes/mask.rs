@@ -112,9 +112,10 @@ pub(super) struct Mask {
 
 impl Mask {
     pub(super) fn of(ours: &Record<'_>, volatile: &Volatile, value_is_avro: bool) -> Self {
-        let needles = match value_is_avro {
-            true => &volatile.avro,
-            false => &volatile.text,
+        let needles = if value_is_avro {
+            &volatile.avro
+        } else {
+            &volatile.text
         };
         let headers = ours.headers.iter().filter_map(|header| {
             let spans = find(header.value.as_deref()?, &volatile.text);
@@ -200,8 +201,9 @@ fn walk(mut bytes: &[u8], spans: &[(usize, Span)], mut keep: impl FnMut(&[u8])) 
 
 fn strip<'b>(bytes: &'b [u8], spans: &[(usize, Span)]) -> Cow<'b, [u8]> {
     let mut kept = Vec::new();
-    match !spans.is_empty() && walk(bytes, spans, |part| kept.extend_from_slice(part)).is_some() {
-        true => Cow::Owned(kept),
-        false => Cow::Borrowed(bytes),
+    if !spans.is_empty() && walk(bytes, spans, |part| kept.extend_from_slice(part)).is_some() {
+        Cow::Owned(kept)
+    } else {
+        Cow::Borrowed(bytes)
     }
 }

@@ -224,10 +224,11 @@ impl Run<'_> {
             let (schema, name) = &table.name;
             let topic = fixed_change_topic(connector, schema, name);
             let topic = topic.unwrap_or_else(|| raw_topic(connector, schema, name));
-            match omitted.is_listed(table.oid) {
-                true => ours.insert(topic),
-                false => others.insert(topic),
-            };
+            if omitted.is_listed(table.oid) {
+                ours.insert(topic);
+            } else {
+                others.insert(topic);
+            }
         }
         let written = self.topics.written_by_others();
         ours.retain(|topic| written.contains(topic.as_str()));
@@ -242,9 +243,10 @@ impl Run<'_> {
     /// Reads both sides for a moment. Returns whether the periodic work was due.
     async fn step(&mut self, stream: &mut TemporaryStream) -> Result<bool, Failure> {
         let is_drained = self.read_slot(stream).await?;
-        let idle = match self.read_kafka()? {
-            true => Duration::ZERO,
-            false => IDLE,
+        let idle = if self.read_kafka()? {
+            Duration::ZERO
+        } else {
+            IDLE
         };
         stream.keep_alive().await?;
         if is_drained {

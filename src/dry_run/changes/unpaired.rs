@@ -81,9 +81,12 @@ impl Unpaired {
         let mut uncertain = BTreeSet::new();
         for (topic, partitions) in &self.topics {
             for (index, partition) in partitions {
-                let is_new = |(count, newest): (u64, u64)| match newest > partition.repeated_at {
-                    true => count,
-                    false => 0,
+                let is_new = |(count, newest): (u64, u64)| {
+                    if newest > partition.repeated_at {
+                        count
+                    } else {
+                        0
+                    }
                 };
                 let [mut records, tombstones] = partition.extra.map(is_new);
                 let (doubtful, newest_ms) = partition.doubtful;
@@ -113,17 +116,18 @@ impl Unpaired {
 }
 
 fn only_live(topic: &str, is_tombstone: bool) -> Cause {
-    match is_tombstone {
-        true => Cause::new(
+    if is_tombstone {
+        Cause::new(
             format!("tombstones: only the live connector publishes them to topic {topic:?}"),
             "check tombstones.on.delete, and delete.tombstone.handling.mode of ExtractNewRecordState",
-        ),
-        false => Cause::new(
+        )
+    } else {
+        Cause::new(
             format!(
                 "the live connector publishes records to topic {topic:?} that walpost would not"
             ),
             "unless it is taking a snapshot, check skipped.operations, skip.messages.without.change, \
              table.include.list, transforms and predicates; walpost preview --follow shows filtered and poison events",
-        ),
+        )
     }
 }

@@ -328,9 +328,10 @@ impl Evidence {
             pairs.retain(|it| is_related(it) && !is_own(it));
         }
         let Some(best) = pairs.iter().min_by_key(|it| it.relation).copied() else {
-            return Comparison::not_proven(match has_own {
-                true => "no sent row is left, and the latest records may be walpost's own",
-                false => NO_RECORDS,
+            return Comparison::not_proven(if has_own {
+                "no sent row is left, and the latest records may be walpost's own"
+            } else {
+                NO_RECORDS
             });
         };
         pairs.retain(|it| it.relation == best.relation);
@@ -380,13 +381,14 @@ impl Evidence {
             Some(column)
         }));
         Comparison {
-            likeness: match differences.is_empty() {
-                false => Likeness::Different(differences),
-                true => Likeness::NotProven(format!(
+            likeness: if differences.is_empty() {
+                Likeness::NotProven(format!(
                     "no sent row is left, but {} the header names and the value shape \
                      of unsent rows",
                     counted(pairs.len(), "record has", "records have")
-                )),
+                ))
+            } else {
+                Likeness::Different(differences)
             },
             marker: (!self.deletes && !self.has_run).then_some(MarkerDoubt::Unused),
             is_conclusive: true,

@@ -57,11 +57,12 @@ pub(super) fn differences(
     let rekeyed: Vec<_> = pairs.iter().filter(|it| !it.has_equal_key()).collect();
     if !rekeyed.is_empty() {
         let rows: Vec<&Row> = rekeyed.iter().map(|it| it.row).collect();
-        let advice = match pairs.iter().all(|it| it.record.key.is_none()) {
-            true => "they have none, so give --no-key".to_owned(),
-            false => key_advice(&rows, |at, key| {
+        let advice = if pairs.iter().all(|it| it.record.key.is_none()) {
+            "they have none, so give --no-key".to_owned()
+        } else {
+            key_advice(&rows, |at, key| {
                 rekeyed[at].record.key.as_deref() == Some(key)
-            }),
+            })
         };
         let text = format!(
             "{} another key; {advice}",
@@ -132,10 +133,11 @@ pub(super) fn lost_headers<'a>(
         Some(format!(" --header {}", quoted(&format!("{column}:{name}"))))
     };
     let options: String = lost.iter().filter_map(option).collect();
-    let advice = match options.is_empty() {
-        true => "no column can supply them with --header; for a JSON column, see --headers-column"
-            .to_owned(),
-        false => format!("give{options}"),
+    let advice = if options.is_empty() {
+        "no column can supply them with --header; for a JSON column, see --headers-column"
+            .to_owned()
+    } else {
+        format!("give{options}")
     };
     let text = format!(
         "the relay's headers {} would be lost; {advice}",

@@ -174,12 +174,13 @@ async fn route_rows(
             None => reader.fill().await?,
         }
     }
-    match read > 0 && rows.is_empty() {
-        true => Err(Failure::config(format!(
+    if read > 0 && rows.is_empty() {
+        Err(Failure::config(format!(
             "the latest rows of {} become no records; walpost preview shows why",
             table.label
-        ))),
-        false => Ok(rows),
+        )))
+    } else {
+        Ok(rows)
     }
 }
 

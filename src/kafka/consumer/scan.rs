@@ -180,9 +180,10 @@ fn wait_for_open_transactions(
 }
 
 pub(super) fn check_cancelled(cancel: &CancellationToken, attempt: &str) -> Result<(), Failure> {
-    match cancel.is_cancelled() {
-        true => Err(Failure::retriable(format!("{attempt}: cancelled"))),
-        false => Ok(()),
+    if cancel.is_cancelled() {
+        Err(Failure::retriable(format!("{attempt}: cancelled")))
+    } else {
+        Ok(())
     }
 }
 

@@ -74,9 +74,10 @@ impl Inspector {
             })
         });
         let attempt = format!("delete consumer group {group:?} (needs DELETE on it)");
-        match is_deleted.await.map_err(|error| error.failure(&attempt))? {
-            true => Ok(()),
-            false => Err(failed_with(&attempt, Code::NonEmptyGroup)),
+        if is_deleted.await.map_err(|error| error.failure(&attempt))? {
+            Ok(())
+        } else {
+            Err(failed_with(&attempt, Code::NonEmptyGroup))
         }
     }
 }

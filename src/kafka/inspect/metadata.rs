@@ -82,17 +82,19 @@ impl Inspector {
         }
         self.ask(|timeout| {
             let (client, names) = (self.client(), topics.iter().copied());
-            let described = match with_acls {
-                true => describe_topics_with_acls(client, names, None, timeout)?,
-                false => describe_topics(client, names, None, timeout)?,
+            let described = if with_acls {
+                describe_topics_with_acls(client, names, None, timeout)?
+            } else {
+                describe_topics(client, names, None, timeout)?
             };
             let is_new = |topic: &TopicDescription| match topic.error {
                 Code::NoError => topic.leaders.is_empty(),
                 code => code == Code::LeaderNotAvailable,
             };
-            match described.iter().any(is_new) {
-                true => Err(Code::LeaderNotAvailable),
-                false => Ok(described),
+            if described.iter().any(is_new) {
+                Err(Code::LeaderNotAvailable)
+            } else {
+                Ok(described)
             }
         })
     }

@@ -115,9 +115,10 @@ impl Inspector {
                 .committed_offsets(request, timeout);
             let found = found.map_err(|error| {
                 self.serve_events(ERROR_POLL_TIME);
-                match is_denied.load(Relaxed) {
-                    true => Code::GroupAuthorizationFailed,
-                    false => code_of(&error),
+                if is_denied.load(Relaxed) {
+                    Code::GroupAuthorizationFailed
+                } else {
+                    code_of(&error)
                 }
             })?;
             is_denied.store(false, Relaxed);

@@ -28,9 +28,10 @@ pub(super) struct Connector {
 impl Connector {
     pub(super) fn new(options: &HttpOptions) -> Result<Self, Failure> {
         let mut builder = tls::context(SslMethod::tls_client())?;
-        builder.set_verify(match options.verify_certificate {
-            true => SslVerifyMode::PEER,
-            false => SslVerifyMode::NONE,
+        builder.set_verify(if options.verify_certificate {
+            SslVerifyMode::PEER
+        } else {
+            SslVerifyMode::NONE
         });
         if let Some(identity) = &options.identity {
             tls::set_identity(&mut builder, identity).map_err(|error| {

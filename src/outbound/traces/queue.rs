@@ -121,9 +121,10 @@ impl SpanExporter for Counting {
         let number = batch.len();
         let arrived = self.collector.exporter.export(batch).await.is_ok();
         let spans = &self.spans;
-        let total = match arrived {
-            true => &spans.exported,
-            false => &spans.dropped,
+        let total = if arrived {
+            &spans.exported
+        } else {
+            &spans.dropped
         };
         let dropped = spans.dropped.load(Ordering::Relaxed);
         total.fetch_add(number as u64, Ordering::Relaxed);

@@ -132,14 +132,15 @@ impl Dispatcher {
         let stall = StallDetector::new(batch_size.clone());
         let transactional = settings.get("transactional.id").is_some();
         let client = Arc::new(Client::start(&settings, Arc::clone(&acks), batch_size)?);
-        let (max_batches_per_connection, max_clients) = match transactional {
+        let (max_batches_per_connection, max_clients) = if transactional {
             // All partitions at once, so that they share one AddPartitionsToTxn request.
-            true => (usize::MAX, 1),
+            (usize::MAX, 1)
+        } else {
             // One more than the in-flight limit, because one batch is being passed to librdkafka.
-            false => (
+            (
                 settings.number("max.in.flight").unwrap_or(1) + 1,
                 max_clients,
-            ),
+            )
         };
         let now = Instant::now();
         Ok(Self {

@@ -54,9 +54,10 @@ pub(crate) async fn check_startup(
     let opened = Session::open(&connector.database, "check").await;
     let session = (opened.map_err(|it| checks.add(Subject::Postgres, Outcome::Failed(it)))).ok()?;
     let mut connector = check_server(&session, connector, checks).await;
-    let facts = match kafka_answers {
-        true => Some(Facts::read(worker, &connector, &session).await),
-        false => None,
+    let facts = if kafka_answers {
+        Some(Facts::read(worker, &connector, &session).await)
+    } else {
+        None
     };
     if let Some(Ok(facts)) = &facts {
         let known = facts.stored_tables().all();
@@ -208,9 +209,10 @@ pub(crate) async fn check_dead_letters(
     if let Some(warning) = log.retention_warning(true).await {
         return Ok(Outcome::Warning(warning));
     }
-    Ok(Outcome::Passed(match log.exists().await? {
-        true => format!("topic {:?} exists", topics.topic),
-        false => format!("would create topic {:?}", topics.topic),
+    Ok(Outcome::Passed(if log.exists().await? {
+        format!("topic {:?} exists", topics.topic)
+    } else {
+        format!("would create topic {:?}", topics.topic)
     }))
 }
 

@@ -91,9 +91,10 @@ impl Committer for AtLeastOnce {
         if let Some(snapshots) = self.store.snapshots_if_any() {
             snapshots.on_delivered(lsn, producer.is_idle());
         }
-        let partial = match is_checkpoint || (position.closing && is_drained) {
-            true => position.unfinished.read_but_last,
-            false => position.unfinished.left_out,
+        let partial = if is_checkpoint || (position.closing && is_drained) {
+            position.unfinished.read_but_last
+        } else {
+            position.unfinished.left_out
         };
         self.waiting = Some((delivered, partial));
         Some(lsn)

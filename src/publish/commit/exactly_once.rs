@@ -138,9 +138,10 @@ impl Committer for ExactlyOnce {
     fn commit(&mut self, position: &mut Position, producer: &mut Producer) -> Result<(), Failure> {
         position.is_commit_forced = false;
         // The open transaction's first event may have been read, but rejected.
-        self.committing = match producer.has_only_complete() {
-            true => position.unfinished.left_out,
-            false => position.unfinished.read,
+        self.committing = if producer.has_only_complete() {
+            position.unfinished.left_out
+        } else {
+            position.unfinished.read
         };
         let record = match position.reached {
             Some(at) => self.store.record(at, self.committing)?,

@@ -166,14 +166,15 @@ impl IncrementalSnapshots {
             (self.uncommitted.1, self.is_dirty) = (None, true);
         }
         // A standby does not know who writes to the table, only which transactions have ended.
-        let writers = match plan.is_standby {
-            true => Vec::from_iter(self.streamed.floor().map(|floor| floor.wrapping_sub(1))),
-            false => (plan
+        let writers = if plan.is_standby {
+            Vec::from_iter(self.streamed.floor().map(|floor| floor.wrapping_sub(1)))
+        } else {
+            (plan
                 .writers
                 .iter()
                 .copied()
                 .filter(|xid| !self.streamed.is_ahead(*xid)))
-            .collect(),
+            .collect()
         };
         self.active = Some(Active {
             plan,
@@ -194,15 +195,16 @@ impl IncrementalSnapshots {
         let cause = failure.to_string();
         let (before, since) = job.obstacle.take().unzip();
         if before.as_ref() != Some(&cause) {
-            match failure.is_about_access() {
-                true => warn!(
+            if failure.is_about_access() {
+                warn!(
                     "the incremental snapshot of {} is waiting: {cause}",
                     job.table
-                ),
-                false => info!(
+                );
+            } else {
+                info!(
                     "the incremental snapshot of {} is waiting: {cause}",
                     job.table
-                ),
+                );
             }
         }
         job.obstacle = Some((cause, since.unwrap_or_else(Instant::now)));

@@ -187,9 +187,10 @@ impl Queue {
                 continue;
             };
             let is_named = request.tables.iter().any(|it| names.contains(&it.as_str()));
-            let added = match table.is_outbox && !is_named {
-                true => Err(OUTBOX.to_owned()),
-                false => self.add(table, condition.map_or(Wanted::All, Wanted::Where)),
+            let added = if table.is_outbox && !is_named {
+                Err(OUTBOX.to_owned())
+            } else {
+                self.add(table, condition.map_or(Wanted::All, Wanted::Where))
             };
             match added {
                 Ok(()) => receipt.tables.push(table.label.clone()),

@@ -69,12 +69,12 @@ impl UndeliveredRows {
         let Some(xid) = self.last_xid.take() else {
             return;
         };
-        match self.bytes + self.open.ids.bytes() < MAX_BYTES {
-            true => self
-                .open
+        if self.bytes + self.open.ids.bytes() < MAX_BYTES {
+            self.open
                 .ids
-                .push(xid, &String::from_utf8_lossy(&self.last_id)),
-            false => self.open.is_truncated = true,
+                .push(xid, &String::from_utf8_lossy(&self.last_id));
+        } else {
+            self.open.is_truncated = true;
         }
     }
 

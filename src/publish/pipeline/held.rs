@@ -193,9 +193,10 @@ impl Pipeline {
                 )?;
             }
         }
-        match held.is_event {
-            true => self.finish_event(is_enqueued, held.end),
-            false => Ok(()),
+        if held.is_event {
+            self.finish_event(is_enqueued, held.end)
+        } else {
+            Ok(())
         }
     }
 }

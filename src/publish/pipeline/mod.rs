@@ -215,9 +215,10 @@ impl Pipeline {
                 }
                 Event::Message(message) => Item::Message(message),
             };
-            let is_held = match self.publishes_changes {
-                true => self.process_change(&item, &details, now)?,
-                false => self.process_event(&item, now)?,
+            let is_held = if self.publishes_changes {
+                self.process_change(&item, &details, now)?
+            } else {
+                self.process_event(&item, now)?
             };
             if is_held {
                 return Ok(Some(Lookup::Topic));
@@ -275,11 +276,12 @@ impl Pipeline {
             return Ok(EventOutcome::Unpublishable(Unpublishable::AggregateBlocked));
         }
         if let Some(reason) = self.poison.earlier_rejection(item, &record) {
-            return match self.poison.tolerate {
-                true => Ok(EventOutcome::Unpublishable(Unpublishable::RejectedByKafka(
+            return if self.poison.tolerate {
+                Ok(EventOutcome::Unpublishable(Unpublishable::RejectedByKafka(
                     reason.clone(),
-                ))),
-                false => Err(Failure::poison(reason.clone())),
+                )))
+            } else {
+                Err(Failure::poison(reason.clone()))
             };
         }
         self.sender.renew_if_late(&mut record, origin, now);

@@ -122,9 +122,10 @@ impl PoisonHandler {
         item: &Item<'_>,
         record: &Record<'_>,
     ) -> Option<&String> {
-        match self.rejected_events.is_empty() {
-            true => None,
-            false => self.find_rejection(item, record),
+        if self.rejected_events.is_empty() {
+            None
+        } else {
+            self.find_rejection(item, record)
         }
     }
 

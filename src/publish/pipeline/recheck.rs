@@ -88,9 +88,10 @@ impl Pipeline {
                 Outcome::Dropped(_) => Vec::new(),
             }
         };
-        Ok(match records.is_empty() {
-            true => NextEvent::Harmless,
-            false => NextEvent::Records(records, origin),
+        Ok(if records.is_empty() {
+            NextEvent::Harmless
+        } else {
+            NextEvent::Records(records, origin)
         })
     }
 }

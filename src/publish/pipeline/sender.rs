@@ -155,9 +155,10 @@ impl Sender {
         let open = self.undelivered();
         self.counters.acknowledged(open, &self.telemetry);
         // Records in an unfinished commit count as queued, like unacknowledged ones.
-        let waits = match self.producer.is_committing() {
-            true => open,
-            false => waiting.records,
+        let waits = if self.producer.is_committing() {
+            open
+        } else {
+            waiting.records
         };
         self.telemetry.queue(Queue {
             records: usize::try_from(waits).unwrap_or(usize::MAX),

@@ -155,9 +155,10 @@ impl RunningStream<'_> {
     fn report_state(&self) {
         self.context
             .telemetry
-            .state(match self.context.control.is_paused() {
-                true => State::Paused,
-                false => State::Streaming,
+            .state(if self.context.control.is_paused() {
+                State::Paused
+            } else {
+                State::Streaming
             });
     }
 

@@ -113,9 +113,10 @@ impl Template {
             return None;
         }
         let row = images.after.as_ref().or(images.before.as_ref())?;
-        let key = match table.is_keyed {
-            true => Some(self.key(table, row)?),
-            false => None,
+        let key = if table.is_keyed {
+            Some(self.key(table, row)?)
+        } else {
+            None
         };
         let value = match op {
             Op::Tombstone => None,
@@ -186,9 +187,10 @@ impl Template {
         }
         out.extend([r#",\""#, lsn, r#"\"]","ts_us":"#, time_us]);
         out.extend([r#","ts_ns":"#, time_us, "000"]);
-        match metadata.is_incremental() {
-            true => out.extend([&self.source[2], r#"null,"lsn":null"#]),
-            false => out.extend([&self.source[2], xid, r#","lsn":"#, lsn]),
+        if metadata.is_incremental() {
+            out.extend([&self.source[2], r#"null,"lsn":null"#]);
+        } else {
+            out.extend([&self.source[2], xid, r#","lsn":"#, lsn]);
         }
         out.push_str(r#","xmin":null,"origin":null,"origin_lsn":null},"transaction":"#);
         match metadata.order {
@@ -222,12 +224,13 @@ impl Object {
             let comma = if at == 0 { "" } else { "," };
             format!("{comma}{}:", quoted(&column.name))
         });
-        let schema = match options.schemas {
-            true => format!(
+        let schema = if options.schemas {
+            format!(
                 r#"{{"schema":{},"payload":"#,
                 schema.json(options.decimal_numeric)
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
         Self {
             options,

@@ -23,9 +23,10 @@ pub(super) fn of(
         return Ok(time_ms);
     };
     let at = require(roles.timestamp, name, "event timestamp column")?;
-    let instant = match options.timestamp_strict {
-        true => None,
-        false => content.instant(at),
+    let instant = if options.timestamp_strict {
+        None
+    } else {
+        content.instant(at)
     };
     let moment = match instant {
         Some(moment) => moment,

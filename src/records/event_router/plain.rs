@@ -90,9 +90,10 @@ impl Plain {
         let text_column = |at| {
             column(at).filter(|column| column.is_plain() && column.schema.kind == Kind::String)
         };
-        let route_by = match options.route_by.is_empty() {
-            true => None,
-            false => Some(text_column(roles.route_by)?.index),
+        let route_by = if options.route_by.is_empty() {
+            None
+        } else {
+            Some(text_column(roles.route_by)?.index)
         };
         let json_headers = match options.headers_column.as_deref() {
             Some(_) => Some(text_column(roles.headers)?.index),

@@ -81,10 +81,11 @@ fn check_scale<'a>(
     };
     let is_scale = |text: &str| text.parse::<i32>() == Ok(number.scale());
     let mut parameters = schema.parameters.iter();
-    match writes_point || parameters.any(|(name, text)| name == "scale" && is_scale(text)) {
-        true => Ok(value),
-        false => Err(
+    if writes_point || parameters.any(|(name, text)| name == "scale" && is_scale(text)) {
+        Ok(value)
+    } else {
+        Err(
             "MaskField needs a replacement with as many decimal places as this column, such as 0.00",
-        ),
+        )
     }
 }

@@ -43,9 +43,12 @@ pub(super) fn decode(
     })?;
     let emitted = payload_as_text.then(|| emitted::decode(text)).flatten();
     let mut altered = false;
-    let members = emitted.or_else(|| match registered {
-        true => document::of_message(include_nulls, text),
-        false => expand::decode(include_nulls, text, &mut altered),
+    let members = emitted.or_else(|| {
+        if registered {
+            document::of_message(include_nulls, text)
+        } else {
+            expand::decode(include_nulls, text, &mut altered)
+        }
     });
     let members = members.ok_or_else(|| {
         RowProblem::new(

@@ -193,14 +193,17 @@ fn apply<'a>(
         TransformKind::ExtractNewRecordState {
             drop_tombstones,
             operation_headers,
-        } => match record.is_tombstone() {
-            false => {}
-            true if *drop_tombstones => return Ok(Effect::Dropped(Dropped::Filtered)),
-            true => record.change_headers(|headers| {
-                let names = operation_headers.iter();
-                headers.extend(names.map(|name| (name.into(), literal("d"))));
-            }),
-        },
+        } => {
+            if record.is_tombstone() {
+                if *drop_tombstones {
+                    return Ok(Effect::Dropped(Dropped::Filtered));
+                }
+                record.change_headers(|headers| {
+                    let names = operation_headers.iter();
+                    headers.extend(names.map(|name| (name.into(), literal("d"))));
+                });
+            }
+        }
         TransformKind::TimestampRouter {
             topic_format,
             timestamp_format,
@@ -211,9 +214,10 @@ fn apply<'a>(
         }
         TransformKind::Fields(transform) => {
             let draft = built(record, transform.label())?;
-            let part = match transform.of_key {
-                true => &mut draft.key,
-                false => &mut draft.value,
+            let part = if transform.of_key {
+                &mut draft.key
+            } else {
+                &mut draft.value
             };
             let change_events = connector.change_events.is_some();
             transform.apply(&mut caches.layouts, change_events, part, &mut draft.headers)?;
@@ -248,16 +252,18 @@ fn apply_to_change<'a>(
         }
         ChangeTransform::Mask(options) => {
             let draft = built(record, "MaskField")?;
-            match options.of_key {
-                true => mask::apply(options, &converters.key, &mut draft.key)?,
-                false => mask::apply(options, &converters.value, &mut draft.value)?,
+            if options.of_key {
+                mask::apply(options, &converters.key, &mut draft.key)?;
+            } else {
+                mask::apply(options, &converters.value, &mut draft.value)?;
             }
         }
         ChangeTransform::Timestamp(options) => {
             let draft = built(record, "TimestampConverter")?;
-            let part = match options.of_key {
-                true => &mut draft.key,
-                false => &mut draft.value,
+            let part = if options.of_key {
+                &mut draft.key
+            } else {
+                &mut draft.value
             };
             timestamp::apply(options, &mut caches.layouts, part)?;
         }

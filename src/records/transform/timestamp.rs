@@ -125,8 +125,9 @@ fn pattern(options: &TimestampConversion) -> Result<&DatePattern, &'static str> 
 
 /// Between two numbers of units per second. Java's `TimeUnit` rounds toward zero, and saturates.
 fn rescale(time: i64, from: i64, to: i64) -> i64 {
-    match to >= from {
-        true => time.saturating_mul(to / from),
-        false => time / (from / to),
+    if to >= from {
+        time.saturating_mul(to / from)
+    } else {
+        time / (from / to)
     }
 }

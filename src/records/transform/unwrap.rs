@@ -107,9 +107,10 @@ impl Source {
                 continue;
             };
             let schema = &owner.fields()[at].schema;
-            let kind = match is_struct(schema) {
-                true => Kind::Struct(Vec::new()),
-                false => schema.kind.clone(),
+            let kind = if is_struct(schema) {
+                Kind::Struct(Vec::new())
+            } else {
+                schema.kind.clone()
             };
             sources.push(Self {
                 entry,
@@ -159,9 +160,10 @@ pub(super) fn apply<'a>(
         (name, Part { schema, value })
     }));
     let is_delete = envelope.values[plan.after] == Value::Null;
-    let image = match is_delete {
-        true => (plan.before).ok_or_else(|| structs::no_such_field(NAME, "before"))?,
-        false => plan.after,
+    let image = if is_delete {
+        (plan.before).ok_or_else(|| structs::no_such_field(NAME, "before"))?
+    } else {
+        plan.after
     };
     let is_truncate = envelope.values[image] == Value::Null;
     if is_truncate || (is_delete && options.deletes == DeleteHandling::Drop) {

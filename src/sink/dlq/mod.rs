@@ -274,9 +274,10 @@ pub(crate) async fn discard(
     letters: &[FoundLetter<SinkLetter>],
     by: ActorAndTime<'_>,
 ) -> Result<(), Failure> {
-    let db = match topics.by_aggregate {
-        true => Some(Transactional::connect(&sink.database, "dlq").await?),
-        false => None,
+    let db = if topics.by_aggregate {
+        Some(Transactional::connect(&sink.database, "dlq").await?)
+    } else {
+        None
     };
     if !letters.is_empty() {
         let writer = DlqWriter::open(sink, topics).await?;

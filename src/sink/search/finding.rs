@@ -23,9 +23,10 @@ impl Search {
         let has_ids = self.has_ids()
             && (self.is_same_topic()
                 || self.records.iter().all(|record| record.fingerprint.has_id));
-        let finding = match has_ids {
-            true => self.rewind(inbox),
-            false => self.match_exactly(),
+        let finding = if has_ids {
+            self.rewind(inbox)
+        } else {
+            self.match_exactly()
         };
         history.truncated_after = self
             .is_same_topic()
@@ -80,9 +81,12 @@ impl Search {
             time_ms => time_ms < inbox.cleaned_before_ms,
         };
         let explained = before.iter().take_while(is_explained).count();
-        let is_done = |(number, record): &(usize, &Scanned)| match *number < verified {
-            true => *number < explained || is_received(record),
-            false => record.number == *number && is_remembered(record),
+        let is_done = |(number, record): &(usize, &Scanned)| {
+            if *number < verified {
+                *number < explained || is_received(record)
+            } else {
+                record.number == *number && is_remembered(record)
+            }
         };
         Finding::At(
             match self.records.iter().enumerate().take_while(is_done).last() {
@@ -101,9 +105,10 @@ impl Search {
             .filter(|record| self.history.contains(&record.fingerprint))
             .collect();
         let Some(last) = matches.last() else {
-            return match self.may_be_lagging_copy() {
-                true => Finding::Ambiguous,
-                false => Finding::Unrelated,
+            return if self.may_be_lagging_copy() {
+                Finding::Ambiguous
+            } else {
+                Finding::Unrelated
             };
         };
         // Whether `run` is adjacent in the log, and ends like the first `length` remembered records.
@@ -131,9 +136,10 @@ impl Search {
                     && (2..=longest).any(|length| ends_like(&matches, length))
             }
         };
-        match is_certain && self.records.len() < MAX_RECORDS {
-            true => Finding::At(next),
-            false => Finding::Ambiguous,
+        if is_certain && self.records.len() < MAX_RECORDS {
+            Finding::At(next)
+        } else {
+            Finding::Ambiguous
         }
     }
 

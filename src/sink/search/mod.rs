@@ -127,9 +127,10 @@ impl Search {
     }
 
     fn end(&self) -> i64 {
-        match self.is_same_topic() {
-            true => self.log.end.min(self.stored.position.next),
-            false => self.log.end,
+        if self.is_same_topic() {
+            self.log.end.min(self.stored.position.next)
+        } else {
+            self.log.end
         }
     }
 
@@ -166,11 +167,12 @@ impl Search {
             .last()
             .is_some_and(|last| last.matches(&fingerprint));
         // Only records without ids need a proof that the match is unique.
-        match self.records.len() >= MAX_RECORDS
+        if self.records.len() >= MAX_RECORDS
             || (has_last && !self.is_same_topic() && self.has_ids())
         {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     }
 
@@ -213,9 +215,10 @@ pub(super) fn defer_hidden(
     cancel: &CancellationToken,
 ) -> Result<(), Failure> {
     let partitions: Vec<TopicPartition> = searches.keys().cloned().collect();
-    let readable = match partitions.is_empty() {
-        true => Offsets::new(),
-        false => OffsetClient::with_isolation(sink)?.offsets(&partitions, Offset::End)?,
+    let readable = if partitions.is_empty() {
+        Offsets::new()
+    } else {
+        OffsetClient::with_isolation(sink)?.offsets(&partitions, Offset::End)?
     };
     let hidden_copies = hidden_copies(sink, searches, &readable, cancel)?;
     let before = std::mem::take(deferred);
@@ -324,12 +327,13 @@ pub(super) async fn conclude(
             .iter()
             .filter_map(|record| record.id.as_deref())
             .collect();
-        let inbox = match ids.is_empty() {
-            true => Inbox::default(),
-            false => Inbox {
+        let inbox = if ids.is_empty() {
+            Inbox::default()
+        } else {
+            Inbox {
                 ids: inbox::received(db, sink, ids).await?.into_keys().collect(),
                 cleaned_before_ms: store::cleaned_before_us(db, sink).await? / 1000,
-            },
+            }
         };
         findings.insert(topic_partition, search.conclude(&inbox));
     }

@@ -179,12 +179,11 @@ impl Task {
         let mut removed = RemovedEvents::default();
         while !batch.records.is_empty() && !self.is_stopping() {
             self.report(assignment);
-            let count = match removed.events.is_empty() {
-                true => {
-                    bisector.next_batch_size(batch.records.iter().map(|it| it.message.offset()))
-                }
+            let count = if removed.events.is_empty() {
+                bisector.next_batch_size(batch.records.iter().map(|it| it.message.offset()))
+            } else {
                 // Later records must find the blocks of the removed events.
-                false => 1,
+                1
             };
             if !self.follow_blocks(&mut batch.records[..count])? {
                 continue;

@@ -46,9 +46,10 @@ impl Task {
             progress: blocked.barrier.progress,
             attempt: token(),
         };
-        let resolution = match waited >= timeout {
-            true => self.judge_wait(batch, &violation, &mut blocked)?,
-            false => None,
+        let resolution = if waited >= timeout {
+            self.judge_wait(batch, &violation, &mut blocked)?
+        } else {
+            None
         };
         let is_rejected = resolution == Some(Resolution::Reject);
         if !is_rejected && waited >= ANNOUNCE_AFTER.min(timeout) {

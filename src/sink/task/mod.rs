@@ -239,9 +239,10 @@ impl Task {
         let mut report = self.progress.get();
         report.partitions = assignment.report();
         report.consumer_error = assignment.group.recent_error();
-        report.unjoined_since = match assignment.group.state().is_joined {
-            true => None,
-            false => report.unjoined_since.or_else(|| Some(Instant::now())),
+        report.unjoined_since = if assignment.group.state().is_joined {
+            None
+        } else {
+            report.unjoined_since.or_else(|| Some(Instant::now()))
         };
     }
 
@@ -317,9 +318,10 @@ impl Task {
             return Err(failure);
         };
         let (attempt, error) = (self.backoff.attempts(), failure.to_string());
-        match self.backoff.is_news(&failure) {
-            true => warn!(%error, attempt, "interrupted, will try again"),
-            false => debug!(%error, attempt, "interrupted again"),
+        if self.backoff.is_news(&failure) {
+            warn!(%error, attempt, "interrupted, will try again");
+        } else {
+            debug!(%error, attempt, "interrupted again");
         }
         self.read_model = None;
         self.progress.get().error = Some(error.clone());
@@ -378,9 +380,10 @@ impl Task {
         let has_worked =
             self.has_connected || self.block_on(ReadModel::open(&self.context.sink)).is_ok();
         let since = self.schema_error_since.get_or_insert_with(Instant::now);
-        match has_worked && since.elapsed() < SCHEMA_GRACE {
-            true => Failure::retriable(failure.to_string()),
-            false => failure,
+        if has_worked && since.elapsed() < SCHEMA_GRACE {
+            Failure::retriable(failure.to_string())
+        } else {
+            failure
         }
     }
 

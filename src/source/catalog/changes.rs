@@ -56,9 +56,10 @@ impl Catalog<'_> {
 
 /// An SQL expression for [`Catalog::publication_checksum`].
 pub(crate) fn members_checksum(publication: &str, version: u32) -> String {
-    let schemas = match version / 10_000 >= SCHEMAS_SINCE {
-        true => " UNION ALL SELECT oid, pnpubid FROM pg_publication_namespace",
-        false => "",
+    let schemas = if version / 10_000 >= SCHEMAS_SINCE {
+        " UNION ALL SELECT oid, pnpubid FROM pg_publication_namespace"
+    } else {
+        ""
     };
     format!(
         "(SELECT coalesce(sum(m.oid::bigint), 0) FROM (SELECT oid, prpubid FROM pg_publication_rel\
@@ -80,9 +81,10 @@ pub(in crate::source) fn is_unchanged(
     options: &StartOptions,
     version: u32,
 ) -> String {
-    let schemas = match version / 10_000 >= SCHEMAS_SINCE {
-        true => "SELECT xmin, pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid",
-        false => "SELECT xmin, oid FROM pg_namespace WHERE false",
+    let schemas = if version / 10_000 >= SCHEMAS_SINCE {
+        "SELECT xmin, pnnspid FROM pg_publication_namespace WHERE pnpubid = p.oid"
+    } else {
+        "SELECT xmin, oid FROM pg_namespace WHERE false"
     };
     let known = options.ownership.all();
     format!(

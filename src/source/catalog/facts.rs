@@ -43,9 +43,10 @@ impl Catalog<'_> {
         let sql = select(&fields, &format!("c.oid = {oid}"));
         let table: Table = self.json(&attempt, &sql).await?.pop().unwrap_or_default();
         let mut keys = table.keys.iter().filter(|key| !key.has(""));
-        let key = match change_events {
-            true => keys.min_by_key(|key| (!key.is_primary, key.name.clone())),
-            false => keys.find(|key| !key.is_partial),
+        let key = if change_events {
+            keys.min_by_key(|key| (!key.is_primary, key.name.clone()))
+        } else {
+            keys.find(|key| !key.is_partial)
         };
         let columns = relation.columns.iter().enumerate().map(|(index, column)| {
             let known = table.column(&column.name);

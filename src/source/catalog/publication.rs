@@ -162,9 +162,10 @@ impl Catalog<'_> {
         self,
         name: Option<&str>,
     ) -> Result<Vec<Publication>, Failure> {
-        let schemas = match self.session.version().await? / 10_000 >= SCHEMAS_SINCE {
-            true => SCHEMAS,
-            false => "'{}'::json",
+        let schemas = if self.session.version().await? / 10_000 >= SCHEMAS_SINCE {
+            SCHEMAS
+        } else {
+            "'{}'::json"
         };
         let sql = format!(
             "SELECT to_json(t) FROM (SELECT {PUBLICATION}, {schemas} AS schemas \

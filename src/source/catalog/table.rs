@@ -149,9 +149,10 @@ impl Table {
 
     /// The tables under whose names a publication sends its rows.
     pub(crate) fn published_as(&self, via_root: bool) -> Vec<&Table> {
-        match via_root || self.leaves().next().is_none() {
-            true => vec![self],
-            false => self.leaves().collect(),
+        if via_root || self.leaves().next().is_none() {
+            vec![self]
+        } else {
+            self.leaves().collect()
         }
     }
 

@@ -382,9 +382,10 @@ impl OutboxReader {
 
 fn widen_xid(xid: u32, xmax: u64) -> u64 {
     const FIRST_NORMAL_XID: u32 = 3;
-    match xid < FIRST_NORMAL_XID {
-        true => 0,
-        false => xmax.saturating_sub((xmax as u32).wrapping_sub(xid).into()),
+    if xid < FIRST_NORMAL_XID {
+        0
+    } else {
+        xmax.saturating_sub((xmax as u32).wrapping_sub(xid).into())
     }
 }
 

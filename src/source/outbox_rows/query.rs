@@ -135,10 +135,11 @@ impl Condition {
             }
             Self::IdIn(ids) => {
                 let ids = ids.iter().filter(|id| columns.accepts_id(id));
-                let ids: Vec<String> = match INTEGERS.contains(&columns.id_type) {
+                let ids: Vec<String> = if INTEGERS.contains(&columns.id_type) {
                     // Unquoted, so that a number that is too large for the column is no error.
-                    true => ids.cloned().collect(),
-                    false => ids.map(|id| literal(id)).collect(),
+                    ids.cloned().collect()
+                } else {
+                    ids.map(|id| literal(id)).collect()
                 };
                 match &columns.id {
                     Some(id) if !ids.is_empty() => {
@@ -219,10 +220,13 @@ pub(super) fn select_latest(selection: &Selection, condition: &str, limit: usize
 /// text is most of the server's work.
 pub(super) fn select_brief(selection: &Selection, has_commit_times: bool) -> String {
     let table = &selection.table;
-    let column = |name: &String| match table.identifies_records_by(name) {
-        true => format!("{}, ", identifier(name)),
-        // A NULL of the column's type.
-        false => format!("CASE WHEN false THEN {0} END AS {0}, ", identifier(name)),
+    let column = |name: &String| {
+        if table.identifies_records_by(name) {
+            format!("{}, ", identifier(name))
+        } else {
+            // A NULL of the column's type.
+            format!("CASE WHEN false THEN {0} END AS {0}, ", identifier(name))
+        }
     };
     format!(
         "SELECT {}tableoid, NULL, xmin, NULL, {}, {}, NULL, NULL, NULL, NULL FROM {}",
@@ -240,13 +244,14 @@ pub(super) fn select_in_order(
     tids: Option<&Tids>,
 ) -> String {
     let table = &selection.table;
-    let fallback = match has_commit_times {
-        true => format!(
+    let fallback = if has_commit_times {
+        format!(
             "{COMMIT_TIME} NULLS FIRST, {}, {COMMAND_ID}, {}, ctid",
             column_or_null(&table.columns.sequence, "bigint"),
             column_or_null(&table.columns.time, "timestamptz")
-        ),
-        false => insert_order(table),
+        )
+    } else {
+        insert_order(table)
     };
     let rows = format!(
         "SELECT {}, {}::text, {}::text, row_number() OVER (ORDER BY {fallback}) FROM {}",
@@ -259,9 +264,10 @@ pub(super) fn select_in_order(
 }
 
 fn commit_time(is_tracked: bool) -> &'static str {
-    match is_tracked {
-        true => COMMIT_TIME,
-        false => "NULL::timestamptz",
+    if is_tracked {
+        COMMIT_TIME
+    } else {
+        "NULL::timestamptz"
     }
 }
 

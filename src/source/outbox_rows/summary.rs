@@ -20,9 +20,10 @@ impl Selection {
         let parts = (self.conditions.iter()).map(|condition| describe(condition, time));
         TableSummary {
             table: self.table.label.clone(),
-            rows: match self.conditions.contains(&Condition::All) {
-                true => "all rows".to_owned(),
-                false => format!("rows with {}", parts.collect::<Vec<_>>().join(" or ")),
+            rows: if self.conditions.contains(&Condition::All) {
+                "all rows".to_owned()
+            } else {
+                format!("rows with {}", parts.collect::<Vec<_>>().join(" or "))
             },
             columns: [
                 ("id", &columns.id),

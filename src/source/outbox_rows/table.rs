@@ -104,9 +104,12 @@ fn members(
     }
     root.leaves()
         .filter(|leaf| publication.via_root || filter.takes_leaf(&leaf.name.0, &leaf.name.1))
-        .map(|leaf| match publication.via_root {
-            true => (leaf.oid, member(root, &root_name)),
-            false => (leaf.oid, member(leaf, &leaf.name)),
+        .map(|leaf| {
+            if publication.via_root {
+                (leaf.oid, member(root, &root_name))
+            } else {
+                (leaf.oid, member(leaf, &leaf.name))
+            }
         })
         .collect()
 }

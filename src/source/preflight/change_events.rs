@@ -55,9 +55,10 @@ impl Check<'_> {
 
     /// Without a slot nothing is lost yet. With one, an exit would only delay the other tables.
     fn reject_table(&mut self, table: &Table, text: String) {
-        let severity = match self.has_backlog {
-            true => Severity::Tolerated,
-            false => Severity::Fatal,
+        let severity = if self.has_backlog {
+            Severity::Tolerated
+        } else {
+            Severity::Fatal
         };
         self.table_problems.push((table.oid, severity, text));
     }
@@ -173,10 +174,10 @@ impl Check<'_> {
         let Some(first) = harmed.first() else {
             return Ok(statement);
         };
-        let remedy = match lacks_identity(first, publication) {
-            true => remedy(first, publication),
-            false => "its identity must be in the column list, and have the row filter's columns"
-                .to_owned(),
+        let remedy = if lacks_identity(first, publication) {
+            remedy(first, publication)
+        } else {
+            "its identity must be in the column list, and have the row filter's columns".to_owned()
         };
         Ok(format!(
             "publish them once Postgres would not reject the updates and deletes of {}; for {}, {remedy}",
@@ -193,9 +194,10 @@ impl Check<'_> {
             "publication \"{}\" leaves out updates, so a change of a row's key gives no records",
             self.connector.publication.name
         );
-        match self.connector.routing.delete_events {
-            true => self.advice.push(text),
-            false => self.notes.push(text),
+        if self.connector.routing.delete_events {
+            self.advice.push(text);
+        } else {
+            self.notes.push(text);
         }
     }
 }
@@ -210,9 +212,10 @@ fn not_published(table: &Table, publication: &Publication) -> String {
 }
 
 fn subject(table: &Table) -> String {
-    match table.partitioned {
-        true => format!("a present or future partition of {}", table.label()),
-        false => table.label(),
+    if table.partitioned {
+        format!("a present or future partition of {}", table.label())
+    } else {
+        table.label()
     }
 }
 

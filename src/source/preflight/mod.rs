@@ -89,9 +89,10 @@ impl Preflight {
 
     /// What rows of tables mean that are not ours.
     pub fn foreign(&self) -> Foreign {
-        match self.tables.is_empty() && !self.outdated.is_empty() {
-            true => Foreign::Stop,
-            false => Foreign::PassOver,
+        if self.tables.is_empty() && !self.outdated.is_empty() {
+            Foreign::Stop
+        } else {
+            Foreign::PassOver
         }
     }
 
@@ -434,11 +435,10 @@ impl<'a> Check<'a> {
         };
         let database = &self.connector.database.dbname;
         let text = unpublishable.unwrap_or_else(|| {
-            match self.connector.change_events.is_some() && may_be_empty(self.connector) {
-                true => format!("database {database:?} has no selected table yet"),
-                false => {
-                    format!("no table of database {database:?} matches table.include.list; {hint}")
-                }
+            if self.connector.change_events.is_some() && may_be_empty(self.connector) {
+                format!("database {database:?} has no selected table yet")
+            } else {
+                format!("no table of database {database:?} matches table.include.list; {hint}")
             }
         });
         if needless {

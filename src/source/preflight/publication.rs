@@ -268,9 +268,10 @@ impl Check<'_> {
             }
             return;
         }
-        let lacks = match keyless {
-            true => format!("{} ({NEEDS_IDENTITY})", self.lacks(missing)),
-            false => self.lacks(missing),
+        let lacks = if keyless {
+            format!("{} ({NEEDS_IDENTITY})", self.lacks(missing))
+        } else {
+            self.lacks(missing)
         };
         let advice = self.with_grants(table, &statement);
         let text = if state.via_root && state.includes(table) {
@@ -368,9 +369,10 @@ impl Check<'_> {
                 settings.name,
                 self.may_not_alter()
             );
-            match self.has_backlog {
-                true => self.warnings.push(text),
-                false => self.problem(text),
+            if self.has_backlog {
+                self.warnings.push(text);
+            } else {
+                self.problem(text);
             }
         }
     }

@@ -57,12 +57,13 @@ impl Check<'_> {
 }
 
 fn explain(table: &Table) -> String {
-    let remedy = match table.is_foreign {
-        true => "it is a foreign table; insert the events into a local table".to_owned(),
-        false => format!(
+    let remedy = if table.is_foreign {
+        "it is a foreign table; insert the events into a local table".to_owned()
+    } else {
+        format!(
             "it is unlogged; run: ALTER TABLE {} SET LOGGED",
             table.qualified()
-        ),
+        )
     };
     format!(
         "no publication can send the rows of {}, whose events are therefore missing: {remedy}",

@@ -99,9 +99,10 @@ impl Source {
             ))),
             b'N' => {
                 let notice = self.connection()?.notice(frame)?;
-                match notice.skips(&self.publication) {
-                    true => self.fail_or_fall_back(notice.of_missing_publication(&self.attempt)),
-                    false => Ok(Handled::Nothing),
+                if notice.skips(&self.publication) {
+                    self.fail_or_fall_back(notice.of_missing_publication(&self.attempt))
+                } else {
+                    Ok(Handled::Nothing)
                 }
             }
             b'S' => Ok(Handled::Nothing),
@@ -111,9 +112,10 @@ impl Source {
 
     fn handle_error(&mut self, frame: &Frame) -> Result<Handled, Failure> {
         let error = self.connection()?.error(frame)?;
-        let attempt = match error.is_about_a_row() {
-            true => self.unreadable_context(),
-            false => self.attempt.clone(),
+        let attempt = if error.is_about_a_row() {
+            self.unreadable_context()
+        } else {
+            self.attempt.clone()
         };
         self.fail_or_fall_back(error.into_failure(&attempt, Doing::Streaming))
     }
@@ -121,9 +123,10 @@ impl Source {
     /// An in-progress transaction may still abort, and must not block those that commit first.
     fn fail_or_fall_back(&mut self, failure: Failure) -> Result<Handled, Failure> {
         let in_block = self.in_progress().is_some_and(|buffer| buffer.in_block());
-        match in_block && !failure.is_server_stopping() {
-            true => Ok(Handled::Fallback(Fallback::ServerError)),
-            false => Err(failure),
+        if in_block && !failure.is_server_stopping() {
+            Ok(Handled::Fallback(Fallback::ServerError))
+        } else {
+            Err(failure)
         }
     }
 
@@ -435,9 +438,10 @@ impl Source {
             prefix,
             content,
         };
-        Ok(match skip {
-            true => self.handle_already_delivered(|_| event),
-            false => Handled::Event(event),
+        Ok(if skip {
+            self.handle_already_delivered(|_| event)
+        } else {
+            Handled::Event(event)
         })
     }
 }

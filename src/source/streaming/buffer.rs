@@ -101,9 +101,10 @@ impl InProgress {
     /// the table.
     pub(crate) fn buffers_table(&self, oid: u32) -> Option<bool> {
         let transaction = self.transactions.get(&self.block?)?;
-        match transaction.other_tables.contains_key(&oid) {
-            true => Some(false),
-            false => transaction.tables.contains(&oid).then_some(true),
+        if transaction.other_tables.contains_key(&oid) {
+            Some(false)
+        } else {
+            transaction.tables.contains(&oid).then_some(true)
         }
     }
 
@@ -163,9 +164,10 @@ impl InProgress {
     pub(crate) fn discard_message(&mut self, lsn: u64) -> Result<(), Fallback> {
         let transaction = self.current()?;
         transaction.discarded_message_lsn = Some(lsn);
-        match transaction.last_change_lsn == Some(lsn) {
-            true => Err(Fallback::SharedLsn),
-            false => Ok(()),
+        if transaction.last_change_lsn == Some(lsn) {
+            Err(Fallback::SharedLsn)
+        } else {
+            Ok(())
         }
     }
 
@@ -211,9 +213,10 @@ impl InProgress {
 
     fn reserve(&mut self, bytes: usize) -> Result<(), Fallback> {
         self.bytes += bytes;
-        match self.bytes <= MAX_BYTES {
-            true => Ok(()),
-            false => Err(Fallback::BufferFull),
+        if self.bytes <= MAX_BYTES {
+            Ok(())
+        } else {
+            Err(Fallback::BufferFull)
         }
     }
 
@@ -233,9 +236,10 @@ impl Transaction {
     }
 
     fn require_no_rollback(&self) -> Result<(), Fallback> {
-        match self.has_rollback {
-            true => Err(Fallback::SavepointRollback),
-            false => Ok(()),
+        if self.has_rollback {
+            Err(Fallback::SavepointRollback)
+        } else {
+            Ok(())
         }
     }
 

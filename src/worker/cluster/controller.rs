@@ -151,9 +151,10 @@ impl ConnectorController {
             self.start(assignment, state.is_some(), paused).await;
         }
         // Whoever ended it meanwhile has the say.
-        let _ = match paused {
-            true => self.fleet.pause(name).await,
-            false => self.fleet.resume(name).await,
+        let _ = if paused {
+            self.fleet.pause(name).await
+        } else {
+            self.fleet.resume(name).await
         };
         Ok(Verdict::Taken)
     }
@@ -183,9 +184,10 @@ impl ConnectorController {
     }
 
     async fn start(&self, assignment: ConnectorAssignment, is_there: bool, paused: bool) {
-        let done = match is_there {
-            true => self.fleet.update(assignment).await,
-            false => self.fleet.insert(assignment, paused),
+        let done = if is_there {
+            self.fleet.update(assignment).await
+        } else {
+            self.fleet.insert(assignment, paused)
         };
         if let Err(failure) = done {
             tracing::error!("{failure}");

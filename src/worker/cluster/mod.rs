@@ -230,9 +230,10 @@ impl Cluster {
 
     /// Has a connector run, wait or stop.
     pub async fn aim(&self, name: &str, target: Target) -> Result<(), Failure> {
-        let records = match self.has_tasks_here(name) {
-            true => self.0.configs.borrow().aim(name, target),
-            false => Configs::aim_without_tasks(name, target),
+        let records = if self.has_tasks_here(name) {
+            self.0.configs.borrow().aim(name, target)
+        } else {
+            Configs::aim_without_tasks(name, target)
         };
         self.0.configs.write(&records).await
     }
@@ -294,9 +295,10 @@ impl Cluster {
 
     /// The records that Connect's leader adds for a connector that runs, where they are not there.
     fn missing_tasks(&self, name: &str) -> Vec<Record> {
-        match self.has_tasks_here(name) {
-            true => self.0.configs.borrow().missing_tasks(name),
-            false => Vec::new(),
+        if self.has_tasks_here(name) {
+            self.0.configs.borrow().missing_tasks(name)
+        } else {
+            Vec::new()
         }
     }
 

@@ -98,12 +98,13 @@ async fn workers(worker: &Worker) -> Result<String, Failure> {
         &worker.group_id,
         admin.group_members(&worker.group_id, "connect").await?,
     );
-    Ok(match workers.is_empty() {
-        true => format!("no Connect worker is in group {group:?}"),
-        false => format!(
+    Ok(if workers.is_empty() {
+        format!("no Connect worker is in group {group:?}")
+    } else {
+        format!(
             "Connect workers are in group {group:?} ({}): would wait until they release the slots",
             workers.join(", ")
-        ),
+        )
     })
 }
 

@@ -33,8 +33,9 @@ pub(super) fn is_shared(properties: &Properties) -> bool {
 
 /// The class by its full name.
 pub(crate) fn full_class(class: &str) -> &str {
-    match POSTGRES_CLASSES.contains(&class) {
-        true => POSTGRES_CLASSES[0],
-        false => class,
+    if POSTGRES_CLASSES.contains(&class) {
+        POSTGRES_CLASSES[0]
+    } else {
+        class
     }
 }

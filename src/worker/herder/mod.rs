@@ -399,9 +399,10 @@ impl Herder {
     }
 
     fn require_topic_tracking(&self) -> Result<(), Refusal> {
-        match self.endpoints.topics {
-            true => Ok(()),
-            false => Err(Refusal::Disabled("Topic tracking is disabled.".to_owned())),
+        if self.endpoints.topics {
+            Ok(())
+        } else {
+            Err(Refusal::Disabled("Topic tracking is disabled.".to_owned()))
         }
     }
 
@@ -432,11 +433,12 @@ async fn carry_out(
 async fn written(
     work: impl Future<Output = Result<(), Failure>> + Send + 'static,
 ) -> Result<(), Refusal> {
-    match carry_out(work).await? {
-        true => Ok(()),
-        false => Err(Refusal::Failed(
+    if carry_out(work).await? {
+        Ok(())
+    } else {
+        Err(Refusal::Failed(
             "Request timed out: kafka has not confirmed it yet; check the result before retrying"
                 .to_owned(),
-        )),
+        ))
     }
 }

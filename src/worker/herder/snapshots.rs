@@ -47,12 +47,13 @@ impl Herder {
             let text = "the connector has not stored the request, which may still take effect; check its status";
             Refusal::Starting(text.to_owned())
         })?;
-        match is_stop || !receipt.tables.is_empty() {
-            true => Ok(receipt),
-            false => Err(Refusal::Invalid(format!(
+        if is_stop || !receipt.tables.is_empty() {
+            Ok(receipt)
+        } else {
+            Err(Refusal::Invalid(format!(
                 "refused {}",
                 receipt.refused.join("; ")
-            ))),
+            )))
         }
     }
 }

@@ -54,9 +54,10 @@ impl Herder {
     pub(super) async fn admit(&self, config: &Properties) -> Result<(), Refusal> {
         is_offered(config)?;
         let problems = self.problems(config).await;
-        match problems.is_empty() {
-            true => Ok(()),
-            false => Err(Refusal::of_problems(&problems)),
+        if problems.is_empty() {
+            Ok(())
+        } else {
+            Err(Refusal::of_problems(&problems))
         }
     }
 

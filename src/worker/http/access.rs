@@ -65,9 +65,10 @@ fn may_write(writers: Writers, parts: &Parts) -> Result<(), &'static str> {
         let authority = origin.split_once("://").map(|(_, authority)| authority);
         authority.is_none_or(|authority| authority != host && asked.as_deref() != Some(authority))
     });
-    match foreign {
-        true => Err("the Origin header names another site; cross-origin requests are rejected"),
-        false => Ok(()),
+    if foreign {
+        Err("the Origin header names another site; cross-origin requests are rejected")
+    } else {
+        Ok(())
     }
 }
 

@@ -238,9 +238,10 @@ async fn configure(
 ) -> Result<Response, Refusal> {
     let config = bodies::config(Some(&name), &body.0)?;
     let (info, is_new) = herder.configure(config).await?;
-    Ok(match is_new {
-        true => created(&base, info),
-        false => Json(info).into_response(),
+    Ok(if is_new {
+        created(&base, info)
+    } else {
+        Json(info).into_response()
     })
 }
 
@@ -263,9 +264,10 @@ async fn restart(
         only_failed: query.says("onlyFailed", "true"),
     };
     let status = herder.restart(&name, restart).await?;
-    Ok(match restart == Restart::default() {
-        true => StatusCode::NO_CONTENT.into_response(),
-        false => (StatusCode::ACCEPTED, Json(status)).into_response(),
+    Ok(if restart == Restart::default() {
+        StatusCode::NO_CONTENT.into_response()
+    } else {
+        (StatusCode::ACCEPTED, Json(status)).into_response()
     })
 }
 

@@ -117,9 +117,10 @@ async fn status(
         _ if has("scope=worker") => None,
         Ok(statuses) => {
             // Pollers must not cost a Kafka connection, or wait for one.
-            let away = match has("probe=kafka") {
-                true => probe_kafka(&herder).await,
-                false => herder.last_kafka_away(),
+            let away = if has("probe=kafka") {
+                probe_kafka(&herder).await
+            } else {
+                herder.last_kafka_away()
             };
             let login = headers.get(header::AUTHORIZATION).cloned();
             let seen = gather::see(&herder, statuses, &peers, login).await;

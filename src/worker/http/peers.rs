@@ -83,9 +83,10 @@ impl Peers {
             .await
             .map_err(|error| {
                 tracing::debug!(%error, address, "send a request to another worker");
-                match error.is_about_access() {
-                    true => PeerError::Unverified,
-                    false => PeerError::Unreachable,
+                if error.is_about_access() {
+                    PeerError::Unverified
+                } else {
+                    PeerError::Unreachable
                 }
             })?;
         match response.status() {

@@ -110,11 +110,10 @@ async fn change_logger(
     let Some(changed) = set_logger(&name, &level) else {
         return Err(Refusal::Unknown(format!("invalid log level '{level}'.")));
     };
-    Ok(match query.says("scope", "cluster") {
-        true => {
-            herder.log_at_everywhere(&name, &level).await?;
-            StatusCode::NO_CONTENT.into_response()
-        }
-        false => Json(changed).into_response(),
+    Ok(if query.says("scope", "cluster") {
+        herder.log_at_everywhere(&name, &level).await?;
+        StatusCode::NO_CONTENT.into_response()
+    } else {
+        Json(changed).into_response()
     })
 }

@@ -31,9 +31,10 @@ pub(super) fn summary(connectors: &[&Figures]) -> String {
         sentences.push(lag(&active, subject));
         sentences.extend(proof(&active, connectors));
     }
-    match sentences.is_empty() {
-        true => "Nothing needs attention.".to_owned(),
-        false => sentences.join(" "),
+    if sentences.is_empty() {
+        "Nothing needs attention.".to_owned()
+    } else {
+        sentences.join(" ")
     }
 }
 

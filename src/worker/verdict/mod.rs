@@ -35,12 +35,13 @@ pub(crate) struct Seen {
 impl Seen {
     /// `advice` to restart the connector, and what else a changed configuration needs.
     pub(crate) fn with_file_advice(&self, advice: &str) -> String {
-        match self.is_from_file {
-            true => format!(
+        if self.is_from_file {
+            format!(
                 "{advice} If you edit a configuration file, restart the process instead: it reads \
                  its files only at startup."
-            ),
-            false => advice.to_owned(),
+            )
+        } else {
+            advice.to_owned()
         }
     }
 }
@@ -182,9 +183,10 @@ fn standbys(seen: &[Seen]) -> Vec<&str> {
 fn kafka_outage(away: Away) -> Option<Note> {
     let seconds = away.since.elapsed().as_secs_f64();
     (seconds >= NOTICEABLE).then(|| Note {
-        level: match seconds < STALL_SECONDS {
-            true => Level::Waiting,
-            false => Level::Stalled,
+        level: if seconds < STALL_SECONDS {
+            Level::Waiting
+        } else {
+            Level::Stalled
         },
         title: "No response".to_owned(),
         lasting: Some(lasting(seconds)),

@@ -230,11 +230,10 @@ fn losses(figures: &Figures) -> impl Iterator<Item = Note> {
     const CAVEAT: &str = "A resent event can overwrite the newer state of its key.";
     let (skipped, lost) = (figures.skipped_events, figures.dead_letters.lost);
     let skipped = (skipped > 0).then(|| {
-        let remedy = match figures.has_change_events() {
-            true => REBUILD.to_owned(),
-            false => format!(
-                "Resend the events if needed; a restart of the connector clears this. {CAVEAT}"
-            ),
+        let remedy = if figures.has_change_events() {
+            REBUILD.to_owned()
+        } else {
+            format!("Resend the events if needed; a restart of the connector clears this. {CAVEAT}")
         };
         Note::new(
             &format!("{} skipped", many(skipped, "event")),
@@ -356,9 +355,10 @@ fn delays(figures: &Figures) -> Vec<Note> {
     let mut notes = Vec::new();
     let late = figures.delivered().seconds.filter(|lag| *lag > LATE);
     if late.is_some() && figures.obstacles.is_empty() && figures.state != "paused" {
-        let remedy = match figures.events_per_second > 0.0 {
-            true => "Events are flowing. If the lag does not shrink, find the bottleneck.",
-            false => "No events are reaching Kafka. A large transaction may be in progress.",
+        let remedy = if figures.events_per_second > 0.0 {
+            "Events are flowing. If the lag does not shrink, find the bottleneck."
+        } else {
+            "No events are reaching Kafka. A large transaction may be in progress."
         };
         notes.push(Note::new("Events are late", remedy, "alerts.md#walpostlate").since(late));
     }

@@ -33,9 +33,10 @@ pub(crate) fn bytes(bytes: u64) -> String {
         let Some(next) = units.next() else { break };
         (value, unit) = (value / 1000.0, next);
     }
-    match value < 9.95 {
-        true => format!("{value:.1} {unit}"),
-        false => format!("{value:.0} {unit}"),
+    if value < 9.95 {
+        format!("{value:.1} {unit}")
+    } else {
+        format!("{value:.0} {unit}")
     }
 }
 
@@ -95,9 +96,10 @@ pub(crate) fn sentence(words: &str) -> String {
     let mut letters = words.chars();
     let first = letters.next().map(char::to_uppercase);
     let text: String = first.into_iter().flatten().chain(letters).collect();
-    match text.ends_with(['.', '?', '!']) || text.is_empty() {
-        true => text,
-        false => text + ".",
+    if text.ends_with(['.', '?', '!']) || text.is_empty() {
+        text
+    } else {
+        text + "."
     }
 }
 

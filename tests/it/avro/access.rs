@@ -216,17 +216,18 @@ fn apicurio_3_frames_with_a_four_byte_content_id() {
         let create =
             "POST /apis/registry/v3/groups/default/artifacts?ifExists=FIND_OR_CREATE_VERSION";
         Some(
-            match request.starts_with(create)
+            if request.starts_with(create)
                 && request.contains(r#""firstVersion":{"content":{"content":"#)
             {
-                true => (
+                (
                     200,
                     json!({"version": {"globalId": 9, "contentId": 7}}).to_string(),
-                ),
-                false => (
+                )
+            } else {
+                (
                     404,
                     json!({"name": "ArtifactNotFoundException"}).to_string(),
-                ),
+                )
             },
         )
     });

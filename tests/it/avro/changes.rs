@@ -226,9 +226,10 @@ fn steady(topic: &str, data: &[u8]) -> String {
     let sequence = find(data, b"[null,").unwrap_or_else(|| after(b"[\""));
     // A message has one processing time after its operation, a row has three at its end. With their
     // union branches, they take 7, 9 and 10 bytes.
-    let (start, end) = match topic.contains(".message.") {
-        true => (&data[..2], data.len()),
-        false => (&data[..version - 1], data.len() - 26),
+    let (start, end) = if topic.contains(".message.") {
+        (&data[..2], data.len())
+    } else {
+        (&data[..version - 1], data.len() - 26)
     };
     let kept = [
         start,

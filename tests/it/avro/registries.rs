@@ -189,14 +189,15 @@ fn a_schema_may_contain_comments() {
             .unwrap();
         send(&scene, "order", "k", &[], id.try_into().unwrap(), &[2]);
         let option = |name: &str| format!("value.converter.apicurio.registry.{name}");
-        let connector = match apicurio {
-            true => sink(&scene)
+        let connector = if apicurio {
+            sink(&scene)
                 .set("value.converter", crate::support::registry::APICURIO)
                 .set(&option("url"), &registry.url(APICURIO_API))
                 .set(&option("headers.enabled"), "false")
                 .set(&option("as-confluent"), "true")
-                .set(&option("use-id"), "contentId"),
-            false => with_text_keys(sink(&scene).confluent_avro(registry.port)),
+                .set(&option("use-id"), "contentId")
+        } else {
+            with_text_keys(sink(&scene).confluent_avro(registry.port))
         };
         let mut walpost = Walpost::start(&scene.worker(), &[&connector]);
         expect_view(&mut scene, &json!({"k": {"n": 1}}));

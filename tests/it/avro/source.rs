@@ -213,9 +213,10 @@ fn events_are_written_with_the_latest_or_a_fixed_schema() {
         let id = registry.register(&subject(&scene, "value"), &schema);
         let connector =
             expanded(&scene, registry.port).set("value.converter.auto.register.schemas", "false");
-        let connector = match latest {
-            true => connector.set("value.converter.use.latest.version", "true"),
-            false => connector.set("value.converter.use.schema.id", &id.to_string()),
+        let connector = if latest {
+            connector.set("value.converter.use.latest.version", "true")
+        } else {
+            connector.set("value.converter.use.schema.id", &id.to_string())
         };
         insert(
             &mut scene,

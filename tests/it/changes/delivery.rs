@@ -42,13 +42,12 @@ fn no_offset_passes_a_key_change_whose_last_record_is_rejected() {
         walpost.wait_streaming();
         let mut tail = tail(&scene, "orders");
         let records = tail.complete();
-        match exactly_once {
-            true => assert_eq!(summary(records), "c1 d1 -1 c2 c3"),
-            false => {
-                let last = summary(&records[before..]);
-                assert!(last.ends_with("d1 -1 c2 c3"), "{last}");
-                assert_eq!(summary(&records[..1]), "c1");
-            }
+        if exactly_once {
+            assert_eq!(summary(records), "c1 d1 -1 c2 c3");
+        } else {
+            let last = summary(&records[before..]);
+            assert!(last.ends_with("d1 -1 c2 c3"), "{last}");
+            assert_eq!(summary(&records[..1]), "c1");
         }
         walpost.stop();
     }

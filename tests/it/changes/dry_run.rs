@@ -248,16 +248,15 @@ fn forms(scene: &mut Scene, avro: bool) -> Vec<Connector> {
         .set("plugin.name", "pgoutput")
         .set("extended.headers.enabled", "true")
         .set("provide.transaction.metadata", "true");
-    let forms = match avro {
-        true => {
-            let base = base.confluent_avro(Registry::shared().port);
-            vec![base.clone(), unwrapping(base)]
-        }
-        false => vec![
+    let forms = if avro {
+        let base = base.confluent_avro(Registry::shared().port);
+        vec![base.clone(), unwrapping(base)]
+    } else {
+        vec![
             base.clone().converters("schemas.enable", "true"),
             base.clone().set("value.converter", STRING),
             unwrapping(base),
-        ],
+        ]
     };
     let named = forms.into_iter().enumerate().map(|(index, form)| {
         let name = format!("{}_{index}", scene.name);
@@ -276,9 +275,10 @@ fn all_forms_agree(scene: &mut Scene, forms: &[Connector]) {
         scene.number(streaming) == i64::try_from(forms.len()).ok()
     });
     let runs = forms.iter().map(|form| {
-        let records = match form.properties().any(|(name, _)| name == "transforms") {
-            true => 6,
-            false => 8,
+        let records = if form.properties().any(|(name, _)| name == "transforms") {
+            6
+        } else {
+            8
         };
         let options = format!("--events {records} --grace 3m --show-values");
         (shadow(scene, form, &options), records)

@@ -289,9 +289,10 @@ fn there_and_back(exactly_once: bool, kills: bool) {
     }
     let name = scene.name.clone();
     let topics = Topics::of(&scene);
-    let worker = match exactly_once {
-        true => connect::worker(&scene).set("exactly.once.source.support", "enabled"),
-        false => connect::worker(&scene),
+    let worker = if exactly_once {
+        connect::worker(&scene).set("exactly.once.source.support", "enabled")
+    } else {
+        connect::worker(&scene)
     };
     let connector = scene.connector().set("plugin.name", "pgoutput");
     let mut java = Connect::start(&worker);
@@ -324,9 +325,10 @@ fn there_and_back(exactly_once: bool, kills: bool) {
     ] {
         assert!(said.contains(text), "no {text:?} in {said}");
     }
-    match kills {
-        true => java.kill(),
-        false => java.stop(),
+    if kills {
+        java.kill();
+    } else {
+        java.stop();
     }
 
     let mut walpost = before.start(&[file]);
@@ -354,9 +356,10 @@ fn there_and_back(exactly_once: bool, kills: bool) {
     resting.tail("order").at_least(1);
     flows();
     assert!(waiting.records("order").is_empty(), "and reads nothing");
-    match kills {
-        true => walpost.kill(),
-        false => walpost.stop(),
+    if kills {
+        walpost.kill();
+    } else {
+        walpost.stop();
     }
 
     let mut java = Connect::start(&worker);
@@ -372,18 +375,20 @@ fn there_and_back(exactly_once: bool, kills: bool) {
         let kills = [rng.bool(), rng.bool()];
         eprintln!("passage {passage}: killed java, walpost: {kills:?}");
         killed |= kills.contains(&true);
-        match kills[0] {
-            true => java.kill(),
-            false => java.stop(),
+        if kills[0] {
+            java.kill();
+        } else {
+            java.stop();
         }
         let mut walpost = before
             .start(&[file])
             .allowing("Connect workers run in this cluster")
             .allowing("cannot verify that the slot's holder");
         flows();
-        match kills[1] {
-            true => walpost.kill(),
-            false => walpost.stop(),
+        if kills[1] {
+            walpost.kill();
+        } else {
+            walpost.stop();
         }
         java = Connect::start(&worker);
         java.wait_running(&name);

@@ -400,9 +400,10 @@ fn metadata_service() -> String {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let head: String = lines.take_while(|line| !line.is_empty()).collect();
             // The session token and the name of the instance's role are arbitrary.
-            let body = match head.contains("/node HTTP") {
-                true => keys.to_string(),
-                false => "node".to_owned(),
+            let body = if head.contains("/node HTTP") {
+                keys.to_string()
+            } else {
+                "node".to_owned()
             };
             let _ = write!(
                 stream,

@@ -95,14 +95,15 @@ impl Here {
                 }
                 let texts = wanted.iter().all(Value::is_string);
                 wanted.len() == found.len()
-                    && match texts {
-                        true => wanted
+                    && if texts {
+                        wanted
                             .iter()
-                            .all(|one| found.iter().any(|found| self.fits(one, found))),
-                        false => wanted
+                            .all(|one| found.iter().any(|found| self.fits(one, found)))
+                    } else {
+                        wanted
                             .iter()
                             .zip(found)
-                            .all(|(one, found)| self.fits(one, found)),
+                            .all(|(one, found)| self.fits(one, found))
                     }
             }
             _ => wanted == found,
@@ -186,12 +187,13 @@ impl Stage {
             other => other.to_string(),
         });
         let body = self.here.put_in(&body.unwrap_or_default());
-        let defaults = match body.is_empty() {
-            true => vec![("Accept", "application/json")],
-            false => vec![
+        let defaults = if body.is_empty() {
+            vec![("Accept", "application/json")]
+        } else {
+            vec![
                 ("Accept", "application/json"),
                 ("Content-Type", "application/json"),
-            ],
+            ]
         };
         let own = request.headers.iter().flatten();
         let own: Vec<_> = own

@@ -47,9 +47,10 @@ fn reject(
     mut when: impl FnMut(&gateway::Request) -> bool + Send + 'static,
 ) {
     gateway.set(move |request| {
-        match request.api() == api && request.contains(&topic) && when(request) {
-            true => Action::Reject(topic.clone(), code),
-            false => Action::Forward,
+        if request.api() == api && request.contains(&topic) && when(request) {
+            Action::Reject(topic.clone(), code)
+        } else {
+            Action::Forward
         }
     });
 }
@@ -155,9 +156,12 @@ fn disconnects_on_a_large_request_are_diagnosed_and_skip_nothing() {
         let (mut scene, gateway, worker) = stage();
         let worker = worker.set("exactly.once.source.support", support);
         let mut walpost = start(&worker, &tolerant(&scene));
-        gateway.set(|request| match request.len() > 100_000 {
-            true => Action::Disconnect,
-            false => Action::Forward,
+        gateway.set(|request| {
+            if request.len() > 100_000 {
+                Action::Disconnect
+            } else {
+                Action::Forward
+            }
         });
         insert_padded(&mut scene, 1..=1, 200_000);
         walpost.wait_complaint(&[
@@ -194,9 +198,10 @@ fn a_metadata_error_is_not_an_empty_offsets_topic() {
         gateway.set(move |request| {
             described |= request.api() == gateway::DESCRIBE_CONFIGS;
             let reads = described && request.api() == gateway::METADATA && request.contains(&topic);
-            match reads && since.get_or_init(Instant::now).elapsed() < Duration::from_secs(2) {
-                true => Action::Reject(topic.clone(), code),
-                false => Action::Forward,
+            if reads && since.get_or_init(Instant::now).elapsed() < Duration::from_secs(2) {
+                Action::Reject(topic.clone(), code)
+            } else {
+                Action::Forward
             }
         });
         walpost.again().expect_exit(3, &["slot"]);

@@ -21,9 +21,10 @@ fn imports(module: &str) -> BTreeMap<String, String> {
     let (exempt, path) = (exempt.unwrap(), Regex::new(r"\bcrate::(\w+|\{)").unwrap());
     let mut imports = BTreeMap::new();
     let directory = root().join("src").join(module);
-    let sources = files(match directory.is_dir() {
-        true => directory,
-        false => directory.with_extension("rs"),
+    let sources = files(if directory.is_dir() {
+        directory
+    } else {
+        directory.with_extension("rs")
     });
     for file in sources {
         let text = read(&file);

@@ -120,9 +120,10 @@ fn a_rejected_first_request_to_a_recreated_topic_loses_nothing() {
         let fault = ProduceFault::new(&topic, Selection::Nth(1), NOT_LEADER);
         let fault = fault.in_partition(0).delayed(DELAY);
         let injected = stage.gateway.inject_beside(fault, move |request| {
-            match request.api() == METADATA && request.contains(&topic) && Instant::now() < until {
-                true => Action::OmitTopic(topic.clone()),
-                false => Action::Forward,
+            if request.api() == METADATA && request.contains(&topic) && Instant::now() < until {
+                Action::OmitTopic(topic.clone())
+            } else {
+                Action::Forward
             }
         });
         stage.scene.kafka.delete_topic(&stage.topic);
@@ -186,9 +187,10 @@ fn retriable_errors_and_a_lost_response_keep_the_order() {
                 for outcome in outcomes {
                     stage.deliver_two_with(outcome);
                 }
-                let numbers = match exactly_once {
-                    true => stage.numbers(),
-                    false => stage.first_deliveries(),
+                let numbers = if exactly_once {
+                    stage.numbers()
+                } else {
+                    stage.first_deliveries()
                 };
                 assert_eq!(numbers, Vec::from_iter(1..=stage.written));
             });

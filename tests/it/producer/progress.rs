@@ -68,15 +68,14 @@ fn earlier_transactions_become_visible(last: &str, api: i16, code: i16) {
     ));
     let gateway = Gateway::to(&scene.kafka);
     let (rejected, rejections) = std::sync::mpsc::channel();
-    gateway.set(
-        move |request| match request.api() == api && request.contains(&blocked) {
-            true => {
-                let _ = rejected.send(());
-                Action::Reject(blocked.clone(), code)
-            }
-            false => Action::Forward,
-        },
-    );
+    gateway.set(move |request| {
+        if request.api() == api && request.contains(&blocked) {
+            let _ = rejected.send(());
+            Action::Reject(blocked.clone(), code)
+        } else {
+            Action::Forward
+        }
+    });
     let worker = scene
         .worker_for(true)
         .set("bootstrap.servers", &gateway.bootstrap());

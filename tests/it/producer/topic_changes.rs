@@ -174,9 +174,10 @@ fn a_late_event_gets_the_current_time_if_the_retention_is_unknown() {
     let mut scene = Scene::new("changes");
     let (gateway, topic) = (Gateway::to(&scene.kafka), scene.topic("order"));
     gateway.set(move |request| {
-        match request.api() == DESCRIBE_CONFIGS && request.contains(&topic) {
-            true => Action::Disconnect,
-            false => Action::Forward,
+        if request.api() == DESCRIBE_CONFIGS && request.contains(&topic) {
+            Action::Disconnect
+        } else {
+            Action::Forward
         }
     });
     let worker = scene

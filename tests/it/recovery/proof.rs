@@ -160,9 +160,10 @@ fn a_topic_that_is_briefly_unknown_is_not_empty() {
         let is_hidden = request.api() == METADATA
             && request.contains(&topic)
             && first.get_or_insert_with(Instant::now).elapsed() < Duration::from_secs(2);
-        match is_hidden {
-            true => Action::Reject(topic.clone(), UNKNOWN_TOPIC_OR_PARTITION),
-            false => Action::Forward,
+        if is_hidden {
+            Action::Reject(topic.clone(), UNKNOWN_TOPIC_OR_PARTITION)
+        } else {
+            Action::Forward
         }
     });
     outbox.worker = outbox.worker.set("bootstrap.servers", &gateway.bootstrap());

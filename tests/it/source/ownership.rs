@@ -105,9 +105,10 @@ fn rows_of_a_partition_that_was_detached_while_stopped_arrive() {
     for all_tables in [false, true] {
         let mut scene = Scene::new("ownership");
         let name = scene.name.clone();
-        let publishes = match all_tables {
-            true => "all tables",
-            false => "table outbox",
+        let publishes = if all_tables {
+            "all tables"
+        } else {
+            "table outbox"
         };
         scene.sql(&format!(
             "drop table outbox;

@@ -137,9 +137,10 @@ fn a_slot_whose_creation_waits_says_for_whom_and_is_given_up_with_the_process() 
             health.status == 503 && health.body.contains(&pid.to_string()),
             "{health:?}"
         );
-        match killed {
-            false => walpost.stop(),
-            true => walpost.kill(),
+        if killed {
+            walpost.kill();
+        } else {
+            walpost.stop();
         }
         wait::until("the server has given the slot up", wait::SOON, || {
             scene.number("select count(*) from pg_replication_slots") == Some(0)

@@ -269,9 +269,10 @@ fn a_second_session_with_the_event_waits_for_the_first() {
             rows
         });
         scene.wait_blocked(1);
-        match first_commits {
-            true => handler.commit().unwrap(),
-            false => handler.rollback().unwrap(),
+        if first_commits {
+            handler.commit().unwrap();
+        } else {
+            handler.rollback().unwrap();
         }
         assert_eq!(
             late.join().unwrap(),

@@ -242,9 +242,10 @@ impl Tail {
     pub(crate) fn complete(&mut self) -> &[Record] {
         let origin = self.origin.as_ref().expect("a tail of Scene::follow");
         // A source's last Kafka transaction may be committed, but not yet visible.
-        let ends = match origin.pass_sentinel() {
-            true => Isolation::Uncommitted,
-            false => Isolation::Committed,
+        let ends = if origin.pass_sentinel() {
+            Isolation::Uncommitted
+        } else {
+            Isolation::Committed
         };
         self.take_to_end(Isolation::Committed, ends);
         &self.records

@@ -115,11 +115,13 @@ impl Drop for Node {
 impl Kafka {
     /// The cluster shared by all tests of the run.
     pub(crate) fn shared() -> Arc<Kafka> {
-        static SHARED: LazyLock<Arc<Kafka>> =
-            LazyLock::new(|| match class_archive::path().exists() {
-                true => Kafka::start(&Options::default()),
-                false => class_archive::start_and_archive(),
-            });
+        static SHARED: LazyLock<Arc<Kafka>> = LazyLock::new(|| {
+            if class_archive::path().exists() {
+                Kafka::start(&Options::default())
+            } else {
+                class_archive::start_and_archive()
+            }
+        });
         Arc::clone(&SHARED)
     }
 
@@ -455,17 +457,18 @@ pub(crate) fn java() -> Command {
         folder.display()
     );
     let mut command = plain("java");
-    match PRODUCTION_JVM.load(Ordering::Relaxed) {
-        true => command.args(["-Xms512m", "-Xmx1g", "-XX:+UseG1GC"]),
-        false => command.args([
+    if PRODUCTION_JVM.load(Ordering::Relaxed) {
+        command.args(["-Xms512m", "-Xmx1g", "-XX:+UseG1GC"]);
+    } else {
+        command.args([
             "-Xms64m",
             "-Xmx512m",
             "-XX:+UseSerialGC",
             "-XX:TieredStopAtLevel=1",
             "-XX:+UnlockDiagnosticVMOptions",
             "-XX:-BytecodeVerificationRemote",
-        ]),
-    };
+        ]);
+    }
     let archive = class_archive::path();
     if archive.exists() && !PRODUCTION_JVM.load(Ordering::Relaxed) {
         command.arg(format!("-XX:SharedArchiveFile={}", archive.display()));

@@ -70,12 +70,13 @@ fn properties(
     voters: &[String],
     options: &Options<'_>,
 ) -> String {
-    let (roles, mut listeners) = match node.is_controller {
-        true => (
+    let (roles, mut listeners) = if node.is_controller {
+        (
             "broker,controller",
             format!("CONTROLLER://127.0.0.1:{controller},"),
-        ),
-        false => ("broker", String::new()),
+        )
+    } else {
+        ("broker", String::new())
     };
     write!(listeners, "PLAINTEXT://127.0.0.1:{}", node.port).unwrap();
     let host = options.host.unwrap_or("127.0.0.1");

@@ -112,9 +112,10 @@ impl Postgres {
 
     /// As [`Postgres::private`], of this major version or an older one.
     pub(crate) fn at_most(major: u32, settings: &[(&str, &str)]) -> Arc<Postgres> {
-        match version(bin()) <= major {
-            true => Self::private(settings),
-            false => Self::installed(&downloaded(major), settings),
+        if version(bin()) <= major {
+            Self::private(settings)
+        } else {
+            Self::installed(&downloaded(major), settings)
         }
     }
 
@@ -427,9 +428,10 @@ fn bin() -> &'static Path {
 
 /// The same for a server of this major version or a newer one.
 fn bin_of(major: u32) -> PathBuf {
-    match version(bin()) >= major {
-        true => bin().to_owned(),
-        false => downloaded(major),
+    if version(bin()) >= major {
+        bin().to_owned()
+    } else {
+        downloaded(major)
     }
 }
 

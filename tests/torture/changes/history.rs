@@ -161,15 +161,18 @@ impl<'a> KeyHistory<'a> {
             if event.op != Op::Tombstone {
                 (xid, lsn) = (event.xid, event.lsn);
             }
-            match event.op == Op::Read || seen.insert((event.op, lsn)) {
-                true => self.first_delivery(event, xid)?,
-                false if lsn < repeats_before => duplicates += 1,
-                false => return Err((Breach::Repeated, format!("{:?} at {lsn}", event.op))),
+            if event.op == Op::Read || seen.insert((event.op, lsn)) {
+                self.first_delivery(event, xid)?;
+            } else if lsn < repeats_before {
+                duplicates += 1;
+            } else {
+                return Err((Breach::Repeated, format!("{:?} at {lsn}", event.op)));
             }
         }
-        let first_streamed = match allowance.has_snapshot {
-            true => self.first_after_snapshot(xids),
-            false => 0,
+        let first_streamed = if allowance.has_snapshot {
+            self.first_after_snapshot(xids)
+        } else {
+            0
         };
         if let Some(lost) = (first_streamed..self.expected.len()).find(|at| !self.has_arrived[*at])
         {
@@ -223,9 +226,10 @@ impl<'a> KeyHistory<'a> {
                 format!("{} follows a later change", what()),
             ));
         }
-        match is_read {
-            true => self.reads.push(index),
-            false => self.has_arrived[index] = true,
+        if is_read {
+            self.reads.push(index);
+        } else {
+            self.has_arrived[index] = true;
         }
         match difference(event, &self.expected[index]) {
             Some(text) => Err((Breach::Altered, format!("in {}, {text}", what()))),

@@ -39,17 +39,16 @@ pub(super) fn writer(rng: &mut fastrand::Rng, has_started: bool) -> Vec<Transact
     };
     let other = any_table(rng);
     let meanwhile = format!("{}; {}", signal(table), signal(other));
-    transactions.push(match rng.bool() {
-        true => vec![Statement::Sql(meanwhile)],
-        false => {
-            let delay = Duration::from_millis(rng.u64(100..800));
-            let begin = Statement::Sql("begin".to_owned());
-            vec![
-                begin,
-                update(FIRST_COLD_ROW),
-                Statement::DelayedCommit { delay, meanwhile },
-            ]
-        }
+    transactions.push(if rng.bool() {
+        vec![Statement::Sql(meanwhile)]
+    } else {
+        let delay = Duration::from_millis(rng.u64(100..800));
+        let begin = Statement::Sql("begin".to_owned());
+        vec![
+            begin,
+            update(FIRST_COLD_ROW),
+            Statement::DelayedCommit { delay, meanwhile },
+        ]
     });
     let pause = Statement::Sql("select pg_sleep(0.002)".to_owned());
     transactions.extend(vec![

@@ -104,9 +104,10 @@ impl Table {
 
     fn create(self, identity: &str) -> String {
         let (name, key, definitions) = (self.name, self.key_columns(), self.key_definitions);
-        let partitioning = match self.is_partitioned {
-            true => "partition by hash (id)",
-            false => "",
+        let partitioning = if self.is_partitioned {
+            "partition by hash (id)"
+        } else {
+            ""
         };
         let mut sql = format!(
             "create table {name} (

@@ -98,9 +98,10 @@ async fn with_children(session: &Session, tables: &[Table]) -> Result<Vec<Table>
     let children: Vec<u32> = children.iter().map(|table| table.oid).collect();
     let members = [tables.to_vec(), catalog.tables(&children).await?].concat();
     let problems: Vec<String> = members.iter().filter_map(problem).collect();
-    match problems.is_empty() {
-        true => Ok(members),
-        false => Err(Failure::config(problems.join("; "))),
+    if problems.is_empty() {
+        Ok(members)
+    } else {
+        Err(Failure::config(problems.join("; ")))
     }
 }
 

@@ -99,9 +99,10 @@ impl CutOverOptions {
             dialogue.tell(format!("warning: {doubt}"));
         }
         let answers = ["stop".to_owned(), "keep this marker".to_owned()];
-        match is_answered || dialogue.choose("What now", &answers)? == Some(1) {
-            true => Ok(()),
-            false => Err(refuse(format!("{doubt}: give {options}"))),
+        if is_answered || dialogue.choose("What now", &answers)? == Some(1) {
+            Ok(())
+        } else {
+            Err(refuse(format!("{doubt}: give {options}")))
         }
     }
 }

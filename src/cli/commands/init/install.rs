@@ -125,9 +125,10 @@ impl Plan {
 
     /// How to install it without `init`. `--print-sql` knows no polled table.
     pub(super) fn by_hand(&self, user: &str) -> String {
-        match self.statement.is_some() {
-            true => format!("run:\n{}", self.shown(user)),
-            false => "run what --print-sql prints".to_owned(),
+        if self.statement.is_some() {
+            format!("run:\n{}", self.shown(user))
+        } else {
+            "run what --print-sql prints".to_owned()
         }
     }
 

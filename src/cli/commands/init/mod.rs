@@ -284,17 +284,19 @@ impl InitRequest {
     }
 
     fn place(&self, name: &str, dialogue: &mut Dialogue) -> Result<Place, Failure> {
-        let (question, usual) = match self.sample {
-            true => ("Directory to write", "walpost-sample".to_owned()),
-            false => ("File to write", format!("{name}.json")),
+        let (question, usual) = if self.sample {
+            ("Directory to write", "walpost-sample".to_owned())
+        } else {
+            ("File to write", format!("{name}.json"))
         };
         let output = match &self.output {
             Some(output) => output.clone(),
             None => PathBuf::from(dialogue.ask(question, &usual)?),
         };
-        match self.sample {
-            true => Place::new(output.join("outbox.json"), &sample::FILES, self.force),
-            false => Place::new(output, &[], self.force),
+        if self.sample {
+            Place::new(output.join("outbox.json"), &sample::FILES, self.force)
+        } else {
+            Place::new(output, &[], self.force)
         }
     }
 }
@@ -382,11 +384,10 @@ fn next(
     let (program, worker) = (program(), request.worker_option());
     let file = shown(&place.connector);
     let mut properties = polled.iter().flat_map(|polled| &polled.properties);
-    let assumption = match properties.any(|(name, _)| name == "mark.unsent.condition") {
-        true => "offset.gap.strategy=recover assumes that no row is deleted while it is unsent",
-        false => {
-            "offset.gap.strategy=recover assumes that rows are deleted oldest first; remove it if they are not"
-        }
+    let assumption = if properties.any(|(name, _)| name == "mark.unsent.condition") {
+        "offset.gap.strategy=recover assumes that no row is deleted while it is unsent"
+    } else {
+        "offset.gap.strategy=recover assumes that rows are deleted oldest first; remove it if they are not"
     };
     if request.sample {
         return format!(
@@ -398,9 +399,10 @@ fn next(
             script = shown(&place.beside(sample::SCRIPT)),
         );
     }
-    let stop = match polled.is_some() {
-        true => "Stop the polling relay, then:\n",
-        false => "",
+    let stop = if polled.is_some() {
+        "Stop the polling relay, then:\n"
+    } else {
+        ""
     };
     format!(
         "wrote {file} for {}\n{assumption}\n{verification}\n\nNext:\n  {program} check {worker}{file}\n{stop}  {program} run {worker}{file}\n",

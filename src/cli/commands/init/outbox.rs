@@ -43,11 +43,12 @@ pub(super) async fn find(
         _ => choose(request, &labels, dialogue)?,
     };
     let Some(wanted) = wanted else {
-        return match is_described {
-            true => Err(Failure::config(
+        return if is_described {
+            Err(Failure::config(
                 "no table looks like the outbox of a polling relay; name it with --table",
-            )),
-            false => Ok(outbox),
+            ))
+        } else {
+            Ok(outbox)
         };
     };
     let Signs {

@@ -87,10 +87,12 @@ fn secrets(place: &Place) -> Vec<PathBuf> {
 /// only to that connector's server.
 fn user_of(secret: &Path, place: &Place, admin: &Login) -> Option<String> {
     let is_own = secret == place.secret();
-    let path = match is_own {
-        true if !place.connector.exists() => return Some(ROLE.to_owned()),
-        true => place.connector.clone(),
-        false => secret.with_extension("json"),
+    let path = if !is_own {
+        secret.with_extension("json")
+    } else if !place.connector.exists() {
+        return Some(ROLE.to_owned());
+    } else {
+        place.connector.clone()
     };
     let connector: Value = serde_json::from_slice(&file::read(path).ok()?).ok()?;
     let get = |name: &str| connector["config"][name].as_str();

@@ -46,9 +46,10 @@ pub(super) fn write(
 /// A name as people write it in SQL.
 fn name(name: &str) -> String {
     let plain = |c: char| c.is_ascii_lowercase() || c == '_';
-    match name.chars().all(plain) {
-        true => name.to_owned(),
-        false => identifier(name),
+    if name.chars().all(plain) {
+        name.to_owned()
+    } else {
+        identifier(name)
     }
 }
 

@@ -109,13 +109,15 @@ impl InitRequest {
         }
         let shown = address(&guess, Some(&guess.user));
         let answer = dialogue.ask("Database (URL, or a name on this server)", &shown)?;
-        match answer.contains(':') {
-            false => Ok(Database {
+        if !answer.contains(':') {
+            Ok(Database {
                 dbname: answer,
                 ..guess
-            }),
-            true if answer == shown => Ok(guess),
-            true => self.database(Some(&answer)),
+            })
+        } else if answer == shown {
+            Ok(guess)
+        } else {
+            self.database(Some(&answer))
         }
     }
 
@@ -166,9 +168,12 @@ pub(super) fn address(database: &Database, user: Option<&str>) -> String {
         url.push_str(&encode_component(user));
         url.push('@');
     }
-    let place = |host: &Host| match host.name.contains(':') {
-        true => host.to_string(),
-        false => format!("{}:{}", encode_component(&host.name), host.port),
+    let place = |host: &Host| {
+        if host.name.contains(':') {
+            host.to_string()
+        } else {
+            format!("{}:{}", encode_component(&host.name), host.port)
+        }
     };
     let places: Vec<String> = database.hosts.iter().map(place).collect();
     let _ = write!(

@@ -60,10 +60,12 @@ pub(super) fn check(world: &mut World) -> Outcome {
         .iter()
         .filter(|(_, decision)| decision.state == State::Missing);
     Ok(
-        match missing.any(|(index, _)| runs.missing & (1 << index) == 0) {
-            true => "a run calls a row unknown that verify finds missing",
-            false if runs.missing > 0 => "a run finds a loss",
-            false => "the runs find nothing",
+        if missing.any(|(index, _)| runs.missing & (1 << index) == 0) {
+            "a run calls a row unknown that verify finds missing"
+        } else if runs.missing > 0 {
+            "a run finds a loss"
+        } else {
+            "the runs find nothing"
         },
     )
 }

@@ -159,10 +159,12 @@ fn check_published(world: &World, decisions: &Verdicts) -> Result<(), &'static s
         else {
             let is_superseded = || setup.is_compacted && has_later_record(world, index);
             if !(event.was_delivered || event.is_excluded || is_superseded()) {
-                return Err(match event.has_row {
-                    true => "an event is lost",
-                    false if setup.has_horizon => "a deleted event is lost",
-                    false => "a deleted event is lost without a horizon",
+                return Err(if event.has_row {
+                    "an event is lost"
+                } else if setup.has_horizon {
+                    "a deleted event is lost"
+                } else {
+                    "a deleted event is lost without a horizon"
                 });
             }
             continue;
@@ -180,9 +182,10 @@ fn check_published(world: &World, decisions: &Verdicts) -> Result<(), &'static s
             return Err("exactly-once delivery publishes a duplicate");
         }
     }
-    match ends_with_older_event(world, decisions) {
-        true => Err("a recovery leaves a key with an older event"),
-        false => Ok(()),
+    if ends_with_older_event(world, decisions) {
+        Err("a recovery leaves a key with an older event")
+    } else {
+        Ok(())
     }
 }
 
@@ -203,9 +206,12 @@ fn ends_with_older_event(world: &World, decisions: &Verdicts) -> bool {
 fn versions_mislead(world: &World, key: u64) -> bool {
     let mut events = world.events.iter().filter(|event| event.key == key);
     while let Some(first) = events.next() {
-        let overlaps = |later: &&Event| match later.top_xid == first.top_xid {
-            true => world.setup.zone.is_none() && later.order.xid < first.order.xid,
-            false => later.inserted_ms < first.commit_ms,
+        let overlaps = |later: &&Event| {
+            if later.top_xid == first.top_xid {
+                world.setup.zone.is_none() && later.order.xid < first.order.xid
+            } else {
+                later.inserted_ms < first.commit_ms
+            }
         };
         let mut overlapping = events.clone().filter(overlaps);
         if overlapping.any(|later| later.order.version < first.order.version) {

@@ -256,9 +256,10 @@ impl World {
         for index in self.streamed..self.events.len() {
             let event = &mut self.events[index];
             event.was_delivered = true;
-            let timestamp_ms = match self.setup.has_column_timestamps {
-                true => event.column_timestamp_ms,
-                false => event.commit_ms,
+            let timestamp_ms = if self.setup.has_column_timestamps {
+                event.column_timestamp_ms
+            } else {
+                event.commit_ms
             };
             let key = event.key;
             written[self.append(key, timestamp_ms, Some(index))] = true;
@@ -394,9 +395,10 @@ impl World {
         }
         let cutoff_ms = self.events[count - 1].inserted_ms + 1;
         for (index, event) in self.events.iter_mut().enumerate() {
-            event.has_row &= match is_recorded {
-                true => event.inserted_ms >= cutoff_ms || !(is_noticed || index < self.offset),
-                false => index >= count,
+            event.has_row &= if is_recorded {
+                event.inserted_ms >= cutoff_ms || !(is_noticed || index < self.offset)
+            } else {
+                index >= count
             };
         }
         self.cutoff_ms = self.cutoff_ms.max(Some(cutoff_ms).filter(|_| is_recorded));

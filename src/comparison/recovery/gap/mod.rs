@@ -88,9 +88,10 @@ impl Comparison {
                 && let Some(reason) = self.find_deletes(&table, &rules, request).await?
             {
                 let reason = format!("table {} may lack rows of the gap: {reason}", table.label);
-                match rules.gap.has_horizon || has_slot {
-                    true => refuse_unless_forced(request, &reason)?,
-                    false => unless_published.push((tables.len(), reason)),
+                if rules.gap.has_horizon || has_slot {
+                    refuse_unless_forced(request, &reason)?;
+                } else {
+                    unless_published.push((tables.len(), reason));
                 }
             }
             if let Some((witness, row)) = rules.gap.witness.clone().zip(rules.gap.row) {

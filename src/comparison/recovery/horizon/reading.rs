@@ -119,9 +119,10 @@ impl Reading {
         let xids = text(2).split_whitespace().map(|xid| number(ATTEMPT, xid));
         Ok(Self {
             // Transactions of other databases write no events.
-            xmin: match has_sessionless {
-                true => number(ATTEMPT, text(0))?,
-                false => oldest_xid(&xids.collect::<Result<Vec<_>, _>>()?, xmax),
+            xmin: if has_sessionless {
+                number(ATTEMPT, text(0))?
+            } else {
+                oldest_xid(&xids.collect::<Result<Vec<_>, _>>()?, xmax)
             },
             xmax,
             lsn: end_of_last_record(number(ATTEMPT, text(10))?, sizes),

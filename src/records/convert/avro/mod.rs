@@ -217,9 +217,10 @@ impl AvroWriters {
             (_, SchemaSelection::Latest { ttl: Some(ttl) }) => ttl.as_millis(),
             _ => u128::MAX,
         };
-        let key = match uses_registered_schema(&writer.options) {
-            true => Key::Subject(&request.subject),
-            false => Key::Derived(topic, &request.schema),
+        let key = if uses_registered_schema(&writer.options) {
+            Key::Subject(&request.subject)
+        } else {
+            Key::Derived(topic, &request.schema)
         };
         writer
             .cache
@@ -294,9 +295,10 @@ impl Writer {
     }
 
     fn request(&self, topic: &str, schema: &Arc<Schema>) -> Result<SchemaRequest, String> {
-        let text = match uses_registered_schema(&self.options) {
-            true => String::new(),
-            false => schema::derive(&self.options, schema)?,
+        let text = if uses_registered_schema(&self.options) {
+            String::new()
+        } else {
+            schema::derive(&self.options, schema)?
         };
         Ok(SchemaRequest {
             side: self.side,

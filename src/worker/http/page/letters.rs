@@ -69,17 +69,17 @@ pub(super) async fn list(
         all: format!("{} of {name}", many(pending, "dead letter")),
         seen: json!({ "until": found.until }).to_string(),
         is_replay_grave: may_reorder,
-        replay: match is_sink {
-            true if may_reorder => format!(
+        replay: if !is_sink {
+            "A replay publishes events now, using the current configuration. Consumers may see \
+             them after newer events."
+                .to_owned()
+        } else if may_reorder {
+            format!(
                 "The sink blocks no key, so {REPLAY_CAVEAT}. The answer names \
                  each such event."
-            ),
-            true => "A replay applies events now. The inbox prevents duplicates.".to_owned(),
-            false => {
-                "A replay publishes events now, using the current configuration. Consumers may see \
-                 them after newer events."
-                    .to_owned()
-            }
+            )
+        } else {
+            "A replay applies events now. The inbox prevents duplicates.".to_owned()
         },
     })
 }

@@ -112,10 +112,12 @@ fn inline(text: &str) -> String {
         && let Some((before, label)) = before.rsplit_once('[')
         && let Some((target, after)) = after.split_once(')')
     {
-        html = match target.starts_with('#') || markdown(target).is_some() {
-            true => format!("{before}<a href=\"{target}\">{label}</a>{after}"),
-            false if target.contains("://") => format!("{before}{label} ({target}){after}"),
-            false => format!("{before}{label} (docs/{target}){after}").replace("docs/../", ""),
+        html = if target.starts_with('#') || markdown(target).is_some() {
+            format!("{before}<a href=\"{target}\">{label}</a>{after}")
+        } else if target.contains("://") {
+            format!("{before}{label} ({target}){after}")
+        } else {
+            format!("{before}{label} (docs/{target}){after}").replace("docs/../", "")
         };
     }
     html

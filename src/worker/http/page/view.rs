@@ -105,9 +105,12 @@ fn figures(figures: &Figures) -> Vec<Figure> {
         return vec![figure("Compared", "not yet".to_owned(), String::new())];
     }
     let ago = figures.last_delivered_seconds_ago;
-    let last = ago.map_or("none yet".to_owned(), |ago| match ago < 3.0 {
-        true => "now".to_owned(),
-        false => format!("{} ago", lasting(ago)),
+    let last = ago.map_or("none yet".to_owned(), |ago| {
+        if ago < 3.0 {
+            "now".to_owned()
+        } else {
+            format!("{} ago", lasting(ago))
+        }
     });
     let mut shown = vec![
         figure("Events/s", rate(figures.events_per_second), String::new()),

@@ -275,9 +275,10 @@ fn rows_that_precede_the_publication_in_their_own_transaction_are_read() {
 fn only_the_rows_of_an_attached_partition_are_read() {
     for via_root in [false, true] {
         let mut scene = scene("attached");
-        let topics = match via_root {
-            true => vec!["parts"],
-            false => vec!["p1", "p2", "p3"],
+        let topics = if via_root {
+            vec!["parts"]
+        } else {
+            vec!["p1", "p2", "p3"]
         };
         create_topics(&scene, &topics);
         scene.sql(

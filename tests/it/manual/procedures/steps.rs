@@ -149,9 +149,10 @@ impl Procedure {
     fn execute(&self, example: &Example, outbox: &Outbox, code: i32) -> Result<(), String> {
         let bash = Path::new("bash");
         // `pg_ctl` and `pg_upgrade` refuse to run as root.
-        let mut shell = match example.command.contains("_BIN/") {
-            true => as_server(bash),
-            false => plain(bash),
+        let mut shell = if example.command.contains("_BIN/") {
+            as_server(bash)
+        } else {
+            plain(bash)
         };
         let server = &outbox.scene.postgres;
         let redirect = if self.is_terminal { "exec 2>&1; " } else { "" };
@@ -185,9 +186,10 @@ impl Procedure {
     /// Puts in the test's files and names. Its slot is named after its database.
     fn adapt(&self, text: &str, outbox: &Outbox) -> String {
         let name = &outbox.scene.name;
-        let files = match self.is_terminal {
-            true => format!("{name}.json"),
-            false => write_files(&outbox.worker, &[&outbox.connector]).join(" "),
+        let files = if self.is_terminal {
+            format!("{name}.json")
+        } else {
+            write_files(&outbox.worker, &[&outbox.connector]).join(" ")
         };
         let mut text = (text.replace("shop.json", "\0"))
             .replace("shop", name)
@@ -238,9 +240,10 @@ fn parse(page: &str, heading: &str) -> Vec<Step> {
             });
         } else {
             let example = step.commands.last_mut().unwrap();
-            match example.command.ends_with('\\') {
-                true => example.command += &format!("\n{line}"),
-                false => example.output += &format!("{line}\n"),
+            if example.command.ends_with('\\') {
+                example.command += &format!("\n{line}");
+            } else {
+                example.output += &format!("{line}\n");
             }
         }
     }

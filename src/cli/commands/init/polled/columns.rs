@@ -178,12 +178,13 @@ impl<'t> Topic<'t> {
             column,
             suffix: suffix.to_owned(),
         };
-        match is_topic(&topic.with("x")) {
-            true => Ok(topic),
-            false => Err(Failure::config(format!(
+        if is_topic(&topic.with("x")) {
+            Ok(topic)
+        } else {
+            Err(Failure::config(format!(
                 "--topic: {template:?} is not a topic name; use a-z, A-Z, 0-9, dot, underscore, dash \
                  and at most one {{column}}"
-            ))),
+            )))
         }
     }
 

@@ -31,9 +31,10 @@ fn likeness(table: &Table) -> Option<Likeness> {
     }
     let has_payload = columns::payload(table).is_some();
     if plain(&table.label()).contains("outbox") {
-        return Some(match has_payload {
-            true => Likeness::NameAndColumns,
-            false => Likeness::Name,
+        return Some(if has_payload {
+            Likeness::NameAndColumns
+        } else {
+            Likeness::Name
         });
     }
     // Chat messages and calendar events have a body and a status too, but no topic or payload.
@@ -44,9 +45,10 @@ fn likeness(table: &Table) -> Option<Likeness> {
     let published =
         |it: &&catalog::Column| it.plain().contains("published") || it.plain() == "completiondate";
     let markers = marker::candidates(table);
-    let fits = match has_topic {
-        true => has_payload && (is_event || !markers.is_empty()),
-        false => is_event && markers.iter().any(published),
+    let fits = if has_topic {
+        has_payload && (is_event || !markers.is_empty())
+    } else {
+        is_event && markers.iter().any(published)
     };
     fits.then_some(Likeness::Columns)
 }

@@ -45,9 +45,10 @@ pub(super) async fn warn(
     // The router reads no default of a bytea column.
     let has_default = |it: &&Column| it.nullable && it.default.is_some() && it.kind != Kind::Bytes;
     for column in layout.record_columns().filter(has_default) {
-        let tombstone = match column.name == layout.payload.name {
-            true => ", so a tombstone gets a value",
-            false => "",
+        let tombstone = if column.name == layout.payload.name {
+            ", so a tombstone gets a value"
+        } else {
+            ""
         };
         questions.warn(format!(
             "an explicit NULL in {} is sent as the column's default{tombstone}; drop the default if \

@@ -386,9 +386,10 @@ async fn flag(
     } else {
         sql.clone()
     };
-    let nulls = match column.nullable {
-        true => count(session, table, &format!("{sql} IS NULL")).await?,
-        false => 0,
+    let nulls = if column.nullable {
+        count(session, table, &format!("{sql} IS NULL")).await?
+    } else {
+        0
     };
     let read = |values: &[String]| {
         let unsent = (!sent).to_string();
@@ -424,9 +425,10 @@ async fn flag(
     };
     Ok(null_is_unsent.map(|null_is_unsent| Part {
         value: sent.to_string(),
-        unsent: match null_is_unsent {
-            true => format!("{sql} IS NOT {}", if sent { "TRUE" } else { "FALSE" }),
-            false => strict,
+        unsent: if null_is_unsent {
+            format!("{sql} IS NOT {}", if sent { "TRUE" } else { "FALSE" })
+        } else {
+            strict
         },
     }))
 }

@@ -53,15 +53,17 @@ pub(super) async fn timestamp(
              column with --sent-column"
         )));
     }
-    let value = match is_epoch {
-        false => Some("now()".to_owned()),
-        true => epoch(session, table, column, options, questions).await?,
+    let value = if is_epoch {
+        epoch(session, table, column, options, questions).await?
+    } else {
+        Some("now()".to_owned())
     };
     // The plain condition matches the relay's partial index, so it is kept unless zeros occur.
     let is_zero = format!("{sql} <= {}", zero(column));
-    let unsent = match defaults_to_zero(column) || any(session, table, &is_zero).await? {
-        true => format!("({sql} IS NULL OR {is_zero})"),
-        false => format!("{sql} IS NULL"),
+    let unsent = if defaults_to_zero(column) || any(session, table, &is_zero).await? {
+        format!("({sql} IS NULL OR {is_zero})")
+    } else {
+        format!("{sql} IS NULL")
     };
     Ok(value.map(|value| Part { value, unsent }))
 }

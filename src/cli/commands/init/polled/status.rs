@@ -231,20 +231,22 @@ impl<'t> Status<'t> {
             .any(|it| it.text.as_deref() == Some(text));
         let misspelled = self.closed || self.values.iter().any(|it| spelled(&it));
         let is_number = self.column.kind != Kind::Integer || text.parse::<i64>().is_ok();
-        match is_known || (!misspelled && is_number) {
-            true => Ok(text.to_owned()),
-            false => Err(Failure::config(format!(
+        if is_known || (!misspelled && is_number) {
+            Ok(text.to_owned())
+        } else {
+            Err(Failure::config(format!(
                 "{option}: {text:?} is not a value of {}{}",
                 self.column.name,
                 self.known()
-            ))),
+            )))
         }
     }
 
     fn known(&self) -> String {
-        match self.values.is_empty() {
-            true => String::new(),
-            false => format!(" (it has {})", shown(&self.values)),
+        if self.values.is_empty() {
+            String::new()
+        } else {
+            format!(" (it has {})", shown(&self.values))
         }
     }
 
@@ -305,12 +307,11 @@ impl<'t> Status<'t> {
                  --unsent-value with all of them"
             ));
         }
-        let unsent = match options.unsent_value.is_empty() {
-            true => self.unsent(&sent, questions)?,
-            false => {
-                let given = self.given_unsent(&sent, &options.unsent_value)?;
-                Some(self.given_condition(&sent, &given, questions))
-            }
+        let unsent = if options.unsent_value.is_empty() {
+            self.unsent(&sent, questions)?
+        } else {
+            let given = self.given_unsent(&sent, &options.unsent_value)?;
+            Some(self.given_condition(&sent, &given, questions))
         };
         Ok(unsent.map(part))
     }
@@ -323,15 +324,15 @@ impl<'t> Status<'t> {
                     "--unsent-value: {text:?} is the value of a sent row"
                 )));
             }
-            values.push(match text.eq_ignore_ascii_case("null") {
-                true if self.column.nullable => None,
-                true => {
-                    let name = &self.column.name;
-                    return Err(Failure::config(format!(
-                        "--unsent-value: {name} is NOT NULL"
-                    )));
-                }
-                false => Some(self.accepted("--unsent-value", text)?),
+            values.push(if !text.eq_ignore_ascii_case("null") {
+                Some(self.accepted("--unsent-value", text)?)
+            } else if self.column.nullable {
+                None
+            } else {
+                let name = &self.column.name;
+                return Err(Failure::config(format!(
+                    "--unsent-value: {name} is NOT NULL"
+                )));
             });
         }
         Ok(values)
@@ -416,9 +417,10 @@ impl<'t> Status<'t> {
         // Only the application knows what it inserts. Excluding the other values needs no guess.
         let others = left.into_iter().map(|value| value.text.as_deref());
         let others = self.one_of(std::iter::once(Some(sent)).chain(others));
-        Ok(Some(match self.column.nullable {
-            true => format!("({others}) IS NOT TRUE"),
-            false => format!("NOT ({others})"),
+        Ok(Some(if self.column.nullable {
+            format!("({others}) IS NOT TRUE")
+        } else {
+            format!("NOT ({others})")
         }))
     }
 
@@ -431,9 +433,10 @@ impl<'t> Status<'t> {
             [one] => format!("{column} = {one}"),
             several => format!("{column} IN ({})", several.join(", ")),
         };
-        match values.contains(&None) {
-            true => format!("({listed} OR {column} IS NULL)"),
-            false => listed,
+        if values.contains(&None) {
+            format!("({listed} OR {column} IS NULL)")
+        } else {
+            listed
         }
     }
 }
