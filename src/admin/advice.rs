@@ -10,7 +10,8 @@ use crate::sink::{REPLAY_CAVEAT, SinkState, replay_may_reorder};
 /// What follows the state of the source and of each sink: nothing, or "; " and the next step.
 pub(crate) fn advice(config: &Config, located: &Located) -> (String, Vec<String>) {
     let Located { event, sinks } = located;
-    let (id, connectors) = (printable(&event.id), config.connectors.iter());
+    let id = printable(&event.id);
+    let connectors = config.connectors.iter();
     let (of_sinks, of_source): (Vec<_>, Vec<_>) =
         connectors.partition(|one| matches!(one, Connector::Sink(_)));
     let complete = |advice: &str, connector| with_commands(advice, config, connector, &id);

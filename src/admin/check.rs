@@ -33,7 +33,8 @@ pub struct Finding {
 }
 
 pub(crate) async fn check_connectors(config: &Config) -> Vec<Checks> {
-    let (worker, mut report) = (&config.worker, Vec::new());
+    let worker = &config.worker;
+    let mut report = Vec::new();
     for connector in &config.connectors {
         let mut checks = Checks::new(connector.name());
         if let Some(converters) = connector.converters() {

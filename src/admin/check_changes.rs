@@ -29,7 +29,8 @@ pub(super) async fn check_change_events(
     let tables = with_planned_identities(session, connector).await?;
     let oids = (tables.iter().flat_map(Table::with_partitions)).map(|table| table.oid);
     let storage = catalog.storage(oids.collect::<Vec<_>>()).await?;
-    let (mut topics, mut found) = (BTreeSet::new(), BTreeMap::<Surprise, Vec<String>>::new());
+    let mut topics = BTreeSet::new();
+    let mut found = BTreeMap::<Surprise, Vec<String>>::new();
     for table in &tables {
         let names = sent_names(connector, table, &publication);
         let Some(name) = names.first() else { continue };
@@ -116,10 +117,8 @@ fn unsent_generated<'t>(
     (schema, name): &TableName,
     publication: &Publication,
 ) -> Vec<&'t str> {
-    let (sent, filter) = (
-        publication.columns(table),
-        &connector.routing.columns.filter,
-    );
+    let sent = publication.columns(table);
+    let filter = &connector.routing.columns.filter;
     let read = publication.columns_with(table, true).into_iter();
     read.map(|column| column.name.as_str())
         .filter(|column| !sent.iter().any(|it| it.name == *column))

@@ -123,7 +123,8 @@ async fn cleanup(
     table: &ComparedTable,
     is_standby: bool,
 ) -> Option<Outcome> {
-    let (label, state) = (&table.label, &table.state);
+    let label = &table.label;
+    let state = &table.state;
     let not_checked = |why: &str| Some(Outcome::NotChecked(format!("table {label}: {why}")));
     let marking = connector.recovery.mark_statement.as_ref();
     if connector.recovery.deletes_sent_rows() {

@@ -162,7 +162,8 @@ impl Topics {
 
     /// `None` also if the topics' settings cannot be read.
     async fn rejected_truncates(&self, connector: &SourceConnector) -> Option<Outcome> {
-        let (routing, producer) = (&connector.routing, &connector.delivery.producer);
+        let routing = &connector.routing;
+        let producer = &connector.delivery.producer;
         let unwraps = (routing.transforms.iter())
             .any(|it| matches!(it.kind, TransformKind::Change(ChangeTransform::Unwrap(_))));
         if connector.change_events.is_none() || !routing.truncate_events || unwraps {
@@ -262,7 +263,8 @@ impl Topics {
 
 /// `None` if the sample shows nothing.
 fn judge(sample: &KeySample, configured: KeyPartitioner) -> Option<(Fit, String)> {
-    let (evidence, name) = (sample.evidence(), configured.name());
+    let evidence = sample.evidence();
+    let name = configured.name();
     Some(match evidence.partitioner() {
         None if evidence == Evidence::Nothing => return None,
         Some(found) if found == configured => (Fit::Yes, format!("{evidence}, as configured")),

@@ -80,8 +80,8 @@ async fn find_poison(
 
 fn source_and_sinks(config: &Config) -> Result<(&SourceConnector, Vec<&SinkConnector>), Failure> {
     const USAGE: &str = "locate needs the file of one source, and takes any number of sinks' files";
-    let (mut found, mut sinks): (Option<&SourceConnector>, Vec<&SinkConnector>) =
-        (None, Vec::new());
+    let mut found: Option<&SourceConnector> = None;
+    let mut sinks: Vec<&SinkConnector> = Vec::new();
     for connector in &config.connectors {
         match connector {
             Connector::Source(source) if found.is_none() => found = Some(source),

@@ -52,7 +52,8 @@ impl NewerRecords {
             .entry("client.id".to_owned())
             .or_insert(client_id.clone());
         let reader = Arc::new(TopicReader::open(&java, &client_id)?);
-        let (inspector, source) = (reader.inspector.clone(), Arc::clone(connector));
+        let inspector = reader.inspector.clone();
+        let source = Arc::clone(connector);
         let ends = blocking(move || {
             let ends = inspector.end_offsets(|topic, _| may_publish_to(&source, topic));
             ends.map_err(|error| error.read_failure("list the topics' end offsets"))
@@ -111,8 +112,10 @@ impl NewerRecords {
 
     /// Returns whether there was anything to read.
     async fn read_once(&mut self, topic: &str) -> Result<bool, Failure> {
-        let (reader, id_header) = (Arc::clone(&self.reader), self.id_header.clone());
-        let (topics, start) = ([topic.to_owned()], ScanStart::Offsets(self.ends.clone()));
+        let reader = Arc::clone(&self.reader);
+        let id_header = self.id_header.clone();
+        let topics = [topic.to_owned()];
+        let start = ScanStart::Offsets(self.ends.clone());
         let mut keys = std::mem::take(&mut self.keys);
         let reading = blocking(move || {
             let scanned = reader.scan(&topics, &start, &CancellationToken::new(), |record| {
@@ -148,7 +151,8 @@ async fn blocking<T: Send + 'static>(
 type Hashes = (u64, u64);
 
 fn hashes(topic: &str, key: &[u8], id_header: Option<&[u8]>) -> Hashes {
-    let (hasher, id) = (FixedState::default(), id_header.map(decode_event_id));
+    let hasher = FixedState::default();
+    let id = id_header.map(decode_event_id);
     (hasher.hash_one((topic, key)), hasher.hash_one(id))
 }
 
@@ -202,7 +206,8 @@ mod tests {
         ] {
             let mut keys = Keys::default();
             for step in steps.split(' ') {
-                let (key, id) = (&step[1..2], &step[2..]);
+                let key = &step[1..2];
+                let id = &step[2..];
                 let record = hashes("t", key.as_bytes(), Some(id.as_bytes()));
                 if step.starts_with('>') {
                     assert_eq!(keys.admit(record, id), !withheld.contains(id), "{steps}");

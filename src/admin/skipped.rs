@@ -64,7 +64,8 @@ impl SkipCheck {
         connector: &SourceConnector,
         store: &mut OffsetStore,
     ) -> Result<Option<String>, Failure> {
-        let (mut facts, policy) = (self.0?, Policy::for_source(connector));
+        let mut facts = self.0?;
+        let policy = Policy::for_source(connector);
         let delivered = delivered(&facts, &policy)?;
         facts.stored = store.load().await?;
         Ok(match (delivered, next_start(&facts, &policy)) {

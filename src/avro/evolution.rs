@@ -13,7 +13,8 @@ impl Schema {
     /// A hash of what decides how data is read. Comments, defaults and documentation do not count.
     pub(crate) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        let (mut pending, mut seen) = (vec![self.root_id()], HashSet::new());
+        let mut pending = vec![self.root_id()];
+        let mut seen = HashSet::new();
         while let Some(id) = pending.pop() {
             let kind = self.get(id);
             self.full_name(id).hash(&mut hasher);
@@ -44,7 +45,9 @@ impl Schema {
     /// out, so no form lacks a value that the writer supplied.
     pub(crate) fn earlier_forms<'s>(&'s self, datum: &'s [u8]) -> impl Iterator<Item = String> {
         let address = |field: &Field| std::ptr::from_ref(field).addr();
-        let (mut unset, mut set, mut seen) = (Vec::new(), HashSet::new(), HashSet::new());
+        let mut unset = Vec::new();
+        let mut set = HashSet::new();
+        let mut seen = HashSet::new();
         let decoded = self.decode_filtered(datum, &mut |field, json| {
             if !self.is_unset(field, json) {
                 set.insert(address(field));

@@ -134,10 +134,8 @@ pub(super) fn check_unscaled(bytes: &[u8], precision: Option<u64>) -> Result<(),
     if bytes.is_empty() {
         return Err("a decimal needs at least one byte");
     }
-    let (unscaled, digits) = (
-        BigInt::from_signed_bytes_be(bytes),
-        precision.unwrap_or(MAX_DIGITS).min(MAX_DIGITS),
-    );
+    let unscaled = BigInt::from_signed_bytes_be(bytes);
+    let digits = precision.unwrap_or(MAX_DIGITS).min(MAX_DIGITS);
     // 2³ < 10, so the power is needed only for a number near the limit or beyond it.
     let fits = unscaled.bits() <= 3 * digits
         || unscaled.magnitude() < BigInt::from(10).pow(digits as u32).magnitude();

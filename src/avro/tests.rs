@@ -50,7 +50,8 @@ fn named_types_must_be_defined() {
 #[test]
 fn two_different_definitions_of_a_name_are_ambiguous_but_readable() {
     let status = |symbols| format!(r#"{{"type":"enum","name":"Status","symbols":{symbols}}}"#);
-    let (old, new) = (status(r#"["PAID"]"#), status(r#"["OPEN","PAID"]"#));
+    let old = status(r#"["PAID"]"#);
+    let new = status(r#"["OPEN","PAID"]"#);
     let schema = Schema::parse(r#""Status""#, &[old, new]).unwrap();
     assert!(schema.check_unambiguous().is_err());
     assert_eq!(schema.decode(b"\x02").unwrap(), r#""PAID""#);

@@ -138,7 +138,8 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             })
         }),
         Command::Recover(options) => with(load(&options.file.request())?, |loaded| {
-            let (request, format) = (options.request(), options.format.into());
+            let request = options.request();
+            let format = options.format.into();
             answer(&block_on(commands::delivery::recover(
                 &loaded.config,
                 request,
@@ -146,13 +147,15 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             ))?)
         }),
         Command::Verify(options) => with(load(&options.file.request())?, |loaded| {
-            let (request, format) = (options.request(), options.format.into());
+            let request = options.request();
+            let format = options.format.into();
             let (text, code) =
                 block_on(commands::delivery::verify(&loaded.config, request, format))?;
             answer(&text).map(|()| code)
         }),
         Command::Locate(options) => with(load_processes(&options.request())?, |loaded| {
-            let (target, format) = (options.target(), options.format.into());
+            let target = options.target();
+            let format = options.format.into();
             answer(&block_on(commands::locate::locate(
                 &loaded.config,
                 &target,
@@ -166,7 +169,8 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             worker,
             files,
         } => with(load(&super::request(worker, files))?, |loaded| {
-            let (config, request) = (&loaded.config, which.into());
+            let config = &loaded.config;
+            let request = which.into();
             let format = format.into();
             block_on(commands::reconcile::reconcile(
                 config, &request, format, answer,
@@ -210,7 +214,8 @@ fn dead_letters(action: Dlq) -> Result<u8, Failure> {
             all,
             format,
         } => with(load(&file.request())?, |loaded| {
-            let (config, which) = (&loaded.config, which.into());
+            let config = &loaded.config;
+            let which = which.into();
             block_on(commands::dlq::list_letters(
                 config,
                 &which,
@@ -383,7 +388,8 @@ impl From<u8> for Ended {
 fn summary(connector: &Connector) -> String {
     let (database, rest) = match connector {
         Connector::Source(source) => {
-            let (slot, publication) = (&source.slot.name, &source.publication.name);
+            let slot = &source.slot.name;
+            let publication = &source.publication.name;
             let rest = format!("slot {slot:?}, publication {publication:?}");
             (&source.database, rest)
         }

@@ -15,7 +15,8 @@ pub(crate) fn spawn(
         .enable_all()
         .build()
         .map_err(failed)?;
-    let (cancel, span) = (CancellationToken::new(), Span::current());
+    let cancel = CancellationToken::new();
+    let span = Span::current();
     let guard = cancel.clone().drop_guard();
     let run = move || runtime.block_on(cancel.run_until_cancelled(work().instrument(span)));
     let thread = std::thread::Builder::new().name(name.to_owned());

@@ -199,7 +199,8 @@ pub(crate) fn name_topics(topics: &[String]) -> String {
 
 /// One line for each result, and the exit code of the first failure.
 pub(crate) fn render(report: &[Checks]) -> (String, u8) {
-    let (mut text, mut code) = (String::new(), None);
+    let mut text = String::new();
+    let mut code = None;
     for Checks { connector, results } in report {
         for (subject, outcome) in results {
             let mark = match outcome {

@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn a_distance_is_never_negative() {
-        let (near, far) = (Lsn::new(10).unwrap(), Lsn::new(30).unwrap());
+        let near = Lsn::new(10).unwrap();
+        let far = Lsn::new(30).unwrap();
         assert_eq!((far.bytes_since(near), near.bytes_since(far)), (20, 0));
         assert_eq!(
             format!("{far:?}"),
@@ -167,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_resume_point_keeps_the_commit_it_stands_behind() {
-        let (at, commit) = (Lsn::new(10).unwrap(), CommitInfo { xid: 7, time_us: 8 });
+        let at = Lsn::new(10).unwrap();
+        let commit = CommitInfo { xid: 7, time_us: 8 };
         let point = ResumePoint::after_commit(at, commit);
         assert_eq!((point.lsn(), point.commit()), (at, Some(commit)));
         assert_eq!(ResumePoint::idle(at).commit(), None);

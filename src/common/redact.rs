@@ -64,7 +64,8 @@ impl Redactor {
 
     /// Hides `value` as a whole.
     pub(crate) fn hide(&mut self, value: &str, placeholder: &str) {
-        let (value, placeholder) = (value.trim(), placeholder.into());
+        let value = value.trim();
+        let placeholder = placeholder.into();
         let escaped = format!("{value:?}");
         for text in [value, &escaped[1..escaped.len() - 1]] {
             self.insert(text, &placeholder, text.len() == MIN_LENGTH);
@@ -130,7 +131,9 @@ impl Redactor {
             return Cow::Borrowed(text);
         }
         let lower = text.to_ascii_lowercase();
-        let (mut redacted, mut copied, mut at) = (String::new(), 0, 0);
+        let mut redacted = String::new();
+        let mut copied = 0;
+        let mut at = 0;
         while let Some(next) = text[at..].chars().next() {
             if let Some(length) = module_path_length(&text[at..]) {
                 at += length;
@@ -230,7 +233,8 @@ impl<W: Write> Write for RedactedLines<W> {
 /// the connector's `name`, which is repeated as the name of its span.
 fn redact_json(line: &str) -> String {
     const FIXED: [&str; 3] = ["\"timestamp\":", "\"level\":", "\"target\":"];
-    let (mut redacted, mut rest) = (String::new(), line);
+    let mut redacted = String::new();
+    let mut rest = line;
     while let Some(start) = rest.find('"') {
         let mut strings = Deserializer::from_str(&rest[start..]).into_iter::<String>();
         let Some(Ok(text)) = strings.next() else {

@@ -68,7 +68,8 @@ impl Comparison {
         if newest_ms.is_empty() {
             return Ok(decisions);
         }
-        let (topics, from_ms) = (names.clone(), self.topics.last_start_ms);
+        let topics = names.clone();
+        let from_ms = self.topics.last_start_ms;
         let reading = self
             .topics
             .read(topics, from_ms, newest_ms, |newest_ms, record, id, _| {

@@ -103,7 +103,8 @@ impl Comparison {
         tables: &[TableRules],
         rules: &Rules,
     ) -> Result<Evidence, Failure> {
-        let (connector, names) = (&self.connector, self.router.topic_names().to_vec());
+        let connector = &self.connector;
+        let names = self.router.topic_names().to_vec();
         let setting = |name| {
             connector
                 .delivery
@@ -137,7 +138,8 @@ impl Comparison {
                 .or_default()
                 .push(letter);
         }
-        let (mut keys, mut topics) = (HashSet::new(), HashSet::new());
+        let mut keys = HashSet::new();
+        let mut topics = HashSet::new();
         self.for_each_row(|row, _| {
             if row.is_published(absent) {
                 evidence.add_published(row);

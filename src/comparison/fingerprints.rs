@@ -171,7 +171,8 @@ mod tests {
     #[test]
     fn more_fingerprints_than_fit_are_compared_range_by_range() {
         let of = |n: u32| Fingerprint::of("t", &n.to_string(), None, None);
-        let (mut absent, mut rounds) = (Fingerprints::default(), 0);
+        let mut absent = Fingerprints::default();
+        let mut rounds = 0;
         let mut next = Some(Fingerprints::starting_at(0, 3_000));
         while let Some(mut expected) = next {
             (0..10_000).chain(0..5).for_each(|n| expected.add(of(n)));

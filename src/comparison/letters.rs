@@ -107,7 +107,8 @@ pub(super) async fn read(
     let (sender, letters) = std::sync::mpsc::channel();
     let tables = tables.to_vec();
     let reading = log.read(move |found| {
-        let (table, letter) = (found.letter.table(), found.letter);
+        let table = found.letter.table();
+        let letter = found.letter;
         let insert = Insert::of(&letter, found.time_ms, &tables);
         let id = letter.event_id.filter(|_| found.settled.is_none());
         let pending = id.map(|id| LetteredEvent {

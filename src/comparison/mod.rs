@@ -191,7 +191,8 @@ impl Comparison {
             *edited.get(&row.id).filter(|_| is_open).unwrap_or(&decision)
         };
         let last_events = (self.find_last_events(&evidence, &table_rules, rules, &decide)).await?;
-        let (mut to_publish, mut key_tables) = (HashSet::new(), HashMap::new());
+        let mut to_publish = HashSet::new();
+        let mut key_tables = HashMap::new();
         self.for_each_row(|row, id| {
             let decision = last_events.judge(row, decide(row), rules);
             report.add(row, id, decision);
@@ -258,7 +259,8 @@ impl Comparison {
         table_rules: &[TableRules],
         rules: &Rules,
     ) -> Result<(RowCounts, Fingerprints), Failure> {
-        let (mut absent, mut next) = (Fingerprints::default(), Some(Fingerprints::default()));
+        let mut absent = Fingerprints::default();
+        let mut next = Some(Fingerprints::default());
         let mut counts = RowCounts::default();
         // A recovery expects absent rows, and would only read them twice.
         let mut is_brief = !rules.is_recovery;

@@ -17,7 +17,8 @@ const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Calls `log` with the elapsed seconds from time to time, until the result is dropped.
 pub(crate) fn log_progress(log: impl Fn(u64) + Send + 'static) -> DropGuard {
-    let (began, done) = (Instant::now(), CancellationToken::new());
+    let began = Instant::now();
+    let done = CancellationToken::new();
     let logging = done.clone().run_until_cancelled_owned(async move {
         sleep(FIRST_LINE_AFTER).await;
         loop {
@@ -34,7 +35,8 @@ impl Comparison {
     pub(crate) fn log_progress(&self) -> DropGuard {
         let [rows, records] = [&self.router.progress, &self.topics.progress].map(Arc::clone);
         log_progress(move |seconds| {
-            let (rows_read, records_read) = (rows.load(Relaxed), records.load(Relaxed));
+            let rows_read = rows.load(Relaxed);
+            let records_read = records.load(Relaxed);
             info!(rows_read, records_read, seconds, "comparison in progress");
         })
     }

@@ -284,7 +284,8 @@ impl RowRouter {
             self.progress.fetch_add(1, Relaxed);
             let item = as_streamed(change, self.publishes_inserts);
             let letter = (self.has_letters && !is_brief).then(|| {
-                let (subject, relation) = (self.record_builder.subject(&item), change.relation);
+                let subject = self.record_builder.subject(&item);
+                let relation = change.relation;
                 let table = format!("{}.{}", relation.schema, relation.table);
                 letter_key(
                     &subject.event_id.unwrap_or_default(),
@@ -366,7 +367,8 @@ impl RecordDigester {
                 .and_then(|id| id.value.as_deref())
                 .unwrap_or_default(),
         );
-        let (topic, key) = (&*record.topic, record.key.as_deref());
+        let topic = &*record.topic;
+        let key = record.key.as_deref();
         let by_key = key.and_then(|key| self.partitioner.hash(key));
         let routed = RoutedRecord {
             fingerprint: Fingerprint::of(topic, &id, key, record.value.as_deref()),

@@ -137,7 +137,8 @@ impl Topics {
             }
             _ => self.start_at(from_ms),
         };
-        let (id_header, progress) = (self.id_header.clone(), Arc::clone(&self.progress));
+        let id_header = self.id_header.clone();
+        let progress = Arc::clone(&self.progress);
         let scan = self.blocking(move |reader, cancel| {
             let mut without_id = HashSet::new();
             let scanned = reader.scan(&topics, &start, cancel, |record| {
@@ -234,14 +235,17 @@ impl Topics {
         keys: HashSet<u64>,
     ) -> Result<Vec<KeyRecord>, Failure> {
         let start = self.start_at(from_ms);
-        let (id_header, progress) = (self.id_header.clone(), Arc::clone(&self.progress));
+        let id_header = self.id_header.clone();
+        let progress = Arc::clone(&self.progress);
         let clock_lag_ms = self.clock_lag_ms;
         let scan = self.blocking(move |reader, cancel| {
             // By topic and partition: the next offset, and the latest timestamp after a hole.
-            let (mut positions, mut found) = (HashMap::new(), HashMap::new());
+            let mut positions = HashMap::new();
+            let mut found = HashMap::new();
             let scanned = reader.scan(&topics, &start, cancel, |record| {
                 progress.fetch_add(1, Relaxed);
-                let (topic, partition) = (record.topic(), record.partition());
+                let topic = record.topic();
+                let partition = record.partition();
                 let timestamp_ms = record
                     .timestamp()
                     .to_millis()
@@ -375,7 +379,8 @@ impl Topics {
         &self,
         work: impl FnOnce(&TopicReader, &CancellationToken) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
-        let (reader, cancel) = (Arc::clone(&self.reader), CancellationToken::new());
+        let reader = Arc::clone(&self.reader);
+        let cancel = CancellationToken::new();
         let _cancel_on_drop = cancel.clone().drop_guard();
         let outcome = spawn_detached(move || work(&reader, &cancel)).await;
         let outcome =

@@ -51,7 +51,8 @@ pub(crate) async fn wait_for_connector(
 impl Comparison {
     pub(crate) async fn verify(&mut self, request: &VerifyRequest<'_>) -> Result<Report, Failure> {
         self.require_tables()?;
-        let (horizon, mut tables) = (request.horizon, Vec::new());
+        let horizon = request.horizon;
+        let mut tables = Vec::new();
         for table in self.tables.clone() {
             let since = (request.since_ms).and_then(|ms| self.rows_since(&table, ms, horizon));
             let conditions = since.unwrap_or(vec![Condition::All]);

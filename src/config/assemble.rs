@@ -177,7 +177,8 @@ fn refuse_disagreement(connectors: &[Settings], findings: &mut Findings) {
 fn refuse_sharing(connectors: &[Connector], findings: &mut Findings) {
     for (index, connector) in connectors.iter().enumerate() {
         for earlier in &connectors[..index] {
-            let (origin, before) = (connector.origin(), earlier.origin());
+            let origin = connector.origin();
+            let before = earlier.origin();
             if connector.name() == earlier.name() {
                 let text = format!("{:?} is also the name in {before}", connector.name());
                 findings.problem(origin, "name", text);

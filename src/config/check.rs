@@ -104,7 +104,8 @@ pub(super) fn connector_scope(settings: &Settings, name: &str) -> Scope {
     if let Some(scope) = converter_scope(settings, name) {
         return scope;
     }
-    let (sink, reconciliation) = (is_sink(settings), is_reconciliation(settings));
+    let sink = is_sink(settings);
+    let reconciliation = is_reconciliation(settings);
     // A source has no consumer, and says so.
     if (sink || reconciliation || !name.starts_with("consumer.override."))
         && let Some(scope) = client_scope(name, &CLIENT_PREFIXES)
@@ -229,7 +230,8 @@ fn judge(
     unknown: Unknown,
     findings: &mut Findings,
 ) {
-    let (origin, name) = (setting.origin.as_str(), setting.name.as_str());
+    let origin = setting.origin.as_str();
+    let name = setting.name.as_str();
     match scope_of(settings, name) {
         Scope::Nothing => {}
         Scope::Undeclared(text) => unknown.report(settings, setting, &text, findings),

@@ -146,7 +146,8 @@ fn settings(url: &Url, view: &View<'_>, findings: &mut Findings) -> Vec<String> 
 fn options(text: &str) -> Option<Vec<(String, String)>> {
     // Java encodes a space as a plus sign, which a value such as Etc/GMT+9 also contains.
     let text = text.replace("-c+", "-c ").replace("+-", " -");
-    let (mut words, mut chars) = (vec![String::new()], text.chars());
+    let mut words = vec![String::new()];
+    let mut chars = text.chars();
     while let Some(next) = chars.next() {
         match next {
             '\\' => words.last_mut()?.extend(chars.next()),
@@ -154,7 +155,8 @@ fn options(text: &str) -> Option<Vec<(String, String)>> {
             _ => words.last_mut()?.push(next),
         }
     }
-    let (mut words, mut settings) = (words.iter().filter(|word| !word.is_empty()), Vec::new());
+    let mut words = words.iter().filter(|word| !word.is_empty());
+    let mut settings = Vec::new();
     while let Some(word) = words.next() {
         let setting = match word.strip_prefix("-c").or(word.strip_prefix("--"))? {
             "" => words.next()?,
@@ -315,7 +317,9 @@ fn user_info_ends(text: &str) -> impl Iterator<Item = usize> {
         pair.split_once('=')
             .is_some_and(|(name, _)| FREE_TEXT.contains(&name))
     };
-    let (mut start, mut in_query, mut in_value) = (0, false, false);
+    let mut start = 0;
+    let mut in_query = false;
+    let mut in_value = false;
     text.match_indices(['?', '&', '@'])
         .filter_map(move |(at, delimiter)| {
             in_value |= in_query && is_free_text(&text[start..at]);

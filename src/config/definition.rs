@@ -87,7 +87,8 @@ pub(crate) fn load(request: &LoadRequest) -> Result<Loaded, Vec<Problem>> {
 
 /// [`load`], with one more connector whose file has not been written yet.
 pub(crate) fn load_unwritten(request: &LoadRequest, pairs: Pairs) -> Result<Loaded, Vec<Problem>> {
-    let (mut findings, connector) = (Findings::default(), ("the new file".to_owned(), pairs));
+    let mut findings = Findings::default();
+    let connector = ("the new file".to_owned(), pairs);
     Definition::read(request, Some(connector), &mut findings)?.resolve_with(findings)
 }
 
@@ -181,7 +182,8 @@ impl Definition {
                 definition.connectors.push((origin, pairs));
             }
         }
-        let (worker, connectors) = (&mut definition.worker, &mut definition.connectors);
+        let worker = &mut definition.worker;
+        let connectors = &mut definition.connectors;
         precedence::drop_leftover_offset_file(worker, connectors, findings);
         definition.clustered = connectors.is_empty();
         if definition.clustered {
@@ -346,7 +348,8 @@ impl Definition {
         let (own, borrowed) = self
             .worker
             .split_at(self.worker.len() - self.borrowed_layers);
-        let (own, mut of_connectors) = (all(own), all(borrowed));
+        let own = all(own);
+        let mut of_connectors = all(borrowed);
         if !self.clustered {
             of_connectors.extend(all(&self.connectors));
         }

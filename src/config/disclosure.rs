@@ -102,7 +102,9 @@ pub(super) struct Secrets<'a> {
 
 impl<'a> Secrets<'a> {
     pub(super) fn of(worker: &'a [Settings], connectors: &'a [Settings]) -> Self {
-        let (mut settings, mut redactor, mut public) = (Vec::new(), Redactor::new(), Vec::new());
+        let mut settings = Vec::new();
+        let mut redactor = Redactor::new();
+        let mut public = Vec::new();
         for file in worker.iter().chain(connectors) {
             for setting in file.iter() {
                 settings.push(setting);
@@ -227,7 +229,8 @@ fn hide_url_paths(setting: &Setting, value: &str, placeholder: &str, redactor: &
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let (value, path) = (value.trim(), path.trim_end_matches('/'));
+        let value = value.trim();
+        let path = path.trim_end_matches('/');
         if path.contains(value) {
             redactor.hide(value, placeholder);
         } else if !path.is_empty() && value.contains(path) {

@@ -110,10 +110,8 @@ impl Upgrade<'_> {
                 ["ignore", "error"],
                 None,
             );
-            let (fallback, key) = (
-                option("table.field.event.payload.id"),
-                option("table.field.event.key"),
-            );
+            let fallback = option("table.field.event.payload.id");
+            let key = option("table.field.event.key");
             if ignored.is_some() || self.settings.get(&key).is_none() {
                 self.rename(&fallback, &key, ignored);
             } else if version_1 {

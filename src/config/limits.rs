@@ -20,7 +20,8 @@ const MAX_ALIAS_BYTES: usize = 4096;
 
 /// Whether the settings are small enough to be read any further.
 pub(super) fn admit<'a>(all: impl Iterator<Item = &'a Settings>, findings: &mut Findings) -> bool {
-    let (mut total, mut expressions) = (0, Expressions::default());
+    let mut total = 0;
+    let mut expressions = Expressions::default();
     for settings in all {
         if let Err(text) = files::limit(settings.iter().count()) {
             findings.problem_of_file(settings.origin(), text);

@@ -13,7 +13,8 @@ const DLQ_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
 /// Reports each property that only an outbox can have.
 pub(super) fn reject(settings: &Settings, findings: &mut Findings) {
-    let (own, framework) = (settings.view("", &OWN), settings.view("", &FRAMEWORK));
+    let own = settings.view("", &OWN);
+    let framework = settings.view("", &FRAMEWORK);
     let mut reject = |name: &str, is_asked: bool, reason: &str| {
         let remedy = match settings.origin_of("change.events") {
             origin if origin == settings.origin() => String::new(),

@@ -204,7 +204,8 @@ impl Placeholders {
     }
 
     fn read(&self, provider: &Provider, path: &Path) -> Result<Vec<u8>, String> {
-        let (real, path) = (provider.limits.check_path(path)?, path.display());
+        let real = provider.limits.check_path(path)?;
+        let path = path.display();
         if let Some(property) = &self.variable_limit
             && provider_limits::is_environment(&real)
         {

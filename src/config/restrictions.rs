@@ -48,7 +48,8 @@ fn normalized(name: &str) -> String {
 
 /// Why a driver setting that walpost does not read must not be ignored.
 pub(super) fn of_ignored(name: &str, value: &str) -> Option<String> {
-    let (name, value) = (normalized(name), value.trim());
+    let name = normalized(name);
+    let value = value.trim();
     if value.is_empty() {
         return None;
     }

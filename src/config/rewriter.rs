@@ -134,7 +134,8 @@ mod tests {
     use crate::config::java;
 
     fn rewriter(regex: &str, replacement: &str) -> Result<TopicRewriter, RegexError> {
-        let (whole, first) = (java::whole(regex)?, java::anywhere(regex)?);
+        let whole = java::whole(regex)?;
+        let first = java::anywhere(regex)?;
         TopicRewriter::new(whole, first, replacement)
     }
 

@@ -55,7 +55,8 @@ impl Statement {
     pub fn new(text: &str, offered: &[Parameter]) -> Result<Self, String> {
         let mut sql = String::with_capacity(text.len());
         let mut parameters: Vec<Parameter> = Vec::new();
-        let (mut at, mut brackets) = (0, 0_usize);
+        let mut at = 0;
+        let mut brackets = 0_usize;
         while let Some(first) = text[at..].chars().next() {
             let rest = &text[at..];
             let name = match first {
@@ -162,7 +163,8 @@ fn escaped(text: &str) -> usize {
 
 /// `/* … */`, which may have others inside.
 fn comment(text: &str) -> usize {
-    let (mut depth, mut at) = (0_usize, 0);
+    let mut depth = 0_usize;
+    let mut at = 0;
     while let Some(pair) = text.as_bytes().get(at..at + 2) {
         match pair {
             b"/*" => depth += 1,

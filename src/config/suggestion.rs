@@ -102,7 +102,8 @@ fn synonyms(typed: &[String]) -> Option<&'static [&'static str]> {
 /// word, as `host` and `port` or `include` and `exclude` show.
 fn edits(typed: &[String], known: &[String]) -> Option<usize> {
     const LONG_WORD: usize = 8;
-    let (one, other) = (typed.concat(), known.concat());
+    let one = typed.concat();
+    let other = known.concat();
     if one.len().abs_diff(other.len()) > 2 {
         return None;
     }

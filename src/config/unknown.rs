@@ -74,7 +74,8 @@ impl Unknown {
         text: &str,
         findings: &mut Findings,
     ) {
-        let (origin, name) = (&setting.origin, &setting.name);
+        let origin = &setting.origin;
+        let name = &setting.name;
         let of_driver = DRIVER_PREFIXES
             .iter()
             .find_map(|prefix| name.strip_prefix(prefix));

@@ -126,7 +126,8 @@ pub(super) fn has_private_key(value: &str) -> bool {
 /// Whether `value` names an address together with a login for it.
 fn has_login(value: &str) -> bool {
     value.match_indices("://").any(|(at, _)| {
-        let (scheme, rest) = (&value[..at], &value[at + 3..]);
+        let scheme = &value[..at];
+        let rest = &value[at + 3..];
         // The password in a database URL may contain any of the delimiters.
         let authority = if scheme.ends_with("postgresql") || scheme.ends_with("postgres") {
             rest

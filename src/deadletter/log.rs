@@ -148,10 +148,8 @@ impl Log {
         if self.exists().await? {
             return Ok(());
         }
-        let (admin, audit) = (
-            Inspector::open(&self.properties)?,
-            self.topics.audit_topic(),
-        );
+        let admin = Inspector::open(&self.properties)?;
+        let audit = self.topics.audit_topic();
         // Delivery may have no ACL for the audit topic, and must not wait for one.
         let found = timeout(AUDIT_LOOKUP, admin.partition_count(&audit, Duration::ZERO));
         if let Ok(Ok(Some(_))) = found.await {
@@ -367,7 +365,8 @@ impl Log {
 
     /// The audit records with this action.
     pub(crate) async fn audits(&self, action: Action) -> Result<Vec<Audit>, Failure> {
-        let (log, topic) = (self.clone(), self.topics.audit_topic());
+        let log = self.clone();
+        let topic = self.topics.audit_topic();
         let reading = tokio::task::spawn_blocking(move || {
             let mut audits = Vec::new();
             read_topic(

@@ -207,7 +207,8 @@ impl Scan {
         let at = facts.offset().max(confirmed).unwrap_or(Lsn::MIN);
         let partial = facts.stored.as_ref().and_then(|stored| stored.partial);
         let delivered = (at, partial, facts.horizon.recovered.clone());
-        let (session, tables) = (&self.router.session, facts.stored_tables());
+        let session = &self.router.session;
+        let tables = facts.stored_tables();
         let mut stream =
             TemporaryStream::copy(session, connector, route_table, delivered, tables).await?;
         while stream.position() < end && !self.has_stopped() {
@@ -276,7 +277,8 @@ impl Scan {
     async fn dead_letter_warning(&mut self, topic: &str) -> Option<String> {
         self.leaders.get(topic)?;
         let settings = self.inspector.topic_settings(topic).await.ok()?;
-        let (limit, bytes) = (settings.max_message_bytes?, self.found.poison_bytes);
+        let limit = settings.max_message_bytes?;
+        let bytes = self.found.poison_bytes;
         // A dead-letter record escapes the row, and adds the cause.
         (2 * bytes + 2048 > limit).then(|| {
             format!(

@@ -48,7 +48,8 @@ pub(super) fn would_stop(prediction: &Prediction) -> Option<Cause> {
 /// `None` for change events.
 pub(super) fn between(ours: &Fingerprint, live: &Fingerprint, router: Option<&str>) -> Vec<Cause> {
     let mut causes = Vec::new();
-    let (our_layout, live_layout) = (&ours.layout, &live.layout);
+    let our_layout = &ours.layout;
+    let live_layout = &live.layout;
     // Change events are paired only within a topic.
     if let Some(router) = router.filter(|_| our_layout.topic != live_layout.topic) {
         causes.push(Cause::new(

@@ -38,7 +38,8 @@ pub(super) async fn startup(
     }
     checks.add(Subject::Kafka, probe(worker, connector).await);
     check_source(worker, connector, &mut checks).await;
-    let (mut failures, mut unchecked) = (Vec::new(), Vec::new());
+    let mut failures = Vec::new();
+    let mut unchecked = Vec::new();
     for (subject, outcome) in checks.results {
         match outcome {
             Outcome::Passed(_) | Outcome::Warning(_) => {}

@@ -172,7 +172,8 @@ impl Fingerprinter {
     }
 
     pub(super) fn take(&mut self, record: &Record<'_>, keep_content: bool) -> Fingerprint {
-        let (key, value) = (self.digest(&record.key), self.digest(&record.value));
+        let key = self.digest(&record.key);
+        let value = self.digest(&record.value);
         let (identity, id) = match header_text(record, "id") {
             Some(id) => (self.digest(&id), id.chars().take(ID_MAX).collect()),
             // A transform dropped the header.
@@ -202,10 +203,8 @@ impl Fingerprinter {
     }
 
     fn layout(&mut self, record: &Record<'_>) -> Rc<Layout> {
-        let (key, value) = (
-            Encoding::of(record.key.as_deref()),
-            Encoding::of(record.value.as_deref()),
-        );
+        let key = Encoding::of(record.key.as_deref());
+        let value = Encoding::of(record.value.as_deref());
         let headers = record
             .headers
             .iter()

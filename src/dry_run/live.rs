@@ -62,7 +62,8 @@ pub(super) async fn compare_publications(
     connector: &SourceConnector,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let (slot, ours) = (literal(&connector.slot.name), &connector.publication.name);
+    let slot = literal(&connector.slot.name);
+    let ours = &connector.publication.name;
     let sql = format!(
         "SELECT pubname FROM pg_replication_slots JOIN pg_stat_activity ON pid = active_pid \
          JOIN pg_publication ON substring(query FROM $$publication_names\"? +'([^']*)'$$) \
@@ -86,7 +87,8 @@ pub(super) async fn compare_publications(
     let mut lacking = sent_rows(session, &publication, &tables).await?;
     lacking.retain(|(_, rows)| !covered.contains(rows) && !covered.contains(&(rows.0, None)));
     let lacking: Vec<u32> = lacking.into_iter().map(|(oid, _)| oid).collect();
-    let (mut outboxes, mut others) = (BTreeSet::new(), BTreeSet::new());
+    let mut outboxes = BTreeSet::new();
+    let mut others = BTreeSet::new();
     for table in catalog.tables(&lacking).await? {
         let name = if table.is_visible {
             table.name.1.clone()

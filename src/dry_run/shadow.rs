@@ -151,7 +151,9 @@ struct Run<'a> {
 
 impl Run<'_> {
     async fn compare(&mut self) -> Result<(), Failure> {
-        let (session, worker, connector) = (&self.router.session, self.worker, self.connector);
+        let session = &self.router.session;
+        let worker = self.worker;
+        let connector = self.connector;
         let report = &mut self.pairing.report;
         let (omitted, has_lost) = setup::compare(session, worker, connector, report).await?;
         self.omits_stored_table = has_lost;
@@ -200,7 +202,8 @@ impl Run<'_> {
     /// Reads both sides. The slot is dropped at the end.
     async fn window(&mut self, mut stream: TemporaryStream) -> Result<(), Failure> {
         let opened = Instant::now();
-        let (mut end, mut last_read) = (None::<Lsn>, opened);
+        let mut end = None::<Lsn>;
+        let mut last_read = opened;
         while !self.has_enough() {
             let before = self.events;
             self.read_slot(&mut stream).await?;
@@ -351,7 +354,8 @@ impl Run<'_> {
             self.read_only_kafka().await?;
         }
         self.topics.close_window()?;
-        let (mut last_read, mut unread) = (Instant::now(), self.topics.unread());
+        let mut last_read = Instant::now();
+        let mut unread = self.topics.unread();
         while !unread.is_empty() && last_read.elapsed() < UNREADABLE {
             if self.read_only_kafka().await? {
                 last_read = Instant::now();

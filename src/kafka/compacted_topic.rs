@@ -96,7 +96,8 @@ impl<C: TopicContent> CompactedTopic<C> {
     ) -> Result<Self, Failure> {
         let credentials = credential_source.now();
         let writer = Writer::new(topic, credentials.clone())?;
-        let (java, name) = (credentials.client.clone(), topic.to_owned());
+        let java = credentials.client.clone();
+        let name = topic.to_owned();
         let reading = tokio::task::spawn_blocking(move || {
             let mut state = Materialized::default();
             let label_and_topic = (what, name.as_str());

@@ -59,7 +59,8 @@ impl TopicSpec<'_> {
     pub(crate) fn failure(&self, attempt: &str, prefix: &str, error: &RequestError) -> Failure {
         let attempt = format!("{attempt}{}", error.detail);
         let text = format!("{attempt}: {}", describe(error.code));
-        let (partitions, replicas) = (self.partitions, self.replication_factor);
+        let partitions = self.partitions;
+        let replicas = self.replication_factor;
         let remedy = format!(
             "check {prefix}.replication.factor={replicas}, the number of partitions ({partitions}) \
              and the other {prefix}.* properties, or create the topic yourself"

@@ -70,7 +70,8 @@ impl ConsumerGroup {
         let failed = |error: RequestError| error.failure(&self.attempt);
         let partitions = self.fetch_partitions()?;
         let list = |at| self.inspector.list_offsets(&partitions, at).map_err(failed);
-        let (starts, ends) = (list(Offset::Beginning)?, list(Offset::End)?);
+        let starts = list(Offset::Beginning)?;
+        let ends = list(Offset::End)?;
         let names = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
         let topics = self
             .inspector
@@ -78,10 +79,8 @@ impl ConsumerGroup {
             .map_err(failed)?;
         let ids = BTreeMap::from_iter(topics.into_iter().map(|topic| (topic.name, topic.id)));
         let range = |(partition, end): (TopicPartition, i64)| {
-            let (topic_id, first) = (
-                ids.get(&partition.0).copied().unwrap_or(0),
-                starts[&partition],
-            );
+            let topic_id = ids.get(&partition.0).copied().unwrap_or(0);
+            let first = starts[&partition];
             (
                 partition,
                 PartitionRange {

@@ -78,7 +78,8 @@ fn crc32(data: &[u8]) -> u32 {
         let mut table = [0; 256];
         let mut byte = 0;
         while byte < table.len() {
-            let (mut crc, mut bit) = (byte as u32, 0);
+            let mut crc = byte as u32;
+            let mut bit = 0;
             while bit < 8 {
                 crc = (crc >> 1) ^ ((crc & 1) * 0xedb8_8320);
                 bit += 1;

@@ -61,7 +61,8 @@ impl<C: ProducerContext + RebootstrapContext + 'static> PolledProducer<C> {
     pub(crate) fn start(settings: &Settings, context: C) -> Result<Self, Failure> {
         let client = settings.create::<C, BaseProducer<C>>(context)?;
         let stop = Arc::new(AtomicBool::new(false));
-        let (guard, stop_flag) = (NotifyOnExit(Arc::clone(&client)), Arc::clone(&stop));
+        let guard = NotifyOnExit(Arc::clone(&client));
+        let stop_flag = Arc::clone(&stop);
         let thread = thread::Builder::new()
             .name("kafka-reports".to_owned())
             .spawn(move || poll_until_stopped(&guard.0, &stop_flag))
@@ -149,7 +150,8 @@ fn poll_until_stopped<C: ProducerContext + RebootstrapContext>(
     stop: &AtomicBool,
 ) {
     let events = Events::of(client.client());
-    let (mut last_check, mut pause) = (Instant::now(), REBOOTSTRAP_CHECK_INTERVAL);
+    let mut last_check = Instant::now();
+    let mut pause = REBOOTSTRAP_CHECK_INTERVAL;
     while !stop.load(Ordering::Acquire) {
         if events.any() {
             client.poll(Duration::ZERO);

@@ -200,7 +200,8 @@ fn read(
     cancel: &CancellationToken,
     mut on_record: impl FnMut(&BorrowedMessage<'_>),
 ) -> Result<Samples, Failure> {
-    let (mut samples, mut wanted) = (Samples::new(), BTreeMap::new());
+    let mut samples = Samples::new();
+    let mut wanted = BTreeMap::new();
     for topic in topics {
         let count = match reader.readable_partition_count(&topic) {
             Err(failure) if !failure.is_about_rights() => return Err(failure),

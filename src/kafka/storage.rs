@@ -43,7 +43,8 @@ impl StorageKind {
         admin: &Inspector,
         plan: &StorageTopic,
     ) -> Result<(), Failure> {
-        let (what, topic) = (self.what, &plan.name);
+        let what = self.what;
+        let topic = &plan.name;
         if Self::exists(admin, topic).await? {
             return self.check_compacted(admin, topic).await;
         }
@@ -107,7 +108,8 @@ impl StorageKind {
     }
 
     fn creation_failure(&self, plan: &TopicSpec<'_>, error: &RequestError) -> Failure {
-        let (stem, code) = (self.stem, error.code);
+        let stem = self.stem;
+        let code = error.code;
         let attempt = format!("create {} {:?}", self.what, plan.topic);
         match code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {

@@ -61,7 +61,8 @@ impl Marker {
     pub(crate) fn start(options: MarkerOptions) -> Result<Self, Failure> {
         let queue = MarkQueue::new(options.telemetry.clone());
         let finished = CancellationToken::new();
-        let (work, finish_on_drop) = (queue.clone(), finished.clone().drop_guard());
+        let work = queue.clone();
+        let finish_on_drop = finished.clone().drop_guard();
         let thread = background::spawn("mark", async move || {
             let _finish_on_drop = finish_on_drop;
             worker::run(&options, &work).await;

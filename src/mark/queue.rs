@@ -127,7 +127,8 @@ impl MarkQueue {
         let now = Instant::now();
         self.update(|state| match &state.target {
             Some(target) if state.bytes < MAX_BYTES => {
-                let (server_start_ms, batches) = (target.server_start_ms, state.fresh.len());
+                let server_start_ms = target.server_start_ms;
+                let batches = state.fresh.len();
                 state.append(ids, now, server_start_ms);
                 if state.fresh.len() > batches {
                     self.0.batch_ready.notify_one();

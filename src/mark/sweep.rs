@@ -51,7 +51,8 @@ pub(super) async fn sweep(
         (None, Some(from)) => Condition::XidRange(from, below),
         (None, None) => Condition::XidBelow(below),
     };
-    let (mut ids, mut unfinished) = (Ids::default(), None);
+    let mut ids = Ids::default();
+    let mut unfinished = None;
     let finding = comparison.for_each_published(&condition, horizon, |id| match ids.bytes() {
         ..MAX_BYTES => ids.push(Ids::VISIBLE, id),
         _ => unfinished = Some(below),
@@ -82,7 +83,9 @@ pub(crate) async fn mark_published(connector: &SourceConnector) {
 }
 
 async fn sweep_and_mark(connector: &SourceConnector) -> Result<(), Failure> {
-    let (horizon, range, progress) = (Horizon::default(), RowRange::default(), Arc::default());
+    let horizon = Horizon::default();
+    let range = RowRange::default();
+    let progress = Arc::default();
     loop {
         let session = Session::open(&connector.database, "mark").await?;
         let mut swept = sweep(&session, connector, &horizon, range, &progress).await?;

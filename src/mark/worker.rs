@@ -168,7 +168,8 @@ impl StatementRunner<'_> {
 
 /// Runs each requested sweep. Never returns.
 async fn run_sweeps(options: &MarkerOptions, queue: &MarkQueue) {
-    let (mut delay, mut unfinished) = (RETRY_DELAY, None);
+    let mut delay = RETRY_DELAY;
+    let mut unfinished = None;
     let mut open_writers: Option<OpenWriters> = None;
     loop {
         sleep(POLL_INTERVAL).await;

@@ -488,7 +488,8 @@ impl Board {
     pub(super) fn lag(&self, stage: Stage, now: Now) -> Lag {
         #[cfg(feature = "sabotage")]
         if crate::common::sabotage::is("frozen") {
-            let (bytes, seconds) = (Some(0), Some(0.0));
+            let bytes = Some(0);
+            let seconds = Some(0.0);
             return Lag { bytes, seconds };
         }
         let server = self.server_position(now);

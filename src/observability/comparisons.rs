@@ -149,7 +149,8 @@ impl Comparisons {
 
     pub(super) fn verification(&self, state: &State, now: Now) -> Option<VerificationStatus> {
         let verification = self.verification.as_ref()?;
-        let (proof, interval) = (&verification.proof, verification.interval);
+        let proof = &verification.proof;
+        let interval = verification.interval;
         if interval.is_none() && proof.missing == 0 {
             return None;
         }
@@ -178,7 +179,8 @@ mod tests {
 
     #[test]
     fn zero_missing_events_is_reported_only_while_it_is_current() {
-        let (mut comparisons, start) = (Comparisons::default(), Now::read());
+        let mut comparisons = Comparisons::default();
+        let start = Now::read();
         let missing = |missing| {
             Ok(Proof {
                 missing,

@@ -105,7 +105,8 @@ pub(super) fn debezium(families: &mut Families, reporter: &Reporter, now: Now) {
         "streaming",
         reporter.last_delivered_us().map(since),
     );
-    let (all, of_snapshots) = (&reporter.delivered, &reporter.snapshotted);
+    let all = &reporter.delivered;
+    let of_snapshots = &reporter.snapshotted;
     let of_snapshots = of_snapshots.load(Relaxed);
     let streamed = all.load(Relaxed).saturating_sub(of_snapshots);
     for (context, events) in [("streaming", streamed), ("snapshot", of_snapshots)] {

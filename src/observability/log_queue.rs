@@ -79,7 +79,8 @@ impl LogQueue {
             .queued
             .wait_while(self.state(), |state| state.lines.is_empty());
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
-        let (mut lines, mut bytes) = (Vec::new(), 0);
+        let mut lines = Vec::new();
+        let mut bytes = 0;
         while let Some(line) = state
             .lines
             .pop_front_if(|line| bytes == 0 || bytes + line.len() <= WRITE_BYTES)
@@ -199,7 +200,8 @@ pub fn flush_log(limit: Duration) {
 
 /// Replaces the default hook, which would block on stderr.
 fn log_panic(panic: &PanicHookInfo<'_>) {
-    let (thread, backtrace) = (thread::current(), Backtrace::capture());
+    let thread = thread::current();
+    let backtrace = Backtrace::capture();
     let mut text = format!(
         "thread '{}' {panic}\n",
         thread.name().unwrap_or("<unnamed>")

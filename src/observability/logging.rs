@@ -54,7 +54,8 @@ pub fn init_logging(level: Option<&str>, format: LogFormat) -> Result<(), Failur
                 .with_writer(|| RedactedLines(LogWriter)),
         ),
     };
-    let (initial, (filter, handle)) = (filter.clone(), reload::Layer::new(filter));
+    let initial = filter.clone();
+    let (filter, handle) = reload::Layer::new(filter);
     // Also turns on the bridge from the `log` crate, through which librdkafka's lines arrive.
     Registry::default()
         .with(lines)

@@ -40,7 +40,8 @@ impl Unresolved {
     /// Whether the attempt has made progress, or has nothing left to deliver. Early acknowledgements alone prove
     /// nothing, because each attempt repeats the records before the failing one.
     pub(super) fn is_resolved_by(&self, attempt: &Attempt<'_>) -> bool {
-        let (progress, is_settled) = (attempt.progress, attempt.age > SETTLED);
+        let progress = attempt.progress;
+        let is_settled = attempt.age > SETTLED;
         let has_advanced =
             progress.stored > self.progress.delivered && attempt.acknowledged > self.acknowledged;
         let is_idle = !attempt.waits_for_kafka

@@ -71,7 +71,8 @@ impl KafkaStore {
         for (index, location) in std::iter::once(&primary).chain(&fallback).enumerate() {
             let admin = Inspector::open(&location.properties)?;
             if StorageKind::exists(&admin, &location.topic).await? {
-                let (name, prefix) = (&connector.name, &connector.topic_prefix);
+                let name = &connector.name;
+                let prefix = &connector.topic_prefix;
                 let mut store = Self::new(primary, fallback, name, prefix);
                 store.primary_is_missing = index > 0;
                 return Ok(Some(store));
@@ -87,7 +88,8 @@ impl KafkaStore {
         connector: &SourceConnector,
     ) -> Result<String, Failure> {
         let (primary, plan, _) = topic_locations(worker, connector)?;
-        let (topic, admin) = (&primary.topic, Inspector::open(&primary.properties)?);
+        let topic = &primary.topic;
+        let admin = Inspector::open(&primary.properties)?;
         if !StorageKind::exists(&admin, topic).await? {
             OFFSETS_TOPIC
                 .create(&admin, &plan, Creation::ValidateOnly)
@@ -173,8 +175,10 @@ impl KafkaStore {
             return Ok(ConnectorEntries::default());
         }
         let java = location.properties.clone();
-        let (topic, end) = (location.topic.clone(), self.read_end);
-        let (connector, prefix) = (self.connector.clone(), self.topic_prefix.clone());
+        let topic = location.topic.clone();
+        let end = self.read_end;
+        let connector = self.connector.clone();
+        let prefix = self.topic_prefix.clone();
         let read = tokio::task::spawn_blocking(move || {
             scan_topic(end, &java, &topic, &connector, &prefix)
         });
@@ -186,7 +190,8 @@ impl KafkaStore {
     /// Writes the offset, or a tombstone for `None`. Cancel-safe: a write that continues after its
     /// future was dropped is still ordered before every later write.
     pub(super) async fn write(&self, members: Option<Map<String, Value>>) -> Result<(), Failure> {
-        let (topic, value) = (&self.primary.topic, members.map(to_bytes));
+        let topic = &self.primary.topic;
+        let value = members.map(to_bytes);
         let sent = self.producer()?.produce(topic, &self.key, value.as_deref());
         if let Err(code) = sent.await {
             let aside = self.trouble.message_suffix();

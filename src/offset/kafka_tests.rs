@@ -42,7 +42,8 @@ fn members(lsn: u64) -> Map<String, Value> {
 async fn the_newest_value_of_the_connectors_own_key_is_read() {
     let mock = mock(&["offsets"]);
     let open = |name: &str| KafkaStore::new(place(&mock, "offsets"), None, name, "p");
-    let (ours, other) = (open("ours"), open("other"));
+    let ours = open("ours");
+    let other = open("other");
     assert_eq!(ours.read().await.unwrap(), None);
     for lsn in 1..=5 {
         ours.write(Some(members(lsn))).await.unwrap();
@@ -59,7 +60,8 @@ async fn the_newest_value_of_the_connectors_own_key_is_read() {
 async fn positions_of_former_prefixes_can_be_forgotten_too() {
     let mock = mock(&["offsets"]);
     let open = |name, prefix| KafkaStore::new(place(&mock, "offsets"), None, name, prefix);
-    let (former, now) = (open("ours", "a"), open("ours", "b"));
+    let former = open("ours", "a");
+    let now = open("ours", "b");
     let other = open("other", "a");
     for store in [&former, &now, &other] {
         store.write(Some(members(1))).await.unwrap();

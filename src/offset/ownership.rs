@@ -347,10 +347,8 @@ mod tests {
     #[test]
     fn a_former_table_is_ours_until_its_last_row_is_stored() {
         let ownership = Ownership::default();
-        let (own, former) = (
-            OwnTables::from([(1, table("outbox"))]),
-            OwnTables::from([(2, Own::PartitionOf(1))]),
-        );
+        let own = OwnTables::from([(1, table("outbox"))]);
+        let former = OwnTables::from([(2, Own::PartitionOf(1))]);
         ownership.settle(&OwnTables::new(), own.clone(), former, lsn(100));
         assert_eq!(stored(&ownership, 99).len(), 2);
         assert_eq!(ownership.find(2), Some(Own::PartitionOf(1)));

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn an_offset_has_the_state_at_its_lsn_whose_rows_are_acknowledged() {
-        let (log, lsn) = (SnapshotLog::default(), |raw| Lsn::new(raw).unwrap());
+        let log = SnapshotLog::default();
+        let lsn = |raw| Lsn::new(raw).unwrap();
         let stored_at = |raw| {
             let mut members = Map::new();
             log.add_to_offset(&mut members, Lsn::new(raw));

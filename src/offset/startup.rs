@@ -304,7 +304,8 @@ impl StartupState<'_> {
 
     /// See [`Gap::Foreign`].
     fn foreign_offset(&self) -> Option<Gap> {
-        let (identity, server) = (self.stored?.identity.as_ref()?, self.server);
+        let identity = self.stored?.identity.as_ref()?;
+        let server = self.server;
         let timelines = (identity.timeline.to_string(), server.timeline.to_string());
         let (what, stored, here) = if identity.system_id != server.system_id {
             let what = "the database cluster with system identifier";

@@ -145,7 +145,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Checked<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), buffer.filled().len());
+        let this = self.get_mut();
+        let before = buffer.filled().len();
         ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
         let inspected = this.inspect(&buffer.filled()[before..]);
         if inspected.is_err() {

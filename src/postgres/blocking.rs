@@ -54,7 +54,8 @@ impl BlockingWatch {
 
     fn spawn(reaction: Reaction, backend: &str) -> Self {
         let has_yielded = Arc::new(AtomicBool::new(false));
-        let (flag, reader) = (Arc::clone(&has_yielded), backend.to_owned());
+        let flag = Arc::clone(&has_yielded);
+        let reader = backend.to_owned();
         let task = async move {
             let mut reported = Vec::new();
             while let Err(error) = reaction.watch(&reader, &mut reported, &flag).await {
@@ -115,7 +116,8 @@ impl Reaction {
                     );
                     return session.run("yield to a lock request", &sql).await;
                 }
-                let (blocked, table) = (row.get(0).unwrap_or_default(), row.get(1));
+                let blocked = row.get(0).unwrap_or_default();
+                let table = row.get(1);
                 if !reported.iter().any(|known| known == blocked) {
                     warn!(
                         "a read by walpost (pid {pid}) blocks the session with pid {blocked}, which waits \

@@ -69,10 +69,8 @@ impl Connection {
         attempts.succeeded();
         let settings = super::session_settings(connection.server_major);
         // A pooler's BackendKeyData is not the backend's.
-        let (attempt, sql) = (
-            "configure the session",
-            format!("{settings}; SELECT pg_backend_pid()"),
-        );
+        let attempt = "configure the session";
+        let sql = format!("{settings}; SELECT pg_backend_pid()");
         let rows = connection.query(attempt, Doing::Anything, &sql).await?;
         let pid = rows.first().and_then(|row| row.first()?.as_deref());
         let pid = super::number(attempt, pid.unwrap_or_default())?;

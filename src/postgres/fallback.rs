@@ -10,7 +10,8 @@ use crate::config::Host;
 /// that one has the real cause, such as a wrong password.
 pub(super) fn cause(first: Option<Failure>, second: Failure) -> Failure {
     let Some(first) = first else { return second };
-    let (one, other) = (first.to_string(), second.to_string());
+    let one = first.to_string();
+    let other = second.to_string();
     let not_admitted =
         |text: &str| text.contains("no pg_hba.conf entry") || text.contains("pg_hba.conf rejects");
     if one == other || not_admitted(&other) {

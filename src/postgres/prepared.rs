@@ -96,7 +96,8 @@ impl Session {
             Poll::Ready(polled.map(|one| one.as_mut().poll(context)).collect())
         })
         .await;
-        let (mut answers, mut timeout) = (Vec::with_capacity(early.len()), self.query_timeout);
+        let mut answers = Vec::with_capacity(early.len());
+        let mut timeout = self.query_timeout;
         for (one, early) in running.into_iter().zip(early) {
             // A statement's time begins at the end of the one before it.
             let answer = match early {

@@ -145,7 +145,8 @@ mod tests {
 
     /// The delays of a stream at a constant rate, through a TCP window of `window` bytes.
     fn delays(mut delay: ReadDelay, bytes_per_ms: u32, window: usize) -> Vec<Option<Duration>> {
-        let (mut now, mut last) = (delay.emptied.0, None);
+        let mut now = delay.emptied.0;
+        let mut last = None;
         let read = || {
             let waited = last.unwrap_or(SHORT);
             now += waited;

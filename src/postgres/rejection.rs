@@ -45,7 +45,8 @@ pub(super) const RAISE: &str = "exec_stmt_raise";
 
 /// `None` if the server's own message cannot quote data.
 pub(super) fn describe(error: &DbError) -> Option<String> {
-    let (code, routine) = (error.code().code(), error.routine().unwrap_or_default());
+    let code = error.code().code();
+    let routine = error.routine().unwrap_or_default();
     let what = match routine {
         RAISE => match OF_INBOX.iter().find(|(text, _)| *text == error.message()) {
             Some((_, meaning)) => return Some((*meaning).to_owned()),

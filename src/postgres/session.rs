@@ -279,7 +279,8 @@ async fn log_in(
     if let Some(password) = &db.password {
         config.password(password.reveal());
     }
-    let (host, end_point) = (opened.host, opened.end_point);
+    let host = opened.host;
+    let end_point = opened.end_point;
     let stream = Checked::new(opened.stream, AuthCheck::new(db, end_point.is_some()));
     let (client, connection) = config
         .connect_raw(stream, ReadyTls { end_point })

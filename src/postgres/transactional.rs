@@ -215,7 +215,8 @@ impl Query {
             return prepared.rows(values).await;
         }
         let values: Vec<Text<'_>> = values.iter().copied().map(Text).collect();
-        let (client, values) = (&self.session.client, self.typed(&values));
+        let client = &self.session.client;
+        let values = self.typed(&values);
         answer(
             &self.session,
             &self.attempt,

@@ -193,7 +193,8 @@ fn the_last_record_of_a_batch_keeps_its_place_and_is_reported_once() {
 /// A distance that does not fit the opaque takes a batch of its own, and no other does.
 #[test]
 fn a_batch_reaches_as_far_as_the_opaque() {
-    let (base, reach) = (1_u64 << 50, 1_u64 << (DELTA_BITS - 1));
+    let base = 1_u64 << 50;
+    let reach = 1_u64 << (DELTA_BITS - 1);
     for (raw, batches) in [
         (base + reach - 1, 1),
         (base + reach, 2),

@@ -74,7 +74,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_old_records_at_a_high_rate_linger() {
-        let (old, fresh) = (Some(0), Some(i64::MAX));
+        let old = Some(0);
+        let fresh = Some(i64::MAX);
         for (committed_us, pause_ms, busy, linger_ms) in [
             (old, 10, 96, 22),
             (None, 10, 1000, 100),

@@ -318,7 +318,9 @@ fn unsent_message(topic: &str, partition: i32, record: &QueuedRecord) -> OwnedMe
         let key = &String::from_utf8_lossy(name);
         headers = headers.insert(Header { key, value });
     }
-    let (value, key) = (content.value.map(Vec::from), content.key.map(Vec::from));
-    let (topic, time) = (topic.to_owned(), Timestamp::NotAvailable);
+    let value = content.value.map(Vec::from);
+    let key = content.key.map(Vec::from);
+    let topic = topic.to_owned();
+    let time = Timestamp::NotAvailable;
     OwnedMessage::new(value, key, topic, time, partition, 0, Some(headers))
 }

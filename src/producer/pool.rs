@@ -48,7 +48,8 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(client: Arc<Client>, settings: Settings, max: usize) -> Self {
-        let (queues, now) = (usize::MAX, Instant::now());
+        let queues = usize::MAX;
+        let now = Instant::now();
         Self {
             settings: Arc::new(settings),
             members: vec![Member { client, queues }],
@@ -117,7 +118,8 @@ impl Pool {
             return;
         }
         let known = Arc::clone(self.client(outdated.unwrap_or(0)));
-        let (settings, topics) = (Arc::clone(&self.settings), topics());
+        let settings = Arc::clone(&self.settings);
+        let topics = topics();
         self.connecting = Some(spawn_detached(move || {
             let client = match outdated {
                 Some(_) => known,
@@ -166,7 +168,8 @@ impl Drop for Pool {
 /// Connects to every leader, so that no record waits for a handshake or for a client that cannot
 /// connect.
 fn connect_to_leaders(client: &Client, topics: &[Arc<str>]) -> Result<(), Failure> {
-    let (attempt, native) = ("connect to Kafka", client.client().client());
+    let attempt = "connect to Kafka";
+    let native = client.client().client();
     let mut connected = HashSet::new();
     for (topic, leaders) in leaders_of(native, topics).map_err(|code| failed_with(attempt, code))? {
         for leader in leaders.into_iter().filter(|id| connected.insert(*id)) {

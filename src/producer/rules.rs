@@ -73,7 +73,8 @@ impl Rules {
         record: &Record<'_>,
         admin: &Inspector,
     ) -> Option<usize> {
-        let (topic, began) = (record.topic.as_ref(), Instant::now());
+        let topic = record.topic.as_ref();
+        let began = Instant::now();
         let of_cluster = async {
             match self.request_bytes {
                 Some(known)

@@ -63,7 +63,8 @@ impl Spans {
             // The record did not cause the error, and the next producer sends it again.
             Err(code) if is_consequential_error(code) => {}
             Err(code) => {
-                let (kind, text) = (&*format!("{code:?}"), &*describe(code));
+                let kind = &*format!("{code:?}");
+                let text = &*describe(code);
                 self.tracer
                     .tell(record, committed, Some(Refused { kind, text }));
             }

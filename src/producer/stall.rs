@@ -69,7 +69,8 @@ mod tests {
         reachable_for: Duration,
         tick: impl Fn(&mut StallDetector, Instant),
     ) -> Option<u32> {
-        let (mut detector, oldest) = (StallDetector::new(learned.clone()), Instant::now());
+        let mut detector = StallDetector::new(learned.clone());
+        let oldest = Instant::now();
         for second in 0..1000 {
             tokio::time::advance(Duration::from_secs(1)).await;
             tick(&mut detector, oldest);

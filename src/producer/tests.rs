@@ -122,7 +122,8 @@ async fn a_sealed_batch_is_delivered() {
 #[tokio::test]
 async fn a_record_that_the_client_rejects_at_once_fails_the_producer() {
     let mock = cluster(1);
-    let (long_name, large) = ("t".repeat(600), vec![0; 6000]);
+    let long_name = "t".repeat(600);
+    let large = vec![0; 6000];
     for (topic, value) in [("a\0b", &[][..]), (&long_name, &[]), (TOPIC, &large)] {
         let mut producer = prepared(&mock, &[("max.request.size", "5000")]).await;
         let record = record("k", "event-7", value);

@@ -259,7 +259,8 @@ impl Transactions {
         };
         let spawn = || Self::spawn_commit(producer, self.id.clone(), self.timeout);
         let response = commit.outcome.get_or_insert_with(spawn).await;
-        let (at, waited) = (commit.at, commit.requested_at.elapsed());
+        let at = commit.at;
+        let waited = commit.requested_at.elapsed();
         self.commit = None;
         match response {
             Ok(Ok(())) => {

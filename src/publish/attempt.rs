@@ -217,7 +217,8 @@ impl<'c> Attempt<'c> {
             None => Replication::connect_for(connector).await?,
         };
         replication.expect(&ready.server).await?;
-        let (pipeline, read_from) = (&mut ready.pipeline, ReadFrom::Stream(at.lsn(), partial));
+        let pipeline = &mut ready.pipeline;
+        let read_from = ReadFrom::Stream(at.lsn(), partial);
         pipeline.open_dead_letters(self.context, read_from).await?;
         self.start_stream(ready, replication, at, partial, None)
             .await

@@ -46,7 +46,8 @@ async fn enqueue(
     ready: &mut Prepared,
     mut changes: EarlierChanges,
 ) -> Result<bool, Failure> {
-    let (pipeline, mut control) = (&mut ready.pipeline, context.control.clone());
+    let pipeline = &mut ready.pipeline;
+    let mut control = context.control.clone();
     report_state(context);
     while pipeline.is_holding_record() || !changes.source.has_passed(changes.end) {
         // A continuous flow of changes would starve the session that holds the setup lock.
@@ -57,7 +58,8 @@ async fn enqueue(
         }
         pipeline.verify_slot(&mut changes, &ready.session).await?;
         let reads = pipeline.has_room() && !control.is_paused();
-        let (holds, status_due) = (pipeline.is_holding_record(), changes.source.status_due());
+        let holds = pipeline.is_holding_record();
+        let status_due = changes.source.status_due();
         tokio::select! {
             biased;
             () = context.control.stop.cancelled() => return Ok(false),

@@ -224,7 +224,8 @@ impl DropReporter {
         if let (Dropped::NotRouted, Item::Change(change)) = (dropped, item)
             && self.unrouted.insert(change.relation.oid)
         {
-            let (schema, table) = (&change.relation.schema, &change.relation.table);
+            let schema = &change.relation.schema;
+            let table = &change.relation.table;
             self.table_log
                 .warn_once(&unrouted_warning(&self.connector, schema, table));
         }

@@ -83,7 +83,9 @@ mod tests {
     #[test]
     fn everything_before_a_rejected_transaction_is_committed_in_a_few_attempts() {
         for rejected in [11, 12, 777, 10_000] {
-            let (mut forced, mut stored, mut until) = (ForcedCommits::default(), 10, 10_000);
+            let mut forced = ForcedCommits::default();
+            let mut stored = 10;
+            let mut until = 10_000;
             let mut commits = 0;
             while forced.plan(
                 Aborted {

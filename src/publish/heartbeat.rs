@@ -92,7 +92,8 @@ impl Publisher {
             return;
         };
         let mut record_builder = RecordBuilder::for_run(&self.connector, "");
-        let (mut clients, mut warning) = (None, LastWarning::default());
+        let mut clients = None;
+        let mut warning = LastWarning::default();
         loop {
             ticks.tick().await;
             // The channel has room again once the stream has received the request.
@@ -141,7 +142,8 @@ impl Publisher {
     }
 
     fn open_clients(&self) -> Result<Clients, Failure> {
-        let (mut worker, mut connector) = (Arc::clone(&self.worker), Arc::clone(&self.connector));
+        let mut worker = Arc::clone(&self.worker);
+        let mut connector = Arc::clone(&self.connector);
         (self.credentials.now()).apply_to_source(&mut worker, &mut connector);
         Ok(Clients {
             producer: produce::open(&worker, &connector, "heartbeat")?,
@@ -165,7 +167,8 @@ async fn run_action_query(connector: &SourceConnector, credentials: &Arc<Credent
     ) else {
         return;
     };
-    let (mut session, mut warning) = (None::<Session>, LastWarning::default());
+    let mut session = None::<Session>;
+    let mut warning = LastWarning::default();
     loop {
         ticks.tick().await;
         let executing = async {

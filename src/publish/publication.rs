@@ -170,13 +170,15 @@ pub(super) async fn prepare(
     session: &Session,
     with_snapshot: bool,
 ) -> Result<PublicationReport, Failure> {
-    let (connector, horizon) = (&context.connector, &context.observers.horizon);
+    let connector = &context.connector;
+    let horizon = &context.observers.horizon;
     // First, because the next step may remove these tables from the publication.
     let deselected =
         report_deselected(session, connector, &context.ownership, &context.table_log).await?;
     let (report, mut coverage) = prepare_publication(session, connector, route_table).await?;
     coverage.add_problems(postpone_recovery(session, connector, horizon).await?);
-    let (log, telemetry) = (&context.table_log, &context.telemetry);
+    let log = &context.table_log;
+    let telemetry = &context.telemetry;
     coverage.add_problems(deselected);
     if with_snapshot && log.has_change_events {
         // The snapshot has the rows of every table that the publication has by now.
@@ -233,7 +235,8 @@ impl PublicationCheck {
             self.shared_session = self.connect().await?;
         }
         // Read first, so that a change during the check leads to another check.
-        let (tables, now) = (self.ownership.all().into_keys(), self.log.causes.now());
+        let tables = self.ownership.all().into_keys();
+        let now = self.log.causes.now();
         let catalog = Catalog::new(&self.shared_session).version(tables).await?;
         if self.verified_catalog.as_ref() != Some(&catalog) || self.horizon.is_recovery_postponed()
         {
@@ -247,7 +250,8 @@ impl PublicationCheck {
 
     /// Returns whether no problem is left.
     async fn check(&self, session: &Session) -> Result<bool, Failure> {
-        let (ownership, telemetry) = (&self.ownership, &self.telemetry);
+        let ownership = &self.ownership;
+        let telemetry = &self.telemetry;
         let connector = track_renames(session, &self.connector, ownership, telemetry).await?;
         let identity_problems = set_identities(session, &connector).await?;
         let mut coverage = read_coverage(session, &connector, route_table).await?;

@@ -269,10 +269,8 @@ impl<'c> ProgressReporter<'c> {
     }
 
     fn log_completion(&self, progress: &SnapshotProgress) {
-        let (rows, seconds) = (
-            self.update_metrics(progress).rows,
-            self.began.elapsed().as_secs(),
-        );
+        let rows = self.update_metrics(progress).rows;
+        let seconds = self.began.elapsed().as_secs();
         info!(rows, seconds, "{} complete", self.name);
     }
 

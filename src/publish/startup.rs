@@ -88,7 +88,8 @@ pub(super) async fn prepare(
     let connector = &context.connector;
     context.monitor.set_server(connector);
     let (preflight, mut store) = preflight_and_open_store(context, learned, &session).await?;
-    let (mut slot_wait, mut claim) = (SlotWait::new(context), Claim::default());
+    let mut slot_wait = SlotWait::new(context);
+    let mut claim = Claim::default();
     let (start, observed) = loop {
         let slot = ReplicationSlot::of(&session, connector).state().await?;
         let active_pid = slot.as_ref().and_then(|slot| slot.active_pid);
@@ -153,7 +154,8 @@ pub(super) async fn prepare(
         Some(producer) => producer,
         None => open_producer(context, learned)?,
     };
-    let (ownership, telemetry) = (&context.ownership, &context.telemetry);
+    let ownership = &context.ownership;
+    let telemetry = &context.telemetry;
     let following = ownership::track_renames(&session, connector, ownership, telemetry).await?;
     slot_wait.stop_waiting();
     if connector.slot.failover && observed.failover == Some(false) {

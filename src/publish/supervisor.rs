@@ -78,7 +78,8 @@ pub(crate) async fn recover(
         watch::channel(false).1,
         SlotPermits::default(),
     );
-    let (worker, connector) = (Arc::new(worker.clone()), Arc::new(connector));
+    let worker = Arc::new(worker.clone());
+    let connector = Arc::new(connector);
     let (mut context, mut learned, _) =
         Context::new(worker, connector, definition.clone(), telemetry, control);
     context.recover_once = Some(options);
@@ -142,7 +143,8 @@ async fn run_attempts(
     let mut backoff = Backoff::new(context.connector.errors.clone());
     loop {
         context.telemetry.state(State::Starting);
-        let (began, stored) = (Instant::now(), learned.stored);
+        let began = Instant::now();
+        let stored = learned.stored;
         let end = attempt::run(context, learned).await;
         context.monitor.set_stream(None);
         let (reason, failure, aborted) = match end {
@@ -230,7 +232,8 @@ async fn wait_to_retry(
     let Some(wait) = backoff.next() else {
         return Err(give_up(context, failure));
     };
-    let (attempt, next_in_ms) = (backoff.attempts(), wait.as_millis() as u64);
+    let attempt = backoff.attempts();
+    let next_in_ms = wait.as_millis() as u64;
     if backoff.is_news(&failure) {
         warn!(
             error = %failure,

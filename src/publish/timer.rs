@@ -38,7 +38,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_latest_deadline_counts() {
-        let (mut timer, began, second) = (Timer::new(), Instant::now(), Duration::from_secs(1));
+        let mut timer = Timer::new();
+        let began = Instant::now();
+        let second = Duration::from_secs(1);
         // The deadline, whether it is reached within 10 s, and the time afterwards.
         for (at, is_reached, now) in [
             (Some(100), false, 10),

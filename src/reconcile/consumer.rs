@@ -64,7 +64,8 @@ impl Consumer {
     pub(super) async fn describe(&mut self) -> Result<(String, Option<String>), Failure> {
         let partitions = self.ask_kafka(ConsumerGroup::partitions).await?;
         let progress = self.progress(&partitions).await?;
-        let (count, unread) = (partitions.len(), progress.unread.len());
+        let count = partitions.len();
+        let unread = progress.unread.len();
         let text = format!(
             "{} of {count} partitions read to their ends",
             count - unread

@@ -44,7 +44,8 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let source = CredentialSource::new(definition.clone(), Credentials::default());
     let stop = control.stop.clone();
-    let (mut has_worked, mut failed) = (false, 0);
+    let mut has_worked = false;
+    let mut failed = 0;
     while !stop.is_cancelled() {
         if control.is_paused() {
             telemetry.state(State::Paused);

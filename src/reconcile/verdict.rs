@@ -354,10 +354,8 @@ mod tests {
     fn a_read_model_is_wrong_only_after_all_has_arrived_and_nothing_has_changed() {
         use Arrival::{Arrived, Pending, Uncommitted};
         use ReadLag::{Ahead, Behind, Unordered};
-        let (wrong, late) = (
-            Some(FindingClass::MismatchRead),
-            Some(FindingClass::InFlight),
-        );
+        let wrong = Some(FindingClass::MismatchRead);
+        let late = Some(FindingClass::InFlight);
         //  waits without a change of source and read model: (3, 3) (1, 1) (1, 0) (0, 1)
         for (arrival, lag, expected) in [
             (Arrived, Behind, [wrong, wrong, wrong, None]),

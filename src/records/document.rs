@@ -136,7 +136,8 @@ pub(super) fn split(part: &mut Part<'_>) {
 
 /// Members become Connect values where that loses nothing, and documents otherwise.
 fn to_struct<'a>(inference: Inference, path: Option<&str>, members: Members<'a>) -> Struct<'a> {
-    let (mut fields, mut values) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut values = Vec::new();
     for (key, node) in members {
         let place = || {
             let name = names::field_name(inference.field_names, &key);

@@ -385,8 +385,8 @@ impl RecordBuilder {
         let form = emitted::payload_form(&self.connector, &topic);
         let registered = self.avro.has_registered_schema(Side::Value);
         let time_ms = self.record_time(message.commit, now_ms);
-        let (connector, blocks): (&'a SourceConnector, &'a Blocks) =
-            (&self.connector, &self.blocks);
+        let connector: &'a SourceConnector = &self.connector;
+        let blocks: &'a Blocks = &self.blocks;
         if let (Some(metadata), Some(counts)) = (&mut metadata, &self.transaction) {
             metadata.order = Some(counts.order(transaction::MESSAGES, 0));
         }
@@ -408,7 +408,9 @@ impl RecordBuilder {
             time_ms,
             envelope: envelope.as_ref(),
         };
-        let (chain, avro, altered) = (&mut self.chain, &mut self.avro, &mut self.altered);
+        let chain = &mut self.chain;
+        let avro = &mut self.avro;
+        let altered = &mut self.altered;
         let mut routed =
             transform::run(connector, chain, raw(form != emitted::PayloadForm::Struct));
         if routed.is_err() && form == emitted::PayloadForm::TextIfPossible {

@@ -91,7 +91,8 @@ impl ChangeColumns {
                 .filter_map(|it| relation.columns.get(it.index));
             columns.map(|column| column.name.clone()).collect()
         };
-        let (key, value) = (names(&table.key), names(&table.columns));
+        let key = names(&table.key);
+        let value = names(&table.columns);
         let filter = &connector.routing.columns.filter;
         let unknown = (relation.columns.iter().map(|column| column.name.clone()))
             .filter(|name| filter.takes(&format!("{}.{name}", table.name)) && !value.contains(name))

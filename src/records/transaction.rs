@@ -91,7 +91,8 @@ impl RecordBuilder {
 
 impl Metadata {
     pub(super) fn new(topic: String) -> Self {
-        let (text, number) = (|| Schema::new(Kind::String), || Schema::new(Kind::Int64));
+        let text = || Schema::new(Kind::String);
+        let number = || Schema::new(Kind::Int64);
         let collection = Arc::new(
             Schema::record(
                 "event.collection",

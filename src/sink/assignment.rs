@@ -331,7 +331,8 @@ impl<'g> Assignment<'g> {
     /// whose retry is not due.
     pub(super) fn take_ready(&mut self) -> Result<Vec<PartitionBatch<'g>>, Failure> {
         self.buffered = (0, 0);
-        let (mut batches, now) = (Vec::new(), Instant::now());
+        let mut batches = Vec::new();
+        let now = Instant::now();
         for (topic_partition, active) in &mut self.partitions {
             let Some(active) = active else { continue };
             if active.records.is_empty() {

@@ -55,7 +55,9 @@ mod tests {
     /// Applies events 0 to 99, of which the server refuses some; gives those given up, and how often the
     /// server was asked.
     fn apply(bad: &[i64], known: bool) -> (Vec<i64>, usize) {
-        let (mut tries, mut given_up, mut asked) = (BatchBisector::new(50), Vec::new(), 0);
+        let mut tries = BatchBisector::new(50);
+        let mut given_up = Vec::new();
+        let mut asked = 0;
         let mut next = 0;
         while next < 100 {
             let count = tries.next_batch_size((next..100).collect::<Vec<_>>().into_iter());

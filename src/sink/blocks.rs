@@ -98,7 +98,8 @@ impl Block {
     }
 
     fn parse(key: &str, value: &str) -> Option<Self> {
-        let ((aggregate, letter), mut values) = (key.split_once(':')?, value.splitn(3, ' '));
+        let (aggregate, letter) = key.split_once(':')?;
+        let mut values = value.splitn(3, ' ');
         Some(Self {
             aggregate: Aggregate::parse(aggregate)?,
             letter: letter.parse().ok()?,

@@ -36,7 +36,8 @@ pub(crate) async fn check_topics(
 ) -> Result<(), Failure> {
     // A missing inbox has its own finding.
     let stored = StoredOffsets::read(db, sink).await;
-    let (has_inbox, stored) = (stored.is_ok(), stored.unwrap_or_default());
+    let has_inbox = stored.is_ok();
+    let stored = stored.unwrap_or_default();
     let lookup = move |offset_client: &OffsetClient, sink: &SinkConnector| {
         let access = offset_client.access(sink, &stored)?;
         let missing = missing_topics(&sink.topics, &access.partitions);

@@ -39,7 +39,8 @@ impl RejectedEvent<'_> {
     /// The same id that `dlq::decode` derives from the record's headers.
     fn letter_id(&self) -> LetterId {
         let origin = &self.origin;
-        let (partition, offset) = (origin.partition.to_string(), origin.offset.to_string());
+        let partition = origin.partition.to_string();
+        let offset = origin.offset.to_string();
         LetterId::of(&[origin.topic, &partition, &offset, self.id])
     }
 }
@@ -131,7 +132,8 @@ impl DlqWriter {
                 letter
             })
         });
-        let (deliveries, mut blocks) = (Vec::from_iter(deliveries), Vec::new());
+        let deliveries = Vec::from_iter(deliveries);
+        let mut blocks = Vec::new();
         for (rejected, delivery) in events.iter().zip(deliveries) {
             let written = delivery.wait().await.map_err(|code| {
                 failed_with(
@@ -190,7 +192,8 @@ impl DlqWriter {
             }
         };
         let origin = &rejected.origin;
-        let (partition, offset) = (origin.partition.to_string(), origin.offset.to_string());
+        let partition = origin.partition.to_string();
+        let offset = origin.offset.to_string();
         if self.topics.context_headers {
             let exception = "org.apache.kafka.connect.errors.ConnectException";
             headers = [

@@ -181,7 +181,8 @@ mod tests {
 
     /// Partition 0 is blocked at timestamp 50.
     fn resolutions(steps: &[Step]) -> String {
-        let (mut barrier, partition) = (Barrier::new(), |number| ("t".to_owned(), number));
+        let mut barrier = Barrier::new();
+        let partition = |number| ("t".to_owned(), number);
         let violation = |(time_ms, attempt)| Violation {
             time_ms,
             has_successors: false,

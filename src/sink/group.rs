@@ -268,7 +268,8 @@ impl Group {
     /// runs on another thread and is awaited for at most `timeout`.
     pub(super) fn leave(self, timeout: Duration) {
         self.commit();
-        let ((closing, closed), span) = (mpsc::channel::<()>(), Span::current());
+        let (closing, closed) = mpsc::channel::<()>();
+        let span = Span::current();
         std::thread::spawn(move || span.in_scope(|| drop((self, closing))));
         if closed.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Timeout) {
             info!("timed out waiting for a broker while leaving the consumer group");

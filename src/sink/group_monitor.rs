@@ -58,7 +58,8 @@ impl GroupMonitor {
         logs: impl Iterator<Item = (&'l TopicPartition, &'l PartitionLog)>,
         (read_at, stored): (Instant, &StoredOffsets),
     ) -> Vec<(Stall, u64)> {
-        let (before, mut diverted) = (std::mem::take(&mut self.ahead), Vec::new());
+        let before = std::mem::take(&mut self.ahead);
+        let mut diverted = Vec::new();
         for (topic_partition, log) in logs {
             // An older version commits without writing offsets to the database.
             let (Ok(row), Some(commit @ (Commit::Checkpointed(_) | Commit::Moved(..)))) =

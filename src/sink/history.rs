@@ -113,7 +113,8 @@ impl History {
         records: impl ExactSizeIterator<Item = &'r BorrowedMessage<'g>>,
         sink: &SinkConnector,
     ) -> Self {
-        let (mut history, mut records) = (self.clone(), records.peekable());
+        let mut history = self.clone();
+        let mut records = records.peekable();
         if let Some(first) = records.peek().filter(|_| self.records.is_empty()) {
             let first = Fingerprint::of(*first, sink);
             (history.first_ms, history.first_hash) = (first.time_ms, first.hash);

@@ -73,10 +73,8 @@ impl LagMonitor {
             .filter_map(|task| task.stored.clone())
             .max_by_key(|(read_at, _)| *read_at);
         let known = stored.clone().map(|(_, stored)| stored).unwrap_or_default();
-        let (offset_client, sink) = (
-            self.context.offset_client.clone(),
-            Arc::clone(&self.context.sink),
-        );
+        let offset_client = self.context.offset_client.clone();
+        let sink = Arc::clone(&self.context.sink);
         let (access, logs) = blocking(move || {
             offset_client.with(&sink, |offset_client| {
                 let access = offset_client.access(&sink, &known)?;
@@ -191,7 +189,8 @@ impl LagMonitor {
 
     /// The stalled partitions that are applied up to their last stable offset.
     async fn behind_open_transactions(&mut self) -> Result<BTreeSet<TopicPartition>, Failure> {
-        let (stalled, offset_client) = (self.clocks.stalled(), self.stable_offset_client.take());
+        let stalled = self.clocks.stalled();
+        let offset_client = self.stable_offset_client.take();
         if stalled.is_empty() {
             return Ok(BTreeSet::new());
         }

@@ -71,7 +71,8 @@ impl Mismatches {
     /// Returns `None` if `events` change no warning, or else those that arise for the first time.
     /// Tombstones prove nothing.
     pub(super) fn observe(&mut self, events: &[&Event<'_>]) -> Option<Vec<String>> {
-        let (mut has_changed, count) = (false, self.needs.len());
+        let mut has_changed = false;
+        let count = self.needs.len();
         for run in events.chunk_by(|one, next| one.topic == next.topic) {
             let tallies = (self.topics.entry(run[0].topic.to_string()))
                 .or_insert_with(|| vec![Tally::default(); self.needs.len()]);
@@ -119,7 +120,9 @@ pub(crate) async fn check_records(sink: &SinkConnector) -> Result<Vec<String>, F
         let owned = sink.clone();
         let sampled = spawn_detached(move || sample(&owned, &cancel)).await;
         let records = sampled.map_err(|_| Failure::internal("sample the topics"))??;
-        let (mut decoder, mut events, mut bytes) = (Decoder::new(sink), Vec::new(), 0);
+        let mut decoder = Decoder::new(sink);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         for record in &records {
             decoder.fetch_schemas(sink, record).await?;
             // A record that cannot be decoded is poison, which the sink reports itself.
@@ -146,7 +149,8 @@ fn sample(sink: &SinkConnector, cancel: &CancellationToken) -> Result<Vec<OwnedM
     logs.retain(|(_, log)| log.first < log.end);
     // Covers as many topics as possible.
     logs.sort_by_key(|((_, partition), _)| *partition);
-    let (mut starts, mut ends) = (Offsets::new(), Offsets::new());
+    let mut starts = Offsets::new();
+    let mut ends = Offsets::new();
     for (topic_partition, log) in logs.into_iter().take(SAMPLED_PARTITIONS) {
         let start = log.first.max(log.end - SAMPLED_OFFSETS);
         starts.insert(topic_partition.clone(), start);
@@ -155,7 +159,8 @@ fn sample(sink: &SinkConnector, cancel: &CancellationToken) -> Result<Vec<OwnedM
     let mut settings = settings(sink, "search")?;
     settings.force("isolation.level", "read_uncommitted");
     let share = SAMPLED_BYTES / starts.len().max(1);
-    let (mut records, mut sizes) = (Vec::new(), BTreeMap::<_, usize>::new());
+    let mut records = Vec::new();
+    let mut sizes = BTreeMap::<_, usize>::new();
     let ranges = (&starts, &ends);
     scan_ranges(&settings, ranges, "sample the topics", cancel, |record| {
         let topic_partition = (record.topic().to_owned(), record.partition());

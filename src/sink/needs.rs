@@ -157,7 +157,8 @@ fn compares_unchecked_version(statement: &Statement) -> bool {
     let Some(index) = (statement.parameters.iter()).position(|it| it.name == "version") else {
         return false;
     };
-    let (sql, version) = (condensed(statement), format!("${}", index + 1));
+    let sql = condensed(statement);
+    let version = format!("${}", index + 1);
     let tests = [format!("{version}is"), format!("coalesce({version}")];
     sql.contains(['<', '>']) && !tests.iter().any(|test| sql.contains(test))
 }

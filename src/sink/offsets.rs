@@ -64,7 +64,10 @@ pub(crate) async fn show(sink: &SinkConnector) -> Result<String, Failure> {
         let stored = at
             .next
             .map_or_else(|| "none".to_owned(), |next| next.to_string());
-        let (topic, partition, end, lag) = (&at.topic, at.partition, at.end, at.lag());
+        let topic = &at.topic;
+        let partition = at.partition;
+        let end = at.end;
+        let lag = at.lag();
         // Writing to a String cannot fail.
         let _ = writeln!(
             text,
@@ -127,7 +130,8 @@ pub(crate) async fn partition_lags(sink: &SinkConnector) -> Result<Vec<Partition
 pub(crate) async fn set(sink: &SinkConnector, offsets: Vec<NewOffset>) -> Result<String, Failure> {
     require_empty_group(sink, sink.group(), "set").await?;
     let setting = move |offset_client: &OffsetClient, sink: &SinkConnector| {
-        let (logs, mut chosen) = (offset_client.all_logs(sink)?, BTreeMap::new());
+        let logs = offset_client.all_logs(sink)?;
+        let mut chosen = BTreeMap::new();
         for NewOffset {
             topic,
             partition,
@@ -162,7 +166,8 @@ pub(crate) async fn set(sink: &SinkConnector, offsets: Vec<NewOffset>) -> Result
                         offset.max(log.first)
                     }
                     _ => {
-                        let (number, end) = (topic_partition.1, log.end);
+                        let number = topic_partition.1;
+                        let end = log.end;
                         return Err(invalid(format!(
                             ", partition {number}: the offset is out of range; the log ends at {end}"
                         )));
@@ -171,7 +176,8 @@ pub(crate) async fn set(sink: &SinkConnector, offsets: Vec<NewOffset>) -> Result
                 chosen.insert(topic_partition, (offset, log.topic_id));
             }
         }
-        let (mut list, mut text) = (TopicPartitionList::new(), String::new());
+        let mut list = TopicPartitionList::new();
+        let mut text = String::new();
         for ((topic, partition), (offset, topic_id)) in chosen {
             let mut at = list.add_partition(topic, *partition);
             at.set_offset(Offset::Offset(offset))
@@ -254,7 +260,8 @@ pub(crate) async fn reset(sink: &SinkConnector, is_dry_run: bool) -> Result<Stri
     {
         warn!("{warning}");
     }
-    let (consumer, offsets) = (literal(&sink.name), store::consumer(sink));
+    let consumer = literal(&sink.name);
+    let offsets = store::consumer(sink);
     let mut delete = format!(
         "DELETE FROM inbox WHERE consumer = {offsets}; \
          WITH deleted AS (DELETE FROM inbox WHERE consumer = {consumer} RETURNING 1) SELECT count(*) FROM deleted;"

@@ -302,9 +302,11 @@ pub(super) fn resume(
         _ => None,
     };
     let recreated = log.replaces(row) || log.has_foreign_mark();
-    let (deliberate, translated) = (log.deliberate_offset(row), log.translated_offset(row));
+    let deliberate = log.deliberate_offset(row);
+    let translated = log.translated_offset(row);
     let is_replaced = log.replaces(row);
-    let (row, committed) = (row.filter(is_current), committed.filter(is_current));
+    let row = row.filter(is_current);
+    let committed = committed.filter(is_current);
     let stored = row.map(|row| row.position.next);
     let proven = match (deliberate, finding) {
         // Rewinding to records that were applied and then deleted is not a gap.
@@ -474,7 +476,8 @@ mod tests {
             ),
             ("b 10 3 false", Some((20, "walpost/set a")), (20, Moved)),
         ];
-        let (old, translated) = ("b 10 3 false", Some((20, "walpost/1 b 25 3 false")));
+        let old = "b 10 3 false";
+        let translated = Some((20, "walpost/1 b 25 3 false"));
         let searched = [
             (old, translated, (7, Mirrored), Finding::At(7)),
             (

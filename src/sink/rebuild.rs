@@ -94,7 +94,8 @@ fn topics_with_moved_keys(
     sink: &SinkConnector,
     logs: &BTreeMap<TopicPartition, PartitionLog>,
 ) -> Result<BTreeSet<String>, Failure> {
-    let (mut starts, mut ends) = (Offsets::new(), Offsets::new());
+    let mut starts = Offsets::new();
+    let mut ends = Offsets::new();
     let each = (SAMPLED_RECORDS / logs.len().max(1)) as i64;
     let sampled = logs
         .iter()
@@ -103,8 +104,10 @@ fn topics_with_moved_keys(
         starts.insert(topic_partition.clone(), log.first);
         ends.insert(topic_partition.clone(), log.end.min(log.first + each));
     }
-    let (mut partitions, mut moved) = (HashMap::new(), BTreeSet::new());
-    let (settings, never) = (settings(sink, "search")?, CancellationToken::new());
+    let mut partitions = HashMap::new();
+    let mut moved = BTreeSet::new();
+    let settings = settings(sink, "search")?;
+    let never = CancellationToken::new();
     scan_ranges(
         &settings,
         (&starts, &ends),

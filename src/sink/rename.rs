@@ -31,7 +31,8 @@ pub(super) async fn reject_if_renamed(
     if new.peek().is_none() {
         return Ok(());
     }
-    let (group, others) = (sink.group(), StoredOffsets::read_all(db).await?);
+    let group = sink.group();
+    let others = StoredOffsets::read_all(db).await?;
     let has_own_group = group == default_group(&sink.name);
     let predecessor = new.find_map(|(topic_partition, log)| {
         others.iter().find(|(name, other)| {

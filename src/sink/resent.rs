@@ -57,7 +57,8 @@ async fn find_form<'e>(
 ) -> Result<Option<Event<'e>>, Failure> {
     let query = db.unnamed(ATTEMPT, inbox::with_digest(digest));
     let mut forms = earlier_forms(event).take(MAX_FORMS);
-    let (mut count, mut bytes) = (FIRST_QUERY_FORMS, 0);
+    let mut count = FIRST_QUERY_FORMS;
+    let mut bytes = 0;
     while bytes < MAX_BYTES {
         let fitting = (MAX_QUERY_BYTES / event.size().max(1)).clamp(1, count);
         let mut chunk: Vec<_> = forms.by_ref().take(fitting).collect();

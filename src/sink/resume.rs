@@ -279,7 +279,9 @@ async fn skip_or_fail_on_gaps(
         .iter()
         .map(|(_, (topic_partition, _))| topic_partition.0.as_str());
     let compacted = compacted_topics(sink, topics.collect()).await?;
-    let (mut ranges, mut partitions, mut is_replaced) = (Vec::new(), Vec::new(), false);
+    let mut ranges = Vec::new();
+    let mut partitions = Vec::new();
+    let mut is_replaced = false;
     for (checkpoint, ((topic, partition), log)) in behind {
         let from = std::mem::replace(&mut checkpoint.position.next, log.first);
         if !compacted.contains(topic.as_str()) {

@@ -41,7 +41,8 @@ async fn topic_retentions<'t>(
     sink: &SinkConnector,
     topics: BTreeSet<&'t str>,
 ) -> Result<Vec<(Retention, &'t str)>, Failure> {
-    let (inspector, topics) = (Inspector::open(&sink.consumer)?, Vec::from_iter(topics));
+    let inspector = Inspector::open(&sink.consumer)?;
+    let topics = Vec::from_iter(topics);
     let settings = inspector.settings_of_topics(&topics).await;
     let settings = settings.map_err(|error| error.failure("read the retention of the topics"))?;
     let retention = |settings: &TopicSettings| match (settings.cleanup_policy, settings.expiry_ms())
@@ -195,10 +196,8 @@ fn age_beyond_oldest_record(
     keep: Duration,
 ) -> Result<Option<i64>, Failure> {
     let oldest = offset_client.offsets(topic_partitions, Offset::Offset(0))?;
-    let (now, mut age) = (
-        wall_clock_ms(),
-        i64::try_from(keep.as_millis()).unwrap_or(i64::MAX),
-    );
+    let now = wall_clock_ms();
+    let mut age = i64::try_from(keep.as_millis()).unwrap_or(i64::MAX);
     while age < now {
         // The allowance is for producers whose clocks are ahead.
         let young =
@@ -219,7 +218,8 @@ fn age_beyond_oldest_record(
 /// transaction's settings.
 async fn delete_older_than(sink: &SinkConnector, age_ms: i64) -> Result<(), Failure> {
     let db = Transactional::connect(&sink.database, "cleanup").await?;
-    let (consumer, mut from) = (literal(&sink.name), literal("-infinity"));
+    let consumer = literal(&sink.name);
+    let mut from = literal("-infinity");
     loop {
         let delete = format!(
             "WITH deleted AS (DELETE FROM inbox WHERE consumer = {consumer} AND event_id = ANY (ARRAY(\

@@ -122,7 +122,8 @@ impl StoredOffsets {
         suffix: &str,
     ) -> Option<(T, bool)> {
         let key = key(topic_partition);
-        let (position, text) = (self.0.get(&key)?, self.0.get(&(key + suffix))?);
+        let position = self.0.get(&key)?;
+        let text = self.0.get(&(key + suffix))?;
         let (described, json) = text.split_at(text.find('{')?);
         Some((
             serde_json::from_str(json).ok()?,
@@ -269,7 +270,8 @@ impl OffsetChanges {
             );
             self.annotate(key(topic_partition) + HISTORY, with.position, history);
         }
-        let (key, start) = (start_key(topic_partition), with.start.to_string());
+        let key = start_key(topic_partition);
+        let start = with.start.to_string();
         let old = stored.0.get(&key).cloned();
         if old.as_ref() != Some(&start) {
             self.rows.insert(key, (old, start, false));

@@ -56,7 +56,8 @@ impl Deselected {
             {
                 continue;
             }
-            let (before, now) = (label(&before.0, &before.1), label(&now.0, &now.1));
+            let before = label(&before.0, &before.1);
+            let now = label(&now.0, &now.1);
             let text = format!(
                 "table {before} was renamed to {now}, which is not selected, so it is no longer published"
             );

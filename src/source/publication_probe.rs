@@ -19,7 +19,8 @@ pub(crate) async fn slot_lacks_publication(
     connector: &SourceConnector,
     range: Range<Lsn>,
 ) -> Result<bool, Failure> {
-    let (slot, publication) = (&connector.slot.name, &connector.publication.name);
+    let slot = &connector.slot.name;
+    let publication = &connector.publication.name;
     let sql = format!(
         "SELECT FROM pg_publication p, pg_replication_slots WHERE pubname = {} AND slot_name = {} \
          AND age(p.xmin) NOT BETWEEN 0 AND age(catalog_xmin)",

@@ -107,10 +107,8 @@ impl Replication {
     pub(crate) async fn connect_for(connector: &SourceConnector) -> Result<Replication, Failure> {
         let mut replication = Self::open(&connector.database).await?;
         replication.sender_timeout = connector.wal_sender_timeout;
-        let (attempt, sql) = (
-            "take the connector's advisory lock",
-            super::holder::lock_statement(connector),
-        );
+        let attempt = "take the connector's advisory lock";
+        let sql = super::holder::lock_statement(connector);
         match replication
             .connection
             .query(attempt, Doing::Anything, &sql)
@@ -198,7 +196,8 @@ impl Replication {
             .connection
             .query(ATTEMPT, Doing::Anything, "IDENTIFY_SYSTEM")
             .await?;
-        let (system_id, timeline) = (first(&rows, 0), first(&rows, 1));
+        let system_id = first(&rows, 0);
+        let timeline = first(&rows, 1);
         // A standby follows timelines before its control file shows them.
         let same_timeline = server.in_recovery || timeline == Some(&*server.timeline.to_string());
         if system_id == Some(&*server.system_id) && same_timeline {

@@ -25,7 +25,8 @@ impl SessionFactory {
         pinned: &Arc<SourceConnector>,
         purpose: &str,
     ) -> Result<(Session, SourceConnector), Failure> {
-        let (mut worker, mut connector) = (Arc::clone(&self.worker), Arc::clone(pinned));
+        let mut worker = Arc::clone(&self.worker);
+        let mut connector = Arc::clone(pinned);
         (self.credentials.now()).apply_to_source(&mut worker, &mut connector);
         let connector = SourceConnector {
             database: self.credentials.database(&pinned.database),

@@ -345,7 +345,8 @@ impl Runner {
             self.slot_permits.clone(),
         );
         let (sender, ended) = oneshot::channel();
-        let (assignment, telemetry) = (self.assignment.clone(), self.telemetry.clone());
+        let assignment = self.assignment.clone();
+        let telemetry = self.telemetry.clone();
         let name = assignment.connector.name().to_owned();
         let work = move || {
             // The receiver is gone when nobody waits any more.

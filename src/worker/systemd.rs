@@ -73,7 +73,8 @@ impl Reports {
         let pause = self.watchdog.map_or(LOOK, |allowed| LOOK.min(allowed / 2));
         let mut looks = interval(pause);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut stopping, mut told) = (false, String::new());
+        let mut stopping = false;
+        let mut told = String::new();
         self.say("READY=1");
         loop {
             tokio::select! {
@@ -161,7 +162,8 @@ mod tests {
             socket: connect(name.as_ref()).unwrap(),
             watchdog: Some(Duration::from_secs(4)),
         };
-        let (well, stop) = (Arc::new(AtomicBool::new(true)), CancellationToken::new());
+        let well = Arc::new(AtomicBool::new(true));
+        let stop = CancellationToken::new();
         let alive = {
             let well = Arc::clone(&well);
             move || well.load(Ordering::Relaxed)

@@ -99,7 +99,8 @@ struct Seen {
 
 impl Counter {
     async fn run(mut self) {
-        let (mut pause, mut has_failed) = (INTERVAL, false);
+        let mut pause = INTERVAL;
+        let mut has_failed = false;
         if let (Connector::Sink(_), Some(log)) = (self.connector.clone(), self.log()) {
             // A source does this when it creates the topic. A sink creates it only for a poison event.
             // The count reports a failure.
@@ -157,7 +158,8 @@ impl Counter {
 
     /// Reads the new records. Returns `false` if earlier ones are gone, and reports those that were pending.
     async fn catch_up(&mut self, log: &Log) -> Result<bool, Failure> {
-        let (reader, seen) = (log.reader()?, &mut self.seen);
+        let reader = log.reader()?;
+        let seen = &mut self.seen;
         let topic = &self.topics.topic;
         let both = [topic.clone(), self.topics.audit_topic()];
         let mut ids = reader.topic_ids(&both)?;
@@ -167,10 +169,8 @@ impl Counter {
         }
         ids.retain(|name, id| seen.topic_ids.entry(name.clone()).or_insert(*id) == id);
         let intact: Vec<String> = ids.into_keys().collect();
-        let (start, cancel) = (
-            ScanStart::Offsets(seen.next.clone()),
-            self.cancel.child_token(),
-        );
+        let start = ScanStart::Offsets(seen.next.clone());
+        let cancel = self.cancel.child_token();
         let scanned = reader.scan(&intact, &start, &cancel, |record| {
             seen.read(record, record.topic() == topic, log, &self.connector);
             if seen.is_full() {
@@ -210,7 +210,8 @@ impl Counter {
 
 impl Seen {
     fn read(&mut self, record: &BorrowedMessage<'_>, is_letter: bool, log: &Log, of: &Connector) {
-        let (partition, offset) = (record.partition(), record.offset());
+        let partition = record.partition();
+        let offset = record.offset();
         // A scan that fails continues from here.
         (self.next).insert((record.topic().to_owned(), partition), offset + 1);
         let is_sink = matches!(of, Connector::Sink(_));

@@ -32,7 +32,8 @@ pub(super) async fn replay(
     filter: &Selection,
     by: &str,
 ) -> Result<Settled, Failure> {
-    let (catches_up, filter) = (matches!(filter, Selection::Matching(_)), filter.clone());
+    let catches_up = matches!(filter, Selection::Matching(_));
+    let filter = filter.clone();
     let selected: Selector = Arc::new(move |found: &Found| filter.takes(Entry::Sink(found)));
     let by = (by, wall_clock_ms());
     let Replayed {

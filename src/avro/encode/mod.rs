@@ -243,7 +243,8 @@ impl<'d, D: Datum<'d>> Matcher<D> {
 
     /// The member for an alias or adjusted name. It has filled no field, and has no field's name.
     fn find_unclaimed(&self, record: &Record, name: &str) -> Option<usize> {
-        let (object, fields) = (self.object, &record.fields);
+        let object = self.object;
+        let fields = &record.fields;
         let unmatched = || self.indexes().filter(|index| !self.matched[*index]);
         let is_free = |index: usize| fields.iter().all(|field| field.name != object.key(index));
         let aliased = unmatched().find(|index| object.key(*index) == name && is_free(*index));

@@ -143,8 +143,10 @@ impl Encoder<'_> {
         datum: impl Datum<'d>,
         shape: &Shape<'_>,
     ) -> Encoded {
-        let (start, before) = (self.out.len(), self.losses);
-        let (mut first_rounding, mut outcome) = (None, Ok(()));
+        let start = self.out.len();
+        let before = self.losses;
+        let mut first_rounding = None;
+        let mut outcome = Ok(());
         for index in indexes {
             match self.branch(branches, index, datum, shape) {
                 Ok(()) if self.losses == before => return Ok(()),
@@ -165,14 +167,16 @@ impl Encoder<'_> {
         members: usize,
     ) -> Encoded {
         let candidates = self.candidates(branches, datum, members);
-        let (start, before) = (self.out.len(), self.losses);
+        let start = self.out.len();
+        let before = self.losses;
         let mut fits = SmallVec::<[Fit; 4]>::new();
         let mut failures = SmallVec::<[(&Type, Mismatch); 4]>::new();
         let schema = self.schema;
         let is_trial = usize::from(candidates.len() > 1);
         self.trials.level += is_trial;
         for index in candidates {
-            let (kind, from) = (schema.get(branches[index]), self.out.len());
+            let kind = schema.get(branches[index]);
+            let from = self.out.len();
             self.losses = before;
             match self.branch(branches, index, datum, &Shape::Object(members)) {
                 Ok(()) => fits.push(Fit {
@@ -215,7 +219,8 @@ impl Encoder<'_> {
         if self.depth > MAX_DEPTH || self.trials.count_value().is_err() {
             return 0;
         }
-        let (schema, shape) = (self.schema, datum.shape());
+        let schema = self.schema;
+        let shape = datum.shape();
         let mut count = 0;
         self.depth += 1;
         match (kind, &shape) {

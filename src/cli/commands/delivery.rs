@@ -79,7 +79,8 @@ pub(crate) async fn recover(
             ),
         ])
     })?;
-    let (report, cause) = (&recovered.report, recovered.cause);
+    let report = &recovered.report;
+    let cause = recovered.cause;
     let slot = slot_state(recovered.slot, false);
     if format == ListFormat::Json {
         let more = json!({
@@ -145,10 +146,8 @@ pub(crate) async fn verify(
     } else {
         0
     };
-    let (since, state) = (
-        request.since_ms.map(rfc3339),
-        slot_state(slot.fate, slot.is_active),
-    );
+    let since = request.since_ms.map(rfc3339);
+    let state = slot_state(slot.fate, slot.is_active);
     if format == ListFormat::Json {
         let listed = |ids: &[String]| json!(ids[..ids.len().min(LISTED_IDS)]);
         let more = json!({

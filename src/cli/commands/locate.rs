@@ -45,11 +45,15 @@ fn json_line(Located { event, sinks }: &Located) -> String {
 }
 
 fn text(config: &Config, located: &Located) -> String {
-    let (Located { event, sinks }, (of_source, of_sinks)) = (located, advice(config, located));
-    let (id, state) = (printable(&event.id), event.state.label());
+    let Located { event, sinks } = located;
+    let (of_source, of_sinks) = advice(config, located);
+    let id = printable(&event.id);
+    let state = event.state.label();
     let mut text = format!("event {id}\n  source: {state}{of_source}\n");
     for record in &event.records {
-        let (topic, partition, offset) = (record.topic(), record.partition(), record.offset());
+        let topic = record.topic();
+        let partition = record.partition();
+        let offset = record.offset();
         text += &format!("  record: topic {topic}, partition {partition}, offset {offset}\n");
     }
     for ((name, state), advice) in sinks.iter().zip(of_sinks) {

@@ -28,7 +28,8 @@ pub(crate) async fn reconcile(
             "name a file with reconcile.business, or such a connector of the worker's cluster",
         ));
     }
-    let (mut code, mut failed) = (0, None);
+    let mut code = 0;
+    let mut failed = None;
     for connector in &config.connectors {
         let Connector::Reconciliation(reconciliation) = connector else {
             return Err(Failure::config(format!(

@@ -84,7 +84,8 @@ async fn send(
     )?;
     let response = client.send(request).await;
     let response = response.map_err(|failure| failure.within("reach a running walpost"))?;
-    let (status, body) = (response.status(), response.body());
+    let status = response.status();
+    let body = response.body();
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = format!("{} (HTTP {status})", text(&body, "message"));
     match status {

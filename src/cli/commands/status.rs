@@ -115,7 +115,8 @@ fn render(verdict: &Value) -> String {
             .map(|it| text(it, member).chars().count());
         lengths.max().unwrap_or(0)
     };
-    let (names, states) = (width("name"), width("state"));
+    let names = width("name");
+    let states = width("state");
     for connector in connectors {
         let [name, state, progress] = ["name", "state", "progress"].map(|it| text(connector, it));
         let line = format!("{name:names$}  {state:states$}  {progress}");

@@ -128,11 +128,13 @@ pub(crate) fn create_topic<C: ClientContext>(
 ) -> Result<(Code, String), Code> {
     let broker = connect(client, Some(CONTROLLER), timeout)?;
     let mut buffer: [c_char; 256] = [0; 256];
-    let (size, error) = (buffer.len(), buffer.as_mut_ptr());
+    let size = buffer.len();
+    let error = buffer.as_mut_ptr();
     // SAFETY: see `request`. librdkafka copies the strings and the topic, and terminates what it writes
     // to `error`. The event is the result of CreateTopics.
     unsafe {
-        let (name, replicas) = (topic.name.as_ptr(), topic.replication_factor);
+        let name = topic.name.as_ptr();
+        let replicas = topic.replication_factor;
         let mut new = c::rd_kafka_NewTopic_new(name, topic.partitions, replicas, error, size);
         if new.is_null() {
             return Ok((Code::InvalidConfig, owned(error).unwrap_or_default()));
@@ -180,7 +182,8 @@ pub(crate) fn describe_configs<C: ClientContext>(
                 .map(|name| c::rd_kafka_ConfigResource_new(kind, name.as_ptr()))
                 .filter(|resource| !resource.is_null())
                 .collect();
-            let (list, count) = (new.as_mut_ptr(), new.len());
+            let list = new.as_mut_ptr();
+            let count = new.len();
             c::rd_kafka_DescribeConfigs(client.native_ptr(), list, count, options, queue);
             c::rd_kafka_ConfigResource_destroy_array(list, count);
         };

@@ -33,7 +33,9 @@ unsafe fn repaired(headers: *const rd::rd_kafka_headers_t) -> Option<*mut rd::rd
     // SAFETY: names end with NUL, names and values live as long as the list, and adding copies both.
     unsafe {
         let all = (0..usize::MAX).map_while(|index| {
-            let (mut name, mut value, mut size) = (ptr::null(), ptr::null(), 0_usize);
+            let mut name = ptr::null();
+            let mut value = ptr::null();
+            let mut size = 0_usize;
             let code = rd::rd_kafka_header_get_all(
                 headers,
                 index,
@@ -77,7 +79,9 @@ mod tests {
             let copy = repaired(headers).expect("a name is invalid");
             rd::rd_kafka_headers_destroy(headers);
             for (index, expected) in [(0, (c"id", Some(c"7"))), (1, (c"a\u{fffd}", None))] {
-                let (mut name, mut value, mut size) = (ptr::null(), ptr::null(), 0_usize);
+                let mut name = ptr::null();
+                let mut value = ptr::null();
+                let mut size = 0_usize;
                 let code = rd::rd_kafka_header_get_all(
                     copy,
                     index,

@@ -38,7 +38,8 @@ fn replace_parameters() -> bool {
     // SAFETY: both pointers are checked before use, the name is copied, and the table takes over the
     // new set. No handshake runs yet. The last lookup sorts the table, so that later ones only read.
     unsafe {
-        let (builtin, ours) = (X509_VERIFY_PARAM_lookup(name), X509_VERIFY_PARAM_new());
+        let builtin = X509_VERIFY_PARAM_lookup(name);
+        let ours = X509_VERIFY_PARAM_new();
         !builtin.is_null()
             && !ours.is_null()
             && X509_VERIFY_PARAM_set1(ours, builtin) == 1

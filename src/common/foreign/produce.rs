@@ -46,13 +46,15 @@ impl<'p, C: ProducerContext<DeliveryOpaque = usize>> TopicHandle<'p, C> {
         opaque: usize,
     ) -> Result<(), Code> {
         let topic = self.topic.ok_or(Code::InvalidArgument)?;
-        let (key, value) = (raw_parts(record.key), raw_parts(record.value));
+        let key = raw_parts(record.key);
+        let value = raw_parts(record.value);
         // SAFETY: each tag is followed by the types that rdkafka.h specifies for it. All bytes are copied,
         // and the opaque is never dereferenced. librdkafka owns the headers only after a success.
         unsafe {
             let headers = rd::rd_kafka_headers_new(record.headers.len());
             for (name, value) in record.headers {
-                let (name_size, (value, size)) = (name.len().cast_signed(), raw_parts(value));
+                let name_size = name.len().cast_signed();
+                let (value, size) = raw_parts(value);
                 let name = name.as_ptr().cast();
                 rd::rd_kafka_header_add(headers, name, name_size, value, size.cast_signed());
             }

@@ -24,7 +24,8 @@ unsafe extern "C" {
 pub(crate) fn signature_digest(certificate: &X509Ref) -> Option<Nid> {
     // The crate exposes its pointer only through a trait that it does not export.
     let der = certificate.to_der().ok()?;
-    let (mut start, length) = (der.as_ptr(), c_long::try_from(der.len()).ok()?);
+    let mut start = der.as_ptr();
+    let length = c_long::try_from(der.len()).ok()?;
     let mut digest = 0;
     #[expect(unsafe_code, reason = "the openssl crate does not bind the call")]
     // SAFETY: `der` has the stated length; the copy is checked before use and freed once, which

@@ -82,7 +82,8 @@ fn describe<'t, C: ClientContext>(
             rd::rd_kafka_TopicCollection_destroy(topics);
         };
         request(client, broker, timeout, send, |event| {
-            let (result, mut count) = (rd::rd_kafka_event_DescribeTopics_result(event), 0);
+            let result = rd::rd_kafka_event_DescribeTopics_result(event);
+            let mut count = 0;
             let topics = rd::rd_kafka_DescribeTopics_result_topics(result, &raw mut count);
             // An omitted topic leaves a null entry, or none if it is among the last.
             let describe = |index| {

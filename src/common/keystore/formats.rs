@@ -228,11 +228,9 @@ impl Store {
 /// because the crate trusts their lengths.
 fn jks_entries(mut body: &[u8], verified: bool) -> jks::Result<Vec<Entry>> {
     let mut decoder = Decoder::new(&mut body);
-    let (_magic, version, count) = (
-        decoder.read_u32()?,
-        decoder.read_u32()?,
-        decoder.read_u32()?,
-    );
+    let _magic = decoder.read_u32()?;
+    let version = decoder.read_u32()?;
+    let count = decoder.read_u32()?;
     let entries = (0..count).map(|_| match (decoder.read_u32()?, decoder.read_string()?) {
         (TRUSTED_CERT_TAG, _) => decoder
             .read_trusted_certificate_entry(version)

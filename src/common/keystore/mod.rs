@@ -25,7 +25,8 @@ pub(crate) fn conflict(
     is_set: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let mut set = sources.iter().filter(|name| is_set(name));
-    let (first, second) = (set.next()?, set.next()?);
+    let first = set.next()?;
+    let second = set.next()?;
     Some(format!(
         "{prefix}{first} and {prefix}{second} are both set; remove one, or override it with an empty value"
     ))

@@ -24,7 +24,8 @@ pub(super) struct Deletes {
 impl Run<'_> {
     /// `new_rows` of this run's rows are known to be no earlier rows under a new `xmin`.
     pub(super) async fn find_deletes(&mut self, new_rows: u64) -> Result<Deletes, Failure> {
-        let (mut previous, members) = (self.previous.deletes, self.members());
+        let mut previous = self.previous.deletes;
+        let members = self.members();
         let kept = self.parts.iter().map(|part| part.rows.verified).sum();
         let settled: u64 = self.parts.iter().map(|part| part.rows.settled).sum();
         let may_be_renewed =

@@ -59,7 +59,8 @@ impl Follower {
         };
         let replaced = self.logs.extract_if(.., is_replaced);
         let mut changed: Vec<String> = replaced.map(|(name, _)| name).collect();
-        let (mut own, header) = (std::mem::take(self), topics.id_header.clone());
+        let mut own = std::mem::take(self);
+        let header = topics.id_header.clone();
         let reading = topics.blocking(move |reader, cancel| {
             let truncated = own.read(reader, cancel, &header, anchors)?;
             Ok((own, truncated))
@@ -129,7 +130,8 @@ impl Follower {
         anchors: Anchors,
     ) -> Result<Vec<String>, Failure> {
         let mut partitions = self.list_ends(reader, cancel)?;
-        let (mut starts, mut progress) = (Offsets::new(), FastMap::<_, Vec<_>>::default());
+        let mut starts = Offsets::new();
+        let mut progress = FastMap::<_, Vec<_>>::default();
         for one in &partitions {
             let log = self.logs.get(&one.topic);
             let known = log.and_then(|log| log.1.get(one.partition as usize));
@@ -140,7 +142,8 @@ impl Follower {
         if (partitions.iter().zip(starts.values())).any(|(one, start)| *start < one.end) {
             let names = Vec::from_iter(self.logs.keys().cloned());
             partitions = reader.scan(&names, &ScanStart::Offsets(starts), cancel, |record| {
-                let (topic, id) = (record.topic(), event_id(record, id_header));
+                let topic = record.topic();
+                let id = event_id(record, id_header);
                 let checksum = (record.timestamp().to_millis(), record.key(), &id);
                 let checksum = FixedState::default().hash_one(checksum) as u32;
                 let all = progress.get_mut(topic);
@@ -224,7 +227,8 @@ mod tests {
             }
             (progress.start, progress.finish(&now))
         };
-        let (grown, all) = (Anchors::OfGrownLogs, Anchors::All);
+        let grown = Anchors::OfGrownLogs;
+        let all = Anchors::All;
         let at = |end, anchor| Some(ReadPartition(end, anchor));
         assert_eq!(read(0, 10, grown, &[]), (10, at(10, Some((9, 7)))));
         let appended = read(0, 11, grown, &[(9, 7), (10, 1)]);

@@ -56,7 +56,9 @@ impl Matched {
 
     /// `is_followed`: the row's topic is among the logs that runs read.
     fn add(&mut self, row: &Row, id: &str, is_followed: bool, context: &RowContext<'_>) {
-        let (xid, window, known) = (row.order.xid, &context.rules.window, context.known);
+        let xid = row.order.xid;
+        let window = &context.rules.window;
+        let known = context.known;
         let record = row.record().map(|record| record.fingerprint);
         let missing = record.filter(|record| known.fingerprints.contains(record));
         let is_pending = window.unsettled_from.is_none() && xid >= window.settled;
@@ -129,7 +131,8 @@ impl Run<'_> {
         let followed: Vec<bool> = names.map(|name| follower.logs.contains_key(name)).collect();
         let mut is_brief = true;
         loop {
-            let (mut matched, began) = (Matched::default(), Instant::now());
+            let mut matched = Matched::default();
+            let began = Instant::now();
             let reading = comparison.identify_rows(is_brief, |row, id| {
                 let topic = row.record().and_then(|record| followed.get(record.topic));
                 let rules = &rules[row.table];

@@ -308,7 +308,8 @@ impl Run<'_> {
 
     /// The previous position, advanced to this run's window.
     fn next_position(&self) -> Verified {
-        let (previous, now) = (&self.previous, (self.now.xmax, self.now.time_ms));
+        let previous = &self.previous;
+        let now = (self.now.xmax, self.now.time_ms);
         let routing = self.comparison.connector.recovery.routing_checksum;
         let is_rerouted = previous.began.is_some() && previous.routing != routing;
         // After a move to another cluster, only the time holds.
@@ -344,7 +345,8 @@ impl Run<'_> {
 
     /// A topic does not show that it was compacted once its `cleanup.policy` has changed.
     async fn note_compaction(&self, position: &mut Verified) -> Result<(), Failure> {
-        let (names, until_ms) = (position.logs.keys(), &mut position.compacted_until_ms);
+        let names = position.logs.keys();
+        let until_ms = &mut position.compacted_until_ms;
         until_ms.retain(|name, ms| {
             *ms = self.now.time_ms.min(*ms);
             position.logs.contains_key(name)

@@ -80,8 +80,10 @@ impl<'a> Run<'a> {
         previous: Verified,
         earlier: [Moment; 2],
     ) -> Result<Self, Failure> {
-        let (session, connector) = (request.session, request.connector);
-        let (publication, version) = (&connector.publication.name, session.version().await?);
+        let session = request.session;
+        let connector = request.connector;
+        let publication = &connector.publication.name;
+        let version = session.version().await?;
         let server_start_ms = Server::new(session).start_ms().await?;
         let counted_deletes = counted_deletes(session, &previous.members).await?;
         let (_, horizon_before) = request.horizon.current();
@@ -200,7 +202,8 @@ impl<'a> Run<'a> {
                 let is_lagging = self.window.unsettled_from.is_none();
                 selected.extend(is_lagging.then_some(Condition::XidFrom(self.window.settled)));
             }
-            let (selected, none) = (Condition::Any(selected), || Condition::Any(Vec::new()));
+            let selected = Condition::Any(selected);
+            let none = || Condition::Any(Vec::new());
             let counted = [
                 Condition::XidBelow(part.window.below),
                 Condition::XidBelow(part.window.settled),

@@ -14,7 +14,8 @@ use crate::offset::Updates;
 impl Run<'_> {
     /// Call this after the statistics of the parts have been read.
     pub(super) async fn date_updates(&self) -> Result<BTreeMap<u32, Updates>, Failure> {
-        let (mut all, mut xmax) = (BTreeMap::new(), None);
+        let mut all = BTreeMap::new();
+        let mut xmax = None;
         // A row that marking has updated shows that by its marker.
         let tables = self.comparison.tables.iter();
         for table in tables.filter(|table| table.unsent_condition.is_none()) {
@@ -46,7 +47,8 @@ impl Run<'_> {
 
     /// Call this after a survey.
     pub(super) fn find_renewed_rows(&mut self) {
-        let (previous, connector) = (&self.previous, &self.comparison.connector);
+        let previous = &self.previous;
+        let connector = &self.comparison.connector;
         let kept: u64 = self.parts.iter().map(|part| part.rows.verified).sum();
         self.window.has_only_new_rows =
             self.is_same_server && kept >= previous.deletes.rows && !previous.has_unsettled_changes;

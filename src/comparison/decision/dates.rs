@@ -130,7 +130,8 @@ impl TableRules {
     /// Whether no horizon can date the row, and its time column dates it before the gap.
     /// `published_us` is the latest time of a published row.
     pub(super) fn is_dated_before_gap(&self, row: &Order, published_us: Option<i64>) -> bool {
-        let (gap, from_us) = (&self.gap, self.gap_from_us());
+        let gap = &self.gap;
+        let from_us = self.gap_from_us();
         let before = |us: Option<i64>, margin: i64| us.map(|us| us.saturating_sub(margin));
         // This transaction has rewritten delivered rows, or else is delivered itself.
         let rewritten_xid = gap.row.map(|row| row.xid).or(self.activity.replaced_by);

@@ -77,7 +77,8 @@ impl TableRules {
     /// clock is behind the server's. It says nothing about the time zone of later rows, which changes
     /// with daylight saving time or with the writer.
     pub(super) fn gap_from_us(&self) -> Option<i64> {
-        let (gap, us) = (&self.gap, |ms: i64| ms.saturating_mul(1_000));
+        let gap = &self.gap;
+        let us = |ms: i64| ms.saturating_mul(1_000);
         let commit_ms = gap.witness.as_ref().map(|witness| witness.commit_ms);
         let began_us = match gap.sample {
             Some(sample) => us(sample.began_ms),

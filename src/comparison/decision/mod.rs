@@ -106,7 +106,9 @@ impl Evidence {
         if matches!(row.routed, Routed::Dropped) {
             return State::Dropped.into();
         }
-        let (table, record, none) = (&tables[row.table], row.record(), Topic::default());
+        let table = &tables[row.table];
+        let record = row.record();
+        let none = Topic::default();
         let absence = Absence {
             row,
             table,
@@ -247,7 +249,8 @@ impl Absence<'_> {
 
     /// Whether the topic dates from before the gap.
     fn has_old_records(&self) -> bool {
-        let (table, published) = (self.table, self.evidence.published[self.row.table]);
+        let table = self.table;
+        let published = self.evidence.published[self.row.table];
         let witness_us = table.gap.witness.as_ref().and_then(|one| one.row_time_us);
         let end_us = table.gap_from_us().max(witness_us).unwrap_or(i64::MAX);
         let oldest_us = published.and_then(|(row, _)| row.time_us);

@@ -25,7 +25,8 @@ pub(super) struct Precedence {
 impl Precedence {
     /// Each row comes with the index of its table.
     pub(super) fn of(tables: &[TableRules], one: (usize, &Order), other: (usize, &Order)) -> Self {
-        let ((table, row), (other_table, other_row)) = (one, other);
+        let (table, row) = one;
+        let (other_table, other_row) = other;
         let in_table = |order: Ordering| if table == other_table { order } else { Equal };
         let version = in_table(compare(row.version, other_row.version));
         let sequence = in_table(compare(row.sequence, other_row.sequence));

@@ -228,7 +228,8 @@ impl Absence<'_> {
 
     /// Whether every partition that the record can have gone to reaches back to the row's commit.
     fn is_log_complete(&self) -> bool {
-        let (partitions, ends) = (&self.topic.partitions, self.earlier_ends());
+        let partitions = &self.topic.partitions;
+        let ends = self.earlier_ends();
         let is_complete = |index: usize| {
             let partition = &partitions[index];
             // The copy of a topic starts at 0 too, but without the records that had expired.

@@ -106,7 +106,8 @@ impl Window {
 impl TableRules {
     /// Whether no earlier run can have counted the row.
     pub(crate) fn is_uncounted(&self, row: &Row) -> bool {
-        let (window, xid) = (&self.window, row.order.xid);
+        let window = &self.window;
+        let xid = row.order.xid;
         let uncounted_from_ms = window.previous_ms.max(window.counted_until_ms + 1);
         window.is_new(xid)
             && (window.has_only_new_rows

@@ -111,7 +111,8 @@ impl Comparison {
         }
         let (states, mut records) =
             (self.find_rows(request, &rows, topics, needs_no_search)).await?;
-        let (mut of_rows, types) = (Vec::new(), self.event_types(&rows).await);
+        let mut of_rows = Vec::new();
+        let types = self.event_types(&rows).await;
         for ((row, id), state) in rows.iter().zip(states) {
             let found = row.record().and_then(|one| records.get(&one.fingerprint));
             of_rows.push(LocatedEvent {
@@ -340,7 +341,8 @@ fn events_of_records(records: Records, of_rows: &[LocatedEvent]) -> Vec<LocatedE
     let mut records: Vec<FoundRecord> = records.into_values().flatten().collect();
     records.sort_by_cached_key(|found| place(&found.record));
     let with_row: HashSet<&str> = of_rows.iter().map(|event| event.id.as_str()).collect();
-    let (mut events, mut indexes) = (BTreeMap::new(), HashMap::new());
+    let mut events = BTreeMap::new();
+    let mut indexes = HashMap::new();
     for (index, found) in records.into_iter().enumerate() {
         // A UUID names one event, also if it is in several topics.
         let content = (!is_uuid(&found.id)).then_some(found.fingerprint);

@@ -89,7 +89,8 @@ impl Facts {
     }
 
     pub(crate) fn decide(&self, policy: &Policy) -> Decision {
-        let (stored, server) = (self.stored.as_ref(), self.server_facts());
+        let stored = self.stored.as_ref();
+        let server = self.server_facts();
         if self.lacks_publication {
             return decide_without_publication(stored, &server, policy, self.mode);
         }
@@ -119,7 +120,8 @@ impl Facts {
 
     /// The outbox tables in the stored offset, unless their OIDs are those of another database.
     pub(crate) fn stored_tables(&self) -> Ownership {
-        let (ownership, server) = (Ownership::default(), &self.server);
+        let ownership = Ownership::default();
+        let server = &self.server;
         if let Some(stored) = &self.stored
             && let Some(identity) = &stored.identity
             && (&identity.system_id, &identity.database) == (&server.system_id, &server.database)

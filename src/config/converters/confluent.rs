@@ -91,7 +91,8 @@ fn access(settings: &Settings, view: &View<'_>, findings: &mut Findings) -> Regi
                 .map(|value| (header.to_owned(), Secret::new(value.trim()))),
         );
     }
-    let (host, port) = (spelling(view, "proxy.host"), spelling(view, "proxy.port"));
+    let host = spelling(view, "proxy.host");
+    let port = spelling(view, "proxy.port");
     let proxy = registry::proxy(view, [&host, &port], findings);
     RegistryAccess {
         property: view.full(URL),

@@ -63,7 +63,8 @@ pub(super) fn proxy(
     [host, port]: [&str; 2],
     findings: &mut Findings,
 ) -> Option<String> {
-    let (address, number): (_, u16) = (view.optional(host)?, view.number(port));
+    let address = view.optional(host)?;
+    let number: u16 = view.number(port);
     if number == 0 {
         view.problem(port, "is required with proxy.host", findings);
     }

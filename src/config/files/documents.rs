@@ -182,7 +182,8 @@ fn members<'a>(origin: &str, node: &'a Node, findings: &mut Findings) -> Vec<&'a
             .iter()
             .any(|mark| name.starts_with(mark))
     };
-    let (mut members, mut seen) = (Vec::new(), HashMap::new());
+    let mut members = Vec::new();
+    let mut seen = HashMap::new();
     for member @ (name, value) in node.members().iter().filter(|(name, _)| !is_comment(name)) {
         match seen.insert(name, value) {
             None => members.push(member),

@@ -102,7 +102,8 @@ pub(super) fn parse(origin: &str, text: &str, findings: &mut Findings) -> Result
 /// A key that is pasted without backslashes turns into property names, which messages would quote.
 fn without_pasted_secrets(origin: &str, entries: Pairs, findings: &mut Findings) -> Pairs {
     const STRAY: &str = "<text-without-a-value>";
-    let (mut kept, mut in_pem): (Pairs, bool) = (Pairs::new(), false);
+    let mut kept: Pairs = Pairs::new();
+    let mut in_pem: bool = false;
     for (name, value) in entries {
         let is_bare = value.trim_end().trim_matches('=').is_empty() && !name.contains('.');
         let is_known = name == "name" || is_connector_property(&name) || belongs_to_worker(&name);

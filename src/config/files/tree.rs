@@ -227,7 +227,8 @@ fn copy(node: &Node, depth: usize, copied: &mut usize) -> Result<Node, &'static 
 
 /// An object from alternating keys and values. Its own keys win over those merged with `<<`.
 fn mapping(nodes: Vec<Node>, line: usize) -> Result<Node, String> {
-    let (mut members, mut merged) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut merged = Vec::new();
     let mut nodes = nodes.into_iter();
     while let (Some(key), Some(value)) = (nodes.next(), nodes.next()) {
         match (key.text(), value) {

@@ -120,7 +120,8 @@ fn by_reason(select: fn(&Family, &Property) -> Listing) -> String {
             }
         }
         for (reason, entries) in rows {
-            let (entries, reason) = (entries.join(", "), escape(reason));
+            let entries = entries.join(", ");
+            let reason = escape(reason);
             let _ = writeln!(table, "| {} | {entries} | {reason} |", family.title);
         }
     }

@@ -51,7 +51,8 @@ impl Offered {
     pub(in crate::config) fn of(class: &str) -> Result<&'static Self, String> {
         let class = class.trim();
         let mut parts = class.splitn(2, '$');
-        let (name, side) = (parts.next(), parts.next());
+        let name = parts.next();
+        let side = parts.next();
         Self::all()
             .find(|offered| [Some(offered.class), Some(offered.name())].contains(&name))
             .filter(|offered| match side {
@@ -240,7 +241,8 @@ fn header_from(view: &View<'_>, findings: &mut Findings) -> Option<FieldAction> 
     for name in ["fields", "headers", "operation"] {
         view.required(name, findings);
     }
-    let (fields, headers) = (view.list("fields"), view.list("headers"));
+    let fields = view.list("fields");
+    let headers = view.list("headers");
     if fields.len() != headers.len() {
         let text = format!(
             "names {} headers for {} fields; one for each is needed",

@@ -89,9 +89,11 @@ pub(super) fn rewriter(
     replacement: &str,
     findings: &mut Findings,
 ) -> Option<TopicRewriter> {
-    let (regex, text) = (view.text(regex), view.text(replacement));
+    let regex = view.text(regex);
+    let text = view.text(replacement);
     // An invalid expression was found when the property was checked.
-    let (whole, first) = (java::whole(&regex).ok()?, java::anywhere(&regex).ok()?);
+    let whole = java::whole(&regex).ok()?;
+    let first = java::anywhere(&regex).ok()?;
     TopicRewriter::new(whole, first, &text)
         .map_err(|error| {
             let problem = format!("{text:?} is not valid: {error}");

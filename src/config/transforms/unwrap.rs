@@ -111,7 +111,8 @@ fn added(view: &View<'_>, option: &str, findings: &mut Findings) -> Vec<AddedFie
     for entry in view.list(option) {
         // Java's `split` drops empty parts at the end.
         let mut parts = entry.trim_end_matches(':').split(':');
-        let (path, alias) = (parts.next().unwrap_or_default(), parts.next());
+        let path = parts.next().unwrap_or_default();
+        let alias = parts.next();
         if parts.next().is_some() {
             let text = format!("{entry:?} is not of the form field or field:name");
             view.problem(option, text, findings);

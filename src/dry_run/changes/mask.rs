@@ -61,7 +61,8 @@ pub(super) struct Volatile {
 impl Volatile {
     /// For records that were built at `now_us`, and without a previous commit.
     pub(super) fn new(item: &Item<'_>, now_us: i64, run_id: &str) -> Self {
-        let (mut text, mut avro) = (Vec::new(), Vec::new());
+        let mut text = Vec::new();
+        let mut avro = Vec::new();
         let mut string = |value: &str, start, end| {
             let bytes = [avro_long(value.len() as u64), value.into()].concat();
             avro.push((bytes, 0, Span::AvroString(start, end)));
@@ -83,7 +84,8 @@ impl Volatile {
             text.push((id.into(), xid.len(), Span::Word));
         }
         for time in [now_us / 1000, now_us, now_us.saturating_mul(1000)] {
-            let (digits, bytes) = (time.to_string(), avro_long(time.unsigned_abs()));
+            let digits = time.to_string();
+            let bytes = avro_long(time.unsigned_abs());
             let spans = (Span::Time(digits.len()), Span::AvroTime(bytes.len()));
             text.push((digits.into(), 0, spans.0));
             avro.push((bytes, 0, spans.1));
@@ -93,7 +95,8 @@ impl Volatile {
 }
 
 fn avro_long(number: u64) -> Vec<u8> {
-    let (mut rest, mut bytes) = (number << 1, Vec::new());
+    let mut rest = number << 1;
+    let mut bytes = Vec::new();
     while rest >= 0x80 {
         bytes.push(rest.to_le_bytes()[0] | 0x80);
         rest >>= 7;
@@ -163,7 +166,9 @@ fn find(bytes: &[u8], needles: &[Needle]) -> Spans {
     for (needle, ..) in needles {
         is_first_byte[usize::from(needle[0])] = true;
     }
-    let (mut spans, mut at, mut previous_end) = (Spans::new(), 0_usize, 0_usize);
+    let mut spans = Spans::new();
+    let mut at = 0_usize;
+    let mut previous_end = 0_usize;
     while let Some(byte) = bytes.get(at) {
         if !is_first_byte[usize::from(*byte)] {
             at += 1;

@@ -121,7 +121,8 @@ impl Run<'_> {
     }
 
     async fn open(&mut self) -> Result<TemporaryStream, Failure> {
-        let (session, report) = (&self.router.session, &mut self.pairing.report);
+        let session = &self.router.session;
+        let report = &mut self.pairing.report;
         let (mut omitted, _) = setup::compare(session, self.worker, self.connector, report).await?;
         // Their topics show whether the live connector reads them.
         omitted.tables.clear();
@@ -131,7 +132,8 @@ impl Run<'_> {
     }
 
     async fn window(&mut self, stream: &mut TemporaryStream) -> Result<(), Failure> {
-        let (opened, mut end) = (Instant::now(), None::<Lsn>);
+        let opened = Instant::now();
+        let mut end = None::<Lsn>;
         while self.is_open && !self.stop.is_cancelled() {
             self.step(stream).await?;
             // At a page boundary the position can lie inside a WAL record, which the slot does not reach.
@@ -151,7 +153,8 @@ impl Run<'_> {
     }
 
     async fn wait_for_live(&mut self, stream: &mut TemporaryStream) -> Result<(), Failure> {
-        let (ended, mut interrupted) = (Instant::now(), None);
+        let ended = Instant::now();
+        let mut interrupted = None;
         while (self.pairing.waiting_events > 0 || self.pairing.unconfirmed.is_some())
             && !self.is_delivered
         {
@@ -216,10 +219,12 @@ impl Run<'_> {
 
     /// Looks at the tables' topics that have received records although no event names them.
     async fn compare_tables(&mut self) -> Result<(), Failure> {
-        let (session, connector) = (&self.router.session, self.connector);
+        let session = &self.router.session;
+        let connector = self.connector;
         let (omitted, lost) =
             Box::pin(OmittedTables::find(session, self.worker, connector)).await?;
-        let (mut ours, mut others) = (BTreeSet::from([message_topic(connector)]), BTreeSet::new());
+        let mut ours = BTreeSet::from([message_topic(connector)]);
+        let mut others = BTreeSet::new();
         for table in Catalog::new(session).all_tables().await? {
             let (schema, name) = &table.name;
             let topic = fixed_change_topic(connector, schema, name);
@@ -283,7 +288,8 @@ impl Run<'_> {
 
     /// Returns whether there were records.
     fn read_kafka(&mut self) -> Result<bool, Failure> {
-        let (pairing, mut records) = (&mut self.pairing, 0);
+        let pairing = &mut self.pairing;
+        let mut records = 0;
         while records < BURST
             && pairing.has_room_for_records()
             && self.topics.poll(|record| pairing.record(record))?.is_some()

@@ -148,7 +148,8 @@ impl Pairing {
         let masks = self.masks.entry(record.topic.to_string()).or_default();
         let mask = masks.get(&mask).cloned().unwrap_or(mask);
         masks.insert(Rc::clone(&mask));
-        let (key, content) = (self.key(record), self.content(record, &mask));
+        let key = self.key(record);
+        let content = self.content(record, &mask);
         let keep = counts && self.event_bytes < RECORD_BYTES;
         let event = Event {
             fingerprint: Fingerprint {
@@ -234,7 +235,8 @@ impl Pairing {
 
     /// Pairs the waiting records. `server` is a WAL position that was read after all of them.
     pub(super) fn settle(&mut self, slot: Lsn, server: Lsn, topics: &mut Topics) {
-        let (mut others, mut newest_paired) = (Vec::new(), HashMap::new());
+        let mut others = Vec::new();
+        let mut newest_paired = HashMap::new();
         for live in std::mem::take(&mut self.records) {
             let Some(id) = self.event_for(&live) else {
                 others.push(live);
@@ -384,7 +386,8 @@ impl Pairing {
     }
 
     fn missing(&mut self, ours: &Fingerprint) {
-        let (topic, key) = (&ours.layout.topic, ours.layout.key);
+        let topic = &ours.layout.topic;
+        let key = ours.layout.key;
         let live_key = self.live_keys.get(topic).filter(|live| **live != key);
         let cause = match live_key.filter(|_| !self.unpaired.has_pairs(topic)) {
             Some(live) => causes::of_part("key", (key, *live), None),

@@ -61,7 +61,8 @@ impl Unpaired {
     }
 
     pub(super) fn add(&mut self, record: &Record<'_>, number: u64) {
-        let (first_drop_ms, lacks_changes) = (self.first_drop_ms, self.lacks_changes);
+        let first_drop_ms = self.first_drop_ms;
+        let lacks_changes = self.lacks_changes;
         let time = record.timestamp_ms;
         let partition = self.partition(record);
         if partition.first_paired.is_none_or(|it| number < it.0) {

@@ -38,7 +38,8 @@ pub(super) fn differences(
         found.push((Part::Topic, text));
     }
     let misplaced = count(pairs, |pair| {
-        let (ours, theirs) = (&pair.row.record, pair.record);
+        let ours = &pair.row.record;
+        let theirs = pair.record;
         let by_key = || {
             let hash = partitioner.hash(ours.key.as_deref().filter(|_| pair.has_equal_key())?)?;
             let partition = hash.checked_rem(topics.get(&theirs.topic)?.partition_count)?;
@@ -76,7 +77,8 @@ pub(super) fn differences(
     }
     found.extend(value_difference(pairs));
 
-    let (mut lost, mut changed) = (BTreeSet::new(), BTreeSet::new());
+    let mut lost = BTreeSet::new();
+    let mut changed = BTreeSet::new();
     for pair in pairs {
         for (name, theirs) in &pair.record.headers {
             match pair.row.record.headers.get(name) {

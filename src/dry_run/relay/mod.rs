@@ -156,7 +156,8 @@ async fn route_rows(
     router: &mut Router,
     table: &ComparedTable,
 ) -> Result<Vec<Row>, Failure> {
-    let (mut rows, mut read) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut read = 0;
     while reader.ask().await? {
         match reader.next_row()? {
             Some(RowEvent::Relation(it)) => drop(router.item(Event::Relation(it)).await?),

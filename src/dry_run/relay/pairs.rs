@@ -113,7 +113,8 @@ impl Pair<'_> {
 
     /// Whether more than a coincidence connects the record with the row.
     fn is_plausible(&self) -> bool {
-        let (ours, theirs) = (&self.row.record, self.record);
+        let ours = &self.row.record;
+        let theirs = self.record;
         let shares_key = self.has_equal_key() && ours.key.is_some();
         let has_id = ours.id.as_ref().is_some_and(|id| {
             (shares_key && self.may_be_own()) || (id.len() >= MIN_ID_BYTES && theirs.mentions(id))
@@ -172,7 +173,8 @@ pub(super) fn find<'a>(rows: &[(usize, &'a Row)], topic: &'a Topic) -> Vec<Pair<
         }
     }
     candidates.sort_by_cached_key(|(_, pair)| pair.rank());
-    let (mut pairs, mut taken) = (BTreeMap::<usize, Pair<'a>>::new(), BTreeSet::new());
+    let mut pairs = BTreeMap::<usize, Pair<'a>>::new();
+    let mut taken = BTreeSet::new();
     for (place, pair) in candidates {
         match pairs.get_mut(&pair.index) {
             _ if taken.contains(&place) => {}

@@ -157,7 +157,8 @@ fn many_topics_are_read_in_order_past_markers_and_aborted_records() {
     produce(&producer, &topics, 1..3, 50..60);
     producer.abort_transaction(TIMEOUT).unwrap();
 
-    let (reader, absent) = (reader(), random::name("absent"));
+    let reader = reader();
+    let absent = random::name("absent");
     let asked = [
         &topics[..],
         &[absent.clone(), topics[0].clone(), "no topic!".into()],
@@ -179,7 +180,9 @@ fn many_topics_are_read_in_order_past_markers_and_aborted_records() {
 
 #[test]
 fn a_scan_starts_at_a_time() {
-    let (topics, producer, reader) = (create_topics(1, 3), plain_producer(), reader());
+    let topics = create_topics(1, 3);
+    let producer = plain_producer();
+    let reader = reader();
     let at = |partition| (topics[0].clone(), partition);
     produce(&producer, &topics, 0..1, 0..10);
     produce(&producer, &topics, 1..2, 0..5);
@@ -194,7 +197,8 @@ fn a_scan_starts_at_a_time() {
 
 #[test]
 fn a_topic_that_a_metadata_response_omits_is_looked_up_again() {
-    let (topics, gateway) = (create_topics(3, 1), Gateway::to(&KAFKA));
+    let topics = create_topics(3, 1);
+    let gateway = Gateway::to(&KAFKA);
     produce(&plain_producer(), &topics, 0..1, 0..2);
     // librdkafka returns a shorter list without the last topic, and a null entry for any other.
     for omitted in topics.iter().rev() {
@@ -211,7 +215,8 @@ fn a_topic_that_a_metadata_response_omits_is_looked_up_again() {
 
 #[test]
 fn deleted_records_show_in_the_log_start_and_the_first_timestamp() {
-    let (topics, reader) = (create_topics(3, 1), reader());
+    let topics = create_topics(3, 1);
+    let reader = reader();
     let partitions: Vec<_> = topics.iter().map(|topic| (topic.clone(), 0)).collect();
     produce(&plain_producer(), &topics, 0..1, 0..10);
     for (topic, offset) in topics.iter().zip([10, 8, 10]) {
@@ -231,7 +236,8 @@ fn deleted_records_show_in_the_log_start_and_the_first_timestamp() {
     );
     let settings = Settings::translate(&java, Role::Consumer, "test").unwrap();
     let at = |offset| partitions.iter().map(|it| (it.clone(), offset)).collect();
-    let (cancel, mut offsets) = (CancellationToken::new(), Vec::new());
+    let cancel = CancellationToken::new();
+    let mut offsets = Vec::new();
     let late = Scan::new(&settings, &[("group.id", "test")], "read", &cancel).unwrap();
     (late.read_all(ranges(&at(2), &at(10)), |record| {
         offsets.push(record.offset())
@@ -246,7 +252,8 @@ fn deleted_records_show_in_the_log_start_and_the_first_timestamp() {
 
 #[test]
 fn another_producers_open_transaction_is_awaited_unless_the_scan_is_cancelled() {
-    let (topics, open) = (create_topics(1, 1), transaction());
+    let topics = create_topics(1, 1);
+    let open = transaction();
     let partition = (topics[0].clone(), 0);
     produce(&open, &topics, 0..1, 0..2);
     produce(&plain_producer(), &topics, 0..1, 2..4);
@@ -274,7 +281,8 @@ fn another_producers_open_transaction_is_awaited_unless_the_scan_is_cancelled() 
 
 #[test]
 fn a_scan_is_cancelled_between_records() {
-    let (topics, cancel) = (create_topics(1, 1), CancellationToken::new());
+    let topics = create_topics(1, 1);
+    let cancel = CancellationToken::new();
     produce(&plain_producer(), &topics, 0..1, 0..10);
     let mut count = 0;
     let scanned = reader().scan(&topics, &ScanStart::Earliest, &cancel, |_| {

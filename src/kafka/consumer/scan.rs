@@ -111,12 +111,14 @@ impl<'a> Scan<'a> {
         if ranges.is_empty() {
             return Ok(());
         }
-        let (attempt, cancel) = (self.attempt, self.cancel);
+        let attempt = self.attempt;
+        let cancel = self.cancel;
         wait_for_open_transactions(&self.client, &ranges, attempt, cancel)?;
         let consumer = self.client.into_consumer()?;
         // Most scans have one pass, and so need no second client.
         let mut lookup = None;
-        let (mut waiting, mut eof_is_proof) = (Vec::new(), false);
+        let mut waiting = Vec::new();
+        let mut eof_is_proof = false;
         loop {
             let mut pass = Pass::assign(&consumer, ranges, eof_is_proof, attempt, cancel)?;
             pass.run(&mut on_record)?;
@@ -235,7 +237,9 @@ impl<'a> Pass<'a> {
         &mut self,
         on_record: &mut impl FnMut(&BorrowedMessage<'_>) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
-        let (consumer, attempt, cancel) = (self.consumer, self.attempt, self.cancel);
+        let consumer = self.consumer;
+        let attempt = self.attempt;
+        let cancel = self.cancel;
         let mut timeout = POLL_TIMEOUT;
         while !self.ranges.is_empty() {
             check_cancelled(cancel, attempt)?;
@@ -281,7 +285,8 @@ impl<'a> Pass<'a> {
         let Some(index) = self.find(record.topic(), record.partition()) else {
             return Ok(());
         };
-        let (range, offset) = (&mut self.ranges[index], record.offset());
+        let range = &mut self.ranges[index];
+        let offset = record.offset();
         if offset < range.next {
             return Err(Failure::retriable(format!(
                 "{}: partition {} of topic {:?} was truncated or recreated meanwhile",

@@ -80,7 +80,8 @@ pub(crate) fn read_topic_to(
         let offsets = inspector.list_offsets(&partitions, at);
         offsets.map_err(|error| error.read_failure(&attempt))
     };
-    let (starts, ends) = (list(Offset::Beginning)?, list(Offset::End)?);
+    let starts = list(Offset::Beginning)?;
+    let ends = list(Offset::End)?;
     let ranges = ranges(&starts, &ends);
     if !ranges.is_empty() {
         let settings = Settings::translate(java, Role::Consumer, group)?;

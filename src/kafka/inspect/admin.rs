@@ -65,7 +65,8 @@ impl Inspector {
 
     /// Deletes a consumer group and its offsets. Succeeds if the group does not exist.
     pub(crate) async fn delete_group(&self, group: &str) -> Result<(), Failure> {
-        let (inspector, name) = (self.within(BROKER_TIMEOUT), group.to_owned());
+        let inspector = self.within(BROKER_TIMEOUT);
+        let name = group.to_owned();
         let is_deleted = inspector.detached(move |it| {
             it.ask(|timeout| match delete_group(it.client(), &name, timeout) {
                 Ok(()) | Err(Code::GroupIdNotFound) => Ok(true),

@@ -59,7 +59,8 @@ impl Inspector {
         topic: &str,
         missing_timeout: Duration,
     ) -> Result<Option<i32>, Failure> {
-        let (inspector, name) = (self.within(BROKER_TIMEOUT), topic.to_owned());
+        let inspector = self.within(BROKER_TIMEOUT);
+        let name = topic.to_owned();
         let found = inspector.detached(move |it| it.partitions(&name, missing_timeout));
         match found.await.map_err(|error| lookup_failure(topic, &error)) {
             Ok(partitions) => Ok(Some(partitions.len() as i32).filter(|count| *count > 0)),
@@ -81,7 +82,8 @@ impl Inspector {
             return Ok(Vec::new());
         }
         self.ask(|timeout| {
-            let (client, names) = (self.client(), topics.iter().copied());
+            let client = self.client();
+            let names = topics.iter().copied();
             let described = if with_acls {
                 describe_topics_with_acls(client, names, None, timeout)?
             } else {
@@ -235,7 +237,9 @@ pub(crate) async fn find_topic<C: ProducerContext + RebootstrapContext + 'static
     missing_timeout: Duration,
 ) -> Result<Option<Vec<i32>>, Failure> {
     let servers = bootstrap_servers(producer.client());
-    let (producer, name, began) = (Arc::clone(producer), topic.to_owned(), Instant::now());
+    let producer = Arc::clone(producer);
+    let name = topic.to_owned();
+    let began = Instant::now();
     let found = ask_producer(errors, servers, move || {
         let is_final = began.elapsed() >= missing_timeout;
         fetch_leaders(producer.client(), &name, is_final, REQUEST_TIMEOUT)

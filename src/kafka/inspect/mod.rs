@@ -147,7 +147,8 @@ impl Inspector {
     ) -> Result<T, RequestError> {
         let errors = self.client().context().errors();
         let servers = metadata::bootstrap_servers(self.client());
-        let (retry, mut timeout) = (Retry::new(errors, servers, self.timeout), REQUEST_TIMEOUT);
+        let retry = Retry::new(errors, servers, self.timeout);
+        let mut timeout = REQUEST_TIMEOUT;
         loop {
             self.serve_events(Duration::ZERO);
             let code = match request(timeout) {
@@ -172,7 +173,8 @@ impl Inspector {
     /// Serves the client's events, which would otherwise accumulate, and rebootstraps it if
     /// necessary. Returns whether it has the cluster.
     fn serve_events(&self, wait: Duration) -> bool {
-        let (until, consumer) = (Instant::now() + wait, &self.connections.consumer);
+        let until = Instant::now() + wait;
+        let consumer = &self.connections.consumer;
         while let Some(event) = consumer.poll(until.saturating_duration_since(Instant::now())) {
             if event.is_err_and(|error| code_of(&error) == Code::GroupAuthorizationFailed) {
                 self.connections.is_group_denied.store(true, Relaxed);
@@ -261,7 +263,8 @@ mod tests {
             (("sasl.jaas.config", &logins[2]), false),
             (("client.id", "quota"), false),
         ] {
-            let (one, other) = (open(&[]), open(&[change]));
+            let one = open(&[]);
+            let other = open(&[change]);
             let is_same = Arc::ptr_eq(&one.connections, &other.connections);
             assert_eq!(is_same, is_shared, "{change:?}");
             assert!(other.into_consumer().is_err());

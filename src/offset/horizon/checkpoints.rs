@@ -68,7 +68,8 @@ fn merged(
     }
     let mut candidates = Vec::from_iter(written);
     candidates.sort_by_key(|(name, _)| !known.contains_key(name));
-    let (mut topics, mut partitions) = (BTreeMap::new(), 0);
+    let mut topics = BTreeMap::new();
+    let mut partitions = 0;
     for (name, topic) in candidates.into_iter().chain(unused) {
         if topics.len() < TOPICS_KEPT && partitions + topic.ends.len() <= PARTITIONS_KEPT {
             partitions += topic.ends.len();

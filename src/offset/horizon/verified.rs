@@ -161,7 +161,9 @@ impl Verified {
 
     /// Without the logs that do not fit into an offset.
     pub(crate) fn to_store(&self) -> Self {
-        let (mut stored, mut topics, mut partitions) = (self.clone(), 0, 0);
+        let mut stored = self.clone();
+        let mut topics = 0;
+        let mut partitions = 0;
         stored.logs.retain(|_, ReadLog(_, read)| {
             let fits = topics < TOPICS_STORED && partitions + read.len() <= PARTITIONS_STORED;
             if fits {
@@ -180,7 +182,8 @@ mod tests {
 
     #[test]
     fn a_few_ranges_include_every_id() {
-        let (mut ranges, mut rng) = (XidRanges::default(), fastrand::Rng::with_seed(1));
+        let mut ranges = XidRanges::default();
+        let mut rng = fastrand::Rng::with_seed(1);
         for xid in [7, 3, 8, 3, 5] {
             ranges.add((xid, xid + 1));
         }

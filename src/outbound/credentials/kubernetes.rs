@@ -77,7 +77,8 @@ fn request(resource: &Resource) -> Result<Request<Bytes>, Failure> {
         Some(token) => token,
         None => read(variable("AUTH_SERVICEACCOUNT_TOKEN"), "token")?,
     };
-    let (namespace, name) = (encode_component(&namespace), encode_component(name));
+    let namespace = encode_component(&namespace);
+    let name = encode_component(name);
     Request::get(format!(
         "{server}/api/v1/namespaces/{namespace}/{kind}/{name}"
     ))

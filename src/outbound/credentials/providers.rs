@@ -26,7 +26,9 @@ static RESPONSES: Cache<Resource, Option<Arc<Value>>> = Cache::new();
 /// `Retriable`: a provider is unavailable, and there is no earlier value.
 pub(crate) async fn fetch(definition: &Definition) -> Result<(), Failure> {
     let known = definition.remote_values();
-    let (mut values, mut outage, mut kept) = (BTreeMap::new(), None, None);
+    let mut values = BTreeMap::new();
+    let mut outage = None;
+    let mut kept = None;
     // One response for all keys of a resource, so that a user and its password change together.
     for references in definition
         .remote_references()

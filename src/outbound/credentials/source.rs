@@ -265,7 +265,8 @@ impl CredentialSource {
 
     /// On its own thread, since the shared one also renews the tokens of other connectors.
     fn reload_in_background(self: &Arc<Self>, state: &mut State) {
-        let (source, mut next) = (Arc::clone(self), state.current.clone());
+        let source = Arc::clone(self);
+        let mut next = state.current.clone();
         let span = tracing::Span::current();
         let thread = std::thread::Builder::new().name("reload".to_owned());
         let started = thread.spawn(move || {

@@ -228,7 +228,8 @@ impl Dispatcher {
         let queue = &mut self.queues[index];
         if !queue.is_scheduled && queue.is_ready(false) {
             queue.is_scheduled = true;
-            let (since, ready) = (queue.since, &mut self.brokers[queue.broker].ready);
+            let since = queue.since;
+            let ready = &mut self.brokers[queue.broker].ready;
             let older = ready.partition_point(|&other| self.queues[other].since <= since);
             ready.insert(older, index);
         }

@@ -32,7 +32,8 @@ impl IncrementalSnapshots {
             return;
         }
         let (command, asked) = if std::mem::take(&mut self.must_list) || self.has_requests() {
-            let (signals, calls) = (self.queue.work.signals.len(), self.calls.len());
+            let signals = self.queue.work.signals.len();
+            let calls = self.calls.len();
             (Some(Command::List), Asked::Tables { signals, calls })
         } else {
             (self.job_command(), Asked::ForJob(self.streamed.end()))

@@ -148,7 +148,8 @@ impl IncrementalSnapshots {
 
     /// Debezium takes the columns `id`, `type` and `data` by position.
     fn on_signal(&mut self, change: &Change<'_>) {
-        let (relation, options) = (change.relation, self.connector.change_events.as_ref());
+        let relation = change.relation;
+        let options = self.connector.change_events.as_ref();
         let table = options.and_then(|it| it.signals.as_ref());
         if !matches!(change.operation, Operation::Insert { .. })
             || !table.is_some_and(|table| table.is(&relation.schema, &relation.table))
@@ -196,7 +197,8 @@ impl IncrementalSnapshots {
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let key: Option<Vec<usize>> = job.scan.key.iter().map(position).collect();
         let row = key.and_then(|key| RowChange::new(xid, &key, old, new));
-        let (scan, uncommitted) = (&job.scan, &mut self.uncommitted.1);
+        let scan = &job.scan;
+        let uncommitted = &mut self.uncommitted.1;
         let row = row.filter(|row| {
             if !uncommitted.as_ref().unwrap_or(scan).is_affected_by(row) {
                 return true;

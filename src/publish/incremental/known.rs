@@ -76,7 +76,8 @@ pub(super) fn exclusion(
     table: &CapturedTable,
 ) -> Option<&'static str> {
     let wanted = &connector.change_events.as_ref()?.snapshot_tables;
-    let (name, overrides) = (&table.selected_as, &connector.snapshot.select_overrides);
+    let name = &table.selected_as;
+    let overrides = &connector.snapshot.select_overrides;
     if table.is_outbox {
         Some("the Event Router")
     } else if connector.snapshot.mode == SnapshotMode::NoData {

@@ -41,7 +41,8 @@ const MAX_CALLS: usize = 16;
 /// Before the stream starts: records the published tables as those that need no incremental snapshot.
 /// Unless `replaces`, an offset that names such tables stays as it is.
 pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<(), Failure> {
-    let (connector, log) = (&ready.connector, ready.store.snapshots());
+    let connector = &ready.connector;
+    let log = ready.store.snapshots();
     if connector.change_events.is_some() && (replaces || log.current().known.is_none()) {
         let tables = captured_tables(&ready.session, connector, route_table).await?;
         if replaces || !tables.tables.is_empty() {
@@ -138,8 +139,8 @@ impl IncrementalSnapshots {
             route_table,
             max_rows,
         );
-        let ((commands, received), (sent, answers)) =
-            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (commands, received) = mpsc::unbounded_channel();
+        let (sent, answers) = mpsc::unbounded_channel();
         let (incoming, ended) = context.telemetry.accept_snapshots();
         store.snapshots().start_at(at);
         let mut snapshots = Self {

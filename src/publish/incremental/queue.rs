@@ -129,10 +129,8 @@ impl Queue {
         connector: &SourceConnector,
         captured: &CapturedTables,
     ) -> bool {
-        let (before, now) = (
-            decode::<Known>(self.known.as_deref()),
-            Known::new(connector, captured),
-        );
+        let before = decode::<Known>(self.known.as_deref());
+        let now = Known::new(connector, captured);
         self.known = Some(encode(&now));
         // Debezium's offset names no tables.
         let Some(before) = before else { return true };
@@ -157,7 +155,8 @@ impl Queue {
         request: &SnapshotRequest,
         tables: &[CapturedTable],
     ) -> SnapshotReceipt {
-        let (matcher, mut receipt) = (request.matcher(), SnapshotReceipt::default());
+        let matcher = request.matcher();
+        let mut receipt = SnapshotReceipt::default();
         if request.is_stop {
             for index in (0..self.work.jobs.len()).rev() {
                 let job = &self.work.jobs[index];

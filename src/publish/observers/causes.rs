@@ -66,7 +66,8 @@ impl Cause {
             self.concerns_all || self.tables.iter().any(|oid| table.oids.contains(oid))
         };
         doubts.values().filter(is_concerned).find_map(|table| {
-            let (label, (xid, ms)) = (&table.label, self.since);
+            let label = &table.label;
+            let (xid, ms) = self.since;
             if table.deleted_until_ms > Some(ms) {
                 Some(format!("rows of {label} may have been deleted"))
             } else {

@@ -95,7 +95,8 @@ impl Verifier {
                 self.telemetry.verification_requested().await;
             }
         }
-        let (causes, telemetry) = (self.causes.clone(), self.telemetry.clone());
+        let causes = self.causes.clone();
+        let telemetry = self.telemetry.clone();
         match background::spawn("verify", async move || self.run().await) {
             Ok(_thread) => std::future::pending().await,
             Err(failure) => {
@@ -217,7 +218,8 @@ impl Verifier {
             pause: verification.pause(),
             ..self.proof(verification.position())
         };
-        let (missing, events) = (proof.missing, proof.events);
+        let missing = proof.missing;
+        let events = proof.events;
         self.telemetry.verified(Ok(proof));
         if state.logged.replace(Ok(missing)) == Some(Ok(missing)) {
             return;

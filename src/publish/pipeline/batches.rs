@@ -271,7 +271,8 @@ impl Pipeline {
     }
 
     pub(in crate::publish) fn update_metrics(&mut self) {
-        let (waits, error) = (self.waits_for_kafka(), self.kafka_error());
+        let waits = self.waits_for_kafka();
+        let error = self.kafka_error();
         self.sender.update_metrics(waits, error);
         // A failed lookup releases its record, and its topic must stay named until the error is reported.
         if waits {

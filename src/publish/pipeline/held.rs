@@ -148,7 +148,8 @@ impl Pipeline {
         let Some(held) = &mut self.held else {
             return Ok(topics);
         };
-        let (sender, origin) = (&mut self.sender, held.origin);
+        let sender = &mut self.sender;
+        let origin = held.origin;
         for (record, pending) in &mut held.parts {
             let mut prepared = Ok(());
             if let Some(pending) = pending {
@@ -173,7 +174,8 @@ impl Pipeline {
         let Some(held) = self.held.take() else {
             return Ok(());
         };
-        let (sender, origin) = (&mut self.sender, held.origin);
+        let sender = &mut self.sender;
+        let origin = held.origin;
         let records = held.parts.iter().map(|(record, _)| record);
         let outcome =
             prepared.and_then(|topics| sender.enqueue_all(&topics, records, origin, Now::read()));

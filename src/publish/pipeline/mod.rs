@@ -239,7 +239,8 @@ impl Pipeline {
             }
             EventOutcome::Enqueued => true,
             EventOutcome::Unpublishable(why) => {
-                let (record_builder, sender) = (&self.record_builder, &mut self.sender);
+                let record_builder = &self.record_builder;
+                let sender = &mut self.sender;
                 (self.poison).dead_letter_or_skip(
                     record_builder,
                     sender,

@@ -74,7 +74,8 @@ impl Pipeline {
             }
         };
         let origin = self.tables.origin(&item);
-        let (resolver, record_builder) = (&mut self.resolver, &mut self.record_builder);
+        let resolver = &mut self.resolver;
+        let record_builder = &mut self.record_builder;
         let records = if self.publishes_changes {
             let converted =
                 resolver.change_records_of(record_builder, &item, &details, wall_clock_us());

@@ -110,7 +110,8 @@ impl Pipeline {
         let Some(guard) = &mut self.slot_guard else {
             return;
         };
-        let (position, producer) = (&mut self.position, &mut self.sender.producer);
+        let position = &mut self.position;
+        let producer = &mut self.sender.producer;
         if has_resume_point || !position.is_streaming() || !position.unfinished.is_open {
             guard.checkpoint_at = Instant::now();
         } else if guard.checkpoint_at.elapsed() >= CHECKPOINT_INTERVAL

@@ -125,7 +125,8 @@ impl SlotMonitor {
         stop: CancellationToken,
     ) -> (Self, MonitorHandle) {
         let (sender, attempt) = watch::channel(AttemptState::default());
-        let (shared_session, stopping) = (SharedSession::default(), Arc::new(Notify::new()));
+        let shared_session = SharedSession::default();
+        let stopping = Arc::new(Notify::new());
         let monitor = Self {
             attempt,
             shared_session: Arc::clone(&shared_session),

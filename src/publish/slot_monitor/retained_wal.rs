@@ -96,7 +96,8 @@ impl RetainedWal {
     /// is too short.
     #[allow(clippy::cast_precision_loss, reason = "an estimate")]
     fn growth_rate(&self) -> Option<f64> {
-        let ((began, first), (ended, last)) = (self.history.front()?, self.history.back()?);
+        let (began, first) = self.history.front()?;
+        let (ended, last) = self.history.back()?;
         let span = ended.duration_since(*began);
         (span >= MIN_RATE_SPAN && last > first).then(|| (last - first) as f64 / span.as_secs_f64())
     }

@@ -33,7 +33,8 @@ impl RunningStream<'_> {
                 return Ok(());
             }
             let wake_at = wanted.unwrap_or(deadline).min(deadline).min(status_due);
-            let (reads, holds) = (self.pipeline.has_room(), self.pipeline.is_holding_record());
+            let reads = self.pipeline.has_room();
+            let holds = self.pipeline.is_holding_record();
             tokio::select! {
                 biased;
                 progress = self.pipeline.next_progress() => self.apply_progress(progress?).await?,

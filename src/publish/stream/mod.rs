@@ -122,7 +122,9 @@ impl RunningStream<'_> {
 
     /// Passes the buffered events to the producer. `to_commit` stops at the first commit.
     async fn read(&mut self, to_commit: bool) -> Result<(), Failure> {
-        let (pipeline, reader, session) = (&mut self.pipeline, &mut self.reader, &self.session);
+        let pipeline = &mut self.pipeline;
+        let reader = &mut self.reader;
+        let session = &self.session;
         let outcome = match &mut self.snapshots {
             Some(snapshots) => snapshots.read(pipeline, reader, (session, to_commit)).await,
             None => pipeline.read(reader, session, to_commit).await,

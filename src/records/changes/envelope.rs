@@ -80,7 +80,8 @@ pub(in crate::records) struct Blocks {
 
 impl Blocks {
     pub(in crate::records) fn new(connector: &SourceConnector) -> Self {
-        let (text, number) = (|| Schema::new(Kind::String), || Schema::new(Kind::Int64));
+        let text = || Schema::new(Kind::String);
+        let number = || Schema::new(Kind::Int64);
         let places =
             "true,first,first_in_data_collection,last_in_data_collection,last,false,incremental";
         let snapshot = Schema::logical(Kind::String, "io.debezium.data.Enum")
@@ -226,7 +227,8 @@ impl<'a> Envelope<'_, 'a> {
 
     pub(super) fn source(&self, schema: &'a str, table: &'a str) -> Value<'a> {
         let metadata = self.metadata;
-        let (time_us, origin) = (metadata.source_us(), metadata.details.origin);
+        let time_us = metadata.source_us();
+        let origin = metadata.details.origin;
         let position = |number: Option<i64>| {
             (number.filter(|_| !metadata.is_incremental())).map_or(Value::Null, Value::Int64)
         };

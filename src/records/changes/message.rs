@@ -59,7 +59,8 @@ pub(super) fn build<'a>(
     let schemas = &envelope.blocks.message;
     let values = |op: Op, last| {
         let now_ms = Value::Int64(envelope.metadata.now_us / 1000);
-        let (source, transaction) = (envelope.source("", ""), envelope.transaction());
+        let source = envelope.source("", "");
+        let transaction = envelope.transaction();
         vec![text(op.code()), now_ms, source, transaction, last]
     };
     if let Some(after) = decoded {

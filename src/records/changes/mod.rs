@@ -152,8 +152,10 @@ pub(super) fn operations(
         Operation::Truncate => &[Op::Truncate],
     };
     let routing = &connector.routing;
-    let (inserts, updates) = (routing.insert_events, routing.update_events);
-    let (deletes, truncates) = (routing.delete_events, routing.truncate_events);
+    let inserts = routing.insert_events;
+    let updates = routing.update_events;
+    let deletes = routing.delete_events;
+    let truncates = routing.truncate_events;
     let tombstones = (connector.change_events.as_ref()).is_some_and(|it| it.tombstones);
     all.iter().copied().filter(move |op| match op {
         Op::Create => inserts,
@@ -306,10 +308,8 @@ impl RecordBuilder {
         let Some((bound, changes)) = bound.and_then(|it| Some((it, it.changes.as_ref()?))) else {
             return Err(undescribed(change));
         };
-        let (table, images) = (
-            &bound.table,
-            Images::new(connector, change, &metadata.details),
-        );
+        let table = &bound.table;
+        let images = Images::new(connector, change, &metadata.details);
         let tuple = images.after.as_ref().map(|row| row.new);
         let poison = |problem| bound.poison(problem, tuple, change.lsn);
         let ops = operations(connector, table, &change.operation).filter(|_| !changes.is_hidden);
@@ -354,7 +354,8 @@ impl RecordBuilder {
                 envelope: Some(&envelope),
             };
             let routed = transform::run(connector, &mut self.chain, raw).map_err(poison)?;
-            let (avro, altered) = (&mut self.avro, &mut self.altered);
+            let avro = &mut self.avro;
+            let altered = &mut self.altered;
             let now_ms = metadata.now_us / 1000;
             converted.add(
                 op,

@@ -55,7 +55,8 @@ impl Template {
         builder: &RecordBuilder,
     ) -> Option<Self> {
         let connector = &builder.connector;
-        let (chain, converters) = (&connector.routing.transforms, &connector.routing.converters);
+        let chain = &connector.routing.transforms;
+        let converters = &connector.routing.converters;
         let (Converter::Json(key), Converter::Json(value)) = (&converters.key, &converters.value)
         else {
             return None;
@@ -68,7 +69,8 @@ impl Template {
         let topic = transform::final_topic(chain, table.topic.clone())
             .filter(|topic| only_renames && names::is_topic(topic))?;
         let headers = builder.context_headers.iter().map(|(name, text)| {
-            let (schema, text) = (&*builder.context_schema, Value::String(text.clone().into()));
+            let schema = &*builder.context_schema;
+            let text = Value::String(text.clone().into());
             let value = convert::convert(&converters.header, Some(schema), text).ok()?;
             let name = Cow::Borrowed(*name);
             Some(Header { name, value })

@@ -112,7 +112,8 @@ const NOW_US: i64 = 1_800_000_000_654_321;
 #[test]
 fn the_template_writes_what_the_envelope_writes() {
     let mut random = crate::test_support::random::generator("template");
-    let (mut written, mut rejected) = (0, 0);
+    let mut written = 0;
+    let mut rejected = 0;
     for _ in 0..60 {
         let has_key = random.u8(..4) > 0;
         let columns = COLUMNS.map(|(name, ..)| Column {
@@ -135,8 +136,10 @@ fn the_template_writes_what_the_envelope_writes() {
             |it: &RecordBuilder| it.tables[0].changes.as_ref().unwrap().template.is_some();
         assert!(has_template(&fast) && !has_template(&general));
         for _ in 0..60 {
-            let (old, new) = (row(&mut random), row(&mut random));
-            let (old, new) = (Tuple::new(&old.0, &old.1), Tuple::new(&new.0, &new.1));
+            let old = row(&mut random);
+            let new = row(&mut random);
+            let old = Tuple::new(&old.0, &old.1);
+            let new = Tuple::new(&new.0, &new.1);
             let operations = [
                 Operation::Read { new },
                 Operation::Insert { new },

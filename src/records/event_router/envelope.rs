@@ -72,7 +72,8 @@ impl Envelopes {
         {
             return Ok(Arc::clone(known));
         }
-        let (mut fields, mut sources) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut sources = Vec::new();
         for (alias, source) in members {
             let mut schema = source.relabeled(None, None).or_null();
             schema.default = None;

@@ -360,7 +360,8 @@ fn expanded<'a>(
     if let Some(schema) = &state.documents {
         return document::read(Inference::of(wanted), schema, payload);
     }
-    let (column, last) = (&options.payload, &mut state.expanded);
+    let column = &options.payload;
+    let last = &mut state.expanded;
     let (expansion, text) = match payload.value {
         Value::String(Cow::Borrowed(text)) => {
             let expansion = expand::expand(wanted, column, last, text, altered);

@@ -167,7 +167,8 @@ impl<'t> Tokens<'t> {
     }
 
     fn list(&mut self, depth: usize) -> Result<(Schema, Value<'static>), Malformed> {
-        let (mut items, mut common) = (Vec::new(), None);
+        let mut items = Vec::new();
+        let mut common = None;
         while self.has_next() {
             if self.takes("]") {
                 let Some(item) = common else {
@@ -196,7 +197,8 @@ impl<'t> Tokens<'t> {
 
     fn map(&mut self, depth: usize) -> Result<(Schema, Value<'static>), Malformed> {
         let mut entries: Vec<(Value<'static>, Value<'static>)> = Vec::new();
-        let (mut keys, mut values) = (None, None);
+        let mut keys = None;
+        let mut values = None;
         while self.has_next() {
             if self.takes("}") {
                 return finished_map(entries, keys, values);

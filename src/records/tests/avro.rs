@@ -40,7 +40,8 @@ impl Writer {
 
     /// The decoded value of a row, or the reason why it is poison.
     fn row(&mut self, schema: &str, payload: &str) -> Result<String, String> {
-        let (relation, (bytes, spans)) = (relation(), row(&["1", "o", "k", payload, "7", "1.50"]));
+        let relation = relation();
+        let (bytes, spans) = row(&["1", "o", "k", payload, "7", "1.50"]);
         let new = Tuple::new(&bytes, &spans);
         self.item(
             schema,
@@ -59,7 +60,8 @@ impl Writer {
         let Conversion::Record(record, pending) = converted.map_err(|poison| poison.reason)? else {
             panic!("a record was expected")
         };
-        let (mut record, mut pending) = (record.into_owned(), pending.unwrap_or_default());
+        let mut record = record.into_owned();
+        let mut pending = pending.unwrap_or_default();
         let avro = self.builder.avro();
         while let Some(request) = avro.advance(&mut record, &mut pending, NOW_MS)? {
             let registered = Registered {
@@ -95,7 +97,8 @@ impl Writer {
         facts: &TableFacts,
         cells: &[&str],
     ) -> Result<String, String> {
-        let (relation, (bytes, spans)) = (relation(), row(cells));
+        let relation = relation();
+        let (bytes, spans) = row(cells);
         self.builder.bind(&relation, facts).unwrap();
         let new = Tuple::new(&bytes, &spans);
         let item = Item::Change(change(&relation, Operation::Read { new }));
@@ -151,10 +154,8 @@ fn record(name: &str, fields: &str) -> String {
 /// Replaces the abbreviations of the tables.
 fn expand_types(kind: &str) -> String {
     let field = |name: &str, kind: &str| format!(r#"{{"name":"{name}","type":{kind}}}"#);
-    let (amount, note) = (
-        field("amount", r#""int""#),
-        field("note", r#"["null","string"]"#),
-    );
+    let amount = field("amount", r#""int""#);
+    let note = field("note", r#"["null","string"]"#);
     let logical = |base, name| json!({"type": base, "logicalType": name}).to_string();
     let sized = |size: u8, name: &str| {
         json!({"type": "fixed", "name": "S", "size": size, "logicalType": name}).to_string()
@@ -360,7 +361,8 @@ fn a_branch_that_omits_members_must_have_the_most_fields_for_them() {
     let reason = r#"{"name":"reason","type":["null","string"]}"#;
     let created = record("Created", &format!("{},{}", int("id"), int("total")));
     let closed = record("Closed", &format!("{},{reason}", int("id")));
-    let (flat, unknown) = (format!("[{created},{closed}]"), r#"{"id":1,"carrier":"X"}"#);
+    let flat = format!("[{created},{closed}]");
+    let unknown = r#"{"id":1,"carrier":"X"}"#;
     let nested = format!("[{},{}]", holding("A", &created), holding("B", &closed));
     let list = |kind: &str| format!(r#"["null",{{"type":"array","items":{kind}}}]"#);
     let lists = format!(
@@ -368,7 +370,8 @@ fn a_branch_that_omits_members_must_have_the_most_fields_for_them() {
         holding("A", &list(&created)),
         holding("B", &list(&closed))
     );
-    let (extended, kept) = (r#"{"id":1,"reason":"r","x":1}"#, r#"{"id":1,"reason":"r"}"#);
+    let extended = r#"{"id":1,"reason":"r","x":1}"#;
+    let kept = r#"{"id":1,"reason":"r"}"#;
     let items = list(&flat);
     Writer::new(&[]).check(&format!(
         r#"
@@ -474,8 +477,10 @@ fn recursive_schemas_take_bounded_time_and_stack() {
 #[test]
 fn transforms_of_fields_lose_nothing() {
     let class = |name| format!("org.apache.kafka.connect.transforms.{name}$Value");
-    let (header, replace) = (class("HeaderFrom"), class("ReplaceField"));
-    let (extract, rename) = (class("ExtractField"), class("SetSchemaMetadata"));
+    let header = class("HeaderFrom");
+    let replace = class("ReplaceField");
+    let extract = class("ExtractField");
+    let rename = class("SetSchemaMetadata");
     let writer = |chain: &str| {
         let mut properties = vec![
             ("transforms.h.type", header.as_str()),
@@ -603,7 +608,8 @@ fn the_namespace_selects_the_record_of_a_union() {
         let mut writer = transforming("SetSchemaMetadata", &[("transforms.t.schema.name", name)]);
         writer.row(&union, payload)
     };
-    let (short, long) = (r#"{"amount":5}"#, r#"{"amount":5,"cur":"USD"}"#);
+    let short = r#"{"amount":5}"#;
+    let long = r#"{"amount":5,"cur":"USD"}"#;
     assert_eq!(row("v2.Paid", short).as_deref(), Ok(long));
     assert_eq!(row("v1.Paid", long).as_deref(), Ok(short));
     assert_eq!(row("Paid", long).as_deref(), Ok(long));
@@ -616,7 +622,8 @@ fn transforms_match_adjusted_names_and_keep_the_keys() {
         "R",
         r#"{"name":"a_b","type":"int"},{"name":"c_d","type":["null","int"]}"#,
     );
-    let (payload, kept) = (r#"{"a-b":1,"c-d":2}"#, r#"{"a_b":1,"c_d":null}"#);
+    let payload = r#"{"a-b":1,"c-d":2}"#;
+    let kept = r#"{"a_b":1,"c_d":null}"#;
     for name in ["c-d", "c_d"] {
         let excluding = transforming("ReplaceField", &[("transforms.t.exclude", name)]);
         let moving = transforming(
@@ -722,7 +729,8 @@ fn modes_that_drop_digits_do_not_alter_keys_or_payload_columns() {
             ("decimal.handling.mode", "double"),
             ("time.precision.mode", "connect"),
         ]);
-        let (schema, number) = (r#"["long","string"]"#, "123456789012345678");
+        let schema = r#"["long","string"]"#;
+        let number = "123456789012345678";
         let mut found = writer.column(schema, "numeric", number).unwrap();
         if role == "key" {
             let parsed = Schema::parse(schema, &[]).unwrap();
@@ -895,10 +903,13 @@ fn a_member_fills_only_one_field() {
     let field = |name: &str, aliases: &[&str]| {
         json!({"name": name, "aliases": aliases, "type": ["null", "int"]}).to_string()
     };
-    let (price, net) = (field("price", &[]), field("net", &["price"]));
-    let (old, new) = (field("x_24id", &[]), field("_24id", &[]));
+    let price = field("price", &[]);
+    let net = field("net", &["price"]);
+    let old = field("x_24id", &[]);
+    let new = field("_24id", &[]);
     let gross = field("gross", &["price"]);
-    let (one, two) = (r#"{"price":5}"#, r#"{"$id":1,"x$id":2}"#);
+    let one = r#"{"price":5}"#;
+    let two = r#"{"$id":1,"x$id":2}"#;
     let mut writer = Writer::new(&[("value.converter.scrub.invalid.names", "true")]);
     for (first, second, payload, expected) in [
         (&price, &net, one, r#"{"price":5,"net":null}"#),
@@ -941,7 +952,8 @@ fn omitted_fields_do_not_use_up_the_requests_for_rejected_events() {
         let Ok(Conversion::Record(record, pending)) = builder.convert(&item, now_ms) else {
             panic!("{payload} is poison")
         };
-        let (mut record, mut pending) = (record.into_owned(), pending.unwrap_or_default());
+        let mut record = record.into_owned();
+        let mut pending = pending.unwrap_or_default();
         let avro = builder.avro();
         while let Some(request) = avro.advance(&mut record, &mut pending, now_ms).unwrap() {
             let schema = Schema::parse(&latest, &[]).unwrap();

@@ -183,7 +183,8 @@ fn an_update_of_the_key_is_a_new_event_that_names_the_old_key() {
     let mut builder = builder(&[]);
     let relation = relation();
     builder.bind(&relation, &facts()).unwrap();
-    let ((old_bytes, old_spans), (bytes, spans)) = (row(&["id-0"]), row(&ROW));
+    let (old_bytes, old_spans) = row(&["id-0"]);
+    let (bytes, spans) = row(&ROW);
     let operation = Operation::Update {
         old: Some(Tuple::new(&old_bytes, &old_spans)),
         new: Tuple::new(&bytes, &spans),
@@ -287,7 +288,8 @@ fn what_is_published_as_null_is_noticed() {
 fn a_table_is_read_as_it_was_last_described() {
     let mut builder = builder(&[]);
     builder.bind(&relation(), &facts()).unwrap();
-    let (mut changed, mut facts) = ((*relation()).clone(), facts());
+    let mut changed = (*relation()).clone();
+    let mut facts = facts();
     changed.columns.swap(2, 3);
     facts.columns.swap(2, 3);
     let relation = Arc::new(changed);

@@ -91,7 +91,8 @@ mod tests {
     #[test]
     fn a_live_schema_is_derived_once_and_dropped_ones_leave() {
         let schema = || Arc::new(Schema::new(Kind::String));
-        let (mut cache, live) = (SchemaCache::default(), schema());
+        let mut cache = SchemaCache::default();
+        let live = schema();
         for number in 0..1000 {
             assert_eq!(cache.get(&live, || Ok(number)), Ok(&mut 0));
             assert_eq!(*cache.get(&schema(), || Ok(number)).unwrap(), number);

@@ -133,7 +133,8 @@ impl FieldTransform {
 
     /// The layout of ReplaceField.
     fn replaced(&self, schema: &Schema) -> Result<Layout, RowProblem> {
-        let (mut fields, mut positions) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut positions = Vec::new();
         for field in (schema.fields().iter()).filter(|field| self.keeps(schema, &field.name)) {
             let name = self.renamed(schema, &field.name).unwrap_or(&field.name);
             structs::add_field(self.label(), &mut fields, name, Arc::clone(&field.schema))?;
@@ -336,7 +337,8 @@ mod tests {
             value,
         };
         let text = || Value::String("x".into());
-        let (replace, extract) = (replace("", "a", &[]), extract("a", true));
+        let replace = replace("", "a", &[]);
+        let extract = extract("a", true);
         assert_eq!(applied(&replace, part(None, Value::Null)).unwrap(), "Null");
         assert_eq!(applied(&extract, part(None, Value::Null)).unwrap(), "Null");
         // Where there is a schema, ExtractField looks into it, and ReplaceField does not.

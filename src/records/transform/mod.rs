@@ -90,7 +90,8 @@ pub(super) fn run<'a>(
         }
         _ => {}
     }
-    let (change, draft) = (Some(raw), None);
+    let change = Some(raw);
+    let draft = None;
     run_record(connector, state, ChainRecord { change, draft })
 }
 
@@ -100,7 +101,8 @@ pub(super) fn run_draft<'a>(
     state: &mut ChainState,
     draft: Draft<'a>,
 ) -> Result<Routed<'a>, RowProblem> {
-    let (change, draft) = (None, Some(draft));
+    let change = None;
+    let draft = Some(draft);
     run_record(connector, state, ChainRecord { change, draft })
 }
 
@@ -112,9 +114,11 @@ fn run_record<'a>(
     let mut routers = 0;
     let mut shares_headers = record.op() == Some(Op::Delete);
     for (transform, caches) in connector.routing.transforms.iter().zip(&mut state.caches) {
-        let (kind, number) = (&transform.kind, routers);
+        let kind = &transform.kind;
+        let number = routers;
         routers += usize::from(matches!(kind, TransformKind::EventRouter(_)));
-        let (topic, headers) = (record.topic(), record.headers());
+        let topic = record.topic();
+        let headers = record.headers();
         let has_header = |name: &str| headers.iter().any(|(header, _)| header == name);
         let predicate = transform.predicate.as_ref();
         if !holds(predicate, topic, has_header, record.is_tombstone()) {
@@ -142,7 +146,8 @@ fn run_record<'a>(
 }
 
 fn owned_header((name, part): &DraftHeader<'_>) -> DraftHeader<'static> {
-    let (schema, value) = (part.schema.clone(), part.value.clone().into_owned());
+    let schema = part.schema.clone();
+    let value = part.value.clone().into_owned();
     (Cow::Owned(name.to_string()), Part { schema, value })
 }
 

@@ -99,7 +99,8 @@ fn derived_schemas_are_the_same_for_each_record() {
         let [first, second] = run_twice(&connector).map(|it| it.unwrap().unwrap());
         for (first, second) in [(first.key, second.key), (first.value, second.value)] {
             assert_eq!(first.value, second.value);
-            let (first, second) = (first.schema.unwrap(), second.schema.unwrap());
+            let first = first.schema.unwrap();
+            let second = second.schema.unwrap();
             assert!(Arc::ptr_eq(&first, &second), "{}", chain[length - 1]);
         }
     }

@@ -56,7 +56,8 @@ fn convert_whole(
     part.value = convert(options, part.schema.as_deref(), &part.value).map_err(RowProblem::new)?;
     if let Some(schema) = &mut part.schema {
         let derive = || {
-            let (schema, positions) = (target_schema(options.target, schema), Vec::new());
+            let schema = target_schema(options.target, schema);
+            let positions = Vec::new();
             Ok(Layout { schema, positions })
         };
         *schema = Arc::clone(&layouts.get(schema, derive)?.schema);

@@ -156,7 +156,8 @@ pub(super) fn apply<'a>(
     let plan = &*caches.plans.get(&envelope.schema, derive)?;
     draft.headers.extend(plan.headers.iter().map(|source| {
         let name = Cow::Borrowed(options.headers[source.entry].name.as_str());
-        let (schema, value) = (Some(Arc::clone(&source.schema)), source.read(envelope));
+        let schema = Some(Arc::clone(&source.schema));
+        let value = source.read(envelope);
         (name, Part { schema, value })
     }));
     let is_delete = envelope.values[plan.after] == Value::Null;

@@ -189,7 +189,9 @@ fn write_date(out: &mut String, day: i64) {
 }
 
 fn write_clock(out: &mut String, seconds: i64, micros: i64, width: Option<usize>) {
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     put(out, format_args!("{hour:02}:{minute:02}:{second:02}"));
     let nanos = format!("{micros:06}000");
     let fraction = match width {
@@ -371,7 +373,9 @@ fn parse_civil(text: &str) -> Option<Civil> {
         None => (text, false),
     };
     let mut parts = text.split('-');
-    let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
+    let year = parts.next()?;
+    let month = parts.next()?;
+    let day = parts.next()?;
     if parts.next().is_some() || !(4..=10).contains(&year.len()) {
         return None;
     }

@@ -22,7 +22,10 @@ pub(super) fn parse_array(text: &str) -> Option<Vec<Element>> {
     let mut items = Vec::new();
     loop {
         let mut item = String::new();
-        let (mut quoted, mut nested, mut depth, mut inside) = (false, false, 0_usize, false);
+        let mut quoted = false;
+        let mut nested = false;
+        let mut depth = 0_usize;
+        let mut inside = false;
         let end = loop {
             let Some(character) = rest.next() else {
                 break None;

@@ -147,7 +147,9 @@ async fn read_letters(
             HashSet::new()
         });
     let (sender, found) = std::sync::mpsc::channel();
-    let (connector, is_wanted, lost_ids) = (sink.name.clone(), wanted.clone(), lost.clone());
+    let connector = sink.name.clone();
+    let is_wanted = wanted.clone();
+    let lost_ids = lost.clone();
     let decode = move |record: &BorrowedMessage<'_>| decode(record, &connector);
     let take = move |mut found: Found| {
         let is_lost = lost_ids.contains(found.letter.event_id());

@@ -104,7 +104,8 @@ impl PendingLetter {
         blocks: &HashMap<LetterId, Block>,
         committed_times: &HashMap<LetterId, i64>,
     ) -> Self {
-        let (block, time) = (blocks.get(&found.id), committed_times.get(&found.id));
+        let block = blocks.get(&found.id);
+        let time = committed_times.get(&found.id);
         Self {
             aggregate: (block.map(|block| block.aggregate)).or_else(|| found.letter.key_hash()),
             block: None,
@@ -132,7 +133,8 @@ async fn read_topic(
     let blocking: Arc<HashSet<LetterId>> = Arc::new(blocks.keys().copied().collect());
     let may_be_pending =
         move |found: &Found| found.settled.is_none() || blocking.contains(&found.id);
-    let (keeps_all, is_needed) = (selected.is_some(), may_be_pending.clone());
+    let keeps_all = selected.is_some();
+    let is_needed = may_be_pending.clone();
     let wanted = move |found: &Found| keeps_all || is_needed(found);
     let needs_payload =
         move |found: &Found| may_be_pending(found) && selected.as_ref().is_some_and(|it| it(found));
@@ -157,7 +159,8 @@ async fn release_settled(
         let found = all.iter().filter(|found| found.settled == settled);
         found.map(|found| found.id).collect()
     };
-    let (pending, discarded) = (with(None), with(Some(Action::Discarded)));
+    let pending = with(None);
+    let discarded = with(Some(Action::Discarded));
     let replayed = all.iter_mut().filter(|found| {
         let id = &found.id;
         blocks.contains_key(id) && !pending.contains(id) && !discarded.contains(id)
@@ -213,7 +216,8 @@ async fn add_missing(
         .collect();
     let mut added = Vec::new();
     for letter in unblocking {
-        let (id, event_id) = (letter.found.id, letter.found.letter.event_id());
+        let id = letter.found.id;
+        let event_id = letter.found.letter.event_id();
         // In a mirror, the sink has met the same event at another offset.
         if let Some(position) = of_events.get(&(letter.aggregate, Block::printable(event_id))) {
             letter.position = *position;

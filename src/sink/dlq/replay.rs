@@ -109,7 +109,8 @@ impl Replay<'_> {
         }
         let mut letters = letters.iter().peekable();
         while letters.peek().is_some() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             while batch.len() < BATCH_RECORDS
                 && bytes < BATCH_BYTES
                 && let Some(letter) = letters.next()
@@ -138,7 +139,8 @@ impl Replay<'_> {
     }
 
     fn is_due(&mut self, letter: &PendingLetter, is_selected: bool) -> bool {
-        let (aggregate, position) = (self.ordered(letter), position(&letter.found));
+        let aggregate = self.ordered(letter);
+        let position = position(&letter.found);
         if letter.is_ahead {
             self.ahead.extend(is_selected.then_some(position));
             return false;
@@ -206,7 +208,8 @@ impl Replay<'_> {
     /// Whether the only event of `one` was applied. A rejected event that it releases goes to the DLQ.
     async fn apply_alone(&mut self, one: &Batch<'_>) -> Result<bool, Failure> {
         let (letter, event) = &one[0];
-        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
         loop {
             let Err(rejection) = self.apply(one, &removed, added.clone()).await else {
                 return Ok(true);
@@ -261,7 +264,8 @@ impl Replay<'_> {
 
     /// Replays what the running sink has added to the freed aggregates, until they are released.
     async fn catch_up(&mut self) -> Result<(), Failure> {
-        let (db, mut blocked) = (self.read_model.db(), self.blocked_again().await?);
+        let db = self.read_model.db();
+        let mut blocked = self.blocked_again().await?;
         if blocked.is_empty() {
             return Ok(());
         }

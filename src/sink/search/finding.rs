@@ -191,7 +191,8 @@ mod tests {
             has_predecessors: !old.starts_with('A'),
             ..History::default()
         };
-        let (topic_id, end) = (TopicId(topic_id), new.len() as i64);
+        let topic_id = TopicId(topic_id);
+        let end = new.len() as i64;
         let log = PartitionLog {
             topic_id,
             partitions: 1,

@@ -254,7 +254,8 @@ fn hidden_copies(
     let ends: Offsets = without_ids
         .map(|(topic_partition, search)| (topic_partition.clone(), search.log.end))
         .collect();
-    let (mut settings, mut found) = (settings(sink, "search")?, BTreeSet::new());
+    let mut settings = settings(sink, "search")?;
+    let mut found = BTreeSet::new();
     settings.force("isolation.level", "read_uncommitted");
     scan_ranges(&settings, (readable, &ends), ATTEMPT, cancel, |record| {
         let topic_partition = (record.topic().to_owned(), record.partition());
@@ -287,7 +288,8 @@ pub(super) fn scan(
     };
     let remembered = offsets_at(|search| search.times().0)?;
     let first = offsets_at(Search::applied_since_ms)?;
-    let (mut starts, mut ends) = (Offsets::new(), Offsets::new());
+    let mut starts = Offsets::new();
+    let mut ends = Offsets::new();
     for (topic_partition, search) in &mut *searches {
         search.set_bounds(
             remembered.get(topic_partition).copied(),
@@ -296,7 +298,8 @@ pub(super) fn scan(
         starts.insert(topic_partition.clone(), search.start());
         ends.insert(topic_partition.clone(), search.end());
     }
-    let (decoder, mut key) = (Decoder::new(sink), TopicPartition::default());
+    let decoder = Decoder::new(sink);
+    let mut key = TopicPartition::default();
     scan_ranges(
         &settings(sink, "search")?,
         (&starts, &ends),

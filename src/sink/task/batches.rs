@@ -135,7 +135,8 @@ impl Task {
             batch.prepare(batch.records.len(), &self.context.sink, &mut changes)
         };
         let advances: Vec<Advance> = batches.iter().map(prepare).collect();
-        let (records, began) = (merge_by_timestamp(batches), Instant::now());
+        let records = merge_by_timestamp(batches);
+        let began = Instant::now();
         let aggregates = records
             .iter()
             .filter_map(|record| self.aggregate_of(record));
@@ -194,7 +195,8 @@ impl Task {
             let records = batch.records[..count]
                 .iter()
                 .filter(|it| it.block.is_none());
-            let (records, began) = (Vec::from_iter(records), SystemTime::now());
+            let records = Vec::from_iter(records);
+            let began = SystemTime::now();
             let rejection =
                 match self.block_on(self.apply_in_transaction(&changes, &records, &removed.events))
                 {
@@ -240,7 +242,8 @@ impl Task {
         removed: &mut RemovedEvents,
         began: SystemTime,
     ) -> Result<(), Failure> {
-        let (record, reason) = (&batch.records[0], failure.to_string());
+        let record = &batch.records[0];
+        let reason = failure.to_string();
         let rejected = self.rejected(record, Cause::Poison, &reason);
         if let Some(waited) = waited {
             // The event that released the rejected one is retried, this time without it.
@@ -277,7 +280,8 @@ impl Task {
                 })
             })
         });
-        let (events, began) = (events.collect::<Result<Vec<_>, _>>()?, SystemTime::now());
+        let events = events.collect::<Result<Vec<_>, _>>()?;
+        let began = SystemTime::now();
         self.warn_of_mismatches(&events);
         let applied = self.read_model()?.apply(changes, &events, removed).await?;
         self.record_metrics(&events, records, &applied);
@@ -328,7 +332,8 @@ impl Task {
             return Ok(());
         };
         for event in self.block_on(self.read_model()?.repaired(topic))? {
-            let (mut events, mut removed) = (vec![&event], vec![event.clone()]);
+            let mut events = vec![&event];
+            let mut removed = vec![event.clone()];
             let mut changes = OffsetChanges::default();
             loop {
                 let rejection =

@@ -25,7 +25,9 @@ impl Task {
     /// Makes the blocks agree with the dead-letter topic: at the start, and after a reconnect, which may
     /// follow a restore that has brought blocks back.
     pub(super) fn reconcile_blocks(&self, read_model: &ReadModel) -> Result<(), Failure> {
-        let (sink, db, asked_at) = (&self.context.sink, read_model.db(), Instant::now());
+        let sink = &self.context.sink;
+        let db = read_model.db();
+        let asked_at = Instant::now();
         let Some(topics) = sink.errors.letters_in_use().filter(|it| it.by_aggregate) else {
             return Ok(());
         };
@@ -61,12 +63,14 @@ impl Task {
         if asked.is_empty() {
             return Ok(true);
         }
-        let (sink, db) = (&self.context.sink, self.read_model()?.db());
+        let sink = &self.context.sink;
+        let db = self.read_model()?.db();
         // In this order, since a replay releases its keys before it ends the pause.
         let (is_paused, mut blocked) = self.block_on(db.transact(async {
             tokio::try_join!(biased; blocks::is_paused(db, sink), blocks::blocked(db, sink, &asked))
         }))?;
-        let (mut followers, mut has_uncommitted) = (Vec::new(), false);
+        let mut followers = Vec::new();
+        let mut has_uncommitted = false;
         for (record, aggregate) in records.iter_mut().zip(aggregates) {
             if let Some(block) = &record.block {
                 blocked.insert(block.aggregate);
@@ -132,8 +136,10 @@ impl Task {
     /// Handles a poison event as `errors.*` configure: stops, skips it, or writes a dead-letter record.
     /// Returns the block to commit.
     pub(super) fn reject(&mut self, event: RejectedEvent<'_>) -> Result<Option<Block>, Failure> {
-        let (sink, telemetry) = (&self.context.sink, &self.context.telemetry);
-        let (id, reason) = (event.id, event.reason);
+        let sink = &self.context.sink;
+        let telemetry = &self.context.telemetry;
+        let id = event.id;
+        let reason = event.reason;
         if !sink.errors.tolerate {
             return Err(Failure::poison(format!("{event}: {reason}")).of_event(Some(id.to_owned())));
         }

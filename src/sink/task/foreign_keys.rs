@@ -29,7 +29,8 @@ impl Task {
         if sqlstate(failure) != Some(FOREIGN_KEY_VIOLATION) {
             return Ok(false);
         }
-        let (now, offset) = (Instant::now(), batch.offset_after(1) - 1);
+        let now = Instant::now();
+        let offset = batch.offset_after(1) - 1;
         let mut blocked = (batch.blocked.take().filter(|it| offset < it.end_offset))
             .unwrap_or_else(|| Blocked {
                 since: now,
@@ -39,7 +40,8 @@ impl Task {
                 barrier: Barrier::new(),
                 logs: None,
             });
-        let (waited, timeout) = (now - blocked.since, self.context.sink.foreign_key_timeout);
+        let waited = now - blocked.since;
+        let timeout = self.context.sink.foreign_key_timeout;
         let violation = Violation {
             time_ms: batch.records[0].time_ms().unwrap_or(0),
             has_successors: batch.records.len() > 1,

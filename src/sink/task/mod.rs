@@ -317,7 +317,8 @@ impl Task {
         let Some(wait) = self.backoff.next() else {
             return Err(failure);
         };
-        let (attempt, error) = (self.backoff.attempts(), failure.to_string());
+        let attempt = self.backoff.attempts();
+        let error = failure.to_string();
         if self.backoff.is_news(&failure) {
             warn!(%error, attempt, "interrupted, will try again");
         } else {

@@ -55,10 +55,8 @@ impl Task {
                 committed.position.next = committed.position.next.max(ours.position.next);
             }
         }
-        let (cluster, late_commits) = (
-            assignment.group.cluster_id(),
-            self.context.late_commits.clone(),
-        );
+        let cluster = assignment.group.cluster_id();
+        let late_commits = self.context.late_commits.clone();
         for (topic_partition, log) in &mut logs {
             if log.replaces(stored.get(topic_partition)?.as_ref())
                 && (cluster.as_ref())

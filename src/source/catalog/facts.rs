@@ -39,7 +39,8 @@ impl Catalog<'_> {
         let types: Vec<TypeRow> = self.json(&attempt, &TYPES.replace("$1", &oids)).await?;
         let types: HashMap<u32, TypeRow> = types.into_iter().map(|row| (row.oid, row)).collect();
         // Only this much, because the stream waits, and describes a root again for each partition.
-        let (fields, oid) = (format!("{KEYS}, {COLUMNS}"), relation.oid);
+        let fields = format!("{KEYS}, {COLUMNS}");
+        let oid = relation.oid;
         let sql = select(&fields, &format!("c.oid = {oid}"));
         let table: Table = self.json(&attempt, &sql).await?.pop().unwrap_or_default();
         let mut keys = table.keys.iter().filter(|key| !key.has(""));

@@ -76,8 +76,11 @@ impl Catalog<'_> {
         let tables = self.all_tables().await?;
         let rows: Vec<String> = (added_after_creation(&publication, &tables).iter())
             .map(|(member, table)| {
-                let (label, name) = (literal(&table.label()), literal(&table.qualified()));
-                let (oid, xid, command) = (member.oid, member.xid, member.command);
+                let label = literal(&table.label());
+                let name = literal(&table.qualified());
+                let oid = member.oid;
+                let xid = member.xid;
+                let command = member.command;
                 format!(
                     "({oid}, '{xid}'::xid, {command}, {}, {label}, {name})",
                     table.oid
@@ -112,8 +115,10 @@ impl Catalog<'_> {
         let Some(command) = table.command else {
             return Ok(true);
         };
-        let (tree, name) = (with_descendants(&oid_array([table.oid])), &table.name);
-        let (added, created) = (table.xid, table.created_by);
+        let tree = with_descendants(&oid_array([table.oid]));
+        let name = &table.name;
+        let added = table.xid;
+        let created = table.created_by;
         let age = format!("(SELECT least(age('{added}'::xid), age('{created}'::xid)))");
         // Open writers come first, so that one that commits meanwhile shows in the last statement.
         let sql = format!(

@@ -123,7 +123,9 @@ impl Table {
 
     /// The statements that let `user` read it.
     pub(crate) fn grant_statements(&self, user: &str) -> String {
-        let (schema, table, user) = (identifier(&self.name.0), self.qualified(), identifier(user));
+        let schema = identifier(&self.name.0);
+        let table = self.qualified();
+        let user = identifier(user);
         format!("GRANT USAGE ON SCHEMA {schema} TO {user}; GRANT SELECT ON {table} TO {user}")
     }
 
@@ -252,7 +254,8 @@ pub(super) fn link(mut tables: Vec<Table>) -> Vec<Table> {
     tables.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let positions = positions(&tables);
     for index in 0..tables.len() {
-        let (mut above, mut parents) = (Table::default(), BTreeSet::new());
+        let mut above = Table::default();
+        let mut parents = BTreeSet::new();
         let mut edges = tables[index].inherits.clone();
         while let Some((oid, is_detaching)) = edges.pop() {
             // Postgres does not publish a partition through the table that it is leaving.

@@ -131,11 +131,10 @@ impl World {
         if self.open.len() < 3 {
             return;
         }
-        let (table, n) = (self.table(|_, _| true), self.log.len() as u32 + 100);
-        let (from, to) = (
-            self.rng.u32(..KEYS) * self.rng.u32(..2),
-            self.rng.u32(1..KEYS + 6),
-        );
+        let table = self.table(|_, _| true);
+        let n = self.log.len() as u32 + 100;
+        let from = self.rng.u32(..KEYS) * self.rng.u32(..2);
+        let to = self.rng.u32(1..KEYS + 6);
         let toast = Some(n).filter(|_| self.rng.u8(..8) == 0);
         let (old, new) = match self.rng.u16(..400) {
             0 => (None, None),
@@ -312,9 +311,11 @@ fn each_part_of_the_rule_is_needed() {
 
 #[test]
 fn too_many_changes_or_moved_rows_are_not_kept() {
-    let (mut scan, mut window) = (Scan::default(), Window::open(vec![0]));
+    let mut scan = Scan::default();
+    let mut window = Window::open(vec![0]);
     let moved = |id| {
-        let (old, new) = (Some(0), Some((id, (0, None))));
+        let old = Some(0);
+        let new = Some((id, (0, None)));
         Commit {
             xid: 7,
             old,

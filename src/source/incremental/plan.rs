@@ -74,7 +74,8 @@ impl Plan {
         wanted: &Wanted,
     ) -> Result<Self, Failure> {
         const ATTEMPT: &str = "read the table's definition";
-        let (catalog, oid) = (Catalog::new(session), captured.oid);
+        let catalog = Catalog::new(session);
+        let oid = captured.oid;
         // Read first, so that a change during the other queries leads to another plan.
         let sql = format!("{LIMITS}; SELECT {}, pg_is_in_recovery()", definition(oid));
         let row = session.row(ATTEMPT, &sql).await?;
@@ -163,7 +164,8 @@ impl Plan {
     }
 
     pub(super) fn select_last_key(&self) -> String {
-        let (key, order) = (self.key_list(""), self.key_list(" DESC"));
+        let key = self.key_list("");
+        let order = self.key_list(" DESC");
         format!("SELECT {key} FROM {} ORDER BY {order} LIMIT 1", self.from.0)
     }
 
@@ -173,7 +175,8 @@ impl Plan {
             let parts = parts.iter().zip(&self.casts);
             Vec::from_iter(parts.map(|(part, cast)| quote(part) + cast)).join(", ")
         };
-        let (key, row) = (list(&self.key, identifier), |key: &Key| list(key, literal));
+        let row = |key: &Key| list(key, literal);
+        let key = list(&self.key, identifier);
         let condition = match range {
             Range::Start => "true".to_owned(),
             Range::Between(after, last) => {

@@ -243,7 +243,8 @@ impl ChunkReader {
                 }
                 rows => rows?,
             };
-            let (snapshot, end) = (first(&rows, 0).unwrap_or_default(), first(&rows, 1));
+            let snapshot = first(&rows, 0).unwrap_or_default();
+            let end = first(&rows, 1);
             if first(&rows, 2) != Some("t") || end.is_none() != plan.is_standby {
                 return Ok(None);
             }
@@ -358,13 +359,15 @@ impl ChunkReader {
         let attempt = format!("read {}", plan.label);
         let connection = self.connect(plan).await?;
         connection.send_one_statement(sql).await?;
-        let (mut rows, mut bytes, mut spans) = (Vec::new(), 0, Vec::new());
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut spans = Vec::new();
         while bytes < CHUNK_BYTES {
             let frame = connection.frame().await?;
             match frame.tag {
                 b'D' => {
-                    let (body, mut row) =
-                        (connection.buffer.bytes(frame.body), OwnedTuple::default());
+                    let body = connection.buffer.bytes(frame.body);
+                    let mut row = OwnedTuple::default();
                     spans.clear();
                     parse_data_row(body, &mut spans)
                         .map_err(|it| Failure::internal(&*attempt).caused_by(it))?;

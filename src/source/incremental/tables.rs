@@ -57,10 +57,12 @@ pub(crate) async fn captured_tables(
     connector: &SourceConnector,
     routing: RouteTable,
 ) -> Result<CapturedTables, Failure> {
-    let (catalog, filter) = (Catalog::new(session), &connector.tables);
+    let catalog = Catalog::new(session);
+    let filter = &connector.tables;
     let newest_oid = session.number("look for new tables", NEWEST_OID).await?;
     let publication = catalog.publication_of(connector).await?;
-    let (mut tables, mut roots) = (Vec::new(), HashMap::new());
+    let mut tables = Vec::new();
+    let mut roots = HashMap::new();
     for table in catalog.own_tables(filter).await?.1 {
         if !table.partitioned || publication.via_root {
             tables.push(table);
@@ -162,7 +164,8 @@ pub(super) fn usable_key<'t>(
     table: &'t Table,
     publication: &Publication,
 ) -> Result<&'t Key, String> {
-    let (columns, leaves) = (publication.columns(table), table.published_as(false));
+    let columns = publication.columns(table);
+    let leaves = table.published_as(false);
     let flaw = |key: &Key| {
         let column = |name: &String| columns.iter().find(|column| column.name == *name);
         let is_sent = |name: &String| leaves.iter().all(|it| it.is_in_identity(it.identity, name));

@@ -35,7 +35,8 @@ impl Visibility {
     pub(super) fn parse(text: &str, is_standby: bool) -> Option<Self> {
         let xid = |text: &str| text.parse::<u64>().ok().map(|xid| xid as u32);
         let mut parts = text.split(':');
-        let (xmin, xmax) = (xid(parts.next()?)?, xid(parts.next()?)?);
+        let xmin = xid(parts.next()?)?;
+        let xmax = xid(parts.next()?)?;
         let running = parts.next()?.split_terminator(',').map(xid);
         let running = Some(running.collect::<Option<_>>()?).filter(|_| !is_standby);
         Some(Self {

@@ -218,7 +218,8 @@ impl Rows {
         let size = |row: &Option<OwnedTuple>| {
             (row.as_ref()).map_or(0, |row| row.as_tuple().message_bytes().cast_signed())
         };
-        let (mut base, mut was_doubtful) = (None, false);
+        let mut base = None;
+        let mut was_doubtful = false;
         if let Some(slot) = (change.old.as_ref()).and_then(|key| self.changed_slot(key, sight)) {
             (base, was_doubtful) = (slot.row.take(), std::mem::take(&mut slot.is_doubtful));
         }

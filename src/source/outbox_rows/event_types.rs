@@ -20,7 +20,8 @@ impl ComparedTable {
         let Some((id, event_type)) = columns.filter(|_| !ids.is_empty()) else {
             return Ok(HashMap::new());
         };
-        let (id, event_type) = (identifier(id), identifier(&event_type));
+        let id = identifier(id);
+        let event_type = identifier(&event_type);
         let sql = format!(
             "SET LOCAL statement_timeout = '5s'; \
              SELECT {id}::text, {event_type}::text FROM {} WHERE {id} IN ({ids})",

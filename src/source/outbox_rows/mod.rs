@@ -236,7 +236,8 @@ impl OutboxReader {
         mut deferred: HashSet<RowId>,
     ) {
         deferred.retain(|id| wanted.remove(id));
-        let (mut statements, mut rows_of) = (Vec::new(), Vec::new());
+        let mut statements = Vec::new();
+        let mut rows_of = Vec::new();
         for rows in [wanted, deferred].map(Arc::new) {
             let tids = (rows.len() <= FETCHED_BY_TID).then(|| self.tids(&rows));
             for one in selections.iter().filter(|_| !rows.is_empty()) {

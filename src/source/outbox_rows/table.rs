@@ -70,7 +70,8 @@ impl TableActivity {
 
 /// `None` if another transform may route by content, or a schema registry is involved.
 fn identifying_columns(connector: &SourceConnector, router: &Router) -> Option<Vec<String>> {
-    let (transforms, converters) = (&connector.routing.transforms, &connector.routing.converters);
+    let transforms = &connector.routing.transforms;
+    let converters = &connector.routing.converters;
     if transforms.len() > 1 || converters.key.avro().or(converters.value.avro()).is_some() {
         return None;
     }
@@ -95,7 +96,8 @@ fn members(
         is_published: publication.has(sender),
         row_filter: row_filters.get(&sender.oid).cloned(),
     };
-    let (filter, root_name) = (&connector.tables, root.configured_name(&connector.tables));
+    let filter = &connector.tables;
+    let root_name = root.configured_name(&connector.tables);
     if !root.partitioned {
         let children =
             (children.iter()).filter(|child| child.listed_parent.as_ref() == Some(&root.name));
@@ -167,7 +169,8 @@ impl ComparedTable {
         ids: &str,
     ) -> Result<bool, Failure> {
         let rows = tables.iter().filter_map(|table| {
-            let (id, ids) = (identifier(table.columns.id.as_ref()?), literal(ids));
+            let id = identifier(table.columns.id.as_ref()?);
+            let ids = literal(ids);
             Some(format!(
                 " UNION ALL SELECT {id}::text FROM {} WHERE {id} = ANY ({ids})",
                 table.state.qualified()

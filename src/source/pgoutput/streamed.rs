@@ -125,13 +125,15 @@ impl Streamed<'_> {
 impl StreamCommit {
     /// The Begin message that protocol version 1 would have sent.
     pub(crate) fn begin_message(self) -> Vec<u8> {
-        let (lsn, time) = (self.commit_lsn.to_be_bytes(), self.time.to_be_bytes());
+        let lsn = self.commit_lsn.to_be_bytes();
+        let time = self.time.to_be_bytes();
         [&b"B"[..], &lsn, &time, &self.xid.to_be_bytes()].concat()
     }
 
     /// The Commit message that protocol version 1 would have sent.
     pub(crate) fn commit_message(self) -> Vec<u8> {
-        let (lsn, end) = (self.commit_lsn.to_be_bytes(), self.end_lsn.to_be_bytes());
+        let lsn = self.commit_lsn.to_be_bytes();
+        let end = self.end_lsn.to_be_bytes();
         [&b"C\0"[..], &lsn, &end, &self.time.to_be_bytes()].concat()
     }
 }

@@ -14,7 +14,8 @@ impl Check<'_> {
     /// Removes the tables that are selected only because they inherit from a table of change events. This
     /// prevents every start, because a snapshot would publish their rows in the parent's topic.
     pub(super) fn reject_children(&mut self, tables: &mut Vec<Table>) {
-        let (connector, routing) = (self.connector, self.routing);
+        let connector = self.connector;
+        let routing = self.routing;
         let is_child = |table: &mut Table| {
             table.listed_parent.is_some()
                 && is_change_table(
@@ -122,7 +123,8 @@ impl Check<'_> {
         in_use: bool,
     ) -> Result<(), Failure> {
         self.find_signal_table(tables);
-        let (name, published) = (&publication.name, Operations::of(publication));
+        let name = &publication.name;
+        let published = Operations::of(publication);
         let missing = Operations::wanted(self.connector).without(published);
         if missing.names().is_empty() {
             self.key_changes(published);
@@ -156,7 +158,8 @@ impl Check<'_> {
         publication: &Publication,
         operations: Operations,
     ) -> Result<String, Failure> {
-        let (name, option) = (identifier(&publication.name), operations.option());
+        let name = identifier(&publication.name);
+        let option = operations.option();
         let statement = format!("run: ALTER PUBLICATION {name} SET ({option})");
         if publication.needs_identity || !needs_identity(self.connector) {
             return Ok(statement);

@@ -99,7 +99,8 @@ impl Check<'_> {
             }
             Autocreate::NoTables | Autocreate::Disabled => false,
         };
-        let (mut row_filters, mut other_reader) = (HashMap::new(), None);
+        let mut row_filters = HashMap::new();
+        let mut other_reader = None;
         if !self.streaming {
             row_filters = Catalog::new(self.session)
                 .row_filters(&state, tables)
@@ -244,7 +245,8 @@ impl Check<'_> {
 
     /// Plans to add the table, or reports why its `missing` parts stay unpublished.
     fn addition(&mut self, table: &Table, missing: &[String], existing: &Existing) {
-        let (settings, state) = (&self.connector.publication, &existing.state);
+        let settings = &self.connector.publication;
+        let state = &existing.state;
         let statement = alter_statement(&settings.name, "ADD", &table.name, table.has_children);
         let may_alter = state.owned && table.owned;
         let at_start = settings.autocreate == Autocreate::Filtered && !self.streaming;
@@ -255,7 +257,8 @@ impl Check<'_> {
         let may_narrow =
             at_start && existing.other_reader.is_none() && !needs_updates(self.connector);
         let narrow = may_narrow.then(|| {
-            let (name, option) = (identifier(&settings.name), inserts_only(self.connector));
+            let name = identifier(&settings.name);
+            let option = inserts_only(self.connector);
             format!("ALTER PUBLICATION {name} SET ({option})")
         });
         let safeguard = table.identity_statement().or(narrow).filter(|_| keyless);

@@ -28,8 +28,8 @@ impl Replication {
             .query(ATTEMPT, Doing::ReadingWal, "IDENTIFY_SYSTEM")
             .await?;
         let column = |index| first(&rows, index).unwrap_or_default();
-        let (system_id, timeline): (u64, u32) =
-            (number(ATTEMPT, column(0))?, number(ATTEMPT, column(1))?);
+        let system_id: u64 = number(ATTEMPT, column(0))?;
+        let timeline: u32 = number(ATTEMPT, column(1))?;
         session
             .identify_with(&format!("{system_id}, {timeline}"))
             .await

@@ -187,7 +187,8 @@ impl Source {
         let Some(connection) = self.connection.take() else {
             return;
         };
-        let (switch, old) = (Arc::clone(&state.switch), (connection, self.backend_pid));
+        let switch = Arc::clone(&state.switch);
+        let old = (connection, self.backend_pid);
         let at = self.position.resumable.max(self.position.after_message);
         let task = async move { switch.reconnect(old, at, switch.protocol()).await };
         state.phase = Phase::Reconnecting(spawn(task));

@@ -37,7 +37,8 @@ fn only_versions_with_the_fixes_stream() {
 
 #[test]
 fn a_transaction_whose_start_is_missing_or_repeated_needs_a_fallback() {
-    let (mut buffer, unexpected) = (InProgress::default(), Some(Fallback::UnexpectedMessage));
+    let mut buffer = InProgress::default();
+    let unexpected = Some(Fallback::UnexpectedMessage);
     buffer.abort(7, 8);
     assert_eq!(buffer.start_block(7, false).err(), unexpected);
     assert_eq!(buffer.commit(commit(7)).err(), unexpected);
@@ -50,7 +51,8 @@ fn a_transaction_whose_start_is_missing_or_repeated_needs_a_fallback() {
 
 #[test]
 fn the_limit_is_shared_and_every_end_releases_memory() {
-    let (mut buffer, row) = (InProgress::default(), vec![0; MAX_BYTES / 2]);
+    let mut buffer = InProgress::default();
+    let row = vec![0; MAX_BYTES / 2];
     for xid in [10, 30] {
         buffer.start_block(xid, true).unwrap();
         insert(&mut buffer, xid + 1, &row).unwrap();

@@ -68,7 +68,8 @@ async fn each_mode_verifies_what_it_promises() {
     let mut database = server.database();
     database.hosts = vec![Host::new("localhost", server.port)];
 
-    let (root, other) = (authority.certificate(), Authority::new().certificate());
+    let root = authority.certificate();
+    let other = Authority::new().certificate();
     let missing = root.with_extension("missing");
     for (mode, root, complaint) in [
         (SslMode::Require, &other, None),

@@ -74,7 +74,8 @@ async fn the_model_publishes_what_the_server_lists() {
 #[tokio::test]
 async fn reading_the_catalog_does_not_wait_for_a_migration() {
     let server = Server::start(&[]);
-    let (sql, migration) = (server.session().await, server.session().await);
+    let sql = server.session().await;
+    let migration = server.session().await;
     sql.execute(TABLES).await.unwrap();
     let setup = "CREATE PUBLICATION p FOR TABLE outbox, plain; SET lock_timeout = '1s'";
     sql.execute(setup).await.unwrap();

@@ -111,7 +111,8 @@ async fn partitions_and_overrides_decide_what_is_read() {
     let created = replication.create_slot(&slot("s")).await.unwrap();
     let mut connector = connector(server.database(), "public.outbox");
     let open = async |connector: &crate::config::internal::SourceConnector| {
-        let (name, at) = (&created.snapshot_name, created.consistent_point);
+        let name = &created.snapshot_name;
+        let at = created.consistent_point;
         let mut snapshot = SnapshotReader::start(&connector.database, connector, Some(name), at)
             .await
             .unwrap();

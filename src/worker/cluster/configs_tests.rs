@@ -93,7 +93,8 @@ fn the_records_of_a_java_worker_add_up_to_connectors() {
 #[test]
 fn each_act_writes_what_the_leader_of_a_cluster_would() {
     let mut configs = Configs::default();
-    let (one, two) = (outbox(&[("a", "1")]), outbox(&[("a", "2")]));
+    let one = outbox(&[("a", "1")]);
+    let two = outbox(&[("a", "2")]);
     let records = configs.configure("o", &one, None);
     let class = records[1].value.as_ref().unwrap()["properties"]["task.class"].clone();
     assert_eq!(
@@ -172,7 +173,8 @@ fn a_connector_that_only_java_runs_gets_no_tasks() {
 #[test]
 fn tasks_count_although_compaction_has_kept_one_that_is_no_more() {
     let task = |name| format!(r#"{{"properties":{{"name":"{name}"}}}}"#);
-    let (first, gone) = (task("first"), task("gone"));
+    let first = task("first");
+    let gone = task("gone");
     let configs = read(&[
         ("connector-a", r#"{"properties":{"name":"a"}}"#),
         ("task-a-1", &gone),

@@ -43,7 +43,8 @@ impl ConnectorController {
 
     /// Sees to every connector until the topic can no longer be followed.
     pub(super) async fn run(mut self) {
-        let (mut tasks, mut seen_to) = (JoinSet::new(), BTreeSet::new());
+        let mut tasks = JoinSet::new();
+        let mut seen_to = BTreeSet::new();
         // What was ordered before the start was for others.
         let mut orders = self.configs.borrow().content.orders();
         loop {

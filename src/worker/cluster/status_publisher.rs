@@ -139,7 +139,8 @@ impl StatusPublisher {
                 continue;
             };
             let known = self.cluster.known(&name).unwrap_or_default();
-            let (patience, id) = (self.patience, self.worker_id.clone());
+            let patience = self.patience;
+            let id = self.worker_id.clone();
             let publication =
                 self.publications
                     .entry(name.clone())

@@ -94,10 +94,8 @@ async fn read(config: &Config) -> Result<Option<CompactedTopic<Configs>>, Failur
 /// Whether Java's workers are still there.
 async fn workers(worker: &Worker) -> Result<String, Failure> {
     let admin = Inspector::open(&worker.client)?;
-    let (group, workers) = (
-        &worker.group_id,
-        admin.group_members(&worker.group_id, "connect").await?,
-    );
+    let group = &worker.group_id;
+    let workers = admin.group_members(&worker.group_id, "connect").await?;
     Ok(if workers.is_empty() {
         format!("no Connect worker is in group {group:?}")
     } else {

@@ -112,7 +112,9 @@ async fn search(
     others: &[Definition],
     target: &Target,
 ) -> Result<Found, Failure> {
-    let (own, mut configs, mut omissions) = (resolved(own).await?, Vec::new(), Vec::new());
+    let own = resolved(own).await?;
+    let mut configs = Vec::new();
+    let mut omissions = Vec::new();
     for other in others {
         let written = other.connector();
         match resolved(other).await {

@@ -288,7 +288,8 @@ impl Herder {
             Kept::Files(_) => Err(Refusal::of_files()),
             Kept::Topics(topics) => {
                 let definition = self.definition_of(name)?;
-                let (cluster, name) = (topics.cluster()?.clone(), name.to_owned());
+                let cluster = topics.cluster()?.clone();
+                let name = name.to_owned();
                 written(async move {
                     let deleted = cluster.delete(&name).await;
                     if deleted.is_ok() {
@@ -354,7 +355,8 @@ impl Herder {
             return Ok(());
         };
         let cluster = topics.cluster()?.clone();
-        let (logger, level) = (logger.to_owned(), level.to_owned());
+        let logger = logger.to_owned();
+        let level = level.to_owned();
         written(async move { cluster.log_at(&logger, &level).await }).await
     }
 
@@ -389,7 +391,8 @@ impl Herder {
         self.require_topic_tracking()?;
         match &self.kept {
             Kept::Topics(topics) if self.endpoints.topics_reset => {
-                let (cluster, name) = (topics.cluster()?.clone(), name.to_owned());
+                let cluster = topics.cluster()?.clone();
+                let name = name.to_owned();
                 written(async move { cluster.forget_topics(&name).await }).await
             }
             _ => Err(Refusal::Disabled(

@@ -33,7 +33,8 @@ impl Herder {
         let claim = Claim::acquire("repair", name).ok_or_else(|| {
             Refusal::Exists("a repair of this connector is already running".to_owned())
         })?;
-        let (name, observability) = (name.to_owned(), self.observability().clone());
+        let name = name.to_owned();
+        let observability = self.observability().clone();
         let repairing = apart_from(move || async move {
             let _claim = claim;
             let verified = async { verify(&resolved(&definition).await?, None, true).await };
@@ -57,7 +58,8 @@ impl Repair {
     fn new(verified: &Verified) -> Self {
         let findings = Findings::of(verified);
         let (conclusion, mut message) = findings.conclusion();
-        let (report, conflicts) = (&verified.report, &verified.conflicts);
+        let report = &verified.report;
+        let conflicts = &verified.conflicts;
         for (what, ids) in [
             (
                 "resend the newest event of the keys of",

@@ -36,7 +36,8 @@ impl Herder {
                 _ => Refusal::Invalid("incremental snapshots need a source with change.events=true".to_owned()),
             });
         };
-        let (is_stop, tables) = (request.is_stop, request.tables.join(","));
+        let is_stop = request.is_stop;
+        let tables = request.tables.join(",");
         tracing::info!(connector = name, by, tables, is_stop, "snapshot request");
         let (reply, receipt) = oneshot::channel();
         let stored = timeout(PATIENCE, async {

@@ -188,7 +188,8 @@ fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     };
     serde_json::from_slice(&utf8).map_err(|error| {
         // Its own text may quote a value.
-        let (line, column) = (error.line(), error.column());
+        let line = error.line();
+        let column = error.column();
         invalid(format!(
             "the body is not a JSON object (line {line}, column {column})"
         ))

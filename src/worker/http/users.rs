@@ -52,7 +52,8 @@ pub(super) async fn check(
 /// The name under which somebody has logged in. The file is read each time, so that a changed password
 /// counts at once.
 async fn user(headers: &HeaderMap, file: Option<&Path>) -> Option<String> {
-    let ((name, password), file) = (credentials(headers)?, file?);
+    let (name, password) = credentials(headers)?;
+    let file = file?;
     let path = file.to_owned();
     let read = tokio::task::spawn_blocking(|| crate::common::file::read(path)).await;
     match read.unwrap_or_else(|error| Err(error.into())) {
@@ -78,7 +79,8 @@ fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
 /// Takes as long for any name and any password, right or wrong.
 fn is_one_of(users: &[(String, String)], name: &str, password: &str) -> bool {
     let same = |one: &str, other: &str| {
-        let (one, other) = (Sha256::digest(one), Sha256::digest(other));
+        let one = Sha256::digest(one);
+        let other = Sha256::digest(other);
         one.as_slice().ct_eq(other.as_slice())
     };
     let known = users.iter().fold(Choice::from(0), |known, (user, secret)| {

@@ -39,7 +39,8 @@ pub(super) fn summary(connectors: &[&Figures]) -> String {
 }
 
 fn lag(connectors: &[&Figures], subject: &str) -> String {
-    let (mut seconds, mut records) = (0.0_f64, 0);
+    let mut seconds = 0.0_f64;
+    let mut records = 0;
     for figures in connectors {
         match (figures.delivered().seconds, &figures.lag_records) {
             _ if figures.snapshot.is_some() => return "A snapshot is in progress.".to_owned(),
@@ -79,7 +80,8 @@ fn proof(active: &[&Figures], all: &[&Figures]) -> Vec<String> {
     let from =
         (from.reduce(f64::max)).map_or_else(String::new, |at| format!("from {} ", timestamp(at)));
     let mut sentences = Vec::from_iter(verified.map(|(events, through)| {
-        let (number, through) = (many(events, "event"), timestamp(through));
+        let number = many(events, "event");
+        let through = timestamp(through);
         match (events, is_complete) {
             (0, _) => format!("There was no event to verify {from}through {through}."),
             (_, true) => {

@@ -93,7 +93,8 @@ fn everything_is_delivered_only_with_proof() {
 fn several_connectors_are_verified_only_as_far_as_each_of_them_is() {
     let proven = source("a", verified(json!({})));
     let earlier = json!({"verified_through_timestamp_seconds": 1_769_860_740});
-    let (earlier, off) = (source("b", verified(earlier)), source("c", Value::Null));
+    let earlier = source("b", verified(earlier));
+    let off = source("c", Value::Null);
     let mut standby = source("d", Value::Null);
     "standby".clone_into(&mut standby.role);
     let sink = working(Direction::Sink);
@@ -165,7 +166,8 @@ fn a_cause_needs_attention_and_says_what_clears_it() {
         ),
     ] {
         // The process that has seen the cause may be a standby by now.
-        let (mut active, mut former) = (source("a", verified(json!({}))), source("a", Value::Null));
+        let mut active = source("a", verified(json!({})));
+        let mut former = source("a", Value::Null);
         former.loss_causes.push(LossCause {
             clearable,
             why_not: why_not.map(str::to_owned),

@@ -149,7 +149,8 @@ impl Verdict {
 fn headline(worst: &ConnectorVerdict, all: &[ConnectorVerdict], seen: &[Seen]) -> String {
     let is_alike = |other: &&ConnectorVerdict| other.level.class() == worst.level.class();
     let alike = all.iter().filter(is_alike).count();
-    let (name, several) = (&worst.name, format!("{alike} of {} connectors", all.len()));
+    let name = &worst.name;
+    let several = format!("{alike} of {} connectors", all.len());
     let is_paused =
         |one: &Seen| one.status.name == *name && one.status.connector.state == State::Paused;
     match (worst.level, alike) {

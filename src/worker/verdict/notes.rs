@@ -228,7 +228,8 @@ fn obstacle(figures: &Figures, obstacle: &Obstacle) -> Note {
 /// Events that no longer wait anywhere. Only a person can decide that they are dealt with.
 fn losses(figures: &Figures) -> impl Iterator<Item = Note> {
     const CAVEAT: &str = "A resent event can overwrite the newer state of its key.";
-    let (skipped, lost) = (figures.skipped_events, figures.dead_letters.lost);
+    let skipped = figures.skipped_events;
+    let lost = figures.dead_letters.lost;
     let skipped = (skipped > 0).then(|| {
         let remedy = if figures.has_change_events() {
             REBUILD.to_owned()

@@ -75,7 +75,8 @@ fn a_short_wait_is_a_fact_a_long_one_is_stuck_and_an_error_is_worse() {
         }];
         figures.clone()
     };
-    let (short, long) = (after(4.0), after(31.0));
+    let short = after(4.0);
+    let long = after(31.0);
     assert_eq!(
         (level(&short), level(&long)),
         (Level::Waiting, Level::Stalled)
@@ -196,7 +197,8 @@ fn a_kafka_outage_comes_first_unless_a_connector_has_failed() {
 
 #[test]
 fn a_level_does_not_improve_because_kafka_was_probed() {
-    let (mut stalled, mut skipping) = (working(Direction::Source), working(Direction::Source));
+    let mut stalled = working(Direction::Source);
+    let mut skipping = working(Direction::Source);
     stalled.obstacles.push(Obstacle {
         what: "waiting for kafka".to_owned(),
         seconds: Some(31.0),
@@ -263,7 +265,8 @@ fn all_is_not_well_before_the_latest_dead_letter_can_have_been_counted() {
 #[test]
 fn a_sink_has_the_problems_of_all_its_workers() {
     let merged = |change: fn(&mut Figures)| {
-        let (mut own, mut other) = (working(Direction::Sink), working(Direction::Sink));
+        let mut own = working(Direction::Sink);
+        let mut other = working(Direction::Sink);
         change(&mut other);
         own.merge(&other);
         level(&own)

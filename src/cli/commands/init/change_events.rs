@@ -59,7 +59,8 @@ pub(crate) async fn init_change_events(
     pairs.extend(properties(&name, &members));
     place.write(&place.connector, &files::connector(&name, pairs))?;
     let code = try_out(request, &place.connector, None, dialogue).await;
-    let (program, file) = (program(), shown(&place.connector));
+    let program = program();
+    let file = shown(&place.connector);
     let files = format!("{}{file}", request.worker_option());
     let labels: Vec<String> = members.iter().map(Table::label).collect();
     answer(&format!(

@@ -170,7 +170,8 @@ impl Plan {
 
     /// The statements; `user` is whom the connector will log in as.
     fn sql(&self, user: &str) -> String {
-        let (mut sql, tables) = (String::new(), self.tables.join(", "));
+        let mut sql = String::new();
+        let tables = self.tables.join(", ");
         if self.table {
             sql.push_str(OUTBOX);
         }

@@ -120,7 +120,8 @@ pub(crate) async fn init_cut_over(
     if let Some(problem) = Server::new(&session).wal_level_problem().await? {
         return Err(problem.within("nothing was changed"));
     }
-    let (filter, database) = (cut_over.filter.as_deref(), &login.database.dbname);
+    let filter = cut_over.filter.as_deref();
+    let database = &login.database.dbname;
     let outbox = outbox::find(&session, request, (relay, filter), database, dialogue).await?;
     let stream = survey::stream(&session, request, dialogue, &outbox).await?;
     tell_found(dialogue, &outbox, &stream);
@@ -133,7 +134,8 @@ pub(crate) async fn init_cut_over(
     let polled = polled.as_ref();
     let kafka = request.kafka(dialogue)?;
     let place = request.place(&name, dialogue)?;
-    let (mut chosen, mut explanation) = (relay.partitioner(), Vec::new());
+    let mut chosen = relay.partitioner();
+    let mut explanation = Vec::new();
     let mut probed = None;
     if let Some(polled) = polled {
         let mut pairs = kafka.clone();
@@ -381,7 +383,8 @@ fn next(
     polled: Option<&polled::Polled>,
     verification: &str,
 ) -> String {
-    let (program, worker) = (program(), request.worker_option());
+    let program = program();
+    let worker = request.worker_option();
     let file = shown(&place.connector);
     let mut properties = polled.iter().flat_map(|polled| &polled.properties);
     let assumption = if properties.any(|(name, _)| name == "mark.unsent.condition") {

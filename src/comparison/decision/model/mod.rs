@@ -40,7 +40,8 @@ fn check_verification(world: &mut World) -> Outcome {
     world.setup.has_dump = false;
     world.commit_all();
     world.catch_up();
-    let (first_lost, lost_ms) = (world.events.len(), world.now);
+    let first_lost = world.events.len();
+    let lost_ms = world.now;
     if world.rng.bool() {
         world.write();
         world.commit_all();

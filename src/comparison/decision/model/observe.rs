@@ -170,7 +170,8 @@ impl World {
 
     /// The selected rows, and whether the topic has each.
     pub(super) fn select(&self, conditions: &[Condition]) -> Vec<(Row, bool)> {
-        let (mut rows, mut in_log) = (Vec::with_capacity(self.events.len()), 0_u128);
+        let mut rows = Vec::with_capacity(self.events.len());
+        let mut in_log = 0_u128;
         for record in &self.log {
             in_log |= record.event.map_or(0, |index| 1 << index);
         }
@@ -272,7 +273,8 @@ impl World {
     }
 
     fn add_last_records(&self, evidence: &mut Evidence) {
-        let (mut positions, mut by_key) = ([(0, None); 4], [const { Vec::new() }; 3]);
+        let mut positions = [(0, None); 4];
+        let mut by_key = [const { Vec::new() }; 3];
         for record in &self.log {
             let (next, after_hole_ms) = &mut positions[record.partition];
             if std::mem::replace(next, record.offset + 1) != record.offset {

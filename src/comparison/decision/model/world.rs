@@ -183,7 +183,9 @@ impl World {
             self.tick();
         }
         if self.open.len() < self.setup.writers {
-            let (xid, began_ms, events) = (self.take_xid(), self.now, Vec::new());
+            let xid = self.take_xid();
+            let began_ms = self.now;
+            let events = Vec::new();
             self.open.push(Transaction {
                 xid,
                 began_ms,
@@ -296,7 +298,8 @@ impl World {
 
     fn sample(&mut self) {
         self.tick();
-        let (mut xmin, mut began_ms) = (self.xmax, self.now);
+        let mut xmin = self.xmax;
+        let mut began_ms = self.now;
         for transaction in &self.open {
             (xmin, began_ms) = (
                 xmin.min(transaction.xid),

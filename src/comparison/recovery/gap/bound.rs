@@ -15,7 +15,8 @@ impl Comparison {
         table: &ComparedTable,
         request: &GapRequest,
     ) -> Result<(Vec<Condition>, TableRules), Failure> {
-        let (horizon, late) = (&request.horizon, request.late_table(table));
+        let horizon = &request.horizon;
+        let late = request.late_table(table);
         let members = request.late_members(table);
         let mut gap = Gap {
             has_horizon: !horizon.samples.is_empty() || late.is_some(),

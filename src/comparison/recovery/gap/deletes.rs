@@ -16,7 +16,8 @@ impl Comparison {
         rules: &TableRules,
         request: &GapRequest,
     ) -> Result<Option<String>, Failure> {
-        let (reader, gap) = (&mut self.router.reader, &rules.gap);
+        let reader = &mut self.router.reader;
+        let gap = &rules.gap;
         if let Some(reason) = rules.find_deletes(reader.cleanup_cutoff(table).await?) {
             return Ok(Some(reason));
         }
@@ -41,10 +42,8 @@ impl Comparison {
     /// Whether the newest record that the comparison has read is without a row. For an offset without a
     /// witness, it stands for the last delivered event.
     pub(super) async fn lacks_row_of_newest_record(&mut self) -> Result<bool, Failure> {
-        let (names, from_ms) = (
-            self.router.topic_names().to_vec(),
-            self.topics.last_start_ms,
-        );
+        let names = self.router.topic_names().to_vec();
+        let from_ms = self.topics.last_start_ms;
         let reading =
             (self.topics).read(names, from_ms, (None, None), |newest, record, id, print| {
                 let time_ms = record.timestamp().to_millis();

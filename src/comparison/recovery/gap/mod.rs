@@ -78,7 +78,9 @@ impl Comparison {
                 "the offset has no horizon, so rows that were deleted from the gap may go unnoticed"
             );
         }
-        let (mut tables, mut witnesses, mut from_ms) = (Vec::new(), BTreeMap::new(), i64::MAX);
+        let mut tables = Vec::new();
+        let mut witnesses = BTreeMap::new();
+        let mut from_ms = i64::MAX;
         let mut unless_published = Vec::new();
         for table in self.tables.clone() {
             let (conditions, mut rules) = self.select_gap(&table, request).await?;

@@ -115,7 +115,8 @@ impl Reading {
         let text = |index| rows.first().and_then(|row| row.get(index));
         let text = |index| text(index).unwrap_or_default();
         let sizes = (number(ATTEMPT, text(3))?, number(ATTEMPT, text(4))?);
-        let (xmax, has_sessionless) = (number(ATTEMPT, text(1))?, text(8) == "t");
+        let xmax = number(ATTEMPT, text(1))?;
+        let has_sessionless = text(8) == "t";
         let xids = text(2).split_whitespace().map(|xid| number(ATTEMPT, xid));
         Ok(Self {
             // Transactions of other databases write no events.

@@ -242,7 +242,8 @@ impl Sampler {
         ends: WrittenEnds,
     ) -> SamplerTask {
         let (sender, samples) = mpsc::channel(1);
-        let (requested, late_tables) = (Arc::new(Notify::new()), self.late_tables.clone());
+        let requested = Arc::new(Notify::new());
+        let late_tables = self.late_tables.clone();
         self.credentials = Some(credentials);
         let task = self.run(session, ends, Arc::clone(&requested), sender);
         SamplerTask {

@@ -116,7 +116,8 @@ impl Witnesses {
             Cell::Text(text) => text,
             Cell::Null | Cell::Unchanged => &[],
         };
-        let (id, time) = (text(columns.id), columns.time.map_or(&[][..], text));
+        let id = text(columns.id);
+        let time = columns.time.map_or(&[][..], text);
         let table = &mut self.tables[columns.table];
         // A snapshot has no order, and ISO timestamps in UTC sort as text.
         let is_older = change.commit.is_none() && table.is_open && time < &*table.open.time;

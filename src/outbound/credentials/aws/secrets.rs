@@ -30,7 +30,8 @@ pub(in crate::outbound::credentials) async fn get(
             json!({ "Name": name, "WithDecryption": true }),
         ),
     };
-    let (identity, context) = (AwsIdentity::default(), context()?);
+    let identity = AwsIdentity::default();
+    let context = context()?;
     let of_arn = name
         .strip_prefix("arn:")
         .and_then(|rest| rest.split(':').nth(2));

@@ -173,7 +173,8 @@ mod tests {
                 name: "orders-value".to_owned(),
             };
             let key = Key::Subject(&subject);
-            let (cause, mut times) = (Cause::Rejection, Vec::new());
+            let cause = Cause::Rejection;
+            let mut times = Vec::new();
             for now_ms in 0..3500 {
                 let entry = cache.get(&key, now_ms);
                 if entry.is_none_or(|entry| entry.may_refresh(cause, committed_ms(now_ms), now_ms))

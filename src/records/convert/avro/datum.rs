@@ -168,7 +168,8 @@ impl<'d> Datum<'d> for Source<'d> {
     }
 
     fn has_full_name(self, name: &str) -> bool {
-        let (own, other) = (self.full_name().split('.'), name.split('.'));
+        let own = self.full_name().split('.');
+        let other = name.split('.');
         own.clone().count() == other.clone().count()
             && own
                 .zip(other)

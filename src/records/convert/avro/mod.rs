@@ -256,7 +256,8 @@ impl Writer {
         committed_ms: i64,
         now_ms: i64,
     ) -> Result<Option<u64>, String> {
-        let (options, side) = (&*self.options, self.side);
+        let options = &*self.options;
+        let side = self.side;
         let subject = uses_registered_schema(options)
             .then(|| names::subject(options, side, &record.topic, schema))
             .transpose()?;

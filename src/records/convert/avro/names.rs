@@ -57,7 +57,8 @@ pub(super) fn matches(options: &AvroConverter, name: &str, avro_name: &str) -> b
 
 /// The scrubbed names in `schema` that a subject may have in the older spelling.
 pub(super) fn with_older_spelling(options: &AvroConverter, schema: &Schema) -> Vec<String> {
-    let (mut found, mut pending) = (Vec::new(), vec![schema]);
+    let mut found = Vec::new();
+    let mut pending = vec![schema];
     while let Some(schema) = pending.pop() {
         match &schema.kind {
             Kind::Struct(fields) => {

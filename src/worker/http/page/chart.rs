@@ -37,7 +37,8 @@ impl Chart {
         if figures.direction == Direction::Reconciliation {
             return Vec::new();
         }
-        let (history, step) = (&figures.history, figures.history.seconds_per_value);
+        let history = &figures.history;
+        let step = figures.history.seconds_per_value;
         let rates = history.events.iter().map(|events| Some((*events)? / step));
         let mut rates: Vec<_> = rates.collect();
         // The newest interval is incomplete, and would always look like a drop.
@@ -54,7 +55,8 @@ impl Chart {
     }
 
     pub(super) fn lag(figures: &Figures) -> Self {
-        let (history, step) = (&figures.history, figures.history.seconds_per_value);
+        let history = &figures.history;
+        let step = figures.history.seconds_per_value;
         match &history.lag_records {
             Some(records) => Self::new(("Lag", "records to apply"), records, step, &RECORDS),
             None => Self::new(
@@ -79,11 +81,13 @@ impl Chart {
         let peak = values.iter().flatten().copied().reduce(f64::max);
         let top = scale.top(peak.unwrap_or_default());
         let width = SIZE * step / f64::from(minutes * 60);
-        let (mut line, mut area) = (String::new(), String::new());
+        let mut line = String::new();
+        let mut area = String::new();
         let mut x = SIZE - values.len() as f64 * width;
         for run in values.chunk_by(|one, next| one.is_some() == next.is_some()) {
             let heights = run.iter().flatten().map(|value| SIZE - value / top * SIZE);
-            let (heights, end): (Vec<_>, _) = (heights.collect(), x + run.len() as f64 * width);
+            let heights: Vec<_> = heights.collect();
+            let end = x + run.len() as f64 * width;
             if let Some(first) = heights.first() {
                 let mut path = format!("M{x:.1} {first:.1}");
                 for (index, y) in heights.iter().enumerate() {

@@ -129,7 +129,8 @@ pub(super) async fn page(
         resolve(herder.clone(), name)
     );
     // One status went in.
-    let (row, figures) = (&fleet.rows[0], fleet.seen[0].figures.as_ref().ok());
+    let row = &fleet.rows[0];
+    let figures = fleet.seen[0].figures.as_ref().ok();
     let config = definition.effective();
     html(&Page {
         root: TWO_UP,

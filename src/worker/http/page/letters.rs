@@ -50,7 +50,8 @@ pub(super) async fn list(
         Ok(found) => (found, None),
         Err(refusal) => (Default::default(), Some(refusal.to_string())),
     };
-    let (pending, listed) = (found.waiting as u64, found.letters.len() as u64);
+    let pending = found.waiting as u64;
+    let listed = found.letters.len() as u64;
     let is_sink = herder.status(&name).is_ok_and(|it| it.kind == Kind::Sink);
     let may_reorder = (found.letters.iter()).any(|letter| letter["replay_may_reorder"] == true);
     html(&Letters {

@@ -64,7 +64,8 @@ fn block(text: &str) -> String {
         "#" | "##" | "###" | "####" => {
             let id = content.to_lowercase().replace(' ', "-");
             let id = id.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "");
-            let (level, title) = (marker.len(), inline(content));
+            let level = marker.len();
+            let title = inline(content);
             format!("<h{level} id=\"{id}\">{title}</h{level}>{}", block(rest))
         }
         "|" => {
@@ -97,7 +98,8 @@ fn block(text: &str) -> String {
 }
 
 fn inline(text: &str) -> String {
-    let (mut html, mut bold) = (String::new(), ["<b>", "</b>"].into_iter().cycle());
+    let mut html = String::new();
+    let mut bold = ["<b>", "</b>"].into_iter().cycle();
     for (index, part) in text.split('`').enumerate() {
         if index % 2 == 1 {
             html += &format!("<code>{}</code>", part.replace("\\|", "|"));

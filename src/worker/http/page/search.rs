@@ -106,15 +106,16 @@ impl Answer {
 
 impl Event {
     fn new(config: &Config, located: &Located) -> Self {
-        let (Located { event, sinks, .. }, (of_source, of_sinks)) =
-            (located, advice(config, located));
+        let Located { event, sinks, .. } = located;
+        let (of_source, of_sinks) = advice(config, located);
         let name = config.connectors.first().map_or("", |source| source.name());
         let mut source = Stage::new(format!("source {name}"), event.state.label(), &of_source);
         source
             .records
             .extend(event.records.iter().take(SHOWN).map(|record| {
-                let (topic, partition, offset) =
-                    (record.topic(), record.partition(), record.offset());
+                let topic = record.topic();
+                let partition = record.partition();
+                let offset = record.offset();
                 format!("topic {topic}, partition {partition}, offset {offset}")
             }));
         let sinks = (sinks.iter().zip(&of_sinks)).map(|((name, state), advice)| {

@@ -178,7 +178,8 @@ const COLUMNS: &str = "SELECT json_build_array(a.attrelid::bigint, json_agg(json
 
 /// Adds what the model of the catalog knows to a row of [`COLUMNS`].
 fn complete(mut column: Column, table: &catalog::Table) -> Option<Column> {
-    let (known, name) = (table.column(&column.name)?, column.name.clone());
+    let known = table.column(&column.name)?;
+    let name = column.name.clone();
     column.nullable = !known.not_null;
     column.serial |= (known.default.as_ref()).is_some_and(|sql| sql.starts_with("nextval("));
     let default = known.default.clone().or(column.default.take());

@@ -14,9 +14,11 @@ pub(super) async fn warn(
     layout: &Layout<'_>,
     questions: &mut Questions<'_>,
 ) -> Result<(), Failure> {
-    let (table, id) = (layout.table, layout.id);
+    let table = layout.table;
+    let id = layout.id;
     for column in table.columns.iter().filter(|it| names_receiver(it)) {
-        let (name, sql) = (&column.name, &column.sql);
+        let name = &column.name;
+        let sql = &column.sql;
         let several = format!(
             "{sql}::text <> (SELECT min({sql}::text) FROM {})",
             table.rows()
@@ -86,7 +88,8 @@ async fn left_empty<'t>(
     let Marker::Update { set, unsent, sent } = &layout.marker else {
         return Ok(Vec::new());
     };
-    let (table, mut empty) = (layout.table, Vec::new());
+    let table = layout.table;
+    let mut empty = Vec::new();
     if !any(session, table, sent).await? {
         return Ok(empty);
     }

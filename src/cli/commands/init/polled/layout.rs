@@ -32,12 +32,11 @@ impl<'t> Layout<'t> {
         options: &'t RelayOptions,
         questions: &mut Questions<'_>,
     ) -> Result<Self, Failure> {
-        let (given, found) = (options.id_column.as_deref(), columns::id(table));
+        let given = options.id_column.as_deref();
+        let found = columns::id(table);
         let id = questions.column(table, ("event id", "--id-column"), given, found)?;
-        let (given, found) = (
-            options.payload_column.as_deref(),
-            columns::certain_payload(table),
-        );
+        let given = options.payload_column.as_deref();
+        let found = columns::certain_payload(table);
         let payload = questions.column(table, ("payload", "--payload-column"), given, found)?;
         if let Some(column) = payload.filter(|column| column.kind == Kind::Oid) {
             return Err(Failure::config(format!(
@@ -133,7 +132,8 @@ impl<'t> Layout<'t> {
     }
 
     fn statement(&self) -> Option<String> {
-        let (table, id) = (&self.table.sql, &self.id.sql);
+        let table = &self.table.sql;
+        let id = &self.id.sql;
         match &self.marker {
             Marker::None => None,
             Marker::Delete => Some(format!("DELETE FROM {table} WHERE {id} = ANY (:ids)")),

@@ -172,7 +172,9 @@ pub(super) async fn find<'t>(
             columns[index].name
         )));
     }
-    let (mut set, mut conditions, mut complete) = (Vec::new(), None, true);
+    let mut set = Vec::new();
+    let mut conditions = None;
+    let mut complete = true;
     for (index, column) in columns.iter().copied().enumerate() {
         let none = RelayOptions::default();
         let options = if index == valued.unwrap_or(0) {
@@ -331,7 +333,8 @@ async fn warn_of_contradictions(
             Role::Status => format!("NOT {}", status::is_new(column)),
             _ => is_sent(column).unwrap_or_else(|| "true".to_owned()),
         };
-        let (name, rows) = (&column.name, count(session, table, &may_be_sent).await?);
+        let name = &column.name;
+        let rows = count(session, table, &may_be_sent).await?;
         match (rows, chosen) {
             (0, _) => {}
             (_, []) => questions.warn(format!(
@@ -363,7 +366,8 @@ async fn flag(
     options: &RelayOptions,
     questions: &mut Questions<'_>,
 ) -> Result<Option<Part>, Failure> {
-    let (name, sql) = (&column.name, &column.sql);
+    let name = &column.name;
+    let sql = &column.sql;
     let read = |text: &str| {
         text.to_lowercase().parse::<bool>().map_err(|_| {
             Failure::config(format!(

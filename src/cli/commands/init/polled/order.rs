@@ -40,7 +40,8 @@ pub(super) async fn find<'t>(
     options: &RelayOptions,
     questions: &mut Questions<'_>,
 ) -> Result<Order<'t>, Failure> {
-    let (mut columns, mut version) = (Vec::new(), None);
+    let mut columns = Vec::new();
+    let mut version = None;
     for name in &options.order_by {
         columns.push(table.column("--order-by", name)?);
     }

@@ -38,7 +38,8 @@ pub(super) async fn timestamp(
     options: &RelayOptions,
     questions: &mut Questions<'_>,
 ) -> Result<Option<Part>, Failure> {
-    let (name, sql) = (&column.name, &column.sql);
+    let name = &column.name;
+    let sql = &column.sql;
     let is_first = options.sent_column.first() == Some(name);
     if is_first && !starts_unset(column) {
         return Err(Failure::config(format!(

@@ -386,7 +386,8 @@ impl<'t> Status<'t> {
             values.retain(|value| value.text.as_deref() != Some(sent));
             values
         };
-        let (new, in_flight) = (with(Meaning::New), with(Meaning::InFlight));
+        let new = with(Meaning::New);
+        let in_flight = with(Meaning::InFlight);
         // Only one value means sent. Another that sounds like it may be that of a new row.
         let failed = with(Meaning::Failed);
         let unknown = [with(Meaning::Sent), with(Meaning::Unknown)].concat();

@@ -36,7 +36,8 @@ pub(super) async fn keys(
     name: Option<&str>,
     region: &str,
 ) -> Result<Option<Credential>, Failure> {
-    let (profiles, name) = (Profiles::read(context)?, selected(context, name));
+    let profiles = Profiles::read(context)?;
+    let name = selected(context, name);
     let profile = profiles.get(&name);
     if !profile.exists() && name != "default" {
         warn_once(format!(
