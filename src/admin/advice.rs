@@ -19,7 +19,7 @@ pub(crate) fn advice(config: &Config, located: &Located) -> (String, Vec<String>
         Some(poison) => format!("; a start would not deliver it: {poison}"),
         None => complete(source_advice(event), source),
     });
-    let of_sinks = (sinks.iter().zip(of_sinks)).map(|((_, state), connector)| {
+    let of_sinks = sinks.iter().zip(of_sinks).map(|((_, state), connector)| {
         let advice = match (state, connector) {
             (SinkState::DeadLettered, Connector::Sink(sink)) if replay_may_reorder(sink) => {
                 &format!("{}; {REPLAY_CAVEAT}", sink_advice(*state))

@@ -27,7 +27,10 @@ pub(super) async fn check_change_events(
     let catalog = Catalog::new(session);
     let publication = catalog.publication_of(connector).await?;
     let tables = with_planned_identities(session, connector).await?;
-    let oids = (tables.iter().flat_map(Table::with_partitions)).map(|table| table.oid);
+    let oids = tables
+        .iter()
+        .flat_map(Table::with_partitions)
+        .map(|table| table.oid);
     let storage = catalog.storage(oids.collect::<Vec<_>>()).await?;
     let mut topics = BTreeSet::new();
     let mut found = BTreeMap::<Surprise, Vec<String>>::new();

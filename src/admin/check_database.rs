@@ -109,7 +109,10 @@ fn local_time_columns<'t>(connector: &SourceConnector, table: &'t ComparedTable)
         sent.extend(router.placements.iter().map(|placement| &placement.column));
     }
     let holds_utc = |default: &String| default.to_lowercase().contains("utc'");
-    (table.state.columns.iter())
+    table
+        .state
+        .columns
+        .iter()
         .filter(|column| column.type_oid == TIMESTAMP && sent.contains(&&column.name))
         .filter(|column| !column.default.as_ref().is_some_and(holds_utc))
         .map(|column| column.name.as_str())
@@ -161,7 +164,9 @@ async fn cleanup(
              deletes old rows"
         }
     };
-    let age = (signs.oldest_days.filter(|days| *days >= OLD_DAYS))
+    let age = signs
+        .oldest_days
+        .filter(|days| *days >= OLD_DAYS)
         .map_or_else(String::new, |days| {
             format!(", which has rows from {days:.0} days ago")
         });

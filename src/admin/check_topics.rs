@@ -110,7 +110,9 @@ impl Topics {
                 admin.unreplicated_topics()?,
             ))
         });
-        let found = (found.await).map_err(|_| Failure::internal("look up the topics"))?;
+        let found = found
+            .await
+            .map_err(|_| Failure::internal("look up the topics"))?;
         let (missing, hidden, mut unreplicated) =
             found.map_err(|error| error.failure("look up the topics"))?;
         let letters = connector.errors.letters_in_use();
@@ -150,7 +152,9 @@ impl Topics {
             return Some(Outcome::Warning(format!("{missing}: {warning}")));
         }
         let is_created = is_ours
-            || (settings(connector).await).is_some_and(|it| it.auto_create_topics == Some(true));
+            || settings(connector)
+                .await
+                .is_some_and(|it| it.auto_create_topics == Some(true));
         Some(if is_created {
             Outcome::Passed(format!("{missing}, which will be created"))
         } else {
@@ -164,7 +168,9 @@ impl Topics {
     async fn rejected_truncates(&self, connector: &SourceConnector) -> Option<Outcome> {
         let routing = &connector.routing;
         let producer = &connector.delivery.producer;
-        let unwraps = (routing.transforms.iter())
+        let unwraps = routing
+            .transforms
+            .iter()
             .any(|it| matches!(it.kind, TransformKind::Change(ChangeTransform::Unwrap(_))));
         if connector.change_events.is_none() || !routing.truncate_events || unwraps {
             return None;
@@ -172,7 +178,9 @@ impl Topics {
         let topics: Vec<String> = self.leaders.keys().cloned().collect();
         let admin = Inspector::open(producer).ok()?;
         let settings = admin.settings_of_topics(&topics).await.ok()?;
-        let compacted = (topics.into_iter().zip(settings))
+        let compacted = topics
+            .into_iter()
+            .zip(settings)
             .filter_map(|(topic, it)| it.is_compacted()?.then_some(topic));
         let compacted: Vec<String> = compacted.collect();
         (!compacted.is_empty()).then(|| {
@@ -326,5 +334,8 @@ fn has_partition_column(connector: &SourceConnector) -> bool {
 
 fn is_storage_topic(worker: &Worker, topic: &str) -> bool {
     matches!(&worker.offsets, OffsetStorage::Topic(offsets) if offsets.name == topic)
-        || (worker.cluster.as_ref()).is_some_and(|cluster| cluster.states.name == topic)
+        || worker
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.states.name == topic)
 }

@@ -56,8 +56,9 @@ async fn find_poison(
     events: &mut [LocatedEvent],
 ) {
     // The row of a poison event may have been deleted.
-    let undelivered =
-        (events.iter()).filter(|it| matches!(it.state, State::Pending | State::Unknown));
+    let undelivered = events
+        .iter()
+        .filter(|it| matches!(it.state, State::Pending | State::Unknown));
     let ids: std::collections::BTreeSet<_> = undelivered.map(|event| event.id.clone()).collect();
     if ids.is_empty() || connector.errors.tolerate || facts.is_slot_active() {
         return;

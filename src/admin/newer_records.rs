@@ -95,7 +95,10 @@ impl NewerRecords {
         let Some(key) = record.key.as_deref().filter(|_| is_compacted) else {
             return true;
         };
-        let header = (record.headers.iter()).rfind(|header| header.name == self.id_header);
+        let header = record
+            .headers
+            .iter()
+            .rfind(|header| header.name == self.id_header);
         let header = header.and_then(|header| header.value.as_deref());
         self.keys.admit(hashes(&record.topic, key, header), id)
     }
@@ -135,7 +138,8 @@ impl NewerRecords {
         self.keys = keys;
         let has_read = scanned.iter().any(|one| one.from < one.end);
         let ends = scanned.into_iter();
-        (self.ends).extend(ends.map(|one| ((one.topic, one.partition), one.end)));
+        self.ends
+            .extend(ends.map(|one| ((one.topic, one.partition), one.end)));
         Ok(has_read)
     }
 }

@@ -83,7 +83,11 @@ impl SkipCheck {
 
 fn delivered(facts: &Facts, policy: &Policy) -> Result<Delivered, Failure> {
     let is_unfinished = |snapshot| snapshot == SnapshotState::Unfinished;
-    if (facts.stored.as_ref()).is_some_and(|stored| is_unfinished(stored.snapshot)) {
+    if facts
+        .stored
+        .as_ref()
+        .is_some_and(|stored| is_unfinished(stored.snapshot))
+    {
         return Ok(Delivered::Unknown("the snapshot had not finished"));
     }
     Ok(match (facts.offset(), facts.gap(policy)?) {

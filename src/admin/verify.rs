@@ -140,7 +140,9 @@ pub(super) async fn await_snapshot(
         _ => Some(facts.oldest_unread_xid(connector, session).await?),
     };
     // Without an offset, an invalidated slot is the only sign of a gap.
-    let invalidated = (facts.slot.as_ref())
+    let invalidated = facts
+        .slot
+        .as_ref()
         .filter(|slot| fate == SlotFate::Replace && slot.confirmed.is_some())
         .and_then(|slot| slot.invalidation_reason.clone().or(slot.wal_status.clone()));
     let needs_slot = connector.snapshot.mode != SnapshotMode::InitialOnly;
@@ -148,7 +150,8 @@ pub(super) async fn await_snapshot(
     let slot = SlotStatus {
         fate,
         is_active: facts.is_slot_active(),
-        gap: (gap.or(invalidated.map(Gap::Invalidated)))
+        gap: gap
+            .or(invalidated.map(Gap::Invalidated))
             .filter(|_| needs_slot && !is_recovering)
             .map(|gap| gap.explain(&connector.slot.name, facts.server.wal_position, at)),
     };

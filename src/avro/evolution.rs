@@ -86,7 +86,8 @@ impl Schema {
             }
             (Type::Map(item), Value::Object(defaults), Value::Object(values)) => {
                 let same = |(key, default): (&String, &Value)| {
-                    (values.get(key))
+                    values
+                        .get(key)
                         .is_some_and(|it| self.is_default(self.get(*item), default, it))
                 };
                 defaults.len() == values.len() && defaults.iter().all(same)

@@ -181,7 +181,9 @@ impl Checks {
     }
 
     pub(crate) fn has_failed(&self, subject: Subject) -> bool {
-        (self.results.iter()).any(|(its, outcome)| *its == subject && outcome.failure().is_some())
+        self.results
+            .iter()
+            .any(|(its, outcome)| *its == subject && outcome.failure().is_some())
     }
 }
 

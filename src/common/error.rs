@@ -241,7 +241,9 @@ impl Failure {
 
     /// A retriable failure that reading again from the stored offset avoids.
     pub(crate) fn reread(message: impl Into<String>, cause: &'static str) -> Self {
-        (Self::retriable(message).caused_by(cause)).restarting(Restart::Reread)
+        Self::retriable(message)
+            .caused_by(cause)
+            .restarting(Restart::Reread)
     }
 
     #[must_use]

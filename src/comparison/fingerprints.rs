@@ -122,8 +122,10 @@ impl Fingerprints {
     /// Returns an empty set for the buckets after this one's range, if there are any.
     pub(super) fn move_unseen_to(self, absent: &mut Self) -> Option<Self> {
         let end = self.first_bucket + self.buckets.len();
-        for (mut bucket, target) in
-            (self.buckets.into_iter()).zip(&mut absent.buckets[self.first_bucket..])
+        for (mut bucket, target) in self
+            .buckets
+            .into_iter()
+            .zip(&mut absent.buckets[self.first_bucket..])
         {
             bucket.retain(|entry| unpack(*entry) & SEEN == 0);
             bucket.shrink_to_fit();

@@ -95,7 +95,9 @@ async fn routed_tables(
 
 /// Fails unless every table can be compared with Kafka.
 fn check_tables(connector: &SourceConnector, tables: &[ComparedTable]) -> Result<(), Failure> {
-    (tables.iter()).try_for_each(|table| table.check(&connector.database.user, &connector.recovery))
+    tables
+        .iter()
+        .try_for_each(|table| table.check(&connector.database.user, &connector.recovery))
 }
 
 impl Comparison {
@@ -190,7 +192,9 @@ impl Comparison {
             let is_open = decision.state == State::Missing || decision.needs_force;
             *edited.get(&row.id).filter(|_| is_open).unwrap_or(&decision)
         };
-        let last_events = (self.find_last_events(&evidence, &table_rules, rules, &decide)).await?;
+        let last_events = self
+            .find_last_events(&evidence, &table_rules, rules, &decide)
+            .await?;
         let mut to_publish = HashSet::new();
         let mut key_tables = HashMap::new();
         self.for_each_row(|row, id| {
@@ -231,8 +235,11 @@ impl Comparison {
         decide: impl Fn(&Row) -> RowDecision,
     ) -> Result<LastEvents, Failure> {
         let mut last = LastEvents::default();
-        let key =
-            |row: &Row| (evidence.compacted_key(row)).filter(|_| decide(row).is_to_be_published());
+        let key = |row: &Row| {
+            evidence
+                .compacted_key(row)
+                .filter(|_| decide(row).is_to_be_published())
+        };
         if rules.publishes && evidence.has_compacted_topic() {
             self.for_each_row(|row, _| {
                 key(row)

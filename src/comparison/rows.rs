@@ -316,12 +316,9 @@ impl RowRouter {
                 emit(Routed::Dropped, &id.unwrap_or_default());
                 continue;
             };
-            let completing = (self.resolver).complete(
-                &mut self.record_builder,
-                &mut record,
-                &mut pending,
-                now_ms,
-            );
+            let completing =
+                self.resolver
+                    .complete(&mut self.record_builder, &mut record, &mut pending, now_ms);
             let rejection = completing.await?.err();
             let is_poison = rejection.is_some_and(|why| !why.reason.contains(NOT_REGISTERED_YET));
             self.records.digest(&record, is_poison, emit);
@@ -374,7 +371,7 @@ impl RecordDigester {
             fingerprint: Fingerprint::of(topic, &id, key, record.value.as_deref()),
             topic: self.topic_index(topic),
             key: key.map(|key| topic_and_key(topic, key)),
-            partition: (record.partition.map(i32::unsigned_abs)).or(by_key),
+            partition: record.partition.map(i32::unsigned_abs).or(by_key),
             size: record.size(),
             column_timestamp_ms: record.timestamp_ms.filter(|ms| *ms != self.now_ms),
             is_poison,

@@ -70,7 +70,10 @@ impl Topics {
         Ok(Self {
             reader: Arc::new(TopicReader::open(&connector.delivery.producer, &client_id)?),
             id_header,
-            has_column_timestamps: (connector.routing.transforms.iter())
+            has_column_timestamps: connector
+                .routing
+                .transforms
+                .iter()
                 .any(|transform| sets_timestamps(&transform.kind)),
             earliest_column_ms: None,
             server_time_ms,

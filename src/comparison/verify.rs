@@ -54,7 +54,9 @@ impl Comparison {
         let horizon = request.horizon;
         let mut tables = Vec::new();
         for table in self.tables.clone() {
-            let since = (request.since_ms).and_then(|ms| self.rows_since(&table, ms, horizon));
+            let since = request
+                .since_ms
+                .and_then(|ms| self.rows_since(&table, ms, horizon));
             let conditions = since.unwrap_or(vec![Condition::All]);
             let mut rules = self
                 .table_rules(&table, horizon, request.pending_from)
@@ -67,7 +69,8 @@ impl Comparison {
         let verified = horizon.verified.as_ref();
         let mut rules = Rules {
             known_missing: known_missing(verified),
-            compacted_until_ms: (verified.map(|it| it.compacted_until_ms.clone()))
+            compacted_until_ms: verified
+                .map(|it| it.compacted_until_ms.clone())
                 .unwrap_or_default(),
             scope: request.horizon.scope,
             checkpoints: request.horizon.checkpoints.clone(),
@@ -145,7 +148,10 @@ impl Comparison {
             let condition = Condition::CommitTimeFrom(since_ms.saturating_mul(1_000));
             return Some(vec![condition]);
         }
-        let sample = (horizon.samples.iter()).rfind(|sample| sample.time_ms <= since_ms)?;
+        let sample = horizon
+            .samples
+            .iter()
+            .rfind(|sample| sample.time_ms <= since_ms)?;
         let is_usable = self.router.reader.is_recent_xid(sample.xmin);
         is_usable.then(|| vec![Condition::XidFrom(sample.xmin)])
     }

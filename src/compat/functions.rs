@@ -276,7 +276,9 @@ mod tests {
         checks.add(Subject::Kafka, Outcome::Failed(Failure::config("denied")));
         let found = findings(vec![checks]);
         assert!(found.iter().all(|finding| finding.connector == "shop"));
-        let found = (found.iter()).map(|it| (it.subject, it.outcome.as_deref().ok()));
+        let found = found
+            .iter()
+            .map(|it| (it.subject, it.outcome.as_deref().ok()));
         let creates = "would create the slot, publish the existing rows, then stream";
         let expected = [
             ("database objects", Some("warning: no key")),

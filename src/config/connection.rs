@@ -292,7 +292,9 @@ fn split(text: &str) -> Result<Url, String> {
 fn has_plain_database(place: &str) -> bool {
     let (place, query) = place.split_once('?').unwrap_or((place, ""));
     place.split_once('/').is_some_and(|(hosts, dbname)| {
-        (hosts.split(',')).all(|host| hosts::host_and_port(host).is_ok_and(|it| is_host(it.0)))
+        hosts
+            .split(',')
+            .all(|host| hosts::host_and_port(host).is_ok_and(|it| is_host(it.0)))
             && !dbname.contains(['/', ':'])
             && user_info_ends(&format!("?{query}")).next().is_none()
     })

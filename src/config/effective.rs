@@ -101,7 +101,9 @@ fn defaults(mut set: Settings, inherits: impl Fn(&str) -> bool) -> Vec<(&'static
         let is_workers = [&WORKER, &KAFKA, &LIBRDKAFKA]
             .into_iter()
             .any(|it| std::ptr::eq(it, family));
-        let working = (family.properties.iter())
+        let working = family
+            .properties
+            .iter()
             .filter(|it| it.status == Status::Works && !it.default.is_empty())
             .filter(|it| !it.name.contains('<'));
         for property in working {
@@ -161,12 +163,12 @@ mod tests {
         ] {
             let config = EffectiveConfig::new(&worker, &pairs(connector), false);
             let defaults = config.defaults.into_iter().flat_map(|(_, pairs)| pairs);
-            let all: Pairs = (config
+            let all: Pairs = config
                 .own
                 .into_iter()
                 .chain(config.inherited)
-                .chain(defaults))
-            .collect();
+                .chain(defaults)
+                .collect();
             let values = |name: &str| {
                 Vec::from_iter(all.iter().filter(|it| it.0 == name).map(|it| it.1.clone()))
             };

@@ -134,7 +134,9 @@ pub(super) fn producer(
     let (producer, found) = of_connector(Client::Producer, settings, client, findings);
     refuse_reordering(connector, &found, findings);
     let produces = !(is_sink(connector) || is_reconciliation(connector))
-        || (connector.get("errors.deadletterqueue.topic.name")).is_some_and(|it| !it.is_empty());
+        || connector
+            .get("errors.deadletterqueue.topic.name")
+            .is_some_and(|it| !it.is_empty());
     if let Some(setting) = found.get("queue.buffering.backpressure.threshold")
         && produces
         && setting.value.trim().parse().is_ok_and(|it: i64| it > 1)

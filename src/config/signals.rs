@@ -38,7 +38,10 @@ impl SignalTable {
         let is_selected = filter.names(schema, table);
         if !filter.schemas.takes(schema) {
             admit(&mut filter.schemas, schema);
-            (filter.tables.exclude).extend(Pattern::new(&format!(r"{}\..*", escape(schema))));
+            filter
+                .tables
+                .exclude
+                .extend(Pattern::new(&format!(r"{}\..*", escape(schema))));
         }
         if !is_selected {
             admit(&mut filter.tables, &name);
@@ -162,7 +165,9 @@ impl SnapshotRequest {
         let tables = data.data_collections.unwrap_or_default();
         let mut request = Self::new(is_stop, tables, data.additional_condition)?;
         let conditions = data.additional_conditions.into_iter().flatten();
-        (request.conditions).splice(..0, conditions.map(|it| (it.data_collection, it.filter)));
+        request
+            .conditions
+            .splice(..0, conditions.map(|it| (it.data_collection, it.filter)));
         request.validated().map(Some)
     }
 
@@ -188,7 +193,10 @@ impl SnapshotRequest {
     /// The expressions of a start that match none of the `names`.
     pub(crate) fn unmatched(&self, names: &[&str]) -> Vec<&str> {
         let conditions = self.conditions.iter().map(|it| &it.0);
-        let texts = (self.tables.iter()).chain(conditions.filter(|it| *it != ANY_TABLE));
+        let texts = self
+            .tables
+            .iter()
+            .chain(conditions.filter(|it| *it != ANY_TABLE));
         let matches = |it: Pattern| names.iter().any(|name| it.matches(name));
         let unmatched = texts.filter(|text| !self.is_stop && !pattern(text).is_ok_and(matches));
         unmatched.map(String::as_str).collect()
@@ -204,7 +212,10 @@ impl SnapshotRequest {
         move |names| {
             let matches = |pattern: &Pattern| names.iter().any(|name| pattern.matches(name));
             let condition = conditions.iter().find(|it| matches(&it.0));
-            (tables.iter().any(matches)).then(|| condition.map(|it| it.1.clone()))
+            tables
+                .iter()
+                .any(matches)
+                .then(|| condition.map(|it| it.1.clone()))
         }
     }
 }

@@ -99,7 +99,10 @@ impl Definition {
             let path = self.files.get(origin);
             path.is_some_and(|path| path.display().to_string() != *origin)
         };
-        let skipped: Vec<String> = (self.connectors.iter().map(|(origin, _)| origin.clone()))
+        let skipped: Vec<String> = self
+            .connectors
+            .iter()
+            .map(|(origin, _)| origin.clone())
             .filter(|origin| self.has_outbox_offset(origin) && is_one_of_several(origin))
             .collect();
         self.connectors

@@ -87,7 +87,10 @@ impl Backlog {
             leaders: inspector.topics().await?,
             inspector,
             tolerates: connector.errors.tolerate,
-            sets_topic_limit: (connector.delivery.topic_creation.iter())
+            sets_topic_limit: connector
+                .delivery
+                .topic_creation
+                .iter()
                 .flat_map(|creation| &creation.groups)
                 .any(|group| group.settings.contains_key("max.message.bytes")),
             wanted,
@@ -267,7 +270,9 @@ impl Scan {
             }
             self.found.events += 1;
             if !self.has_stopped() {
-                (self.found.reached).extend(id.filter(|id| self.wanted.contains(id)));
+                self.found
+                    .reached
+                    .extend(id.filter(|id| self.wanted.contains(id)));
             }
         }
         Ok(())

@@ -185,9 +185,10 @@ impl Fingerprinter {
             layout: self.layout(record),
             placement: match (record.partition, &record.key) {
                 (Some(partition), _) => Placement::Partition(partition),
-                (None, Some(key)) => {
-                    (self.partitioner.hash(key)).map_or(Placement::Any, Placement::KeyHash)
-                }
+                (None, Some(key)) => self
+                    .partitioner
+                    .hash(key)
+                    .map_or(Placement::Any, Placement::KeyHash),
                 (None, None) => Placement::Any,
             },
             time: record.timestamp_ms.map_or(Time::Unknown, Time::Exact),

@@ -125,7 +125,9 @@ pub(super) async fn change_event_topics(
     connector: &SourceConnector,
 ) -> Result<BTreeSet<String>, Failure> {
     let tables = Catalog::new(session).all_tables().await?;
-    let topics = (tables.iter()).map(|table| raw_topic(connector, &table.name.0, &table.name.1));
+    let topics = tables
+        .iter()
+        .map(|table| raw_topic(connector, &table.name.0, &table.name.1));
     Ok(topics.chain([message_topic(connector)]).collect())
 }
 

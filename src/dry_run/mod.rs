@@ -130,7 +130,8 @@ impl Router {
         now_us: i64,
     ) -> Result<Vec<Prediction>, Failure> {
         let converted =
-            (self.resolver).change_records_of(&mut self.record_builder, item, details, now_us);
+            self.resolver
+                .change_records_of(&mut self.record_builder, item, details, now_us);
         let converted = match converted.await? {
             Ok(converted) => converted,
             Err(poison) => return Ok(vec![Prediction::Poison(poison)]),
@@ -142,7 +143,9 @@ impl Router {
             }]);
         }
         let records = converted.records.into_iter();
-        Ok((records.map(|change| publish(change.record, item, now_us / 1000))).collect())
+        Ok(records
+            .map(|change| publish(change.record, item, now_us / 1000))
+            .collect())
     }
 
     /// `None` for a change that is no outbox event, such as a delete.

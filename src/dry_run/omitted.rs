@@ -76,7 +76,9 @@ impl OmittedTables {
             lost.extend(stored.contains_key(&table.oid).then(|| table.label()));
             let is_outbox = may_be_outbox(connector, &publication, &table);
             omitted.outboxes.extend(is_outbox.then_some(table.oid));
-            (omitted.tables).insert(table.oid, Own::Table(table.name.0, table.name.1));
+            omitted
+                .tables
+                .insert(table.oid, Own::Table(table.name.0, table.name.1));
         }
         let difference = (!lost.is_empty()).then(|| {
             Cause::new(

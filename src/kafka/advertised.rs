@@ -81,7 +81,8 @@ pub(super) fn unreachable(addresses: &[String]) -> Vec<String> {
         resolved.any(|it| TcpStream::connect_timeout(&it, CONNECT_TIMEOUT).is_ok())
     };
     std::thread::scope(|scope| {
-        let tries: Vec<_> = (addresses.iter())
+        let tries: Vec<_> = addresses
+            .iter()
             .map(|it| scope.spawn(move || (!accepts(it)).then(|| it.clone())))
             .collect();
         tries.into_iter().filter_map(|it| it.join().ok()?).collect()

@@ -106,7 +106,9 @@ impl KeySample {
         };
         let earlier_counts = (2..count).filter(is_significant);
         all.find(|one| {
-            (earlier_counts.clone()).any(|earlier| self.fits_any(*one, &[count, earlier]))
+            earlier_counts
+                .clone()
+                .any(|earlier| self.fits_any(*one, &[count, earlier]))
         })
         .map_or(Evidence::NoneFits, Evidence::WrittenBeforeGrowth)
     }
@@ -119,7 +121,9 @@ impl KeySample {
     fn fits_any(&self, partitioner: KeyPartitioner, counts: &[u32]) -> bool {
         self.keys.iter().all(|(hashes, partitions)| {
             let hash = hashes[partitioner as usize];
-            (partitions.iter()).all(|found| counts.iter().any(|count| hash % count == *found))
+            partitions
+                .iter()
+                .all(|found| counts.iter().any(|count| hash % count == *found))
         })
     }
 }

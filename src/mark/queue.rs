@@ -152,7 +152,10 @@ impl MarkQueue {
     pub(super) fn close(&self) {
         self.update(|state| {
             state.is_closed = true;
-            (state.retries.iter_mut()).for_each(|(at, _)| *at = Instant::now());
+            state
+                .retries
+                .iter_mut()
+                .for_each(|(at, _)| *at = Instant::now());
         });
         self.0.batch_ready.notify_one();
     }
@@ -196,11 +199,15 @@ impl MarkQueue {
         const IDLE: Duration = Duration::from_millis(250);
         let now = Instant::now();
         let state = &mut *self.state();
-        let fresh_at = (state.fresh.front()).map(|batch| {
+        let fresh_at = state.fresh.front().map(|batch| {
             let is_urgent = state.is_closed || state.fresh.len() > 1;
             batch.since + if is_urgent { Duration::ZERO } else { LINGER }
         });
-        let retry = (state.retries.iter().enumerate()).min_by_key(|(_, (at, _))| *at);
+        let retry = state
+            .retries
+            .iter()
+            .enumerate()
+            .min_by_key(|(_, (at, _))| *at);
         let retry = retry.map(|(index, (at, _))| (index, *at));
         let is_fresh_due = fresh_at.is_some_and(|at| at <= now);
         state.is_retry_turn ^= true;
@@ -397,7 +404,10 @@ impl State {
         MarkProgress {
             marked_rows: self.marked_rows,
             queued_rows: waiting.clone().map(|(rows, _)| rows as u64).sum(),
-            oldest: (waiting.map(|(_, since)| since).chain(self.sweep_since())).min(),
+            oldest: waiting
+                .map(|(_, since)| since)
+                .chain(self.sweep_since())
+                .min(),
             error: self.errors.iter().flatten().chain(of_rows).next().cloned(),
         }
     }

@@ -110,7 +110,9 @@ impl MarkSession {
         let may_share_ids = may_share_ids(&tables);
         if connector.recovery.unsent_condition.is_none() {
             // Nothing else would show that a policy hides rows from the statement.
-            (session.run("configure the session", "SET row_security = off")).await?;
+            session
+                .run("configure the session", "SET row_security = off")
+                .await?;
         }
         let statement = session.prepare_untyped(ATTEMPT, statement).await?;
         try_without_ids(&session, &statement, &tables).await?;

@@ -91,7 +91,9 @@ async fn sweep_and_mark(connector: &SourceConnector) -> Result<(), Failure> {
         let mut swept = sweep(&session, connector, &horizon, range, &progress).await?;
         let mut session = MarkSession::open(session, connector).await?;
         while !swept.ids.is_empty() {
-            let batch = (swept.ids).split_off(swept.ids.len().saturating_sub(BATCH_ROWS));
+            let batch = swept
+                .ids
+                .split_off(swept.ids.len().saturating_sub(BATCH_ROWS));
             let changed = session.mark(&batch).await?;
             if session.has_left_unsent(&batch, changed).await? {
                 return Err(Failure::config(LEFT_UNSENT));

@@ -67,7 +67,8 @@ impl StatementRunner<'_> {
                 Err(failure) => failure,
             };
             self.session = None;
-            (self.queue).set_error(Step::Statement, Some(failure.to_string()));
+            self.queue
+                .set_error(Step::Statement, Some(failure.to_string()));
             // Until the tables pass the check, an id may be that of another table's row.
             if failure.class() == Class::Config && sqlstate(&failure).is_none() {
                 self.queue.sweep_instead(batch.since);
@@ -121,7 +122,8 @@ impl StatementRunner<'_> {
             Some(LOCK_TIMEOUT | DEADLOCK) => None,
             // If the statement works without rows, one of the rows is the cause.
             Some(_) if session.mark(&Ids::default()).await.is_ok() => {
-                (self.session).take_if(|session| session.opened.elapsed() > REPREPARE_AFTER);
+                self.session
+                    .take_if(|session| session.opened.elapsed() > REPREPARE_AFTER);
                 Some(failure.to_string())
             }
             _ => return Err(failure),

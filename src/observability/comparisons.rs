@@ -159,7 +159,10 @@ impl Comparisons {
         let delay = interval.unwrap_or_default().max(proof.pause);
         let is_overdue = is_active && silence > delay.saturating_add(OVERDUE_AFTER);
         let overdue = || format!("no verification has finished for {} s", silence.as_secs());
-        let error = (verification.error.clone()).or_else(|| is_overdue.then(overdue));
+        let error = verification
+            .error
+            .clone()
+            .or_else(|| is_overdue.then(overdue));
         let last_success_us = verification.success_us;
         let is_current = is_active && error.is_none() && last_success_us.is_some();
         Some(VerificationStatus {

@@ -100,7 +100,9 @@ impl Telemetry {
         let (sender, receiver) = mpsc::channel(16);
         let mut snapshots = self.reporter.snapshots();
         snapshots.calls = Some(sender);
-        let ended = (snapshots.tables.iter())
+        let ended = snapshots
+            .tables
+            .iter()
             .filter(|it| matches!(it.state, SnapshotPhase::Completed | SnapshotPhase::Stopped));
         (receiver, ended.cloned().collect())
     }

@@ -224,7 +224,9 @@ fn waits(reporter: &Reporter, board: &Board, now: Now) -> Option<Obstacle> {
     if kafka.is_none() && board.unresolved.is_some() && board.state_age(now) <= SETTLED {
         return None;
     }
-    let lookup = (board.awaited_topic.as_ref())
+    let lookup = board
+        .awaited_topic
+        .as_ref()
         .map(|topic| format!("topic {topic:?} has not been found yet"));
     let delivery = match (kafka, lookup.as_deref()) {
         (None, Some(lookup)) => ("waiting for kafka", Some(lookup), OF_LOOKUP),

@@ -105,7 +105,7 @@ pub(super) fn list_causes(causes: &[LossCause], now: Now) -> Vec<LossCauseStatus
         seconds: now.since(cause.noticed).as_secs_f64(),
         is_current: cause.is_current,
         clearable: cause.is_clearable,
-        why_not: (cause.why_not.as_ref()).map(|text| redact(text).into_owned()),
+        why_not: cause.why_not.as_ref().map(|text| redact(text).into_owned()),
     };
     causes.iter().take(LISTED_CAUSES).map(status).collect()
 }

@@ -353,9 +353,14 @@ impl Way {
             snapshot: board.snapshot_now().map(SnapshotStatus::from),
             renamed_tables: board.renamed_tables,
             recoveries: Box::new(comparisons.recoveries.clone()),
-            verification: (comparisons.verification(board.current_state(), now)).map(Box::new),
+            verification: comparisons
+                .verification(board.current_state(), now)
+                .map(Box::new),
             loss_causes: list_causes(&comparisons.loss_causes, now),
-            marking: (comparisons.marking.as_ref()).map(|marking| Box::new(marking.status(now))),
+            marking: comparisons
+                .marking
+                .as_ref()
+                .map(|marking| Box::new(marking.status(now))),
         }
     }
 }

@@ -291,7 +291,9 @@ impl Telemetry {
 
     /// Counts a finished recovery; `cause` is a fixed word.
     pub(crate) fn recovered(&self, cause: &'static str, published_rows: u64, removed_rows: u64) {
-        (self.reporter.comparisons()).recovered(cause, published_rows, removed_rows);
+        self.reporter
+            .comparisons()
+            .recovered(cause, published_rows, removed_rows);
     }
 
     pub(crate) fn marking(&self, progress: super::MarkProgress) {
@@ -300,7 +302,9 @@ impl Telemetry {
 
     /// This process verifies delivery, until it becomes a standby or stops. The offset has `stored`.
     pub(crate) fn verifies(&self, interval: Option<Duration>, stored: Proof) {
-        (self.reporter.comparisons()).start_verifying(interval, stored, Now::read());
+        self.reporter
+            .comparisons()
+            .start_verifying(interval, stored, Now::read());
     }
 
     /// The result of a verification, or its error.
@@ -485,7 +489,9 @@ impl Reporter {
     }
 
     pub(super) fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
-        (self.snapshots.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.snapshots
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn topics(&self) -> MutexGuard<'_, BTreeMap<String, Arc<TopicTotals>>> {
@@ -493,7 +499,9 @@ impl Reporter {
     }
 
     pub(super) fn operations(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
-        (self.operations.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.operations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn dropped(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {

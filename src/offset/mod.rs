@@ -173,11 +173,10 @@ impl OffsetStore {
 
     /// The tables whose incremental snapshots Debezium had not finished at the loaded offset.
     pub(crate) fn debezium_snapshots(&self) -> Option<&str> {
-        (self
-            .loaded
+        self.loaded
             .as_ref()?
-            .get("incremental_snapshot_collections")?)
-        .as_str()
+            .get("incremental_snapshot_collections")?
+            .as_str()
     }
 
     /// The horizon of the offset that [`OffsetStore::load`] has read.
@@ -250,7 +249,8 @@ impl OffsetStore {
     /// [`OffsetStore::load`], to show or delete the offset.
     pub(crate) async fn load_in_any_mode(&mut self) -> Result<Option<StoredOffset>, Failure> {
         self.loaded = self.written().await?;
-        (self.loaded.as_ref())
+        self.loaded
+            .as_ref()
             .map(|members| {
                 StoredOffset::decode(members).map_err(|problem| {
                     Failure::gap(format!(
@@ -425,11 +425,15 @@ impl OffsetStore {
     pub async fn put(&mut self, mut members: Map<String, Value>) -> Result<(), Failure> {
         let offset = StoredOffset::decode(&members)
             .map_err(|problem| Failure::config(format!("invalid offset: {problem}")))?;
-        (self.metadata.mode).verify(Mode::of_offset(&members), &self.connector)?;
+        self.metadata
+            .mode
+            .verify(Mode::of_offset(&members), &self.connector)?;
         // An offset that was read from this server and edited keeps the part of its horizon that holds.
         if offset.identity == self.metadata.identity {
             let at = offset.position.map(ResumePoint::lsn);
-            (self.metadata.horizon).reset(value::decode_horizon(&members, at), at);
+            self.metadata
+                .horizon
+                .reset(value::decode_horizon(&members, at), at);
         }
         value::add_metadata(&mut members, &self.metadata, offset.position);
         self.write(Some(members)).await

@@ -46,7 +46,9 @@ struct Version {
 
 impl State {
     fn is_next_due(&self) -> bool {
-        (self.later.front()).is_some_and(|next| Some(next.lsn) <= self.at && !next.awaits_rows)
+        self.later
+            .front()
+            .is_some_and(|next| Some(next.lsn) <= self.at && !next.awaits_rows)
     }
 }
 

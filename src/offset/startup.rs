@@ -201,7 +201,7 @@ pub(crate) fn find_gap(
         let at = stored.position?.lsn();
         let confirmed = slot.and_then(|slot| slot.confirmed);
         let ahead = confirmed.filter(|confirmed| *confirmed > at);
-        (case.foreign_offset())
+        case.foreign_offset()
             .or_else(|| case.gap_before_slot_position(stored, at))
             .or(ahead.map(Gap::SlotAhead))
     });

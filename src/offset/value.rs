@@ -231,7 +231,9 @@ pub(super) fn add_metadata(
         members.insert(TABLES.to_owned(), json!(tables));
     }
     if metadata.mode == Mode::ChangeEvents {
-        (metadata.snapshots).add_to_offset(members, at.map(ResumePoint::lsn));
+        metadata
+            .snapshots
+            .add_to_offset(members, at.map(ResumePoint::lsn));
     }
     let horizon = at.and_then(|at| metadata.horizon.encode_for_offset(at.lsn()));
     match horizon.filter(|_| metadata.mode == Mode::Outbox) {
@@ -393,7 +395,9 @@ fn decode_identity(members: &Map<String, Value>) -> Result<Option<OffsetIdentity
     };
     let [system_id, timeline, slot, database] = mode.identity_members();
     let text = |name: &str| -> Result<String, String> {
-        (members.get(name).and_then(Value::as_str))
+        members
+            .get(name)
+            .and_then(Value::as_str)
             .map(str::to_owned)
             .ok_or_else(|| format!("{name} is not a string"))
     };

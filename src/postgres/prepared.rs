@@ -191,7 +191,9 @@ impl Prepared {
             // After an error, this rolls back.
             execute("COMMIT".to_owned()),
         ];
-        let answers = (self.session).pipeline(&self.attempt, self.doing, requests.into_iter());
+        let answers = self
+            .session
+            .pipeline(&self.attempt, self.doing, requests.into_iter());
         answers.await.into_iter().sum()
     }
 

@@ -94,8 +94,10 @@ impl ReadDelay {
     }
 
     fn next_delay(&mut self, now: Instant, bytes: usize, has_more: bool) -> Option<Duration> {
-        let [is_busy, is_very_busy, has_backlog_rate] =
-            (self.buckets.each_mut()).map(|bucket| bucket.add(now, bytes as u64));
+        let [is_busy, is_very_busy, has_backlog_rate] = self
+            .buckets
+            .each_mut()
+            .map(|bucket| bucket.add(now, bytes as u64));
         self.emptied.1 += bytes;
         if has_more {
             return None;

@@ -147,7 +147,10 @@ pub(crate) fn sqlstate(failure: &Failure) -> Option<&str> {
 
 /// The type, such as `character varying(8)`, if `failure` is about a value that is too long for it.
 pub(crate) fn too_short_type(failure: &Failure) -> Option<&str> {
-    (failure.cause_of_type::<ServerError>()?.too_short_type).as_deref()
+    failure
+        .cause_of_type::<ServerError>()?
+        .too_short_type
+        .as_deref()
 }
 
 /// `object_in_use`: of a slot, that another process streams from it.

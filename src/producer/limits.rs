@@ -39,7 +39,8 @@ impl RecordLimits {
         record: &Record<'_>,
         partitions: Option<usize>,
     ) -> Option<String> {
-        (partitions.and_then(|count| missing_partition(record, count as i32)))
+        partitions
+            .and_then(|count| missing_partition(record, count as i32))
             .or_else(|| violation(record, &self.rules, self.record_limit))
     }
 }

@@ -231,8 +231,10 @@ impl PartitionQueue {
         while let Some(record) = self.waiting.pop_front() {
             self.has_old_timestamp = record.timestamp_ms.is_some_and(|ms| ms < old_before_ms);
             batch.add(&record.tracking);
-            let is_last =
-                (self.waiting.front()).is_none_or(|next| !limits.admit(&batch, &next.tracking));
+            let is_last = self
+                .waiting
+                .front()
+                .is_none_or(|next| !limits.admit(&batch, &next.tracking));
             if !send(&record, is_last) || is_last {
                 break;
             }

@@ -127,16 +127,17 @@ impl Publisher {
     ) -> Result<(), Failure> {
         let mut open = clients.take().map_or_else(|| self.open_clients(), Ok)?;
         if let Some(mut pending) = pending {
-            (open
-                .resolver
-                .complete(record_builder, &mut record, &mut pending, wall_clock_ms()))
-            .await??;
+            open.resolver
+                .complete(record_builder, &mut record, &mut pending, wall_clock_ms())
+                .await??;
         }
         open.producer.expire_lookups();
         open.producer.prepare_for(&record).await?;
         produce::send(&mut open.producer, &record, None).await?;
         produce::flush_within(&mut open.producer, ACK_TIMEOUT).await?;
-        (self.telemetry.topic(&record.topic)).add_heartbeat(record.size() as u64);
+        self.telemetry
+            .topic(&record.topic)
+            .add_heartbeat(record.size() as u64);
         *clients = Some(open);
         Ok(())
     }
@@ -144,7 +145,9 @@ impl Publisher {
     fn open_clients(&self) -> Result<Clients, Failure> {
         let mut worker = Arc::clone(&self.worker);
         let mut connector = Arc::clone(&self.connector);
-        (self.credentials.now()).apply_to_source(&mut worker, &mut connector);
+        self.credentials
+            .now()
+            .apply_to_source(&mut worker, &mut connector);
         Ok(Clients {
             producer: produce::open(&worker, &connector, "heartbeat")?,
             resolver: Resolver::new(&connector.routing.converters),

@@ -114,9 +114,10 @@ impl TableLog {
         let unpublished = coverage.unpublished();
         // A further problem, such as a publication without inserts, may concern any table.
         let has_others = problems.len() + coverage.added_late().len() > unpublished.len();
-        (self.causes).set_current(problems, unpublished, has_others);
+        self.causes.set_current(problems, unpublished, has_others);
         if !coverage.added_late().is_empty() {
-            (self.causes).add_late_table(&coverage.added_late().join(", "), unpublished);
+            self.causes
+                .add_late_table(&coverage.added_late().join(", "), unpublished);
         }
     }
 
@@ -132,14 +133,22 @@ impl TableLog {
         let catalog = Catalog::new(session);
         let tables = catalog.late_tables(connector).await?;
         let earlier = tables.iter().filter(|table| !table.recent).map(key);
-        let known = (self.logged().late.get_or_insert_with(|| earlier.collect())).clone();
+        let known = self
+            .logged()
+            .late
+            .get_or_insert_with(|| earlier.collect())
+            .clone();
         for table in &tables {
             if ownership.find(table.oid).is_none() || known.contains(&key(table)) {
                 continue;
             }
             let was_reported = self.logged().unpublished.remove(&table.oid);
             let is_late = was_reported || catalog.may_have_missed_rows(table).await?;
-            let is_new = (self.logged().late.get_or_insert_default()).insert(key(table));
+            let is_new = self
+                .logged()
+                .late
+                .get_or_insert_default()
+                .insert(key(table));
             if !(is_late && is_new) {
                 continue;
             }
@@ -188,7 +197,8 @@ pub(super) async fn prepare(
     }
     log.causes.recall();
     log.report(&coverage, telemetry);
-    (log.report_late(session, &context.connector, &context.ownership, telemetry)).await?;
+    log.report_late(session, &context.connector, &context.ownership, telemetry)
+        .await?;
     Ok(report)
 }
 
@@ -262,10 +272,9 @@ impl PublicationCheck {
         self.log.report(&coverage, telemetry);
         self.catalog_change.notify_one();
         altered?;
-        (self
-            .log
-            .report_late(session, &connector, ownership, telemetry))
-        .await?;
+        self.log
+            .report_late(session, &connector, ownership, telemetry)
+            .await?;
         Ok(coverage.problems().is_empty())
     }
 

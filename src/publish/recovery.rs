@@ -80,7 +80,7 @@ impl<'c> Attempt<'c> {
         else {
             return Ok(Started::Finished(None));
         };
-        (context.telemetry).recovered(
+        context.telemetry.recovered(
             recovery.cause,
             report.count(State::Missing),
             report.removed_rows,
@@ -171,7 +171,12 @@ impl Recovery {
     }
 
     fn result(&self, report: Report, tables: Vec<TableSummary>) -> Recovered {
-        let sampled_ms = (self.request.horizon.samples.last()).map(|sample| sample.time_ms);
+        let sampled_ms = self
+            .request
+            .horizon
+            .samples
+            .last()
+            .map(|sample| sample.time_ms);
         Recovered {
             cause: self.cause,
             report,
@@ -192,7 +197,9 @@ impl Recovery {
         let late = std::mem::take(&mut horizon.late);
         horizon.scope = self.request.scope();
         horizon.checkpoints = self.request.checkpoints().to_vec();
-        (horizon.held).retain(|table, _| late.iter().all(|late| late.table != *table));
+        horizon
+            .held
+            .retain(|table, _| late.iter().all(|late| late.table != *table));
         match self.resume {
             Some(_) => horizon
                 .recovered

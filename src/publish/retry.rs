@@ -163,12 +163,15 @@ impl Situation<'_> {
 impl RetryPlan {
     /// Compares ids only, because a snapshot with a new slot has the same row at another LSN.
     fn knows_id_of(&self, poison: &PoisonEvent) -> bool {
-        (self.rejected_events.keys()).any(|(_, id)| *id == poison.event.1)
+        self.rejected_events
+            .keys()
+            .any(|(_, id)| *id == poison.event.1)
     }
 
     /// Returns whether another attempt can commit more of the aborted transactions.
     fn force_commits(&mut self, situation: &Situation<'_>) -> bool {
-        (situation.aborted)
+        situation
+            .aborted
             .is_some_and(|aborted| self.forced_commits.plan(aborted, situation.stored))
     }
 
@@ -185,7 +188,10 @@ impl RetryPlan {
         self.precheck_records = true;
         let was_rejected_before = self.knows_id_of(&poison);
         if situation.is_dead_letter(&poison)
-            || (self.rejected_events.insert(poison.event, poison.error)).is_some()
+            || self
+                .rejected_events
+                .insert(poison.event, poison.error)
+                .is_some()
         {
             return self.commit_earlier_or_fail(situation);
         }

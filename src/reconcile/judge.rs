@@ -87,7 +87,9 @@ impl Judge {
         });
         let sides: Vec<KeySides> = sides.collect();
         let missing = KeyVerdict::Different(FindingClass::MissingEvent);
-        let lacking: Vec<_> = (open.iter().zip(&sides))
+        let lacking: Vec<_> = open
+            .iter()
+            .zip(&sides)
             .filter(|(open, sides)| judge(sides, self.scope, open.suspect.recent) == missing)
             .map(|(open, sides)| (&open.suspect.key, sides))
             .collect();

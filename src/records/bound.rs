@@ -56,8 +56,10 @@ impl BoundTable {
     pub(super) fn new(relation: &Relation, facts: &TableFacts, builder: &RecordBuilder) -> Self {
         let connector = &builder.connector;
         let chain = &connector.routing.transforms;
-        let keyed =
-            (connector.change_events.as_ref()).map(|it| with_record_key(relation, facts, it));
+        let keyed = connector
+            .change_events
+            .as_ref()
+            .map(|it| with_record_key(relation, facts, it));
         let table = Table::new(relation, keyed.as_ref().unwrap_or(facts), connector);
         let roles: Vec<Roles> = transform::routers(chain)
             .map(|options| Roles::resolve(options, |name| table.position(name)))

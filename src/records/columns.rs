@@ -266,7 +266,10 @@ impl Candidate<'_> {
             };
         }
         let type_path = format!("{}.{}", self.table, self.facts.pg_type.name);
-        let mut types = (connector.change_events.iter()).flat_map(|it| &it.propagated_types);
+        let mut types = connector
+            .change_events
+            .iter()
+            .flat_map(|it| &it.propagated_types);
         if matches(&rules.propagate_source_type) || types.any(|it| it.matches(&type_path)) {
             let type_name = self.facts.pg_type.name.to_uppercase();
             parameter("__debezium.source.column.type", type_name);

@@ -94,7 +94,10 @@ impl ChangeColumns {
         let key = names(&table.key);
         let value = names(&table.columns);
         let filter = &connector.routing.columns.filter;
-        let unknown = (relation.columns.iter().map(|column| column.name.clone()))
+        let unknown = relation
+            .columns
+            .iter()
+            .map(|column| column.name.clone())
             .filter(|name| filter.takes(&format!("{}.{name}", table.name)) && !value.contains(name))
             .collect();
         Some(Self {

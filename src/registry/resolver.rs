@@ -69,13 +69,14 @@ impl Resolver {
         };
         for change in &mut converted.records {
             if let Some(mut pending) = change.pending.take()
-                && let Err(poison) = (self.complete(
-                    record_builder,
-                    &mut change.record,
-                    &mut pending,
-                    now_us / 1000,
-                ))
-                .await?
+                && let Err(poison) = self
+                    .complete(
+                        record_builder,
+                        &mut change.record,
+                        &mut pending,
+                        now_us / 1000,
+                    )
+                    .await?
             {
                 return Ok(Err(poison));
             }

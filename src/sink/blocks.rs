@@ -26,7 +26,9 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// Whether the running sink blocks keys.
 pub(super) fn is_enabled(sink: &SinkConnector) -> bool {
-    (sink.errors.letters_in_use()).is_some_and(|topics| topics.by_aggregate)
+    sink.errors
+        .letters_in_use()
+        .is_some_and(|topics| topics.by_aggregate)
 }
 
 /// The consumer name of the sink's blocks, as an SQL literal.

@@ -146,7 +146,9 @@ impl Barrier {
         }
         let is_unchanged = |earlier: &BTreeMap<TopicPartition, Observed>| {
             earlier.keys().eq(blocked.keys())
-                && (earlier.values().zip(blocked.values()))
+                && earlier
+                    .values()
+                    .zip(blocked.values())
                     .all(|(then, now)| then.violation.progress == now.violation.progress)
         };
         let Some(earlier) = self.blocked.take().filter(is_unchanged) else {

@@ -86,7 +86,9 @@ impl LagMonitor {
         let topics_exist = !owned.is_empty() || !access.partitions.is_empty();
         let missing = super::check::missing_topics(&self.context.sink.topics, &access.partitions);
         // A denied topic has no partitions either, and is reported as a stall.
-        (self.context.telemetry).missing_topics(missing.filter(|_| access.denied.is_empty()));
+        self.context
+            .telemetry
+            .missing_topics(missing.filter(|_| access.denied.is_empty()));
         let mut stalls = self.denied_stalls(access.denied);
         let mut records = BTreeMap::new();
         if let Some((read_at, stored)) = &stored {

@@ -32,7 +32,9 @@ impl LateCommits {
             return false;
         };
         log.has_foreign_mark()
-            && (self.started().get(partition))
+            && self
+                .started()
+                .get(partition)
                 .is_some_and(|(was, id)| was == cluster && *id == mark.position.topic_id)
     }
 

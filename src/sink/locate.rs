@@ -58,7 +58,10 @@ pub(crate) async fn locate(
     events: &[LocatedEvent],
 ) -> Result<Vec<SinkState>, Failure> {
     let mut decoder = Decoder::new(sink);
-    let ids: Vec<Vec<String>> = (events.iter().map(|event| inbox_ids(&decoder, event))).collect();
+    let ids: Vec<Vec<String>> = events
+        .iter()
+        .map(|event| inbox_ids(&decoder, event))
+        .collect();
     let all: HashSet<String> = ids.iter().flatten().cloned().collect();
     let db = Transactional::connect(&sink.database, "locate").await?;
     // Offsets first: by the time an offset passes an event, the inbox or the queue has it.
@@ -91,7 +94,9 @@ fn inbox_ids(decoder: &Decoder, event: &LocatedEvent) -> Vec<String> {
     });
     // The inbox may have an earlier event with the same sequence id.
     let is_usable = event.has_unique_id() || event.state == State::Unknown;
-    (of_records.chain(is_usable.then(|| event.id.clone()))).collect()
+    of_records
+        .chain(is_usable.then(|| event.id.clone()))
+        .collect()
 }
 
 /// A record's topic, partition and offset.
@@ -155,7 +160,10 @@ async fn read_letters(sink: &SinkConnector, ids: HashSet<String>) -> Result<Lett
     };
     let log = Log::new(&sink.name, topics, &sink.producer);
     let is_wanted = move |found: &FoundLetter<SinkLetter>| {
-        (found.letter.get("event.id")).is_some_and(|id| ids.contains(id))
+        found
+            .letter
+            .get("event.id")
+            .is_some_and(|id| ids.contains(id))
     };
     for found in letters(sink, &log, is_wanted).await? {
         let id = found.letter.get("event.id").unwrap_or_default();
@@ -175,9 +183,13 @@ struct Evidence<'r> {
 impl Evidence<'_> {
     fn state(&self, sink: &SinkConnector, event: &LocatedEvent, ids: &[String]) -> SinkState {
         let records = event.records.iter();
-        let records: Vec<_> = (records.filter(|one| sink.topics.includes(one.topic()))).collect();
-        let is_other_topic =
-            (event.topic.as_ref()).is_some_and(|topic| !sink.topics.includes(topic));
+        let records: Vec<_> = records
+            .filter(|one| sink.topics.includes(one.topic()))
+            .collect();
+        let is_other_topic = event
+            .topic
+            .as_ref()
+            .is_some_and(|topic| !sink.topics.includes(topic));
         if records.is_empty() && is_other_topic {
             return SinkState::NotForSink;
         }

@@ -74,7 +74,9 @@ impl Mismatches {
         let mut has_changed = false;
         let count = self.needs.len();
         for run in events.chunk_by(|one, next| one.topic == next.topic) {
-            let tallies = (self.topics.entry(run[0].topic.to_string()))
+            let tallies = self
+                .topics
+                .entry(run[0].topic.to_string())
                 .or_insert_with(|| vec![Tally::default(); self.needs.len()]);
             for ((need, _), tally) in self.needs.iter_mut().zip(tallies) {
                 let before = tally.is_unmet(need.is_strict);
@@ -95,7 +97,10 @@ impl Mismatches {
 
     fn warning(&self, index: usize) -> Option<String> {
         let need = &self.needs[index].0;
-        let unmet = (self.topics.iter()).filter(|(_, all)| all[index].is_unmet(need.is_strict));
+        let unmet = self
+            .topics
+            .iter()
+            .filter(|(_, all)| all[index].is_unmet(need.is_strict));
         let topics = Vec::from_iter(unmet.map(|(topic, _)| topic.clone()));
         (!topics.is_empty())
             .then(|| format!("records of {} {}", name_topics(&topics), need.problem))
@@ -195,7 +200,9 @@ mod tests {
             ("+-+", true, true),
         ] {
             let mut tally = Tally::default();
-            (records.chars()).for_each(|record| tally.add(record == '+', is_strict));
+            records
+                .chars()
+                .for_each(|record| tally.add(record == '+', is_strict));
             assert_eq!(tally.is_unmet(is_strict), expected, "{records}");
         }
     }

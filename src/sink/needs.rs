@@ -114,7 +114,10 @@ fn presence(sink: &SinkConnector) -> Vec<Need> {
         Versions::Delta => Some("apply.versions=delta cannot order them"),
         Versions::Snapshot => Some("apply.versions=snapshot cannot skip outdated ones"),
     };
-    let blocks = (sink.errors.letters_in_use()).is_some_and(|letters| letters.by_aggregate);
+    let blocks = sink
+        .errors
+        .letters_in_use()
+        .is_some_and(|letters| letters.by_aggregate);
     let blocks = blocks.then_some("errors.deadletterqueue.order=aggregate cannot keep their order");
     let placed = |what| format!("add {what} to the source's table.fields.additional.placement");
     let version = format!(
@@ -154,7 +157,11 @@ fn condensed(statement: &Statement) -> String {
 /// Whether the statement uses `:version` and a comparison, without testing it for NULL. A single
 /// NULL can then freeze a row for good.
 fn compares_unchecked_version(statement: &Statement) -> bool {
-    let Some(index) = (statement.parameters.iter()).position(|it| it.name == "version") else {
+    let Some(index) = statement
+        .parameters
+        .iter()
+        .position(|it| it.name == "version")
+    else {
         return false;
     };
     let sql = condensed(statement);

@@ -184,7 +184,9 @@ fn has_reason(resumptions: &Resumptions, reason: Reason) -> bool {
 pub(super) fn checkpoints(
     resumptions: &Resumptions,
 ) -> impl Iterator<Item = (&TopicPartition, &Checkpoint)> {
-    (resumptions.iter()).map(|(topic_partition, it)| (topic_partition, &it.checkpoint))
+    resumptions
+        .iter()
+        .map(|(topic_partition, it)| (topic_partition, &it.checkpoint))
 }
 
 /// Stores the checkpoints. Returns `false` if another task has written since `stored` was read.

@@ -108,7 +108,9 @@ async fn ancestors(
     let wanted: Vec<&str> = relation.columns.iter().map(|c| c.name.as_str()).collect();
     let mut roots = catalog.parents_with(&wanted).await?;
     roots.retain(|root| {
-        (root.columns.iter()).all(|it| it.generated != wanted.contains(&it.name.as_str()))
+        root.columns
+            .iter()
+            .all(|it| it.generated != wanted.contains(&it.name.as_str()))
     });
     if roots.is_empty() {
         return Ok(found);

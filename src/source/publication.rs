@@ -171,7 +171,8 @@ pub(super) fn create_statement(
     } else {
         format!(" WITH ({})", options.join(", "))
     };
-    let members: Vec<String> = (tables.iter())
+    let members: Vec<String> = tables
+        .iter()
         .filter(|table| has_tables && !is_left_out(connector, table))
         .map(|table| member(&table.name, table.has_children))
         .collect();

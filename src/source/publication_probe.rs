@@ -27,7 +27,11 @@ pub(crate) async fn slot_lacks_publication(
         literal(publication),
         literal(slot)
     );
-    if !(session.rows("read the publication's age", &sql).await?).is_empty() {
+    if !session
+        .rows("read the publication's age", &sql)
+        .await?
+        .is_empty()
+    {
         return Ok(false);
     }
     let options = StartOptions {

@@ -140,7 +140,9 @@ impl Relations {
     fn inherited(&self, relation: &Relation, ancestors: &[Table]) -> Option<Own> {
         // A known table gets here if it has lost its name. It may have become a partition since.
         let is_known = self.ownership.find(relation.oid).is_some();
-        let mut candidates = (ancestors.iter()).filter(|it| !is_known || it.oid != relation.oid);
+        let mut candidates = ancestors
+            .iter()
+            .filter(|it| !is_known || it.oid != relation.oid);
         let root = candidates.find(|ancestor| self.is_outbox(ancestor))?;
         let table = Own::Table(root.name.0.clone(), root.name.1.clone());
         if root.oid == relation.oid {

@@ -63,7 +63,8 @@ impl<'t> Identity<'t> {
             });
         }
         let covers = |list: &Vec<String>| {
-            (self.key).is_some_and(|key| key.key_columns().all(|name| list.contains(name)))
+            self.key
+                .is_some_and(|key| key.key_columns().all(|name| list.contains(name)))
         };
         publication.members_of(self.table).find_map(|member| {
             if !member.column_list.as_ref().is_none_or(covers) {
@@ -105,7 +106,10 @@ pub(super) fn lacks_identity(table: &Table, publication: &Publication) -> bool {
 /// How to give an identity to a table that [lacks one](lacks_identity). Any statement comes last.
 pub(super) fn remedy(table: &Table, publication: &Publication) -> String {
     let cheapest = |part: &Table| {
-        let indexes = (part.keys.iter()).filter_map(|key| Identity::of_index(table, part, key));
+        let indexes = part
+            .keys
+            .iter()
+            .filter_map(|key| Identity::of_index(table, part, key));
         let mut identities = std::iter::once(Identity::new(part, 'd'))
             .chain(indexes)
             .chain([Identity::new(part, 'f')]);
@@ -173,7 +177,11 @@ impl<'c> Autoset<'c> {
         session: &Session,
         connector: &'c SourceConnector,
     ) -> Result<Option<Self>, Failure> {
-        if (connector.change_events.as_ref()).is_none_or(|it| it.identities.is_empty()) {
+        if connector
+            .change_events
+            .as_ref()
+            .is_none_or(|it| it.identities.is_empty())
+        {
             return Ok(None);
         }
         let catalog = Catalog::new(session);
@@ -271,7 +279,7 @@ impl<'c> Autoset<'c> {
         let connector = self.connector;
         let (schema, name) = connector.tables.known_as(&table.name.0, &table.name.1);
         let label = format!("{schema}.{name}");
-        let entries = (connector.change_events.iter()).flat_map(|it| &it.identities);
+        let entries = connector.change_events.iter().flat_map(|it| &it.identities);
         let matching = entries.filter(|(pattern, _)| pattern.matches(&label));
         let mut identities = matching.map(|(_, identity)| identity);
         let first = identities.next();

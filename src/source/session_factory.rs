@@ -27,7 +27,9 @@ impl SessionFactory {
     ) -> Result<(Session, SourceConnector), Failure> {
         let mut worker = Arc::clone(&self.worker);
         let mut connector = Arc::clone(pinned);
-        (self.credentials.now()).apply_to_source(&mut worker, &mut connector);
+        self.credentials
+            .now()
+            .apply_to_source(&mut worker, &mut connector);
         let connector = SourceConnector {
             database: self.credentials.database(&pinned.database),
             ..Arc::unwrap_or_clone(connector)

@@ -259,7 +259,9 @@ impl<'a> ReplicationSlot<'a> {
             literal(self.name)
         );
         let row = self.session.row("look for other slots", &sql).await?;
-        let reader = (row.get(0)).map(|slot| format!("the reader of slot \"{slot}\""));
+        let reader = row
+            .get(0)
+            .map(|slot| format!("the reader of slot \"{slot}\""));
         Ok(reader.or(is_starting.then(|| "a connector that is creating its slot".to_owned())))
     }
 }

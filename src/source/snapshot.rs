@@ -93,8 +93,9 @@ impl SnapshotReader {
         let tables = tables_to_read(&session, connector).await?;
         let estimated_rows = estimate(&tables);
         if connector.change_events.is_some() {
-            let overridden =
-                (tables.iter()).filter(|it| select_override(connector, &it.0).is_some());
+            let overridden = tables
+                .iter()
+                .filter(|it| select_override(connector, &it.0).is_some());
             reader.projected = overridden.map(|(table, _)| table.oid).collect();
         }
         reader.queue(tables);
@@ -422,7 +423,9 @@ async fn tables_to_read(
     if let Some(options) = &connector.change_events {
         let position = |patterns: &[Pattern], table: &Table| {
             let (schema, name) = table.configured_name(&connector.tables);
-            (patterns.iter()).position(|pattern| pattern.matches(&format!("{schema}.{name}")))
+            patterns
+                .iter()
+                .position(|pattern| pattern.matches(&format!("{schema}.{name}")))
         };
         let wanted = &options.snapshot_tables;
         let signals = options.signals.as_ref();
@@ -438,7 +441,9 @@ async fn tables_to_read(
         let is_taken = |leaf: &&Table| connector.tables.takes_leaf(&leaf.name.0, &leaf.name.1);
         table.leaves().filter(is_taken).map(|it| it.oid).collect()
     };
-    let oids: Vec<u32> = (tables.iter().filter(|table| by_leaves(table)))
+    let oids: Vec<u32> = tables
+        .iter()
+        .filter(|table| by_leaves(table))
         .flat_map(leaves)
         .collect();
     let states = catalog.tables(&oids).await?.into_iter();
@@ -496,9 +501,7 @@ pub(super) fn select(table: &Table, publication: &Publication, with_generated: b
 fn estimate(tables: &[(Table, String)]) -> Option<u64> {
     let mut sum = 0.0;
     for (table, _) in tables {
-        let rows: f64 = (table.published_as(false).iter())
-            .map(|leaf| leaf.rows)
-            .sum();
+        let rows: f64 = table.published_as(false).iter().map(|leaf| leaf.rows).sum();
         if rows < 0.0 {
             return None;
         }

@@ -111,8 +111,9 @@ impl<'c> Queue<'c> {
         let mut ids: HashSet<LetterId> = HashSet::new();
         let mut aggregates: HashSet<Vec<u8>> = HashSet::new();
         let visit = |entry: Entry<'_>| {
-            let is_follower =
-                (entry.aggregate()).is_some_and(|key| !aggregates.insert(key.to_vec()));
+            let is_follower = entry
+                .aggregate()
+                .is_some_and(|key| !aggregates.insert(key.to_vec()));
             let earlier = match (ids.insert(entry.id()), is_follower) {
                 (false, _) => Earlier::SameEvent,
                 (true, true) => Earlier::SameAggregate,

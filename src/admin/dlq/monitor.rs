@@ -213,7 +213,8 @@ impl Seen {
         let partition = record.partition();
         let offset = record.offset();
         // A scan that fails continues from here.
-        (self.next).insert((record.topic().to_owned(), partition), offset + 1);
+        self.next
+            .insert((record.topic().to_owned(), partition), offset + 1);
         let is_sink = matches!(of, Connector::Sink(_));
         if is_letter {
             let id = if is_sink {
@@ -245,7 +246,9 @@ impl Seen {
             .map(|one| (one.partition, one.log_start..one.end))
             .collect();
         let is_lost = |(partition, offset): &(i32, i64)| {
-            (retained.get(partition)).is_none_or(|offsets| !offsets.contains(offset))
+            retained
+                .get(partition)
+                .is_none_or(|offsets| !offsets.contains(offset))
         };
         self.ledger.pending().filter(is_lost).count()
     }

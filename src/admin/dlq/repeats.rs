@@ -112,7 +112,12 @@ fn fingerprint(letter: &Letter, record: &Record<'_>) -> Option<[u8; 32]> {
         record.key.as_deref().unwrap_or_default(),
         record.value.as_deref().unwrap_or_default(),
     ];
-    parts.extend((record.headers.iter()).map(|header| header.value.as_deref().unwrap_or_default()));
+    parts.extend(
+        record
+            .headers
+            .iter()
+            .map(|header| header.value.as_deref().unwrap_or_default()),
+    );
     // The id may be only a part of the primary key.
     for (index, column) in relation.columns.iter().enumerate() {
         if let (true, Cell::Text(text)) = (column.key, row.tuple().cell(index)) {

@@ -249,7 +249,9 @@ impl<'c> Replay<'c> {
                         _ => Err(failure),
                     };
                 }
-                (self.repeats.on_published(&self.session, letter, &record)).await;
+                self.repeats
+                    .on_published(&self.session, letter, &record)
+                    .await;
             }
         }
         self.sent.push(audit);

@@ -105,7 +105,9 @@ fn is_form_of(kind: &Type, json: &Json) -> bool {
         Type::Array(_) => json.is_array(),
         Type::Map(_) => json.is_object(),
         Type::Record(record) => json.as_object().is_some_and(|members| {
-            (record.fields.iter())
+            record
+                .fields
+                .iter()
                 .all(|field| field.default.is_some() || members.contains_key(&field.name))
         }),
         Type::Union(_) => false,

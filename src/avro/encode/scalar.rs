@@ -137,7 +137,9 @@ impl Encoder<'_> {
         let is_rounded = match shape {
             Shape::Float(_) => false,
             Shape::Double(number) => number.is_finite() && *number != nearest,
-            _ => (shape.number_text()).is_some_and(|text| number::is_rounded(&text, nearest)),
+            _ => shape
+                .number_text()
+                .is_some_and(|text| number::is_rounded(&text, nearest)),
         };
         self.losses.rounded += u64::from(is_rounded);
     }

@@ -103,7 +103,8 @@ impl Encoder<'_> {
     ) -> Encoded {
         let schema = self.schema;
         let kinds = || branches.iter().map(|id| schema.get(*id));
-        let mut suited: SmallVec<[(u8, usize); 4]> = (kinds().enumerate())
+        let mut suited: SmallVec<[(u8, usize); 4]> = kinds()
+            .enumerate()
             .filter_map(|(index, kind)| Some((rank(kind, shape)?, index)))
             .collect();
         suited.sort_unstable();
@@ -226,7 +227,9 @@ impl Encoder<'_> {
         match (kind, &shape) {
             (Type::Record(record), Shape::Object(members)) => {
                 let mut matcher = Matcher::new(datum, *members);
-                let found = (record.fields.iter())
+                let found = record
+                    .fields
+                    .iter()
                     .filter_map(|field| Some((field.kind, matcher.find(record, field)?)));
                 for (kind, index) in found {
                     count += self.unmatched(schema.get(kind), datum.child(index));
@@ -239,7 +242,9 @@ impl Encoder<'_> {
                 }
             }
             (Type::Union(branches), Shape::Array(_) | Shape::Object(_)) => {
-                let suited: SmallVec<[&Type; 4]> = (branches.iter().map(|id| schema.get(*id)))
+                let suited: SmallVec<[&Type; 4]> = branches
+                    .iter()
+                    .map(|id| schema.get(*id))
                     .filter(|kind| rank(kind, &shape).is_some())
                     .collect();
                 let is_trial = usize::from(suited.len() > 1);

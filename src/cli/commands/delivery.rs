@@ -254,7 +254,10 @@ fn table_lines(tables: &[TableSummary]) -> String {
 
 fn tables_json(tables: &[TableSummary]) -> Value {
     let table = |one: &TableSummary| {
-        let columns = (one.columns.iter()).map(|(role, name)| ((*role).to_owned(), json!(name)));
+        let columns = one
+            .columns
+            .iter()
+            .map(|(role, name)| ((*role).to_owned(), json!(name)));
         json!({"table": one.table, "rows": one.rows, "columns": columns.collect::<Map<_, _>>()})
     };
     tables.iter().map(table).collect()

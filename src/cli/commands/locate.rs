@@ -26,7 +26,9 @@ pub(crate) async fn locate(
     Ok(match format {
         ListFormat::Json => events.iter().map(json_line).collect(),
         _ if events.is_empty() => "no row, record or dead-letter record has this key\n".to_owned(),
-        _ => (events.iter().map(|event| text(config, event)))
+        _ => events
+            .iter()
+            .map(|event| text(config, event))
             .collect::<Vec<_>>()
             .join("\n"),
     })

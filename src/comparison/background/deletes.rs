@@ -103,7 +103,9 @@ impl Run<'_> {
         let Some(witness) = &part.witness else {
             return false;
         };
-        let inserted_us = (witness.row_time_us).unwrap_or(witness.commit_ms.saturating_mul(1_000));
+        let inserted_us = witness
+            .row_time_us
+            .unwrap_or(witness.commit_ms.saturating_mul(1_000));
         let is_same_table = |other: &&Part| other.table.oid() == part.table.oid();
         let mut parts = self.parts.iter().filter(is_same_table);
         cutoff_us <= Some(inserted_us) && parts.all(|one| one.rows.witnesses == 0)
@@ -111,7 +113,9 @@ impl Run<'_> {
 
     /// The latest time at which the table may have been truncated since the previous run.
     fn truncated_by_ms(&self, part: &Part) -> Option<i64> {
-        let xid = (part.replaced_by()).filter(|_| part.rows.before_replacement == 0)?;
+        let xid = part
+            .replaced_by()
+            .filter(|_| part.rows.before_replacement == 0)?;
         let oldest = self.horizon.samples.first();
         if part.is_new && oldest.is_some_and(|sample| xid < sample.xmin) {
             // That was before the connector, or a day ago.
@@ -136,7 +140,9 @@ fn balance(
         (0, (rows, ms)) => (rows.saturating_sub(kept - previous.rows), ms),
         (gone, (rows, _)) => (rows + gone, now_ms),
     };
-    let deleted = (counted.zip(previous.counted)).and_then(|(now, then)| now.checked_sub(then));
+    let deleted = counted
+        .zip(previous.counted)
+        .and_then(|(now, then)| now.checked_sub(then));
     let left = uncounted.0.saturating_sub(deleted.unwrap_or(0));
     ((left, uncounted.1), deleted.map(|rows| rows <= uncounted.0))
 }

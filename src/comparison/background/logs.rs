@@ -92,7 +92,8 @@ impl Follower {
         let header = topics.id_header.clone();
         let reading = topics.blocking(move |reader, cancel| {
             for (name, id) in reader.topic_ids(&names)? {
-                (new.logs).insert(name, ReadLog(short_topic_id(id), Vec::new()));
+                new.logs
+                    .insert(name, ReadLog(short_topic_id(id), Vec::new()));
             }
             for one in new.list_ends(reader, cancel)? {
                 let start = ReadPartition((one.end - ANCHOR_SEARCH).max(one.log_start), None);
@@ -139,7 +140,11 @@ impl Follower {
             starts.insert((one.topic.clone(), one.partition), new.start);
             progress.entry(one.topic.clone()).or_default().push(new);
         }
-        if (partitions.iter().zip(starts.values())).any(|(one, start)| *start < one.end) {
+        if partitions
+            .iter()
+            .zip(starts.values())
+            .any(|(one, start)| *start < one.end)
+        {
             let names = Vec::from_iter(self.logs.keys().cloned());
             partitions = reader.scan(&names, &ScanStart::Offsets(starts), cancel, |record| {
                 let topic = record.topic();
@@ -150,7 +155,8 @@ impl Follower {
                 let one = all.and_then(|all| all.get_mut(record.partition() as usize));
                 let is_new = one.is_none_or(|one| one.on_record(record.offset(), checksum));
                 if let Some(id) = id.filter(|_| is_new) {
-                    (self.recent).add(Fingerprint::of(topic, &id, record.key(), record.payload()));
+                    self.recent
+                        .add(Fingerprint::of(topic, &id, record.key(), record.payload()));
                 }
             })?;
         }
@@ -200,7 +206,9 @@ impl Progress {
 
     /// `None` if the partition was truncated. An anchor that compaction has removed looks the same.
     fn finish(&self, scanned: &ScannedPartition) -> Option<ReadPartition> {
-        let lacks_anchor = (self.expected).is_some_and(|(offset, _)| offset >= scanned.log_start);
+        let lacks_anchor = self
+            .expected
+            .is_some_and(|(offset, _)| offset >= scanned.log_start);
         (scanned.end >= self.known.0 && !lacks_anchor)
             .then_some(ReadPartition(scanned.end, self.last))
     }

@@ -162,7 +162,9 @@ impl Run<'_> {
         let is_lagging = self.window.unsettled_from.is_none();
         let pending_from = is_lagging.then_some(self.window.settled);
         let reader = &self.comparison.router.reader;
-        let xids = (matched.suspect_xids).filter(|(xid, _)| *xid > 0 && reader.is_recent_xid(*xid));
+        let xids = matched
+            .suspect_xids
+            .filter(|(xid, _)| *xid > 0 && reader.is_recent_xid(*xid));
         self.horizon.verified = Some(position.clone());
         let mut tables = Vec::new();
         for (index, mut selection) in parts.iter().zip(selections) {
@@ -185,7 +187,11 @@ impl Run<'_> {
         if report.has_new_missing {
             report = self.comparison.run_from_start(tables, rules).await?;
         }
-        let by_part = (report.tally.newest_unknown.iter()).map(|(at, xid)| (parts[*at], *xid));
+        let by_part = report
+            .tally
+            .newest_unknown
+            .iter()
+            .map(|(at, xid)| (parts[*at], *xid));
         report.tally.newest_unknown = by_part.collect();
         Ok(report)
     }
@@ -205,7 +211,10 @@ impl Run<'_> {
             .is_empty();
         Rules {
             scope: self.horizon.scope,
-            checkpoints: (began.into_iter().chain(self.horizon.checkpoints.clone())).collect(),
+            checkpoints: began
+                .into_iter()
+                .chain(self.horizon.checkpoints.clone())
+                .collect(),
             is_continuous: true,
             known_missing: known.fingerprints.clone(),
             compacted_until_ms: position.compacted_until_ms.clone(),

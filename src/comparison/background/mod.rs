@@ -373,7 +373,7 @@ impl Run<'_> {
         }
         let doubts = |(index, part): (usize, &run::Part)| TableDoubts {
             label: part.table.label.clone(),
-            oids: (part.table.member_oids().chain([part.table.oid()])).collect(),
+            oids: part.table.member_oids().chain([part.table.oid()]).collect(),
             deleted_until_ms: deletes.until_ms[index],
             unknown_xid: report.tally.newest_unknown.get(&index).copied(),
         };

@@ -69,7 +69,9 @@ pub(super) struct PartRows {
 impl Part {
     /// The transaction that may have truncated or rewritten the table since the previous run.
     pub(super) fn replaced_by(&self) -> Option<u64> {
-        (self.activity.replaced_by).filter(|xid| *xid >= self.window.below)
+        self.activity
+            .replaced_by
+            .filter(|xid| *xid >= self.window.below)
     }
 }
 
@@ -187,7 +189,8 @@ impl<'a> Run<'a> {
         let missing = missing.map_or(&[][..], |missing| &missing.xids.0);
         let oldest = missing.iter().map(|(from, _)| *from);
         let oldest = oldest.fold(self.window.from, u64::min);
-        let missing: Vec<_> = (missing.iter())
+        let missing: Vec<_> = missing
+            .iter()
             .map(|(from, to)| Condition::XidRange(*from, *to))
             .collect();
         if oldest == 0 || !self.comparison.router.reader.is_recent_xid(oldest) {
@@ -208,7 +211,8 @@ impl<'a> Run<'a> {
                 Condition::XidBelow(part.window.below),
                 Condition::XidBelow(part.window.settled),
                 Condition::All,
-                (part.replaced_by()).map_or_else(none, |xid| Condition::XidBelow(xid + 1)),
+                part.replaced_by()
+                    .map_or_else(none, |xid| Condition::XidBelow(xid + 1)),
                 Condition::IdIn(part.witness.iter().map(|one| one.id.clone()).collect()),
             ];
             let reader = &mut self.comparison.router.reader;
@@ -236,7 +240,8 @@ impl<'a> Run<'a> {
             table: Arc::clone(&part.table),
             conditions: vec![part.selected.clone()],
         };
-        (parts.filter(|(_, part)| part.rows.selected > 0))
+        parts
+            .filter(|(_, part)| part.rows.selected > 0)
             .map(|(index, part)| (index, selection(part)))
             .unzip()
     }

@@ -19,7 +19,10 @@ impl Run<'_> {
         // A row that marking has updated shows that by its marker.
         let tables = self.comparison.tables.iter();
         for table in tables.filter(|table| table.unsent_condition.is_none()) {
-            let parts = (self.parts.iter()).filter(|part| part.table.oid() == table.oid());
+            let parts = self
+                .parts
+                .iter()
+                .filter(|part| part.table.oid() == table.oid());
             let counted = parts.map(|part| part.activity.counted_updates).sum();
             let previous = self.previous.updates.get(&table.oid()).copied();
             let previous = previous.unwrap_or_default();

@@ -54,7 +54,9 @@ impl TableRules {
     /// From which timestamp to look for the row's record; `None` if it can have any.
     pub(crate) fn earliest_record_ms(&self, row: &Row) -> Option<i64> {
         if !self.scans_once {
-            return (self.inserted_ms(&row.order)).or_else(|| self.committed_from_ms(&row.order));
+            return self
+                .inserted_ms(&row.order)
+                .or_else(|| self.committed_from_ms(&row.order));
         }
         // The time column may follow a clock that is ahead.
         let committed_ms = self.committed_from_ms(&row.order)?;
@@ -103,7 +105,9 @@ impl TableRules {
 
     /// The row was not committed before this time.
     pub(crate) fn committed_from_ms(&self, row: &Order) -> Option<i64> {
-        let inserted_ms = (self.inserted_ms(row)).max(self.window.committed_from_ms(row.xid));
+        let inserted_ms = self
+            .inserted_ms(row)
+            .max(self.window.committed_from_ms(row.xid));
         match (self.has_original_xid(row), row.commit_us) {
             (false, _) => inserted_ms,
             (true, Some(us)) => Some(us.div_euclid(1_000)),
@@ -114,7 +118,9 @@ impl TableRules {
     /// The row was not committed after this time.
     pub(super) fn committed_by_ms(&self, row: &Order) -> Option<i64> {
         let sample = self.samples.iter().find(|sample| sample.xmin > row.xid);
-        (row.commit_us.map(|us| us.div_euclid(1_000))).or(sample.map(|sample| sample.time_ms))
+        row.commit_us
+            .map(|us| us.div_euclid(1_000))
+            .or(sample.map(|sample| sample.time_ms))
     }
 
     /// A hint that `row` was inserted after `other`.

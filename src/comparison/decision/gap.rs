@@ -70,7 +70,9 @@ impl TableRules {
     pub(super) fn is_below_horizon(&self, xid: u64) -> bool {
         let mut witness = self.gap.witness.iter().zip(self.gap.row);
         let is_witness = witness.any(|(witness, row)| row.xid == xid && witness.xid == xid as u32);
-        (self.gap.from_xid).is_some_and(|from| xid < from || is_witness)
+        self.gap
+            .from_xid
+            .is_some_and(|from| xid < from || is_witness)
     }
 
     /// The lowest value of the time column in a row of the gap. The witness shows whether the column's
@@ -98,7 +100,9 @@ impl TableRules {
     /// refute the reason.
     pub(crate) fn find_deletes(&self, cutoff_us: Option<i64>) -> Option<String> {
         let gap = &self.gap;
-        let gap_ms = (gap.sample.map(|sample| sample.began_ms))
+        let gap_ms = gap
+            .sample
+            .map(|sample| sample.began_ms)
             .or(gap.witness.as_ref().map(|witness| witness.commit_ms))
             .or((!gap.has_horizon).then(|| gap.offset_time_ms.unwrap_or(0)));
         let cutoff = cutoff_us.map(|us| us.div_euclid(1_000)).zip(gap_ms);
@@ -116,7 +120,9 @@ impl TableRules {
             let reason = is_unexplained.then_some(UNEXPLAINED_DELETES);
             return reason.or(gap.is_empty.then_some(EMPTY)).map(str::to_owned);
         };
-        let inserted_us = (witness.row_time_us).unwrap_or(witness.commit_ms.saturating_mul(1_000));
+        let inserted_us = witness
+            .row_time_us
+            .unwrap_or(witness.commit_ms.saturating_mul(1_000));
         (gap.row.is_none() && cutoff_us <= Some(inserted_us)).then(|| {
             format!(
                 "the row of the last delivered event, {:?}, is gone, and no cutoff that \

@@ -146,7 +146,9 @@ impl Evidence {
     fn is_rejected(&self, record: &RoutedRecord) -> bool {
         let topic = &self.topics[record.topic];
         record.is_poison
-            || (self.max_request_bytes).is_some_and(|limit| record.size > limit)
+            || self
+                .max_request_bytes
+                .is_some_and(|limit| record.size > limit)
             || (topic.is_too_large(record) && !self.compresses)
             || (record.key.is_none() && topic.is_compacted())
     }
@@ -244,7 +246,10 @@ impl Absence<'_> {
     /// Whether the row was committed after the table's last event that the stored offset covers.
     fn follows_offset(&self) -> bool {
         let committed_ms = self.committed_from_ms.unwrap_or(i64::MIN + 1);
-        (self.table.gap.last_delivered_ms).is_some_and(|ms| committed_ms > ms)
+        self.table
+            .gap
+            .last_delivered_ms
+            .is_some_and(|ms| committed_ms > ms)
     }
 
     /// Whether the topic dates from before the gap.

@@ -76,7 +76,7 @@ impl Precedence {
     }
 
     fn known(&self) -> Ordering {
-        (self.by_commit).then(agreed(self.by_dates, self.by_versions))
+        self.by_commit.then(agreed(self.by_dates, self.by_versions))
     }
 }
 
@@ -117,7 +117,9 @@ impl Evidence {
     /// The row's key, if its topic keeps only the last record of each.
     pub(crate) fn compacted_key(&self, row: &Row) -> Option<u64> {
         let record = row.record()?;
-        (record.key).filter(|_| self.topics[record.topic].keeps_last_record())
+        record
+            .key
+            .filter(|_| self.topics[record.topic].keeps_last_record())
     }
 }
 
@@ -133,8 +135,10 @@ impl LastEvents {
             is_last: true,
         });
         known.is_only_row &= known.id == row.id;
-        known.has_distinct_versions &=
-            (row.order.version).is_none_or(|version| self.versions.insert((key, version)));
+        known.has_distinct_versions &= row
+            .order
+            .version
+            .is_none_or(|version| self.versions.insert((key, version)));
         let order = Precedence::of(tables, (row.table, &row.order), (known.table, &known.order));
         // The sequence is the best guess, should the operator force one.
         let guess = compare(row.order.sequence, known.order.sequence);

@@ -170,7 +170,9 @@ impl Case {
 
     /// Transaction 105 had ended at time 1,100, and 106 had not at 1,200.
     fn sampled_between(&mut self) -> &mut Self {
-        (self.table.samples).extend([sample(106, 1_100), sample(106, 1_200)]);
+        self.table
+            .samples
+            .extend([sample(106, 1_100), sample(106, 1_200)]);
         self
     }
 

@@ -74,7 +74,8 @@ impl Topic {
             self.is_replaced |= known.id != id
                 || known.ends.len() > self.partitions.len()
                 || pairs.any(|(end, now)| now.end < *end);
-            (self.earlier_ends).push((checkpoint.xmax, checkpoint.time_ms, known.ends.clone()));
+            self.earlier_ends
+                .push((checkpoint.xmax, checkpoint.time_ms, known.ends.clone()));
         }
         if self.is_replaced {
             self.earlier_ends.clear();
@@ -90,7 +91,8 @@ impl Topic {
     }
 
     pub(super) fn is_too_large(&self, record: &RoutedRecord) -> bool {
-        (self.max_record_bytes).is_some_and(|limit| record.size > limit)
+        self.max_record_bytes
+            .is_some_and(|limit| record.size > limit)
     }
 }
 
@@ -165,7 +167,10 @@ impl Absence<'_> {
         };
         let rows = Precedence::of(tables, (self.row.table, &self.row.order), (*table, other));
         // A repair, not the stream, may have published a row that follows the offset.
-        let was_streamed = (self.table.gap.last_delivered_ms)
+        let was_streamed = self
+            .table
+            .gap
+            .last_delivered_ms
             .is_some_and(|ms| tables[*table].committed_from_ms(other) <= Some(ms));
         rows.by_commit.then(match rows.by_dates.then(by_record) {
             Ordering::Greater if was_streamed && self.follows_streamed(last) => Ordering::Greater,

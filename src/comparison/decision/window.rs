@@ -53,7 +53,10 @@ impl Window {
         let settled = now.xmin.min(delivered_below.unwrap_or(u64::MAX)).max(below);
         // At each of these times, no transaction from its id on had ended.
         let samples = horizon.samples.iter().map(|one| (one.xmin, one.began_ms));
-        let checkpoints = (horizon.checkpoints.iter()).map(|one| (one.xmax, one.time_ms));
+        let checkpoints = horizon
+            .checkpoints
+            .iter()
+            .map(|one| (one.xmax, one.time_ms));
         let moments = earlier
             .iter()
             .chain([&now])
@@ -65,7 +68,9 @@ impl Window {
             below,
             settled,
             // The run before the last one, so that only transactions which outlast a whole interval wait.
-            unsettled_from: (delivered_below.is_none()).then(|| settled.max(earlier[0].xmax)),
+            unsettled_from: delivered_below
+                .is_none()
+                .then(|| settled.max(earlier[0].xmax)),
             previous_ms,
             through_ms: times.fold(previous_ms, i64::max),
             ..Self::default()

@@ -109,8 +109,9 @@ impl Comparison {
         if !needs_no_search {
             topics = self.possible_topics(&request.subscriptions).await?;
         }
-        let (states, mut records) =
-            (self.find_rows(request, &rows, topics, needs_no_search)).await?;
+        let (states, mut records) = self
+            .find_rows(request, &rows, topics, needs_no_search)
+            .await?;
         let mut of_rows = Vec::new();
         let types = self.event_types(&rows).await;
         for ((row, id), state) in rows.iter().zip(states) {
@@ -123,8 +124,14 @@ impl Comparison {
                 row_time_us: row.order.time_us.or(row.order.commit_us),
                 stopped_by: None,
                 fingerprint: row.record().map(|one| one.fingerprint),
-                topic: (row.record()).map(|one| self.router.topic_names()[one.topic].clone()),
-                records: (found.into_iter().flatten().map(|one| one.record.clone())).collect(),
+                topic: row
+                    .record()
+                    .map(|one| self.router.topic_names()[one.topic].clone()),
+                records: found
+                    .into_iter()
+                    .flatten()
+                    .map(|one| one.record.clone())
+                    .collect(),
             });
         }
         if needs_no_search {
@@ -224,14 +231,24 @@ impl Comparison {
         };
         let mut tables = Vec::new();
         for table in self.tables.clone() {
-            tables.push((self.table_rules(&table, request.horizon, request.pending_from)).await?);
+            tables.push(
+                self.table_rules(&table, request.horizon, request.pending_from)
+                    .await?,
+            );
         }
-        let earliest = (rows.iter()).map(|(row, _)| tables[row.table].earliest_record_ms(row));
-        let mut from_ms = (earliest.min().flatten().filter(|_| tails_first))
+        let earliest = rows
+            .iter()
+            .map(|(row, _)| tables[row.table].earliest_record_ms(row));
+        let mut from_ms = earliest
+            .min()
+            .flatten()
+            .filter(|_| tails_first)
             .map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
         let in_doubt = |state: &State| matches!(state, State::Missing | State::Unknown);
         let records = loop {
-            let records = (self.search(request.target, rows, topics.clone(), from_ms)).await?;
+            let records = self
+                .search(request.target, rows, topics.clone(), from_ms)
+                .await?;
             let mut absent = Fingerprints::default();
             let expected = rows.iter().filter_map(|(row, _)| row.record());
             for record in expected.filter(|one| !records.contains_key(&one.fingerprint)) {
@@ -262,7 +279,9 @@ impl Comparison {
         let of_rows = rows.iter().filter_map(|(row, _)| row.record());
         let expected = of_rows.map(|record| record.fingerprint).collect();
         let search = RecordSearch::new(&self.connector, target, expected);
-        let search = (self.topics).read(topics, from_ms, search, RecordSearch::visit);
+        let search = self
+            .topics
+            .read(topics, from_ms, search, RecordSearch::visit);
         let mut records = Records::new();
         for found in search.await?.finish()? {
             records.entry(found.fingerprint).or_default().push(found);
@@ -300,9 +319,10 @@ impl Comparison {
         let mut letters = letters::read(&self.connector, &[]).await?;
         letters.retain(|letter| match target {
             Target::Id(_) => target.matches(&letter.id),
-            Target::Key(_) => {
-                (letter.aggregate.as_deref()).is_some_and(|key| target.matches_key(key))
-            }
+            Target::Key(_) => letter
+                .aggregate
+                .as_deref()
+                .is_some_and(|key| target.matches_key(key)),
         });
         // A record with the same sequence id may be another producer's.
         let is_same_event = |event: &LocatedEvent, letter: &LetteredEvent| {

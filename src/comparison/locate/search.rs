@@ -50,7 +50,10 @@ impl Target {
 
 /// Whether the connector's routing can produce this topic name. May be true for others too.
 pub(crate) fn may_publish_to(connector: &SourceConnector, topic: &str) -> bool {
-    let is_dead_letter_topic = (connector.errors.dead_letters.as_ref())
+    let is_dead_letter_topic = connector
+        .errors
+        .dead_letters
+        .as_ref()
         .is_some_and(|topics| topic == topics.topic || topic == topics.audit_topic());
     let is_internal = topic.starts_with("__");
     let mut kinds = connector.routing.transforms.iter().map(|one| &one.kind);

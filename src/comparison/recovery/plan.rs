@@ -135,7 +135,9 @@ impl Recovery {
                 horizon: facts.horizon.clone(),
                 has_offset: facts.offset().is_some(),
                 offset_is_newest: true,
-                offset_time_ms: (facts.stored.as_ref())
+                offset_time_ms: facts
+                    .stored
+                    .as_ref()
                     .and_then(|stored| Some(stored.position?.commit()?.time_us / 1_000)),
                 slot_provides_from: None,
                 all_tables: true,
@@ -225,7 +227,10 @@ async fn was_restored(
 }
 
 fn has_unfinished_snapshot(facts: &Facts) -> bool {
-    (facts.stored.as_ref()).is_some_and(|stored| stored.snapshot == SnapshotState::Unfinished)
+    facts
+        .stored
+        .as_ref()
+        .is_some_and(|stored| stored.snapshot == SnapshotState::Unfinished)
 }
 
 fn verify_recoverable(

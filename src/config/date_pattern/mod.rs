@@ -91,7 +91,9 @@ impl DatePattern {
 
     /// Whether it has more than three `S`, which look like a finer fraction and are not.
     pub(super) fn has_long_millis(&self) -> bool {
-        (self.pieces.iter()).any(|piece| matches!(piece, Piece::Field('S', 4..)))
+        self.pieces
+            .iter()
+            .any(|piece| matches!(piece, Piece::Field('S', 4..)))
     }
 }
 

@@ -156,7 +156,10 @@ fn offset<'t>(text: &'t str, separator: Option<&str>) -> Option<(i64, &'t str)> 
     let two_digits = |text: &'t str, max: i64| {
         let (digits, rest) = text.split_at_checked(2)?;
         let number = digits.parse::<i64>().ok().filter(|number| *number <= max)?;
-        (digits.bytes().all(|byte| byte.is_ascii_digit())).then_some((number, rest))
+        digits
+            .bytes()
+            .all(|byte| byte.is_ascii_digit())
+            .then_some((number, rest))
     };
     let (hours, rest) = two_digits(text.strip_prefix(['+', '-'])?, 23)?;
     let (minutes, rest) = match separator {

@@ -58,7 +58,11 @@ These are errors, unless empty or set to the value shown as allowed.
 /// The reference in Markdown: the content of `docs/configuration.md`.
 pub fn markdown() -> String {
     let mut page = HEAD.to_owned() + COLUMNS;
-    page.extend((COMMON.iter()).filter_map(|(family, name)| Some(row(family, family.find(name)?))));
+    page.extend(
+        COMMON
+            .iter()
+            .filter_map(|(family, name)| Some(row(family, family.find(name)?))),
+    );
     page.extend(families().map(supported));
     page + IGNORED + &by_reason(ignored) + REJECTED + &by_reason(rejected)
 }

@@ -25,7 +25,9 @@ impl Offered {
     /// Every transform once, in the order of the documentation.
     pub(in crate::config) fn all() -> impl Iterator<Item = &'static Self> {
         let more = FOR_CHANGE_EVENTS.iter();
-        (OFFERED.iter()).chain(more.filter(|it| it.among(&OFFERED).is_none()))
+        OFFERED
+            .iter()
+            .chain(more.filter(|it| it.among(&OFFERED).is_none()))
     }
 
     fn among(&self, list: &'static [Self]) -> Option<&'static Self> {
@@ -234,7 +236,8 @@ fn field_transform(view: &View<'_>, action: FieldAction) -> TransformKind {
 
 /// Whether the class ends in `$Key`.
 pub(super) fn is_of_key(view: &View<'_>) -> bool {
-    (view.configured("type")).is_some_and(|class| class.trim().ends_with("$Key"))
+    view.configured("type")
+        .is_some_and(|class| class.trim().ends_with("$Key"))
 }
 
 fn header_from(view: &View<'_>, findings: &mut Findings) -> Option<FieldAction> {

@@ -154,7 +154,10 @@ impl Mask {
             topic: Cow::Borrowed(&*record.topic),
             partition: record.partition,
             key: record.key.as_deref().map(Cow::Borrowed),
-            value: (record.value.as_deref()).map(|bytes| strip(bytes, &self.value)),
+            value: record
+                .value
+                .as_deref()
+                .map(|bytes| strip(bytes, &self.value)),
             headers: headers.collect(),
             timestamp_ms: record.timestamp_ms,
         }

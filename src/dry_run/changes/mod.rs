@@ -142,7 +142,11 @@ impl Run<'_> {
             };
             match end {
                 Some(end) if stream.position() >= end || is_unreachable(end) => break,
-                None if (self.request.duration).is_some_and(|limit| opened.elapsed() >= limit) => {
+                None if self
+                    .request
+                    .duration
+                    .is_some_and(|limit| opened.elapsed() >= limit) =>
+                {
                     end = Some(Server::new(&self.router.session).flushed_position().await?);
                     self.progressed = Instant::now();
                 }
@@ -267,7 +271,8 @@ impl Run<'_> {
         self.topics.maintain()?;
         if self.pairing.has_waiting_records() {
             let server = Server::new(&self.router.session).flushed_position().await?;
-            (self.pairing).settle(stream.position(), server, &mut self.topics);
+            self.pairing
+                .settle(stream.position(), server, &mut self.topics);
         }
         self.ticked = Instant::now();
         if self.logged.elapsed() >= PROGRESS_INTERVAL {
@@ -348,10 +353,13 @@ impl Run<'_> {
             let stops = causes::would_stop(prediction).filter(|_| !self.connector.errors.tolerate);
             if let Prediction::Publish(record, origin, time) = prediction {
                 self.topics.expect(&record.topic);
-                (self.pairing).event((&**record, *origin, *time), &volatile, counts);
+                self.pairing
+                    .event((&**record, *origin, *time), &volatile, counts);
             } else if let Some(cause) = stops {
                 self.pairing.report.different += 1;
-                (self.pairing.report).explain(cause, &format!("LSN {}", item.lsn()), None);
+                self.pairing
+                    .report
+                    .explain(cause, &format!("LSN {}", item.lsn()), None);
             } else if counts {
                 self.pairing.dropped(commit_us / 1000);
             }

@@ -199,13 +199,16 @@ impl Pairing {
         let masked = mask.apply(record);
         let headers = masked.headers.iter().map(|it| (&it.name, &it.value));
         let headers: Vec<_> = headers.collect();
-        (self.fingerprinter).digest((&masked.topic, &masked.key, &masked.value, headers))
+        self.fingerprinter
+            .digest((&masked.topic, &masked.key, &masked.value, headers))
     }
 
     /// The contents that a live record has under the masks of its topic.
     fn contents(&self, record: &Record<'_>) -> impl Iterator<Item = u64> {
         let masks = self.masks.get(&*record.topic).into_iter().flatten();
-        (masks.filter(move |mask| mask.fits(record))).map(move |mask| self.content(record, mask))
+        masks
+            .filter(move |mask| mask.fits(record))
+            .map(move |mask| self.content(record, mask))
     }
 
     fn fingerprint(&mut self, record: &Record<'_>, mask: &Mask, keep: bool) -> Fingerprint {
@@ -258,7 +261,9 @@ impl Pairing {
                 self.records.push(live);
                 continue;
             }
-            let repeated = (self.contents(&live.record)).find(|it| self.paired.contains(*it));
+            let repeated = self
+                .contents(&live.record)
+                .find(|it| self.paired.contains(*it));
             let may_differ = live.record.key.is_none() || self.oldest(live.key).is_some();
             if let Some(content) = repeated {
                 self.report.duplicates += 1;
@@ -284,7 +289,11 @@ impl Pairing {
     /// The record belongs to none of our events. A context header may show that another connector wrote it.
     fn discard(&mut self, live: &Live) {
         let layout = self.fingerprinter.take(&live.record, false).layout;
-        if (layout.connector.as_ref()).is_none_or(|name| *name == self.topic_prefix) {
+        if layout
+            .connector
+            .as_ref()
+            .is_none_or(|name| *name == self.topic_prefix)
+        {
             self.live_keys.insert(layout.topic.clone(), layout.key);
             self.unpaired.add(&live.record, live.number);
         }
@@ -298,7 +307,8 @@ impl Pairing {
         self.unconfirmed.take_if(|(_, newest)| *newest < id.1);
         self.progressed = Instant::now();
         self.paired.insert(event.content);
-        (self.unpaired).paired(&live.record, live.number, event.content);
+        self.unpaired
+            .paired(&live.record, live.number, event.content);
         topics.found(&live.record.topic);
         if !event.counts {
             return;
@@ -379,7 +389,11 @@ impl Pairing {
         let (surplus, records) = records.split_at(records.len().saturating_sub(ids.len()));
         surplus.iter().for_each(|live| self.discard(live));
         for (id, live) in ids.iter().zip(records) {
-            if (self.events.get(id)).is_some_and(|event| event.read.elapsed() >= grace) {
+            if self
+                .events
+                .get(id)
+                .is_some_and(|event| event.read.elapsed() >= grace)
+            {
                 self.pair(*id, live, topics);
             }
         }

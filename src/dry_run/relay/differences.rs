@@ -45,7 +45,9 @@ pub(super) fn differences(
             let partition = hash.checked_rem(topics.get(&theirs.topic)?.partition_count)?;
             Some(partition.cast_signed())
         };
-        (ours.partition.or_else(by_key)).is_some_and(|it| Some(it) != theirs.partition)
+        ours.partition
+            .or_else(by_key)
+            .is_some_and(|it| Some(it) != theirs.partition)
     });
     if misplaced > 0 {
         let text = format!(

@@ -190,7 +190,10 @@ impl Value {
     /// As [`Value::relation`], for values of different events.
     pub(super) fn shape_relation(&self, relay: &Self) -> Relation {
         let contains = |outer: &Self, inner: &Self| {
-            (outer.inner_shapes.iter()).any(|shape| shape.is_like(&inner.shape))
+            outer
+                .inner_shapes
+                .iter()
+                .any(|shape| shape.is_like(&inner.shape))
         };
         match () {
             () if self.shape.is_like(&relay.shape) => Relation::Same,

@@ -239,9 +239,9 @@ fn deleted_records_show_in_the_log_start_and_the_first_timestamp() {
     let cancel = CancellationToken::new();
     let mut offsets = Vec::new();
     let late = Scan::new(&settings, &[("group.id", "test")], "read", &cancel).unwrap();
-    (late.read_all(ranges(&at(2), &at(10)), |record| {
+    late.read_all(ranges(&at(2), &at(10)), |record| {
         offsets.push(record.offset())
-    }))
+    })
     .unwrap();
     assert_eq!(offsets, [8, 9]);
 

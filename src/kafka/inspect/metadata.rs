@@ -116,7 +116,10 @@ impl Inspector {
         let metadata = self.metadata(None)?;
         let topics = metadata.topics().iter().filter(|topic| {
             metadata.brokers().len() > 1
-                && (topic.partitions().iter()).any(|one| one.replicas().len() == 1)
+                && topic
+                    .partitions()
+                    .iter()
+                    .any(|one| one.replicas().len() == 1)
         });
         let names = BTreeSet::from_iter(topics.map(|topic| topic.name().to_owned()));
         Ok(names.into_iter().collect())
@@ -131,8 +134,9 @@ impl Inspector {
             let untried = advertised::untried(&metadata, bootstrap_servers(it.client()));
             Ok((advertised::unreachable(&untried), metadata.brokers().len()))
         });
-        let (unreachable, brokers) =
-            (response.await).map_err(|error| error.failure("connect to Kafka"))?;
+        let (unreachable, brokers) = response
+            .await
+            .map_err(|error| error.failure("connect to Kafka"))?;
         let hint = advertised::hint(&unreachable.join(", "));
         match unreachable.len() {
             0 => Ok(None),

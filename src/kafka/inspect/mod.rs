@@ -161,7 +161,9 @@ impl Inspector {
             };
             let is_connected = self.serve_events(ERROR_POLL_TIME);
             // The next caller starts with new connections and metadata.
-            let pause = (retry.pause_after(code)).inspect_err(|_| self.connections.unshare());
+            let pause = retry
+                .pause_after(code)
+                .inspect_err(|_| self.connections.unshare());
             std::thread::sleep(pause?);
             if code == Code::OperationTimedOut && is_connected {
                 timeout = (timeout * 2).min(retry.remaining());

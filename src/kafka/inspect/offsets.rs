@@ -84,7 +84,10 @@ impl Inspector {
             return Ok(offsets);
         };
         #[expect(clippy::disallowed_methods, reason = "this client cannot fetch")]
-        let response = (self.connections.consumer).offsets_for_times(targets, timeout);
+        let response = self
+            .connections
+            .consumer
+            .offsets_for_times(targets, timeout);
         for found in response.map_err(|error| code_of(&error))?.elements() {
             found.error().map_err(|error| code_of(&error))?;
             match (found.offset(), at) {

@@ -60,7 +60,8 @@ impl TopicSettings {
             delete_retention_ms: value(entries, "delete.retention.ms"),
             max_message_bytes: value(entries, "max.message.bytes"),
             segment_bytes: value(entries, "segment.bytes"),
-            has_log_append_time: (entries.get("message.timestamp.type"))
+            has_log_append_time: entries
+                .get("message.timestamp.type")
                 .is_some_and(|kind| kind == "LogAppendTime"),
             timestamp_before_max_ms: value(entries, "message.timestamp.before.max.ms"),
             timestamp_after_max_ms: value(entries, "message.timestamp.after.max.ms"),
@@ -76,7 +77,9 @@ impl TopicSettings {
     pub(crate) fn expiry_ms(&self) -> Option<i64> {
         match self.cleanup_policy {
             Some(policy) if !policy.deletes => Some(i64::MAX),
-            _ => (self.retention_ms).map(|ms| if ms < 0 { i64::MAX } else { ms }),
+            _ => self
+                .retention_ms
+                .map(|ms| if ms < 0 { i64::MAX } else { ms }),
         }
     }
 }
@@ -169,7 +172,8 @@ mod tests {
             (Some(""), Some("7"), Some(false), Some(i64::MAX)),
         ] {
             let entries = [("cleanup.policy", policy), ("retention.ms", retention)];
-            let entries = (entries.into_iter())
+            let entries = entries
+                .into_iter()
                 .filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())));
             let settings = TopicSettings::parse(&entries.collect());
             let found = (settings.is_compacted(), settings.expiry_ms());

@@ -36,7 +36,9 @@ impl Horizon {
             return;
         }
         for older in &mut self.checkpoints {
-            (older.topics).retain(|name, old| topics.get(name).is_some_and(|new| new.id == old.id));
+            older
+                .topics
+                .retain(|name, old| topics.get(name).is_some_and(|new| new.id == old.id));
         }
         self.checkpoints.push(Checkpoint {
             xmax,

@@ -136,11 +136,10 @@ fn encode_ends(checkpoints: &[Checkpoint]) -> BTreeMap<String, StoredEnds> {
 }
 
 fn differences(from: &[i64], values: &[i64]) -> Vec<i64> {
-    (from
-        .iter()
+    from.iter()
         .zip(values)
-        .map(|(from, value)| from.wrapping_sub(*value)))
-    .collect()
+        .map(|(from, value)| from.wrapping_sub(*value))
+        .collect()
 }
 
 impl Horizon {
@@ -160,20 +159,27 @@ impl Horizon {
                 .iter()
                 .map(|one| at.encode_sample(one))
                 .collect(),
-            witnesses: (self.witnesses.iter())
+            witnesses: self
+                .witnesses
+                .iter()
                 .map(|(table, history)| (table.clone(), history.iter().map(witness).collect()))
                 .collect(),
             scope: self.scope,
             members: self.members,
             late: self.late.iter().map(late).collect(),
-            held: (self.held.iter())
+            held: self
+                .held
+                .iter()
                 .map(|(table, sample)| (table.clone(), at.encode_sample(sample)))
                 .collect(),
             recovered: self.recovered.clone(),
             missing_since: self.missing_since_ms,
             recovering: self.recovering,
             marked_below: self.marked_below,
-            checkpoints: (self.checkpoints.iter().rev())
+            checkpoints: self
+                .checkpoints
+                .iter()
+                .rev()
                 .map(|one| {
                     (
                         at.1.wrapping_sub(one.xmax) as i64,
@@ -206,11 +212,17 @@ impl Horizon {
         let samples = stored.samples.into_iter().map(|one| at.decode_sample(one));
         Some(Self {
             samples: samples.collect::<Option<_>>()?,
-            witnesses: (stored.witnesses.into_iter().map(history)).collect::<Option<_>>()?,
+            witnesses: stored
+                .witnesses
+                .into_iter()
+                .map(history)
+                .collect::<Option<_>>()?,
             scope: stored.scope,
             members: stored.members,
             late: stored.late.into_iter().map(late).collect(),
-            held: (stored.held.into_iter())
+            held: stored
+                .held
+                .into_iter()
                 .map(|(table, sample)| Some((table, at.decode_sample(sample)?)))
                 .collect::<Option<_>>()?,
             recovered: stored.recovered,

@@ -168,7 +168,10 @@ impl Horizon {
         thin(history, WITNESSES_KEPT, |witness| witness.commit_ms);
         if self.witnesses.len() > TABLES_WITH_WITNESS {
             let newest = |history: &[Witness]| history.last().map(|witness| witness.lsn);
-            let quietest = (self.witnesses.iter()).min_by_key(|(_, history)| newest(history));
+            let quietest = self
+                .witnesses
+                .iter()
+                .min_by_key(|(_, history)| newest(history));
             if let Some(table) = quietest.map(|(table, _)| table.clone()) {
                 self.witnesses.remove(&table);
             }

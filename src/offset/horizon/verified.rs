@@ -155,7 +155,9 @@ impl Verified {
 
     pub(crate) fn forget_old_unverified(&mut self) {
         let oldest_ms = self.through_ms.saturating_sub(UNVERIFIED_MS);
-        let old = (self.unverified).extract_if(.., |_, one| one.until_ms <= oldest_ms);
+        let old = self
+            .unverified
+            .extract_if(.., |_, one| one.until_ms <= oldest_ms);
         self.from_ms = old.fold(self.from_ms, |ms, (_, one)| ms.max(one.until_ms));
     }
 
@@ -171,7 +173,9 @@ impl Verified {
             }
             fits
         });
-        (stored.compacted_until_ms).retain(|name, _| stored.logs.contains_key(name));
+        stored
+            .compacted_until_ms
+            .retain(|name, _| stored.logs.contains_key(name));
         stored
     }
 }

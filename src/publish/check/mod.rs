@@ -52,7 +52,9 @@ pub(crate) async fn check_startup(
         check_transaction_timeout(connector, checks).await;
     }
     let opened = Session::open(&connector.database, "check").await;
-    let session = (opened.map_err(|it| checks.add(Subject::Postgres, Outcome::Failed(it)))).ok()?;
+    let session = opened
+        .map_err(|it| checks.add(Subject::Postgres, Outcome::Failed(it)))
+        .ok()?;
     let mut connector = check_server(&session, connector, checks).await;
     let facts = if kafka_answers {
         Some(Facts::read(worker, &connector, &session).await)
@@ -122,7 +124,9 @@ async fn check_server(
         checks.warn(Subject::Failover, wait);
     }
     let server = Server::new(session).identify(&connector.database).await;
-    let is_untested = (server.as_ref()).is_ok_and(|it| it.version / 10_000 > NEWEST_TESTED_MAJOR);
+    let is_untested = server
+        .as_ref()
+        .is_ok_and(|it| it.version / 10_000 > NEWEST_TESTED_MAJOR);
     checks.add(Subject::Postgres, server.map(|it| describe(session, &it)));
     if is_untested {
         let text = format!(

@@ -95,7 +95,7 @@ impl IncrementalSnapshots {
             (Some(Asked::Tables { .. }), Err(failure)) => {
                 // A lost server is the stream's to report.
                 if self.has_requests() || !is_transient(&failure) {
-                    (self.listing_warning)
+                    self.listing_warning
                         .log_if_new(Err(failure.within("list the tables for snapshots")));
                 }
                 (self.must_list, self.retry_at) = (true, Some(Instant::now() + RETRY_DELAY));
@@ -152,7 +152,13 @@ impl IncrementalSnapshots {
             self.receipts.push((u64::MAX, reply, receipt));
         }
         // Only the first job ever has a key, so this one is new or has started over.
-        if (self.queue.work.jobs.front()).is_none_or(|job| job.scan.key.is_empty()) {
+        if self
+            .queue
+            .work
+            .jobs
+            .front()
+            .is_none_or(|job| job.scan.key.is_empty())
+        {
             (self.active, self.uncommitted.1) = (None, None);
         }
         self.is_dirty = true;
@@ -170,12 +176,11 @@ impl IncrementalSnapshots {
         let writers = if plan.is_standby {
             Vec::from_iter(self.streamed.floor().map(|floor| floor.wrapping_sub(1)))
         } else {
-            (plan
-                .writers
+            plan.writers
                 .iter()
                 .copied()
-                .filter(|xid| !self.streamed.is_ahead(*xid)))
-            .collect()
+                .filter(|xid| !self.streamed.is_ahead(*xid))
+                .collect()
         };
         self.active = Some(Active {
             plan,

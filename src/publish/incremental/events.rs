@@ -43,8 +43,10 @@ impl IncrementalSnapshots {
 
     /// Only one chunk is in flight, so that changes wait behind few rows. A request may stop the job.
     fn may_publish(&self, source: &Source) -> bool {
-        let closes_at =
-            (self.active.as_ref()).and_then(|active| active.window.as_ref()?.closes_at());
+        let closes_at = self
+            .active
+            .as_ref()
+            .and_then(|active| active.window.as_ref()?.closes_at());
         closes_at.is_some_and(|lsn| !source.in_transaction() && source.has_passed(lsn))
             && !self.is_stopping
             && !self.has_requests()
@@ -87,7 +89,12 @@ impl IncrementalSnapshots {
                 return Ok(());
             }
             Ok(()) => {
-                if (self.queue.work.jobs.front()).is_some_and(|job| job.scan.next_range().is_none())
+                if self
+                    .queue
+                    .work
+                    .jobs
+                    .front()
+                    .is_some_and(|job| job.scan.next_range().is_none())
                 {
                     self.end_job(SnapshotPhase::Completed, None);
                 }

@@ -65,7 +65,7 @@ impl Known {
 }
 
 fn hash(seed: u32, text: &str) -> u32 {
-    (text.bytes()).fold(seed, |hash, byte| {
+    text.bytes().fold(seed, |hash, byte| {
         hash.wrapping_mul(16_777_619) ^ u32::from(byte)
     })
 }

@@ -213,7 +213,9 @@ impl Queue {
             obstacle: None,
         };
         let jobs = &mut self.work.jobs;
-        let same = (jobs.iter()).position(|it| it.table == job.table && it.wanted == job.wanted);
+        let same = jobs
+            .iter()
+            .position(|it| it.table == job.table && it.wanted == job.wanted);
         match same {
             Some(index) => jobs[index] = job,
             None => jobs.push_back(job),
@@ -310,11 +312,10 @@ impl Queue {
             },
         });
         let mut seen = HashSet::new();
-        (jobs
-            .chain(signals)
+        jobs.chain(signals)
             .chain(ended)
-            .filter(|it| seen.insert(it.table.clone())))
-        .collect()
+            .filter(|it| seen.insert(it.table.clone()))
+            .collect()
     }
 }
 

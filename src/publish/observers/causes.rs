@@ -117,7 +117,11 @@ impl LossCauses {
         state.checked = state.checked.or(sample);
         if let Some(stored) = horizon.open_cause {
             state.checked = Some(stored.since.min(state.checked.unwrap_or_default()));
-            if !(state.causes.iter()).any(|cause| cause.text.starts_with(&stored.text)) {
+            if !state
+                .causes
+                .iter()
+                .any(|cause| cause.text.starts_with(&stored.text))
+            {
                 state.add(&stored.text, (&[], true), false);
             }
         }
@@ -125,7 +129,9 @@ impl LossCauses {
 
     /// What to pass to [`LossCauses::checked`] after the next check of the publication.
     pub(in crate::publish) fn now(&self) -> Option<(u64, i64)> {
-        (self.horizon.newest_sample()).map(|sample| (sample.xmin, sample.began_ms))
+        self.horizon
+            .newest_sample()
+            .map(|sample| (sample.xmin, sample.began_ms))
     }
 
     /// A check has reported every cause that began before `now`.
@@ -175,11 +181,11 @@ impl LossCauses {
         let due = state.causes.iter().filter(|cause| cause.is_due());
         let tables = due.map(|cause| (!cause.concerns_all).then_some(&cause.tables));
         Some(
-            (Option::<Vec<_>>::from_iter(tables)?
+            Option::<Vec<_>>::from_iter(tables)?
                 .into_iter()
                 .flatten()
-                .copied())
-            .collect(),
+                .copied()
+                .collect(),
         )
     }
 
@@ -221,7 +227,11 @@ impl LossCauses {
 
     fn publish_and_request(&self, state: &State) {
         self.publish(state);
-        if (state.causes.iter()).any(|cause| cause.is_due() && cause.xmax.is_none()) {
+        if state
+            .causes
+            .iter()
+            .any(|cause| cause.is_due() && cause.xmax.is_none())
+        {
             self.telemetry.request_verification();
         }
     }
@@ -232,7 +242,10 @@ impl LossCauses {
             noticed: cause.noticed,
             is_current: cause.ended.is_none(),
             is_clearable: cause.is_clearable(),
-            why_not: (cause.doubt.clone()).or(cause.error.clone().map(|(text, _)| text)),
+            why_not: cause
+                .doubt
+                .clone()
+                .or(cause.error.clone().map(|(text, _)| text)),
         };
         self.telemetry
             .loss_causes(state.causes.iter().map(shown).collect());

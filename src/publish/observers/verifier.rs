@@ -112,7 +112,10 @@ impl Verifier {
         let (_, horizon) = self.horizon.current();
         let routing = self.connector.recovery.routing_checksum;
         // Rows that are absent stay unknown until a run has noted the new routing.
-        let is_rerouted = (horizon.verified.as_ref()).is_some_and(|it| it.routing != routing);
+        let is_rerouted = horizon
+            .verified
+            .as_ref()
+            .is_some_and(|it| it.routing != routing);
         state.verification.recall(horizon.verified);
         let first = self.interval.unwrap_or_default().min(FIRST_RUN_WITHIN);
         state.due.get_or_insert(Instant::now() + first);
@@ -155,7 +158,9 @@ impl Verifier {
             horizon: &self.horizon,
             tables: tables.as_deref(),
             rechecks: is_requested,
-            may_defer: (state.deferred_since).is_none_or(|at| at.elapsed() < DEFERRED_FOR),
+            may_defer: state
+                .deferred_since
+                .is_none_or(|at| at.elapsed() < DEFERRED_FOR),
         };
         state.verification.run(&request).await
     }

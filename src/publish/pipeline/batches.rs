@@ -179,7 +179,8 @@ impl Pipeline {
     /// Closes the open batch, and returns its resume point and commits.
     fn seal(&mut self) -> BatchEnd {
         let batch = std::mem::take(&mut self.batch);
-        (self.observer).on_batch_sealed(batch.last, self.position.unfinished.is_open);
+        self.observer
+            .on_batch_sealed(batch.last, self.position.unfinished.is_open);
         self.sender.producer.seal(batch.last);
         if batch.last.map(ResumePoint::lsn) > self.position.lsn() {
             self.position.reached = batch.last;

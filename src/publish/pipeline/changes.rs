@@ -118,7 +118,8 @@ impl Pipeline {
         if let Err(failure) = self.sender.enqueue_all(&topics, records, origin, now) {
             return Ok(RowOutcome::Poison(failure));
         }
-        (self.sender).count_operations(converted.records.iter().map(|change| change.op));
+        self.sender
+            .count_operations(converted.records.iter().map(|change| change.op));
         Ok(RowOutcome::Enqueued)
     }
 }

@@ -99,7 +99,9 @@ impl Pipeline {
 
     pub(super) fn held_topic(&self) -> Option<&str> {
         let mut topics = self.held.as_ref()?.parts.iter().map(|part| &*part.0.topic);
-        let missing = (topics.clone()).find(|topic| !self.sender.producer.has_found(topic));
+        let missing = topics
+            .clone()
+            .find(|topic| !self.sender.producer.has_found(topic));
         missing.or_else(|| topics.next())
     }
 
@@ -155,7 +157,8 @@ impl Pipeline {
             if let Some(pending) = pending {
                 let now_ms = wall_clock_ms();
                 let completing =
-                    (self.resolver).complete(&mut self.record_builder, record, pending, now_ms);
+                    self.resolver
+                        .complete(&mut self.record_builder, record, pending, now_ms);
                 prepared = wait_for_registry(sender, completing).await;
             }
             let topic = match prepared {
@@ -186,7 +189,7 @@ impl Pipeline {
             (Err(failure), None) => report_skipped(&sender.telemetry, &failure),
             (Err(failure), Some((mut letter, raw_topic))) => {
                 letter.reason = failure.to_string();
-                (self.poison).send_dead_letter(
+                self.poison.send_dead_letter(
                     sender,
                     &letter,
                     &raw_topic,

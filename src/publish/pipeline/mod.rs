@@ -241,7 +241,7 @@ impl Pipeline {
             EventOutcome::Unpublishable(why) => {
                 let record_builder = &self.record_builder;
                 let sender = &mut self.sender;
-                (self.poison).dead_letter_or_skip(
+                self.poison.dead_letter_or_skip(
                     record_builder,
                     sender,
                     (item, origin),

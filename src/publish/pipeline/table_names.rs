@@ -43,7 +43,8 @@ impl TableNames {
         let known = self.names.get(*number);
         if known.is_none_or(|name| name.0 != relation.schema || name.1 != relation.table) {
             *number = self.names.len();
-            (self.names).push((relation.schema.clone(), relation.table.clone()));
+            self.names
+                .push((relation.schema.clone(), relation.table.clone()));
         }
         if let Some(own) = u8::try_from(*number).ok().filter(|it| *it < SHARED.0) {
             return TableIndex(own);

@@ -117,7 +117,9 @@ impl RunningStream<'_> {
     }
 
     async fn verify_slot(&mut self) -> Result<(), Failure> {
-        (self.pipeline.verify_slot(&mut self.reader, &self.session)).await
+        self.pipeline
+            .verify_slot(&mut self.reader, &self.session)
+            .await
     }
 
     /// Passes the buffered events to the producer. `to_commit` stops at the first commit.
@@ -134,7 +136,9 @@ impl RunningStream<'_> {
     }
 
     fn has_snapshot_rows(&self) -> bool {
-        (self.snapshots.as_ref()).is_some_and(|it| it.has_rows(&self.reader.source))
+        self.snapshots
+            .as_ref()
+            .is_some_and(|it| it.has_rows(&self.reader.source))
     }
 
     /// Records a delivered LSN, or confirms a stored offset to the slot.

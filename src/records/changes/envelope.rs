@@ -41,7 +41,9 @@ impl Metadata<'_> {
 
     /// Such a row has neither `source.txId` nor `source.lsn`.
     pub(super) fn is_incremental(&self) -> bool {
-        (self.details.snapshot).is_some_and(|row| row.place == SnapshotPlace::Incremental)
+        self.details
+            .snapshot
+            .is_some_and(|row| row.place == SnapshotPlace::Incremental)
     }
 
     pub(super) fn xid(&self) -> Option<i64> {
@@ -230,7 +232,9 @@ impl<'a> Envelope<'_, 'a> {
         let time_us = metadata.source_us();
         let origin = metadata.details.origin;
         let position = |number: Option<i64>| {
-            (number.filter(|_| !metadata.is_incremental())).map_or(Value::Null, Value::Int64)
+            number
+                .filter(|_| !metadata.is_incremental())
+                .map_or(Value::Null, Value::Int64)
         };
         let values = vec![
             text(VERSION),

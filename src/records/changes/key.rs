@@ -20,7 +20,10 @@ pub(in crate::records) fn with_record_key(
     }
     let configured = relation.columns.iter().map(|column| {
         let path = format!("{}.{}.{}", relation.schema, relation.table, column.name);
-        (options.key_columns.iter()).position(|pattern| pattern.matches(&path))
+        options
+            .key_columns
+            .iter()
+            .position(|pattern| pattern.matches(&path))
     });
     let configured: Vec<Option<usize>> = configured.collect();
     if configured.iter().any(Option::is_some) {

@@ -138,7 +138,10 @@ pub(super) fn operations(
             old: Some(old),
             new,
         } => {
-            let skips = (connector.change_events.as_ref()).is_some_and(|it| it.skips_unchanged);
+            let skips = connector
+                .change_events
+                .as_ref()
+                .is_some_and(|it| it.skips_unchanged);
             if differs(connector, &table.key, old, new) {
                 &[Op::Delete, Op::Tombstone, Op::Create]
             } else if skips && !differs(connector, &table.columns, old, new) {
@@ -156,7 +159,10 @@ pub(super) fn operations(
     let updates = routing.update_events;
     let deletes = routing.delete_events;
     let truncates = routing.truncate_events;
-    let tombstones = (connector.change_events.as_ref()).is_some_and(|it| it.tombstones);
+    let tombstones = connector
+        .change_events
+        .as_ref()
+        .is_some_and(|it| it.tombstones);
     all.iter().copied().filter(move |op| match op {
         Op::Create => inserts,
         Op::Update => updates,
@@ -177,7 +183,9 @@ fn differs<'a>(
 ) -> bool {
     let before = image(connector, old, None, ValueSource::Stream);
     let after = image(connector, new, Some(old), ValueSource::Stream);
-    let mut edited = (columns.iter()).filter(|it| old.cell(it.index) != new.cell(it.index));
+    let mut edited = columns
+        .iter()
+        .filter(|it| old.cell(it.index) != new.cell(it.index));
     edited.any(|column| match (column.read(&before), column.read(&after)) {
         // 0 equals -0, but is written differently.
         (Ok(Value::Float32(old)), Ok(Value::Float32(new))) => old.to_bits() != new.to_bits(),

@@ -157,9 +157,11 @@ impl Template {
         let mut out = String::with_capacity(self.fixed_bytes + cell_bytes + cell_bytes / 4);
         out.push_str(&self.row.schema);
         out.push_str(r#"{"before":"#);
-        (self.row).write(&mut out, &table.columns, images.before.as_ref())?;
+        self.row
+            .write(&mut out, &table.columns, images.before.as_ref())?;
         out.push_str(r#","after":"#);
-        (self.row).write(&mut out, &table.columns, images.after.as_ref())?;
+        self.row
+            .write(&mut out, &table.columns, images.after.as_ref())?;
         self.write_blocks(&mut out, metadata)?;
         let mut now = itoa::Buffer::new();
         let (now_us, now_ms) = with_millis(now.format(metadata.now_us))?;

@@ -59,7 +59,10 @@ fn builder(options: &[(&str, &str)], relation: &Arc<Relation>) -> RecordBuilder 
         ("key.converter", json),
         ("value.converter", json),
     ];
-    let pairs = (base.iter().chain(options)).map(|it| (it.0.to_owned(), it.1.to_owned()));
+    let pairs = base
+        .iter()
+        .chain(options)
+        .map(|it| (it.0.to_owned(), it.1.to_owned()));
     let worker = WorkerPairs(vec![("bootstrap.servers".into(), "localhost:9092".into())]);
     let connector = source_from_pairs("test", pairs.collect(), &worker).unwrap();
     let columns = COLUMNS.map(|(name, pg_type, default, _)| ColumnFacts {

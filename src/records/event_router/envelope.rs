@@ -68,7 +68,10 @@ impl Envelopes {
         if let Some((known, sources)) = self.by_route.get(route)
             && known.version == version
             && sources.len() == members.len()
-            && (sources.iter().zip(&members)).all(|(source, (_, own))| Arc::ptr_eq(source, own))
+            && sources
+                .iter()
+                .zip(&members)
+                .all(|(source, (_, own))| Arc::ptr_eq(source, own))
         {
             return Ok(Arc::clone(known));
         }

@@ -21,7 +21,9 @@ const NOT_AN_OBJECT: &str =
 pub(super) type Member<'t> = (String, Option<Cow<'t, str>>);
 
 pub(in crate::records) fn is_verbatim(part: &Part<'_>) -> bool {
-    (part.schema.as_ref()).is_some_and(|schema| Arc::ptr_eq(schema, &VERBATIM))
+    part.schema
+        .as_ref()
+        .is_some_and(|schema| Arc::ptr_eq(schema, &VERBATIM))
 }
 
 /// The headers in the order of the text. Of a repeated name the last counts, as in `jsonb`.

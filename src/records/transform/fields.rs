@@ -135,7 +135,11 @@ impl FieldTransform {
     fn replaced(&self, schema: &Schema) -> Result<Layout, RowProblem> {
         let mut fields = Vec::new();
         let mut positions = Vec::new();
-        for field in (schema.fields().iter()).filter(|field| self.keeps(schema, &field.name)) {
+        for field in schema
+            .fields()
+            .iter()
+            .filter(|field| self.keeps(schema, &field.name))
+        {
             let name = self.renamed(schema, &field.name).unwrap_or(&field.name);
             structs::add_field(self.label(), &mut fields, name, Arc::clone(&field.schema))?;
             // Looked up by the way back, even when no rename led here.

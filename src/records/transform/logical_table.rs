@@ -33,7 +33,10 @@ impl Route {
         let Some(topic) = new_topic(options, old)? else {
             return Ok(None);
         };
-        let table = (options.key_value.as_ref()).map(|it| topic::rewritten(it, old));
+        let table = options
+            .key_value
+            .as_ref()
+            .map(|it| topic::rewritten(it, old));
         let table = table.transpose()?.flatten();
         Ok(Some(Self {
             topic,

@@ -307,7 +307,10 @@ fn route<'a>(
         return Ok(Effect::Dropped(Dropped::Filtered));
     }
     let envelope = record.draft.as_ref().map(|draft| &draft.value);
-    let Some(raw) = (record.change.as_ref()).filter(|_| envelope.is_none_or(structs::is_envelope))
+    let Some(raw) = record
+        .change
+        .as_ref()
+        .filter(|_| envelope.is_none_or(structs::is_envelope))
     else {
         return Ok(Effect::Skipped);
     };

@@ -121,7 +121,10 @@ fn convert(
 }
 
 fn pattern(options: &TimestampConversion) -> Result<&DatePattern, &'static str> {
-    (options.format.as_ref()).ok_or("TimestampConverter needs the option format to read text")
+    options
+        .format
+        .as_ref()
+        .ok_or("TimestampConverter needs the option format to read text")
 }
 
 /// Between two numbers of units per second. Java's `TimeUnit` rounds toward zero, and saturates.

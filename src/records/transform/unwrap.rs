@@ -162,7 +162,8 @@ pub(super) fn apply<'a>(
     }));
     let is_delete = envelope.values[plan.after] == Value::Null;
     let image = if is_delete {
-        (plan.before).ok_or_else(|| structs::no_such_field(NAME, "before"))?
+        plan.before
+            .ok_or_else(|| structs::no_such_field(NAME, "before"))?
     } else {
         plan.after
     };
@@ -242,7 +243,10 @@ fn drop_fields(
     draft: &mut Draft<'_>,
     droppable: Option<usize>,
 ) -> Result<(), RowProblem> {
-    let header = (draft.headers.iter()).find(|(name, _)| *name == options.header);
+    let header = draft
+        .headers
+        .iter()
+        .find(|(name, _)| *name == options.header);
     let names = match header.map(|(_, part)| &part.value) {
         None | Some(Value::Null) => return Ok(()),
         Some(Value::List(names)) if names.is_empty() => return Ok(()),
@@ -253,7 +257,9 @@ fn drop_fields(
         }
     };
     let is_listed = |name: &str| {
-        (names.iter()).any(|listed| matches!(listed, Value::String(listed) if listed == name))
+        names
+            .iter()
+            .any(|listed| matches!(listed, Value::String(listed) if listed == name))
     };
     let mut drop_from = |part: &mut Part<'_>, droppable: Option<usize>| {
         if part.value == Value::Null {

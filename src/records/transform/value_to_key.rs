@@ -24,8 +24,11 @@ pub(super) fn apply(
 }
 
 fn layout(options: &ValueToKey, value: &Schema) -> Result<Layout, RowProblem> {
-    let positions = (options.fields.iter())
-        .map(|name| (value.position(name)).ok_or_else(|| structs::no_such_field(NAME, name)));
+    let positions = options.fields.iter().map(|name| {
+        value
+            .position(name)
+            .ok_or_else(|| structs::no_such_field(NAME, name))
+    });
     let positions: Vec<usize> = positions.collect::<Result<_, _>>()?;
     let fields = positions.iter().map(|&at| value.fields()[at].clone());
     let schema = Arc::new(Schema::new(Kind::Struct(fields.collect())));

@@ -196,7 +196,11 @@ impl LostReplays {
         (ledger, offsets, replays): (&Ledger, &Offsets, &HashMap<String, i64>),
     ) -> Result<usize, Failure> {
         let is_stale = !self.events.is_empty() && self.offsets != *offsets;
-        if !is_stale && (self.compared_at).is_some_and(|at| at.elapsed() < COMPARE_INTERVAL) {
+        if !is_stale
+            && self
+                .compared_at
+                .is_some_and(|at| at.elapsed() < COMPARE_INTERVAL)
+        {
             return Ok(self.count);
         }
         let events = match timeout(COMPARE_INTERVAL, lost_replays(sink, replays)).await {

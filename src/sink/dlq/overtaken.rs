@@ -108,7 +108,9 @@ impl AppliedEvents {
         }
         let named = self.events.iter().filter(|event| {
             overtaken.contains(&event.id)
-                || (last_replayed.get(&event.aggregate)).is_some_and(|last| **last > event.position)
+                || last_replayed
+                    .get(&event.aggregate)
+                    .is_some_and(|last| **last > event.position)
         });
         let lines = named.map(|event| {
             format!(
@@ -143,7 +145,10 @@ impl AppliedEvents {
         let events: Vec<_> = events
             .map(|it| (&it.id, it.key_hash, it.since_us))
             .collect();
-        let letters = (events.iter().map(|(id, ..)| *id)).chain(self.replayed_before.keys());
+        let letters = events
+            .iter()
+            .map(|(id, ..)| *id)
+            .chain(self.replayed_before.keys());
         let values = [
             serde_json::json!(events).to_string(),
             serde_json::json!(letters.collect::<Vec<_>>()).to_string(),

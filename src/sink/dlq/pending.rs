@@ -77,14 +77,17 @@ impl Letters {
         let committed_times: HashMap<LetterId, i64> = all
             .iter()
             .filter(|found| {
-                (blocks.get(&found.id)).is_some_and(|it| it.position == position(found))
+                blocks
+                    .get(&found.id)
+                    .is_some_and(|it| it.position == position(found))
             })
             .map(|found| (found.id, found.letter.database_time_us()))
             .collect();
         let (pending, mut replayed): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|found| found.settled.is_none());
         replayed.retain(|found| found.settled == Some(Action::Replayed));
-        let mut pending: Vec<_> = (pending.into_iter())
+        let mut pending: Vec<_> = pending
+            .into_iter()
             .map(|found| PendingLetter::new(found, &blocks, &committed_times))
             .collect();
         if topics.by_aggregate {
@@ -107,10 +110,14 @@ impl PendingLetter {
         let block = blocks.get(&found.id);
         let time = committed_times.get(&found.id);
         Self {
-            aggregate: (block.map(|block| block.aggregate)).or_else(|| found.letter.key_hash()),
+            aggregate: block
+                .map(|block| block.aggregate)
+                .or_else(|| found.letter.key_hash()),
             block: None,
             position: block.map_or_else(|| position(&found), |block| block.position),
-            since_us: (time.copied()).unwrap_or_else(|| found.letter.database_time_us()),
+            since_us: time
+                .copied()
+                .unwrap_or_else(|| found.letter.database_time_us()),
             is_ahead: false,
             found,
         }
@@ -200,7 +207,8 @@ async fn add_missing(
     blocks: &mut HashMap<LetterId, Block>,
     pending: &mut [PendingLetter],
 ) -> Result<(), Failure> {
-    let mut unblocking: Vec<_> = (pending.iter_mut())
+    let mut unblocking: Vec<_> = pending
+        .iter_mut()
         .filter(|letter| letter.aggregate.is_some() && !blocks.contains_key(&letter.found.id))
         .collect();
     if unblocking.is_empty() {
@@ -211,7 +219,8 @@ async fn add_missing(
     let logs = OffsetClient::new(sink)?
         .run_once(sink, OffsetClient::all_logs)
         .await?;
-    let of_events: HashMap<_, _> = (blocks.values())
+    let of_events: HashMap<_, _> = blocks
+        .values()
         .map(|block| ((Some(block.aggregate), block.event.clone()), block.position))
         .collect();
     let mut added = Vec::new();

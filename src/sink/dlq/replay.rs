@@ -180,7 +180,9 @@ impl Replay<'_> {
         // What was applied before a failure counts too.
         self.result.count += done.len();
         self.freed.extend(done.iter().filter_map(|it| it.aggregate));
-        let audits = (done.iter()).map(|it| audit(self.sink, &it.found, Action::Replayed, self.by));
+        let audits = done
+            .iter()
+            .map(|it| audit(self.sink, &it.found, Action::Replayed, self.by));
         let audited = self.writer.write_audits(&audits.collect::<Vec<_>>()).await;
         outcome.and(audited)
     }
@@ -273,7 +275,10 @@ impl Replay<'_> {
             blocks::pause(db, self.sink).await?;
             let freed: HashSet<_> = self.freed.difference(&self.stuck).copied().collect();
             let selected: Selector = Arc::new(move |found: &Found| {
-                (found.letter.key_hash()).is_some_and(|it| freed.contains(&it))
+                found
+                    .letter
+                    .key_hash()
+                    .is_some_and(|it| freed.contains(&it))
             });
             let letters = Letters::read(db, self.sink, self.topics, Some(selected.clone())).await?;
             self.pass(letters.pending, &selected).await?;

@@ -101,7 +101,9 @@ impl Search {
     /// Finds the one offset that neither skips nor repeats a record.
     fn match_exactly(&self) -> Finding {
         let remembered = &self.history.records;
-        let matches: Vec<&Scanned> = (self.records.iter())
+        let matches: Vec<&Scanned> = self
+            .records
+            .iter()
             .filter(|record| self.history.contains(&record.fingerprint))
             .collect();
         let Some(last) = matches.last() else {

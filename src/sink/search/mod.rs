@@ -143,7 +143,10 @@ impl Search {
     /// Keeps the record if it is evidence. Breaks when more records cannot change the finding.
     fn add(&mut self, fingerprint: Fingerprint, epoch: i32, id: Option<String>) -> ControlFlow<()> {
         let is_remembered = self.history.contains(&fingerprint);
-        self.has_simultaneous |= (self.history.records.iter())
+        self.has_simultaneous |= self
+            .history
+            .records
+            .iter()
             .any(|known| known.time_ms == fingerprint.time_ms)
             && !is_remembered;
         self.begins_differently |= fingerprint.offset == 0

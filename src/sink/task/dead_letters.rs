@@ -89,7 +89,8 @@ impl Task {
             std::thread::sleep(PAUSE_POLL);
             return Ok(false);
         }
-        let letters: Vec<_> = (followers.iter())
+        let letters: Vec<_> = followers
+            .iter()
             .map(|record| self.rejected(record, Cause::Order, FOLLOWS))
             .collect();
         let written = self.write_letters(&letters)?;
@@ -126,7 +127,10 @@ impl Task {
         RejectedEvent {
             content: LetterContent::Record(&record.message, avro_key),
             origin: Origin::of(&record.message),
-            id: (record.event.as_ref()).map_or_else(|it| &*it.id, |it| &*it.id),
+            id: record
+                .event
+                .as_ref()
+                .map_or_else(|it| &*it.id, |it| &*it.id),
             cause,
             reason,
             aggregate: self.aggregate_of(record),
@@ -158,7 +162,10 @@ impl Task {
         events: &[RejectedEvent<'_>],
     ) -> Result<Vec<Option<Block>>, Failure> {
         let sink = &self.context.sink;
-        let topics = (sink.errors.dead_letters.as_ref())
+        let topics = sink
+            .errors
+            .dead_letters
+            .as_ref()
             .ok_or_else(|| Failure::internal("write a dead letter without a topic"))?;
         let dlq_writer = match self.dlq_writer.take() {
             Some(dlq_writer) => dlq_writer,

@@ -31,7 +31,10 @@ impl Task {
         }
         let now = Instant::now();
         let offset = batch.offset_after(1) - 1;
-        let mut blocked = (batch.blocked.take().filter(|it| offset < it.end_offset))
+        let mut blocked = batch
+            .blocked
+            .take()
+            .filter(|it| offset < it.end_offset)
             .unwrap_or_else(|| Blocked {
                 since: now,
                 retry_at: now,

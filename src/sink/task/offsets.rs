@@ -59,7 +59,8 @@ impl Task {
         let late_commits = self.context.late_commits.clone();
         for (topic_partition, log) in &mut logs {
             if log.replaces(stored.get(topic_partition)?.as_ref())
-                && (cluster.as_ref())
+                && cluster
+                    .as_ref()
                     .is_some_and(|it| late_commits.is_late(it, topic_partition, log))
             {
                 log.commit = None;

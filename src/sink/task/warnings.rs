@@ -45,6 +45,9 @@ impl Task {
     }
 
     fn mismatches(&self) -> MutexGuard<'_, Mismatches> {
-        (self.context.mismatches.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.context
+            .mismatches
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -109,7 +109,8 @@ pub(in crate::source) fn is_unchanged(
          FROM pg_publication p, pg_replication_slots \
          WHERE pubname = {publication} AND slot_name = {slot} AND catalog_xmin IS NOT NULL",
         tables = oid_array(tables.iter().chain(known.keys()).copied()),
-        writers = (CATALOGS.map(|rows| format!("UNION ALL SELECT xmin FROM {rows} = ANY (ids)")))
+        writers = CATALOGS
+            .map(|rows| format!("UNION ALL SELECT xmin FROM {rows} = ANY (ids)"))
             .join(" "),
         publication = literal(&options.publication),
         slot = literal(&options.slot)

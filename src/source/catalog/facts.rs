@@ -73,9 +73,13 @@ impl Catalog<'_> {
 /// longer has. Without it, a key column that was renamed since would silently leave the key.
 fn renamed_to<'t>(relation: &Relation, index: usize, table: &'t Table) -> Option<&'t Column> {
     let is_sent = |name: &str| relation.columns.iter().any(|column| column.name == name);
-    let mut sent = (table.columns.iter()).filter(|now| !now.generated || is_sent(&now.name));
+    let mut sent = table
+        .columns
+        .iter()
+        .filter(|now| !now.generated || is_sent(&now.name));
     let type_oid = relation.columns.get(index)?.type_oid;
-    (sent.nth(index)).filter(|now| now.type_oid == type_oid && !is_sent(&now.name))
+    sent.nth(index)
+        .filter(|now| now.type_oid == type_oid && !is_sent(&now.name))
 }
 
 /// A true array is what its element names as its array: `name` and `point` have elements too. The

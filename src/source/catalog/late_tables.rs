@@ -40,7 +40,10 @@ fn added_after_creation<'a>(
     tables: &'a [Table],
 ) -> Vec<(&'a Member, &'a Table)> {
     let was_named_before = |oid: &u32, member: &Member| {
-        (publication.tables.get(oid)).is_some_and(|other| other.oid < member.oid)
+        publication
+            .tables
+            .get(oid)
+            .is_some_and(|other| other.oid < member.oid)
     };
     // A partitioned table has no gap if each leaf that is older than its membership was published before
     // it, directly or through an ancestor.
@@ -74,7 +77,8 @@ impl Catalog<'_> {
     ) -> Result<Vec<LateTable>, Failure> {
         let publication = self.publication_of(connector).await?;
         let tables = self.all_tables().await?;
-        let rows: Vec<String> = (added_after_creation(&publication, &tables).iter())
+        let rows: Vec<String> = added_after_creation(&publication, &tables)
+            .iter()
             .map(|(member, table)| {
                 let label = literal(&table.label());
                 let name = literal(&table.qualified());
@@ -163,8 +167,14 @@ mod tests {
             ),
         ] {
             let publication = Publication {
-                tables: (named.iter().map(|(table, oid)| (*table, member(*oid)))).collect(),
-                schemas: (schema.iter().map(|oid| ("a".to_owned(), member(*oid)))).collect(),
+                tables: named
+                    .iter()
+                    .map(|(table, oid)| (*table, member(*oid)))
+                    .collect(),
+                schemas: schema
+                    .iter()
+                    .map(|oid| ("a".to_owned(), member(*oid)))
+                    .collect(),
                 ..Publication::default()
             };
             let tables = tree();

@@ -112,7 +112,8 @@ impl Publication {
     }
 
     pub(crate) fn has_row_filter(&self, sender: &Table) -> bool {
-        (self.restriction(sender)).is_some_and(|member| member.has_row_filter)
+        self.restriction(sender)
+            .is_some_and(|member| member.has_row_filter)
     }
 
     /// The columns that the stream has, or would have if the table were added. Partitions are taken to
@@ -198,7 +199,9 @@ impl Catalog<'_> {
         publication: &Publication,
         tables: &[Table],
     ) -> Result<HashMap<u32, String>, Failure> {
-        let senders = (tables.iter()).flat_map(|table| table.published_as(publication.via_root));
+        let senders = tables
+            .iter()
+            .flat_map(|table| table.published_as(publication.via_root));
         let filtered = senders.filter(|sender| publication.has_row_filter(sender));
         let oids: Vec<u32> = filtered.map(|sender| sender.oid).collect();
         if oids.is_empty() {

@@ -203,7 +203,9 @@ impl Table {
         publishes_generated: bool,
     ) -> bool {
         let is_strict = self.server_major >= STRICT_IDENTITY_SINCE;
-        let mut unpublished = (self.columns.iter())
+        let mut unpublished = self
+            .columns
+            .iter()
             .filter(|it| is_strict && it.generated && !(it.stored && publishes_generated));
         match setting {
             'f' => unpublished.next().is_none(),
@@ -240,13 +242,16 @@ impl Table {
             names.clone().any(|name| name == column)
                 && names.all(|name| name == column || allowed.contains(name))
         };
-        let keys = (self.keys.iter()).filter(|key| key.is_valid && !key.is_partial);
+        let keys = self
+            .keys
+            .iter()
+            .filter(|key| key.is_valid && !key.is_partial);
         keys.filter(fits).map(|key| key.key_count).min()
     }
 }
 
 fn positions(tables: &[Table]) -> HashMap<u32, usize> {
-    (tables.iter().map(|table| table.oid)).zip(0..).collect()
+    tables.iter().map(|table| table.oid).zip(0..).collect()
 }
 
 /// Sorts the tables by name, and finds the ancestors and parents of each among them.

@@ -92,7 +92,9 @@ impl Plan {
 
         let key = Vec::from_iter(index.key_columns().cloned());
         let sent = publication.columns(table);
-        let sent = (attributes.iter()).filter(|it| sent.iter().any(|column| column.name == it.0));
+        let sent = attributes
+            .iter()
+            .filter(|it| sent.iter().any(|column| column.name == it.0));
         let mut relation = relation(table, captured, sent);
         let facts = catalog.facts(&relation).await?;
         relation.oid = 0;
@@ -155,7 +157,11 @@ impl Plan {
         fn layout(it: &Column) -> (&str, u32, i32) {
             (&it.name, it.type_oid, it.type_modifier)
         }
-        (relation.columns.iter().map(layout)).eq(self.relation.columns.iter().map(layout))
+        relation
+            .columns
+            .iter()
+            .map(layout)
+            .eq(self.relation.columns.iter().map(layout))
     }
 
     fn key_list(&self, suffix: &str) -> String {
@@ -225,8 +231,9 @@ async fn casts(session: &Session, oid: u32, key: &[String]) -> Result<Vec<String
          WHERE typtype = 'd') SELECT json_build_array(name, '::' || oid::regtype) FROM types \
          JOIN pg_type USING (oid) WHERE typtype = 'c' OR typtype = 'e' AND is_base"
     );
-    let casts: Vec<(String, String)> =
-        (Catalog::new(session).json("read the key's types", &sql)).await?;
+    let casts: Vec<(String, String)> = Catalog::new(session)
+        .json("read the key's types", &sql)
+        .await?;
     let cast = |name: &String| casts.iter().find(|it| it.0 == *name).map(|it| it.1.clone());
     Ok(key
         .iter()
@@ -266,8 +273,9 @@ async fn search_path(session: &Session, oid: u32, index: &str) -> Result<String,
          WHERE indrelid = {oid} AND relname = {} AND nspname <> ALL (current_schemas(true))",
         literal(index)
     );
-    let schemas: Vec<(String, bool)> =
-        (Catalog::new(session).json("look for the key's operators", &sql)).await?;
+    let schemas: Vec<(String, bool)> = Catalog::new(session)
+        .json("look for the key's operators", &sql)
+        .await?;
     let statements = schemas.iter().map(|(schema, is_usable)| {
         let schema = identifier(schema);
         let text = format!("the key's operators need USAGE on schema {schema}");

@@ -210,7 +210,9 @@ impl ChunkReader {
             .iter()
             .chain([&plan.settings])
         {
-            (connection.query("configure the session", Doing::Anything, statement)).await?;
+            connection
+                .query("configure the session", Doing::Anything, statement)
+                .await?;
         }
         Ok(self.connection.insert(connection))
     }

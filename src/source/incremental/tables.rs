@@ -68,7 +68,9 @@ pub(crate) async fn captured_tables(
             tables.push(table);
             continue;
         }
-        let leaves = (table.leaves()).filter(|leaf| filter.takes_leaf(&leaf.name.0, &leaf.name.1));
+        let leaves = table
+            .leaves()
+            .filter(|leaf| filter.takes_leaf(&leaf.name.0, &leaf.name.1));
         roots.extend(leaves.map(|leaf| (leaf.oid, table.configured_name(filter))));
     }
     let mut leaves = Vec::from_iter(roots.keys().copied());
@@ -109,7 +111,9 @@ pub(crate) async fn captured_tables(
             selected_as: format!("{schema}.{selected}"),
             is_outbox: !is_change_table(connector, routing, &name),
             origin: origin(table),
-            partitions: (table.leaves().filter(|it| !it.is_unpublishable))
+            partitions: table
+                .leaves()
+                .filter(|it| !it.is_unpublishable)
                 .map(origin)
                 .collect(),
             estimated_rows: rows.map(|it| (it >= 0.0).then_some(it as u64)).sum(),
@@ -156,7 +160,10 @@ const NEWEST_OID: &str =
 fn oldest_member<'p>(publication: &'p Publication, table: &'p Table) -> Option<&'p Member> {
     let schemas = table.ancestor_schemas.iter().chain([&table.name.0]);
     let by_schema = schemas.filter_map(|schema| publication.schemas.get(schema));
-    (publication.members_of(table).chain(by_schema)).min_by_key(|member| member.oid)
+    publication
+        .members_of(table)
+        .chain(by_schema)
+        .min_by_key(|member| member.oid)
 }
 
 /// The first unique index that identifies a row both in queries and in the stream.

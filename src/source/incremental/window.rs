@@ -163,7 +163,7 @@ impl Window {
             self.is_spoiled |= sight != Sight::Seen;
         } else if sight != Sight::Seen || !rows.index.is_empty() {
             rows.build_index(&self.key);
-            self.bytes = (self.bytes).saturating_add_signed(rows.apply(change, sight));
+            self.bytes = self.bytes.saturating_add_signed(rows.apply(change, sight));
         }
     }
 
@@ -184,8 +184,14 @@ impl Rows {
         if !self.index.is_empty() {
             return;
         }
-        let keys = (self.slots.iter()).map(|slot| key_of(slot.row.as_ref()?.as_tuple(), key));
-        self.index = (keys.zip(0..).filter_map(|(key, at)| Some((key?, at)))).collect();
+        let keys = self
+            .slots
+            .iter()
+            .map(|slot| key_of(slot.row.as_ref()?.as_tuple(), key));
+        self.index = keys
+            .zip(0..)
+            .filter_map(|(key, at)| Some((key?, at)))
+            .collect();
         if let Extent::Keys(keys) = &mut self.extent {
             for key in std::mem::take(keys) {
                 self.add_slot(key);
@@ -202,7 +208,10 @@ impl Rows {
 
     /// The keys whose present state is known. The index must have been built.
     pub(super) fn settled_keys(&self) -> impl Iterator<Item = &Key> {
-        let settled = (self.index.iter()).filter(|(_, at)| !self.slots[**at].is_doubtful);
+        let settled = self
+            .index
+            .iter()
+            .filter(|(_, at)| !self.slots[**at].is_doubtful);
         settled.map(|(key, _)| key)
     }
 
@@ -216,11 +225,16 @@ impl Rows {
     /// Returns the growth in bytes.
     fn apply(&mut self, change: RowChange, sight: Sight) -> isize {
         let size = |row: &Option<OwnedTuple>| {
-            (row.as_ref()).map_or(0, |row| row.as_tuple().message_bytes().cast_signed())
+            row.as_ref()
+                .map_or(0, |row| row.as_tuple().message_bytes().cast_signed())
         };
         let mut base = None;
         let mut was_doubtful = false;
-        if let Some(slot) = (change.old.as_ref()).and_then(|key| self.changed_slot(key, sight)) {
+        if let Some(slot) = change
+            .old
+            .as_ref()
+            .and_then(|key| self.changed_slot(key, sight))
+        {
             (base, was_doubtful) = (slot.row.take(), std::mem::take(&mut slot.is_doubtful));
         }
         let mut growth = -size(&base);

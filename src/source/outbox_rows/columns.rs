@@ -67,17 +67,21 @@ impl RowColumns {
             let find = |name: &&str| fitting.clone().find(|column| plain(column) == *name);
             names.iter().find_map(find).copied()
         };
-        let sent_version = (router.placements.iter())
+        let sent_version = router
+            .placements
+            .iter()
             .find(|placement| placement.alias == "version")
             .and_then(|placement| typed(&placement.column, &INTEGERS));
         let version = match &options.version_column {
             Some(name) => named(name),
-            None => (sent_version.or_else(|| usual(VERSION_NAMES, &INTEGERS)))
+            None => sent_version
+                .or_else(|| usual(VERSION_NAMES, &INTEGERS))
                 .filter(|(name, _)| router.schema_version.as_deref() != Some(name)),
         };
         let sequence = match &options.sequence_column {
             Some(name) => named(name),
-            None => (typed(&router.id, &INTEGERS).or_else(|| typed("id", &INTEGERS)))
+            None => typed(&router.id, &INTEGERS)
+                .or_else(|| typed("id", &INTEGERS))
                 .or_else(|| usual(SEQUENCE_NAMES, &INTEGERS)),
         };
         let time = match &options.time_column {

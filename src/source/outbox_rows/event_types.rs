@@ -16,7 +16,11 @@ impl ComparedTable {
     ) -> Result<HashMap<String, String>, Failure> {
         let ids: Vec<String> = ids.iter().map(|id| literal(id)).collect();
         let ids = ids.join(", ");
-        let columns = (self.columns.id.as_ref()).zip(event_type_column(&self.published));
+        let columns = self
+            .columns
+            .id
+            .as_ref()
+            .zip(event_type_column(&self.published));
         let Some((id, event_type)) = columns.filter(|_| !ids.is_empty()) else {
             return Ok(HashMap::new());
         };

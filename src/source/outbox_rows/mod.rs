@@ -264,7 +264,9 @@ impl OutboxReader {
     }
 
     fn start(&mut self, selections: &[Selection], sql: impl Fn(&Selection) -> String) {
-        let statements = (selections.iter()).map(|one| (Arc::clone(&one.table), sql(one)));
+        let statements = selections
+            .iter()
+            .map(|one| (Arc::clone(&one.table), sql(one)));
         self.queue(statements.collect());
     }
 
@@ -363,8 +365,10 @@ impl OutboxReader {
                     let (_, extras) = self.snapshot.tuple(range.clone()).split_last(EXTRA_COLUMNS);
                     let id = || self.row_id(parse(extras, Extra::TableOid)?, place(extras)?);
                     let is_among = |ids: &HashSet<RowId>| id().is_some_and(|id| ids.contains(&id));
-                    let wanted =
-                        (self.current.as_ref()).and_then(|(index, ..)| self.wanted.get(*index));
+                    let wanted = self
+                        .current
+                        .as_ref()
+                        .and_then(|(index, ..)| self.wanted.get(*index));
                     if wanted.is_none_or(|ids| is_among(ids)) {
                         return Ok(Some(range));
                     }

@@ -90,9 +90,10 @@ impl Condition {
         let columns = &table.columns;
         match self {
             Self::All => "true".to_owned(),
-            Self::Unsent => {
-                (table.unsent_condition.clone()).unwrap_or_else(|| Self::All.sql(table))
-            }
+            Self::Unsent => table
+                .unsent_condition
+                .clone()
+                .unwrap_or_else(|| Self::All.sql(table)),
             Self::Sent => format!("{} IS NOT TRUE", Self::Unsent.sql(table)),
             // A negative age is that of a frozen row from before a wraparound.
             Self::XidFrom(xid) => {
@@ -204,7 +205,10 @@ pub(super) fn select(selection: &Selection, has_commit_times: bool) -> String {
 /// As [`select`], for a sample. A serial id has an index, whereas sorting by time may read the whole table.
 pub(super) fn select_latest(selection: &Selection, condition: &str, limit: usize) -> String {
     let columns = &selection.table.columns;
-    let serial = (columns.id.as_ref()).filter(|_| columns.id == columns.sequence);
+    let serial = columns
+        .id
+        .as_ref()
+        .filter(|_| columns.id == columns.sequence);
     let order = match (serial, &columns.time) {
         (Some(id), _) => format!("{} DESC", identifier(id)),
         (None, Some(time)) => format!("{} DESC NULLS LAST, ctid DESC", identifier(time)),
@@ -295,7 +299,10 @@ fn any_of(table: &ComparedTable, conditions: impl Iterator<Item = String>) -> St
 
 /// The published columns, and those of [`Extra`] but the last.
 fn all_columns(table: &ComparedTable, has_commit_times: bool) -> String {
-    let published = (table.published.iter()).map(|name| format!("{}, ", identifier(name)));
+    let published = table
+        .published
+        .iter()
+        .map(|name| format!("{}, ", identifier(name)));
     format!(
         "{}tableoid, ctid, xmin, CASE WHEN xmax = 0 THEN cmin ELSE '{UNKNOWN_COMMAND}'::cid END, {}, {}, {}, {}, {}",
         published.collect::<String>(),

@@ -17,7 +17,10 @@ impl Selection {
     pub(crate) fn summary(&self) -> TableSummary {
         let columns = &self.table.columns;
         let time = columns.time.as_deref().unwrap_or("time");
-        let parts = (self.conditions.iter()).map(|condition| describe(condition, time));
+        let parts = self
+            .conditions
+            .iter()
+            .map(|condition| describe(condition, time));
         TableSummary {
             table: self.table.label.clone(),
             rows: if self.conditions.contains(&Condition::All) {

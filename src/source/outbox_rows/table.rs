@@ -75,7 +75,10 @@ fn identifying_columns(connector: &SourceConnector, router: &Router) -> Option<V
     if transforms.len() > 1 || converters.key.avro().or(converters.value.avro()).is_some() {
         return None;
     }
-    let other_ids = (router.placements.iter()).filter(|placement| placement.alias == "id");
+    let other_ids = router
+        .placements
+        .iter()
+        .filter(|placement| placement.alias == "id");
     let columns = [router.id.as_str(), &router.route_by]
         .into_iter()
         .chain(router.timestamp.as_deref())
@@ -99,8 +102,9 @@ fn members(
     let filter = &connector.tables;
     let root_name = root.configured_name(&connector.tables);
     if !root.partitioned {
-        let children =
-            (children.iter()).filter(|child| child.listed_parent.as_ref() == Some(&root.name));
+        let children = children
+            .iter()
+            .filter(|child| child.listed_parent.as_ref() == Some(&root.name));
         let tables = std::iter::once(root).chain(children);
         return tables.map(|it| (it.oid, member(it, &root_name))).collect();
     }
@@ -141,7 +145,9 @@ impl ComparedTable {
             let Some(router) = names.find_map(|(schema, table)| router_of(schema, table)) else {
                 continue;
             };
-            let typed: Vec<_> = (state.columns.iter())
+            let typed: Vec<_> = state
+                .columns
+                .iter()
                 .map(|column| (column.name.as_str(), column.type_oid))
                 .collect();
             let columns = RowColumns::find(&typed, router, &connector.recovery);
@@ -215,7 +221,9 @@ impl ComparedTable {
             column_or_null(&self.columns.route, "text"),
             self.source()
         );
-        let rows = (session.rows(&format!("sample table {}", self.label), &sql)).await?;
+        let rows = session
+            .rows(&format!("sample table {}", self.label), &sql)
+            .await?;
         Ok(rows
             .iter()
             .filter_map(|row| Some(row.get(0)?.to_owned()))
@@ -303,7 +311,9 @@ impl ComparedTable {
 
     /// Whether finding a row's record may need this column.
     pub(super) fn identifies_records_by(&self, column: &str) -> bool {
-        (self.identifying.as_ref()).is_none_or(|names| names.iter().any(|name| name == column))
+        self.identifying
+            .as_ref()
+            .is_none_or(|names| names.iter().any(|name| name == column))
     }
 
     /// Whether a record is found by its UUID, so that a brief row lacks its content.
@@ -313,7 +323,9 @@ impl ComparedTable {
 
     /// The position of the id column in a row.
     pub(crate) fn id_position(&self) -> Option<usize> {
-        (self.published.iter()).position(|name| Some(name) == self.columns.id.as_ref())
+        self.published
+            .iter()
+            .position(|name| Some(name) == self.columns.id.as_ref())
     }
 
     /// The schemas and names under which the stream sends its rows.
@@ -365,8 +377,9 @@ impl ComparedTable {
             let filter = member.row_filter.as_deref().unwrap_or("true");
             by_filter.entry(filter).or_default().push(*oid);
         }
-        let groups =
-            (by_filter.iter()).map(|(filter, oids)| format!("{} AND ({filter})", in_tables(oids)));
+        let groups = by_filter
+            .iter()
+            .map(|(filter, oids)| format!("{} AND ({filter})", in_tables(oids)));
         format!("{name} WHERE ({})", groups.collect::<Vec<_>>().join(" OR "))
     }
 }

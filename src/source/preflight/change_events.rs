@@ -139,7 +139,9 @@ impl Check<'_> {
             );
             self.mismatch(text, in_use);
         }
-        let others = (tables.iter()).filter(|table| publication.sender(table).is_none());
+        let others = tables
+            .iter()
+            .filter(|table| publication.sender(table).is_none());
         let others: Vec<&Table> = others.collect();
         if !others.is_empty() && self.lets_publication_choose(publication) {
             self.warnings.push(format!(
@@ -172,7 +174,9 @@ impl Check<'_> {
         let mut oids: Vec<u32> = publication.tables.keys().copied().collect();
         oids.sort_unstable();
         let members = Catalog::new(self.session).tables(&oids).await?;
-        let harmed = (members.iter()).filter(|table| may_reject_writes(table, publication));
+        let harmed = members
+            .iter()
+            .filter(|table| may_reject_writes(table, publication));
         let harmed: Vec<&Table> = harmed.collect();
         let Some(first) = harmed.first() else {
             return Ok(statement);

@@ -96,9 +96,9 @@ impl<'a> Check<'a> {
                         let reason = "its type is not json, jsonb or text".to_owned();
                         Some((Severity::Outdated, reason))
                     }
-                    Some(column) => {
-                        (self.obstacle(&name, column, sent)).map(|reason| (Severity::Fatal, reason))
-                    }
+                    Some(column) => self
+                        .obstacle(&name, column, sent)
+                        .map(|reason| (Severity::Fatal, reason)),
                     None => {
                         let reason =
                             format!("it does not exist{}", close_to(wanted, &table.columns));

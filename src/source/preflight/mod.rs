@@ -66,7 +66,9 @@ impl Preflight {
         match check.finish(found) {
             Ok(preflight) if preflight.outdated.is_empty() => {
                 let summary = std::iter::once(Outcome::Passed(preflight.summary()));
-                (summary.chain(warnings.into_iter().map(Outcome::Warning))).collect()
+                summary
+                    .chain(warnings.into_iter().map(Outcome::Warning))
+                    .collect()
             }
             Ok(Self {
                 outdated: failures, ..
@@ -319,7 +321,8 @@ impl<'a> Check<'a> {
     /// [`Check::run`], with the problems of individual tables as failures.
     async fn run_strictly(&mut self) -> Result<Found, Failure> {
         let found = self.run().await;
-        (self.problems).extend(self.isolated.drain(..).map(Failure::config));
+        self.problems
+            .extend(self.isolated.drain(..).map(Failure::config));
         found
     }
 

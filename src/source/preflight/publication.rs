@@ -84,7 +84,9 @@ impl Check<'_> {
 
     async fn existing(&self, state: Publication, tables: &[Table]) -> Result<Existing, Failure> {
         let settings = &self.connector.publication;
-        let mut senders = (tables.iter()).flat_map(|table| table.published_as(state.via_root));
+        let mut senders = tables
+            .iter()
+            .flat_map(|table| table.published_as(state.via_root));
         let in_use = tables.iter().any(|table| state.sender(table).is_some());
         let is_filtered = senders.any(|sender| state.has_row_filter(sender));
         let extensible = match settings.autocreate {
@@ -203,7 +205,8 @@ impl Check<'_> {
                 unfit = self.column_problems(table, &routers, sent.as_deref());
             }
         }
-        let missing: Vec<String> = (senders.iter())
+        let missing: Vec<String> = senders
+            .iter()
             .filter(|sender| !state.has(sender) && !sender.is_unpublishable)
             .map(|sender| sender.label())
             .collect();

@@ -378,7 +378,9 @@ impl Source {
             self.recovered.retain(|(_, until)| commit.as_u64() < *until);
         }
         let label = self.relations.outbox_label(relation);
-        (self.recovered.iter()).any(|(table, _)| Some(table) == label.as_ref())
+        self.recovered
+            .iter()
+            .any(|(table, _)| Some(table) == label.as_ref())
     }
 
     fn change_lsn(&self, start: u64) -> Result<Lsn, Failure> {

@@ -260,6 +260,6 @@ fn spawn<T: Send + 'static>(
 }
 
 async fn join<T>(task: &mut AbortOnDropHandle<T>) -> Result<T, Failure> {
-    (task.await)
+    task.await
         .map_err(|error| Failure::internal("a task of the stream has failed").caused_by(error))
 }

@@ -129,7 +129,11 @@ impl InProgress {
         message: Streamed<'_>,
     ) -> Result<(), Fallback> {
         let transaction = self.current()?;
-        if (transaction.other_tables.insert(oid, message.to_version_1())).is_some() {
+        if transaction
+            .other_tables
+            .insert(oid, message.to_version_1())
+            .is_some()
+        {
             return Ok(());
         }
         let size = OVERHEAD + message.body.len();
@@ -224,7 +228,9 @@ impl InProgress {
         self.reserve(OVERHEAD + 1 + message.body.len())?;
         let transaction = self.current()?;
         transaction.writers.insert(message.xid);
-        (transaction.messages).push(lsn, &[&[message.tag], message.body]);
+        transaction
+            .messages
+            .push(lsn, &[&[message.tag], message.body]);
         Ok(())
     }
 }

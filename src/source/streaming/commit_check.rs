@@ -95,7 +95,8 @@ impl CommitCheck {
         // In this order, a row that is deleted between the two queries is seen by both.
         Ok(
             holds(session, &is_unchanged(&tables, options, version)).await?
-                && !(Catalog::new(session).may_have_lost_members(&options.publication, version))
+                && !Catalog::new(session)
+                    .may_have_lost_members(&options.publication, version)
                     .await?,
         )
     }

@@ -115,7 +115,9 @@ impl ProtocolSwitch {
 
     /// Selects protocol version 1 for every transaction that began at or before `lsn`.
     pub(crate) fn begin_fallback(&self, lsn: Lsn) {
-        (self.streaming.fallback_lsn).store(lsn.as_u64(), Ordering::Relaxed);
+        self.streaming
+            .fallback_lsn
+            .store(lsn.as_u64(), Ordering::Relaxed);
     }
 
     pub(crate) fn end_fallback(&self) {

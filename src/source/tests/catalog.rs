@@ -41,7 +41,11 @@ async fn the_model_publishes_what_the_server_lists() {
         ]);
     }
     let catalog = Catalog::new(&sql);
-    let oids: Vec<u32> = (catalog.all_tables().await.unwrap().iter())
+    let oids: Vec<u32> = catalog
+        .all_tables()
+        .await
+        .unwrap()
+        .iter()
         .map(|table| table.oid)
         .collect();
     let tables = catalog.tables(&oids).await.unwrap();

@@ -282,7 +282,9 @@ impl Cluster {
         matches!(
             self.verdict(name),
             Some(Verdict::Taken | Verdict::Invalid(_))
-        ) || (self.entry(name)).is_some_and(|entry| entry.properties.is_supported())
+        ) || self
+            .entry(name)
+            .is_some_and(|entry| entry.properties.is_supported())
     }
 
     /// Java's workers in the cluster's group.

@@ -32,7 +32,9 @@ pub(crate) async fn check_cluster(config: &Config) -> Vec<Checks> {
         checks.add(Subject::Connectors, text.to_owned());
         return vec![checks];
     };
-    let mut entries: Vec<_> = (connectors.borrow().iter())
+    let mut entries: Vec<_> = connectors
+        .borrow()
+        .iter()
         .map(|(name, entry)| {
             (
                 config.definition.with(name, &entry.properties.0),
@@ -46,7 +48,9 @@ pub(crate) async fn check_cluster(config: &Config) -> Vec<Checks> {
             drop(load::prepare(definition).await);
         }
     }
-    let ours = (entries.iter()).filter(|(definition, _)| taken::refusal(definition).is_none());
+    let ours = entries
+        .iter()
+        .filter(|(definition, _)| taken::refusal(definition).is_none());
     let text = format!("{} of {} would run here", ours.count(), entries.len());
     checks.add(Subject::Connectors, text);
     let mut report = vec![checks];

@@ -72,7 +72,9 @@ async fn change<const IS_STOP: bool>(
             encoded(&name)
         );
         let login = headers.get(header::AUTHORIZATION).cloned();
-        let (code, body) = (peers.post(&worker, &path, body.0, login).await)
+        let (code, body) = peers
+            .post(&worker, &path, body.0, login)
+            .await
             .map_err(|error| Refusal::Failed(format!("the connector's worker {worker} {error}")))?;
         let json = [(
             header::CONTENT_TYPE,

@@ -77,8 +77,9 @@ fn proof(active: &[&Figures], all: &[&Figures]) -> Vec<String> {
     let is_complete = reasons.is_empty() && sources.len() == all.len();
     let verifications = active.iter().filter_map(|it| it.verification.as_ref());
     let from = verifications.filter_map(|it| it.verified_from_timestamp_seconds);
-    let from =
-        (from.reduce(f64::max)).map_or_else(String::new, |at| format!("from {} ", timestamp(at)));
+    let from = from
+        .reduce(f64::max)
+        .map_or_else(String::new, |at| format!("from {} ", timestamp(at)));
     let mut sentences = Vec::from_iter(verified.map(|(events, through)| {
         let number = many(events, "event");
         let through = timestamp(through);

@@ -142,7 +142,10 @@ fn snapshot(snapshot: &TableSnapshot) -> Option<Note> {
     };
     let title = format!("The snapshot of {} {state}", snapshot.table);
     let note = Note::new(&title, remedy, "incremental-snapshots.md#progress").at(level);
-    Some((note.since(snapshot.waiting_seconds)).caused_by(snapshot.cause.as_ref()))
+    Some(
+        note.since(snapshot.waiting_seconds)
+            .caused_by(snapshot.cause.as_ref()),
+    )
 }
 
 fn paused(seen: &Seen) -> Option<Note> {
@@ -222,7 +225,9 @@ fn obstacle(figures: &Figures, obstacle: &Obstacle) -> Note {
     if let Some(error) = recent.find(|one| Some(&one.text) == obstacle.cause.as_ref()) {
         note.runbook.clone_from(&error.runbook);
     }
-    (note.at(level).since(obstacle.seconds)).caused_by(obstacle.cause.as_ref())
+    note.at(level)
+        .since(obstacle.seconds)
+        .caused_by(obstacle.cause.as_ref())
 }
 
 /// Events that no longer wait anywhere. Only a person can decide that they are dealt with.
@@ -256,7 +261,9 @@ fn pending_dead_letters(letters: &DeadLetters) -> Option<Note> {
     const RUNBOOK: &str = "alerts.md#walpostdeadletters";
     // Without a count, the connector still knows its blocking records.
     // The same holds for a topic that was deleted before the first count.
-    let counted = (letters.pending).filter(|pending| *pending > 0 || letters.lost > 0);
+    let counted = letters
+        .pending
+        .filter(|pending| *pending > 0 || letters.lost > 0);
     let pending = counted.or(letters.blocking_letters).unwrap_or(0);
     if pending == 0 && letters.counting {
         return Some(

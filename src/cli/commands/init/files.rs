@@ -194,7 +194,9 @@ fn unless(value: &str, usual: &str) -> Option<String> {
 
 fn given(pairs: Vec<(&str, Option<String>)>) -> Pairs {
     let pairs = pairs.into_iter();
-    (pairs.filter_map(|(name, value)| Some((name.to_owned(), value?)))).collect()
+    pairs
+        .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+        .collect()
 }
 
 /// The properties of an outbox's source, without those whose default fits.

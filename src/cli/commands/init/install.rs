@@ -111,7 +111,9 @@ impl Plan {
 
     /// The statement for the publication, if this plan does not run it.
     pub(super) fn left_to_owner(&self) -> Option<&str> {
-        (self.statement.as_deref()).filter(|_| self.publication.is_none())
+        self.statement
+            .as_deref()
+            .filter(|_| self.publication.is_none())
     }
 
     pub(super) fn is_empty(&self) -> bool {

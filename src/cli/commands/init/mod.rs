@@ -362,7 +362,9 @@ async fn install(
     if !agreed {
         return Ok(login);
     }
-    let password = (plan.sets_password()).then(|| Uuid::new_v4().simple().to_string());
+    let password = plan
+        .sets_password()
+        .then(|| Uuid::new_v4().simple().to_string());
     plan.run(session, &user, password.as_deref()).await?;
     dialogue.tell(format!("installed {summary}"));
     let Some(password) = password else {

@@ -55,5 +55,8 @@ async fn unmet_requirement(source: &SourceConnector, kafka_answers: bool) -> Opt
         }
         Ok::<(), Failure>(())
     };
-    (tried.await.err()).filter(|failure| failure.class() == Class::Config)
+    tried
+        .await
+        .err()
+        .filter(|failure| failure.class() == Class::Config)
 }

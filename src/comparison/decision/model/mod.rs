@@ -55,8 +55,11 @@ fn check_verification(world: &mut World) -> Outcome {
     world.commit_all();
     world.catch_up();
     let decisions = world.verify();
-    let is_missing =
-        |index| (decisions.iter()).any(|(at, one)| *at == index && one.state == State::Missing);
+    let is_missing = |index| {
+        decisions
+            .iter()
+            .any(|(at, one)| *at == index && one.state == State::Missing)
+    };
     for (index, decision) in &decisions {
         let event = &world.events[*index];
         if decision.state == State::Missing && (event.was_delivered || event.is_excluded) {

@@ -214,7 +214,10 @@ impl World {
         let partition = |index| Partition {
             log_start: self.log_starts[index],
             end: self.ends[index],
-            first_ms: (self.log.iter().find(|one| one.partition == index))
+            first_ms: self
+                .log
+                .iter()
+                .find(|one| one.partition == index)
                 .map(|one| one.timestamp_ms),
         };
         let is_compacted = self.setup.is_compacted;

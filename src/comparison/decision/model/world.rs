@@ -201,7 +201,10 @@ impl World {
             order: Order {
                 version: (self.setup.version == Version::OfSchema).then(|| self.rng.i64(1..3)),
                 sequence: self.setup.has_sequence.then_some(self.sequence),
-                time_us: (self.setup.zone).map(|zone| (transaction.began_ms + zone) * 1_000),
+                time_us: self
+                    .setup
+                    .zone
+                    .map(|zone| (transaction.began_ms + zone) * 1_000),
                 xid: savepoint.unwrap_or(transaction.xid),
                 place: (transaction.events.len() as u32, 0, 0),
                 ..Order::default()

@@ -20,7 +20,9 @@ impl Comparison {
         let members = request.late_members(table);
         let mut gap = Gap {
             has_horizon: !horizon.samples.is_empty() || late.is_some(),
-            offset_time_ms: (request.offset_time_ms).filter(|_| horizon.samples.is_empty()),
+            offset_time_ms: request
+                .offset_time_ms
+                .filter(|_| horizon.samples.is_empty()),
             last_delivered_ms: request.last_delivered_ms(&table.label, late.is_some()),
             is_late: late.is_some() || !members.is_empty(),
             is_unsent: table.unsent_condition.is_some(),
@@ -40,12 +42,22 @@ impl Comparison {
                 break;
             }
         }
-        let before_witness = (gap.witness.as_ref()).and_then(|one| horizon.sample_at(one.lsn));
-        let held = (horizon.held.get(&table.label)).filter(|sample| is_shared(sample.lsn));
+        let before_witness = gap
+            .witness
+            .as_ref()
+            .and_then(|one| horizon.sample_at(one.lsn));
+        let held = horizon
+            .held
+            .get(&table.label)
+            .filter(|sample| is_shared(sample.lsn));
         gap.sample = match request.history {
             History::Restored => before_witness,
             _ if late.is_some() => held.copied().or(before_witness),
-            _ => (horizon.samples.iter().copied()).rfind(|sample| is_shared(sample.lsn)),
+            _ => horizon
+                .samples
+                .iter()
+                .copied()
+                .rfind(|sample| is_shared(sample.lsn)),
         };
         let is_comparable = |xid: &u64| {
             request.history != History::OtherCluster && self.router.reader.is_recent_xid(*xid)
@@ -64,7 +76,9 @@ impl Comparison {
         let dates = (samples, request.checkpoints(), request.scope());
         let mut rules = self.rules_with(table, gap, dates).await?;
         rules.scans_once = true;
-        let since = (request.since_ms).and_then(|ms| self.rows_since(table, ms, horizon));
+        let since = request
+            .since_ms
+            .and_then(|ms| self.rows_since(table, ms, horizon));
         let mut conditions = match rules.select() {
             _ if late.is_some() && rules.gap.witness.is_none() => {
                 vec![first_xid.map_or(Condition::All, Condition::XidFrom)]

@@ -45,12 +45,13 @@ impl Comparison {
         let names = self.router.topic_names().to_vec();
         let from_ms = self.topics.last_start_ms;
         let reading =
-            (self.topics).read(names, from_ms, (None, None), |newest, record, id, print| {
-                let time_ms = record.timestamp().to_millis();
-                if time_ms >= newest.0 {
-                    *newest = (time_ms, Some((print, id.to_owned())));
-                }
-            });
+            self.topics
+                .read(names, from_ms, (None, None), |newest, record, id, print| {
+                    let time_ms = record.timestamp().to_millis();
+                    if time_ms >= newest.0 {
+                        *newest = (time_ms, Some((print, id.to_owned())));
+                    }
+                });
         let (_, newest) = reading.await?;
         Ok(self
             .count_records_without_row(newest.into_iter().collect())

@@ -77,7 +77,10 @@ impl OpenTransactions {
     }
 
     pub(crate) fn sample(&mut self, reading: &Reading) -> Sample {
-        let last_ms = (self.last_reading_ms.replace(reading.time_ms)).unwrap_or(self.earliest_ms);
+        let last_ms = self
+            .last_reading_ms
+            .replace(reading.time_ms)
+            .unwrap_or(self.earliest_ms);
         let since = |id: &String| {
             (
                 id.clone(),

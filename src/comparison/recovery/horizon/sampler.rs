@@ -60,7 +60,9 @@ impl LateTables {
 
     /// The newest sample, if the publication had other `members` then.
     fn sample_before_change(&self, members: u64) -> Option<Sample> {
-        (self.horizon.newest_sample()).filter(|_| self.horizon.members() != members)
+        self.horizon
+            .newest_sample()
+            .filter(|_| self.horizon.members() != members)
     }
 
     fn is_recovery_due(&self) -> bool {

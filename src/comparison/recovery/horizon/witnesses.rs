@@ -76,7 +76,9 @@ impl Witnesses {
         let label = self.ownership.label(relation.oid);
         let label = label.filter(|_| self.connector.has_event_ids())?;
         let router = router_of(&self.connector, &relation.schema, &relation.table).ok()?;
-        let typed: Vec<_> = (relation.columns.iter())
+        let typed: Vec<_> = relation
+            .columns
+            .iter()
             .map(|column| (column.name.as_str(), column.type_oid))
             .collect();
         let found = RowColumns::find(&typed, router.options, &self.connector.recovery);
@@ -146,7 +148,8 @@ impl Witnesses {
     /// Passes the batch's witnesses to the horizon, in commit order.
     pub(crate) fn on_batch_sealed(&mut self) {
         let tables = &mut self.tables;
-        (self.committed).sort_by_key(|index| tables[*index].commit.map(ResumePoint::lsn));
+        self.committed
+            .sort_by_key(|index| tables[*index].commit.map(ResumePoint::lsn));
         for index in self.committed.drain(..) {
             let table = &mut tables[index];
             let Some(end) = table.commit.take() else {

@@ -46,7 +46,9 @@ impl Chart {
             *newest = newest.max(figures.events_per_second);
         }
         let throughput = Self::new(("Throughput", "events per second"), &rates, step, &RATE);
-        let retained = (history.retained_bytes.as_ref())
+        let retained = history
+            .retained_bytes
+            .as_ref()
             .map(|bytes| Self::new(("Retained WAL", "held by the slot"), bytes, step, &BYTES));
         [throughput, Self::lag(figures)]
             .into_iter()

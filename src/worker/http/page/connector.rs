@@ -92,7 +92,8 @@ impl Snapshots {
         Self {
             tables: snapshots.iter().map(progress).collect(),
             path: format!("connectors/{}/snapshots", encoded(connector)),
-            can_stop: (snapshots.iter())
+            can_stop: snapshots
+                .iter()
                 .any(|it| !it.state.has_ended() || it.state == SnapshotPhase::Failed),
         }
     }

@@ -53,7 +53,10 @@ pub(super) async fn list(
     let pending = found.waiting as u64;
     let listed = found.letters.len() as u64;
     let is_sink = herder.status(&name).is_ok_and(|it| it.kind == Kind::Sink);
-    let may_reorder = (found.letters.iter()).any(|letter| letter["replay_may_reorder"] == true);
+    let may_reorder = found
+        .letters
+        .iter()
+        .any(|letter| letter["replay_may_reorder"] == true);
     html(&Letters {
         path: format!("connectors/{}/dead-letters", encoded(&name)),
         may_write,
@@ -95,7 +98,8 @@ impl From<&Value> for Letter {
             event: text("event_id").unwrap_or_else(|| "without an id".to_owned()),
             time: text("time").unwrap_or_default(),
             age: lasting(summary["age_ms"].as_f64().unwrap_or_default() / 1e3),
-            origin: (text("table").or_else(|| text("topic")))
+            origin: text("table")
+                .or_else(|| text("topic"))
                 .unwrap_or_else(|| "logical message".to_owned()),
             reason: text("reason").unwrap_or_default(),
             blocked: summary["blocked"] == true,

@@ -118,12 +118,14 @@ impl Event {
                 let offset = record.offset();
                 format!("topic {topic}, partition {partition}, offset {offset}")
             }));
-        let sinks = (sinks.iter().zip(&of_sinks)).map(|((name, state), advice)| {
+        let sinks = sinks.iter().zip(&of_sinks).map(|((name, state), advice)| {
             Stage::new(format!("sink {name}"), state.label(), advice)
         });
         Self {
             id: event.id.clone(),
-            details: (event.event_type().into_iter())
+            details: event
+                .event_type()
+                .into_iter()
                 .chain(event.time_ms().map(rfc3339))
                 .collect(),
             stages: std::iter::once(source).chain(sinks).collect(),

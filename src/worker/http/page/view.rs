@@ -53,7 +53,10 @@ impl Row {
             chart: seen.figures.as_ref().ok().map(Chart::lag),
             actions: actions(seen),
             path: format!("page/connectors/{}", encoded(&seen.status.name)),
-            has_letters: (seen.figures.as_ref()).is_ok_and(|it| it.dead_letters.topic.is_some()),
+            has_letters: seen
+                .figures
+                .as_ref()
+                .is_ok_and(|it| it.dead_letters.topic.is_some()),
         }
     }
 }

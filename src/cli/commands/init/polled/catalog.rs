@@ -135,7 +135,9 @@ impl Table {
     /// The column of one of `kinds` with the earliest of the plain `names`.
     pub(super) fn find(&self, names: &str, kinds: &[Kind]) -> Option<&Column> {
         let fitting = self.columns.iter().filter(|it| kinds.contains(&it.kind));
-        (names.split(' ')).find_map(|name| fitting.clone().find(|it| it.plain() == name))
+        names
+            .split(' ')
+            .find_map(|name| fitting.clone().find(|it| it.plain() == name))
     }
 
     /// The column that the user gave for `option`.
@@ -181,12 +183,19 @@ fn complete(mut column: Column, table: &catalog::Table) -> Option<Column> {
     let known = table.column(&column.name)?;
     let name = column.name.clone();
     column.nullable = !known.not_null;
-    column.serial |= (known.default.as_ref()).is_some_and(|sql| sql.starts_with("nextval("));
+    column.serial |= known
+        .default
+        .as_ref()
+        .is_some_and(|sql| sql.starts_with("nextval("));
     let default = known.default.clone().or(column.default.take());
     column.default = default.filter(|sql| !sql.starts_with("NULL::"));
     column.partitions = table.partition_columns().contains(&name);
     column.identifies_row = table.unique_width(&name).is_some();
-    for key in (table.keys.iter()).filter(|key| key.is_valid && key.has(&name)) {
+    for key in table
+        .keys
+        .iter()
+        .filter(|key| key.is_valid && key.has(&name))
+    {
         let is_alone = key.key_count == 1 && key.columns[0] == name;
         column.primary |= is_alone && key.is_primary;
         column.distinct |= is_alone && !key.is_partial;

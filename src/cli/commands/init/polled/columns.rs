@@ -49,7 +49,10 @@ pub(super) fn payload(table: &Table) -> Option<&Column> {
 
 /// The payload, unless it may be only the event's name: `event text` beside `params jsonb`.
 pub(super) fn certain_payload(table: &Table) -> Option<&Column> {
-    let has_document = (table.columns.iter()).any(|it| it.kind == Kind::Json && !may_be_sent(it));
+    let has_document = table
+        .columns
+        .iter()
+        .any(|it| it.kind == Kind::Json && !may_be_sent(it));
     let may_be_name =
         |it: &Column| it.kind == Kind::Text && among(&it.plain(), "event message msg");
     payload(table).filter(|it| !(has_document && may_be_name(it)))

@@ -48,7 +48,10 @@ pub(super) async fn keys(
         return Ok(None);
     };
     let configured = environment_region(context);
-    let region = (configured.as_deref().or(profile.get("region"))).unwrap_or(region);
+    let region = configured
+        .as_deref()
+        .or(profile.get("region"))
+        .unwrap_or(region);
     let sts = profiles.context_for(context, &profile);
     let first_context = match plan.origin {
         Origin::Sso => profiles.context_for(context, &plan.first),
