@@ -54,9 +54,11 @@ pub(crate) struct Recover {
 
 impl Recover {
     pub(crate) fn request(&self) -> RecoverRequest {
-        let mut request = RecoverRequest::default();
-        (request.dry_run, request.since_ms, request.force) = (self.dry_run, self.since, self.force);
-        request
+        RecoverRequest {
+            dry_run: self.dry_run,
+            since_ms: self.since,
+            force: self.force,
+        }
     }
 }
 
@@ -80,9 +82,10 @@ pub(crate) struct Verify {
 
 impl Verify {
     pub(crate) fn request(&self) -> VerifyRequest {
-        let mut request = VerifyRequest::default();
-        (request.since_ms, request.repair) = ((!self.all).then_some(self.since), self.repair);
-        request
+        VerifyRequest {
+            since_ms: (!self.all).then_some(self.since),
+            repair: self.repair,
+        }
     }
 }
 

@@ -68,7 +68,8 @@ impl Comparison {
         (samples, checkpoints, scope): (Vec<Sample>, &[Checkpoint], Scope),
     ) -> Result<TableRules, Failure> {
         let mut rules = TableRules::of(table);
-        (rules.gap, rules.samples) = (gap, samples);
+        rules.gap = gap;
+        rules.samples = samples;
         rules.activity = self.router.reader.activity(table, None).await?;
         // Marking updates every row, but these rows can be told by their marker.
         rules.activity.has_updates &= table.unsent_condition.is_none();

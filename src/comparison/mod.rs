@@ -167,7 +167,8 @@ impl Comparison {
         rules: &Rules,
     ) -> Result<Report, Failure> {
         let (selections, table_rules): (_, Vec<_>) = tables.into_iter().unzip();
-        (self.selections, self.cache) = (selections, None);
+        self.selections = selections;
+        self.cache = None;
         (self.to_publish, self.deferred) = Default::default();
         let mut report = Report::default();
         let (mut rows, mut absent) = self.find_absent(&table_rules, rules).await?;
@@ -222,7 +223,8 @@ impl Comparison {
         .await?;
         #[cfg(feature = "sabotage")]
         crate::common::sabotage::omit_one(&mut to_publish);
-        (self.to_publish, self.deferred) = (to_publish, last_events.deferred());
+        self.to_publish = to_publish;
+        self.deferred = last_events.deferred();
         Ok(report)
     }
 
@@ -290,7 +292,8 @@ impl Comparison {
                 }
             };
             if !self.identify_rows(is_brief, visit).await? {
-                (is_brief, absent) = (false, Fingerprints::default());
+                is_brief = false;
+                absent = Fingerprints::default();
                 next = Some(Fingerprints::default());
                 continue;
             }

@@ -161,7 +161,8 @@ impl Topics {
         let (state, scanned, without_id, topics) = scan.await?;
         self.without_id.extend(without_id);
         self.note_existing(&topics, &scanned)?;
-        (self.scanned, self.last_start_ms) = (scanned, from_ms);
+        self.scanned = scanned;
+        self.last_start_ms = from_ms;
         Ok(state)
     }
 

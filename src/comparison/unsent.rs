@@ -28,7 +28,8 @@ impl Comparison {
         horizon: &Horizon,
         mut visit: impl FnMut(&str),
     ) -> Result<(), Failure> {
-        (self.selections, self.cache) = (self.in_every_table(condition), None);
+        self.selections = self.in_every_table(condition);
+        self.cache = None;
         let table_rules = self.tables.iter().map(|table| TableRules {
             samples: horizon.samples.clone(),
             activity: TableActivity {

@@ -30,7 +30,8 @@ pub(super) fn admit<'a>(all: impl Iterator<Item = &'a Settings>, findings: &mut 
         let mut own = 0;
         for setting in settings.iter() {
             let items = setting.value.matches([',', ';', '&']).count();
-            (own, total) = (own + items, total + items);
+            own += items;
+            total += items;
             let text = if own > MAX_ITEMS || total > MAX_ITEMS_IN_ALL {
                 format!(
                     "too many list items: the limit is {MAX_ITEMS} per connector and \

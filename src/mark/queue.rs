@@ -115,7 +115,10 @@ impl MarkQueue {
 
     /// Sets the server of a new attempt. Call this before adding ids.
     pub(crate) fn begin_attempt(&self, target: Target) {
-        self.update(|state| (state.target, state.delivered) = (Some(target), None));
+        self.update(|state| {
+            state.target = Some(target);
+            state.delivered = None;
+        });
     }
 
     pub(crate) fn note_new_table(&self) {
@@ -292,7 +295,8 @@ impl MarkQueue {
         };
         let is_drained = !has_rows && state.bytes < MAX_BYTES / 2;
         let target = state.target.clone().filter(|_| is_due && is_drained)?;
-        (state.sweep_due, state.sweeping_since) = (None, Some(since));
+        state.sweep_due = None;
+        state.sweeping_since = Some(since);
         Some(target)
     }
 
@@ -322,7 +326,10 @@ impl MarkQueue {
 
     /// Abandons the pending sweep, after a failure during shutdown.
     pub(super) fn give_up_sweep(&self) {
-        self.update(|state| (state.sweep_due, state.has_given_up) = (None, true));
+        self.update(|state| {
+            state.sweep_due = None;
+            state.has_given_up = true;
+        });
         self.0.batch_ready.notify_one();
     }
 

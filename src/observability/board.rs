@@ -242,7 +242,8 @@ impl Board {
         if let State::Standby { .. } = state {
             // The active process delivers what was pending here.
             (self.progress, self.queue) = Default::default();
-            (self.horizon_us, self.snapshot) = (None, None);
+            self.horizon_us = None;
+            self.snapshot = None;
             (self.delivery, self.storing) = Default::default();
         }
         if state == State::Starting {

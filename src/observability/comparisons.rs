@@ -143,7 +143,8 @@ impl Comparisons {
         verification.since = now.monotonic;
         verification.error = proof.as_ref().err().map(|error| redact(error).into_owned());
         if let Ok(proof) = proof {
-            (verification.proof, verification.success_us) = (proof, Some(now.unix_us));
+            verification.proof = proof;
+            verification.success_us = Some(now.unix_us);
         }
     }
 

@@ -69,7 +69,8 @@ impl DeliveryProgress {
         now: Now,
     ) {
         if advanced {
-            (self.has_unfinished_work, self.repeats) = (false, None);
+            self.has_unfinished_work = false;
+            self.repeats = None;
         }
         let commit_us = progress
             .undelivered_since_us
@@ -136,7 +137,9 @@ impl DeliveryProgress {
     /// The connector has changed its state. `failed_after` is the duration of the attempt, if it has failed with
     /// undelivered events.
     pub(super) fn interrupted(&mut self, failed_after: Option<Duration>, now: Now) {
-        (self.oldest, self.outstanding, self.lag) = (None, None, None);
+        self.oldest = None;
+        self.outstanding = None;
+        self.lag = None;
         // The queue may have been purged, which is no acknowledgement.
         self.counts.1 = 0;
         let had_work = std::mem::take(&mut self.has_unfinished_work);

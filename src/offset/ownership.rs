@@ -75,7 +75,9 @@ impl Ownership {
         if (&state.own, &state.former) != (&own, &former) {
             state.encoded = None;
         }
-        (state.own, state.former, state.until) = (own, former, Some(until));
+        state.own = own;
+        state.former = former;
+        state.until = Some(until);
     }
 
     /// Records which outbox tables are not partitioned.
@@ -139,7 +141,8 @@ impl Ownership {
         let mut state = self.state();
         let is_new = state.renamed.insert(oid);
         if is_new {
-            (state.dirty, state.encoded) = (true, None);
+            state.dirty = true;
+            state.encoded = None;
         }
         is_new
     }

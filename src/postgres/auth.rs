@@ -133,7 +133,8 @@ impl<S> Checked<S> {
             self.pending.drain(..end);
         }
         if check.stage == Stage::Authenticated {
-            (self.check, self.pending) = (None, Vec::new());
+            self.check = None;
+            self.pending = Vec::new();
         }
         Ok(())
     }

@@ -264,7 +264,9 @@ impl Transactions {
         self.commit = None;
         match response {
             Ok(Ok(())) => {
-                (self.is_open, self.records, self.complete_records) = (false, 0, 0);
+                self.is_open = false;
+                self.records = 0;
+                self.complete_records = 0;
                 self.began = None;
                 self.window.on_commit(waited);
                 Ok(Committed(at))
@@ -297,7 +299,8 @@ impl Transactions {
         {
             return;
         }
-        (self.records, self.complete_records) = (0, 0);
+        self.records = 0;
+        self.complete_records = 0;
         producer.purge();
         let abort = tokio::task::spawn_blocking(move || client.abort_transaction(ABORT_TIMEOUT));
         match tokio::time::timeout(ABORT_TIMEOUT * 2, abort).await {

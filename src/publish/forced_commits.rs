@@ -41,7 +41,8 @@ impl ForcedCommits {
             .as_ref()
             .is_some_and(|range| range.contains(&first));
         let has_advanced = stored > self.stored;
-        (self.range, self.stored) = (Some(first..=aborted.until), stored);
+        self.range = Some(first..=aborted.until);
+        self.stored = stored;
         has_advanced || !was_tried
     }
 

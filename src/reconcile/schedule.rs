@@ -66,7 +66,8 @@ pub(crate) async fn run(
         };
         let wait = match outcome {
             Ok(()) => {
-                (has_worked, failed) = (true, 0);
+                has_worked = true;
+                failed = 0;
                 reconciliation.interval
             }
             Err(failure) => {

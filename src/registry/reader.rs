@@ -99,7 +99,8 @@ impl Reader {
         let weight = ENTRY_OVERHEAD + schema.as_deref().map_or(0, Schema::weight);
         self.bytes += weight;
         if self.bytes > MAX_BYTES {
-            (self.schemas, self.bytes) = (HashMap::new(), weight);
+            self.schemas = HashMap::new();
+            self.bytes = weight;
         }
         let expires = Instant::now() + ttl;
         let of_topic = self.schemas.entry(topic.into()).or_default();

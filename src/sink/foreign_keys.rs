@@ -97,7 +97,8 @@ impl Barrier {
 
     /// Forgets the blocked partitions, since a record that was just applied may release them.
     pub(super) fn record_progress(&mut self) {
-        (self.progress, self.blocked) = (token(), None);
+        self.progress = token();
+        self.blocked = None;
     }
 
     /// Call it after each failed attempt of the partition `own`. `logs` has all partitions of the sink.

@@ -117,7 +117,8 @@ impl History {
         let mut records = records.peekable();
         if let Some(first) = records.peek().filter(|_| self.records.is_empty()) {
             let first = Fingerprint::of(*first, sink);
-            (history.first_ms, history.first_hash) = (first.time_ms, first.hash);
+            history.first_ms = first.time_ms;
+            history.first_hash = first.hash;
             history.has_predecessors = from > 0;
         }
         let skipped = records.len().saturating_sub(RECORDS_WITHOUT_IDS);

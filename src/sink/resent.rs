@@ -70,7 +70,8 @@ async fn find_form<'e>(
             let index = usize::try_from(row.get::<_, i64>(0) - 1).unwrap_or_default();
             return Ok(Some(chunk.swap_remove(index)));
         }
-        (count, bytes) = (count.saturating_mul(2), bytes + batch.len());
+        count = count.saturating_mul(2);
+        bytes += batch.len();
     }
     Ok(None)
 }

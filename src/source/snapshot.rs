@@ -359,7 +359,8 @@ impl SnapshotReader {
         self.projection = None;
         if self.projected.contains(&table.oid) {
             let (projection, of_table) = Projection::new(table, &columns)?;
-            (self.projection, columns) = (Some(projection), of_table);
+            self.projection = Some(projection);
+            columns = of_table;
         }
         for column in &mut columns {
             column.key = table.column(&column.name).is_some()

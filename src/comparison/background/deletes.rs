@@ -55,7 +55,8 @@ impl Run<'_> {
                 .any(|part| part.replaced_by().is_some() && !part.is_new)
         {
             // Rows may have gone that the statistics will never count.
-            (uncounted, is_explained) = ((0, 0), is_explained.filter(|is| !is));
+            uncounted = (0, 0);
+            is_explained = is_explained.filter(|is| !is);
         }
         // The lost member may have been a partition of any table.
         let partitioned = || self.parts.iter().filter(|it| it.table.state.partitioned);

@@ -124,7 +124,8 @@ impl Run<'_> {
         });
         let rules: Vec<_> = rules.collect();
         let comparison = &mut self.comparison;
-        (comparison.selections, comparison.cache) = (selections, None);
+        comparison.selections = selections;
+        comparison.cache = None;
         // Rows have the indexes of their topics, which the router assigns as it meets them.
         comparison.router.add_topics(follower.logs.keys());
         let names = comparison.router.topic_names().iter();

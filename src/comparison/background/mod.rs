@@ -273,7 +273,8 @@ impl Verification {
         for range in &tally.missing_xids.0 {
             matched.missing_xids.add(*range);
         }
-        (self.missing, self.missing_ids) = (matched.missing, matched.missing_ids);
+        self.missing = matched.missing;
+        self.missing_ids = matched.missing_ids;
         self.missing.extend(report.missing);
         self.missing_ids.extend(report.missing_ids);
         let fingerprints = self.missing.iter().take(FINGERPRINTS_STORED);

@@ -250,7 +250,8 @@ impl<'a> Run<'a> {
 fn part_window(part: &Part, mut window: Window) -> Window {
     if part.is_new {
         // An attached partition, or a table that the configuration did not include, has old rows too.
-        (window.from, window.below) = (0, 0);
+        window.from = 0;
+        window.below = 0;
         window.unsettled_from = window.unsettled_from.map(|_| window.settled);
         window.has_only_new_rows = false;
     }

@@ -143,7 +143,9 @@ impl LastEvents {
         // The sequence is the best guess, should the operator force one.
         let guess = compare(row.order.sequence, known.order.sequence);
         if order.known().then(guess).is_gt() {
-            (known.id, known.table, known.order) = (row.id, row.table, row.order);
+            known.id = row.id;
+            known.table = row.table;
+            known.order = row.order;
         }
     }
 

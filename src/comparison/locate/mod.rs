@@ -264,7 +264,8 @@ impl Comparison {
             }
         };
         // Other rows show what compaction has removed, and what predates the connector.
-        (self.selections, self.cache) = (self.in_every_table(&Condition::All), None);
+        self.selections = self.in_every_table(&Condition::All);
+        self.cache = None;
         let (_, absent) = self.find_absent(&tables, &rules).await?;
         Ok((self.states(rows, &absent, &tables, &rules).await?, records))
     }

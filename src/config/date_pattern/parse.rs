@@ -58,7 +58,10 @@ impl Fields {
         match letter {
             'y' => self.year = Some(number),
             'M' | 'L' => self.month = number - 1,
-            'd' | 'D' => (self.day, self.is_day_of_year) = (number - 1, letter == 'D'),
+            'd' | 'D' => {
+                self.day = number - 1;
+                self.is_day_of_year = letter == 'D';
+            }
             'k' if number == 24 => self.hour_of_day = Some(0),
             'H' | 'k' => self.hour_of_day = Some(number),
             'h' if number == 12 => self.hour_of_half_day = 0,

@@ -336,7 +336,8 @@ impl Run<'_> {
         if counts {
             self.events += predictions.len() as u64;
             self.is_open = self.request.events.is_none_or(|limit| self.events < limit);
-            (self.awaits_commit, self.progressed) = (true, Instant::now());
+            self.awaits_commit = true;
+            self.progressed = Instant::now();
         }
         // The records of a change are published together or not at all.
         let mut rejection = None;

@@ -63,7 +63,8 @@ fn topic(
     let mut topic = Topic::default();
     topic.partition_count = 1;
     for (offset, mut record) in (offset..).zip(records) {
-        (record.topic, record.partition) = (name.to_owned().into(), Some(0));
+        record.topic = name.to_owned().into();
+        record.partition = Some(0);
         topic.add(&record, offset);
     }
     (name.to_owned(), topic)
@@ -382,7 +383,9 @@ fn without_sent_rows_header_names_and_shapes_are_compared() {
     ];
     for (ours, producers, text, changes_values, is_unused) in cases {
         let mut evidence = evidence(ours, producers);
-        (evidence.sent, evidence.unsent, evidence.deletes) = (Vec::new(), rows(ours, 10..12), true);
+        evidence.sent = Vec::new();
+        evidence.unsent = rows(ours, 10..12);
+        evidence.deletes = true;
         let comparison = expect(&evidence, &[text]);
         assert_eq!(
             (comparison.changes_values(), comparison.marker),
@@ -399,7 +402,9 @@ fn without_sent_rows_header_names_and_shapes_are_compared() {
         assert_eq!(expect(&evidence, &["no row to compare"]).marker, None);
     }
     let mut running = evidence(OURS, &[OURS, ("", "\0avro", &[])]);
-    (running.sent, running.unsent, running.has_run) = (Vec::new(), rows(OURS, 10..12), true);
+    running.sent = Vec::new();
+    running.unsent = rows(OURS, 10..12);
+    running.has_run = true;
     expect(&running, &["may be walpost's own"]);
 }
 
@@ -413,8 +418,9 @@ fn an_empty_table_beside_records_causes_a_warning_about_its_marker() {
     ];
     for (producers, deletes, is_unmarked, warns) in cases {
         let mut evidence = evidence(OURS, producers);
-        (evidence.sent, evidence.deletes, evidence.is_unmarked) =
-            (Vec::new(), deletes, is_unmarked);
+        evidence.sent = Vec::new();
+        evidence.deletes = deletes;
+        evidence.is_unmarked = is_unmarked;
         let comparison = expect(&evidence, &["not proven: the table has no row"]);
         let has_warning = comparison.warnings().any(|it| it.contains("--delete-sent"));
         assert_eq!((has_warning, comparison.marker), (warns, None));

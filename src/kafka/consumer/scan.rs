@@ -293,7 +293,8 @@ impl<'a> Pass<'a> {
                 self.attempt, range.partition.1, range.partition.0
             )));
         }
-        (self.has_read, self.idle_since) = (true, None);
+        self.has_read = true;
+        self.idle_since = None;
         let is_wanted =
             offset < range.end && on_record(&with_utf8_header_names(record)).is_continue();
         range.next = if is_wanted { offset + 1 } else { range.end };
@@ -334,7 +335,8 @@ impl<'a> Pass<'a> {
                 _ => continue,
             };
             if next > range.next {
-                (range.next, self.idle_since) = (next, None);
+                range.next = next;
+                self.idle_since = None;
             }
         }
         self.unassign_finished()

@@ -40,7 +40,8 @@ impl HorizonTracker {
     pub(crate) fn replace_keeping_new_samples(&self, mut horizon: Horizon) {
         horizon.recovering = None;
         let mut state = self.state();
-        (state.horizon, state.offset) = (horizon, None);
+        state.horizon = horizon;
+        state.offset = None;
     }
 
     pub(crate) fn members(&self) -> u64 {
@@ -138,7 +139,8 @@ impl HorizonTracker {
         }
         let recovered = &mut state.horizon.recovered;
         recovered.retain(|(_, until)| *until > at.as_u64());
-        (state.offset, state.changed) = (Some(at), false);
+        state.offset = Some(at);
+        state.changed = false;
         (state.horizon != Horizon::default()).then(|| state.horizon.encode())
     }
 

@@ -169,7 +169,8 @@ impl Verified {
         stored.logs.retain(|_, ReadLog(_, read)| {
             let fits = topics < TOPICS_STORED && partitions + read.len() <= PARTITIONS_STORED;
             if fits {
-                (topics, partitions) = (topics + 1, partitions + read.len());
+                topics += 1;
+                partitions += read.len();
             }
             fits
         });

@@ -83,7 +83,8 @@ impl IncrementalSnapshots {
     pub(super) fn end_job(&mut self, state: SnapshotPhase, cause: Option<&str>) {
         self.queue.end(0, state, cause);
         self.deactivate();
-        (self.uncommitted.1, self.is_dirty) = (None, true);
+        self.uncommitted.1 = None;
+        self.is_dirty = true;
     }
 
     pub(super) fn on_answer(&mut self, answer: Result<Answer, Failure>) {
@@ -98,7 +99,8 @@ impl IncrementalSnapshots {
                     self.listing_warning
                         .log_if_new(Err(failure.within("list the tables for snapshots")));
                 }
-                (self.must_list, self.retry_at) = (true, Some(Instant::now() + RETRY_DELAY));
+                self.must_list = true;
+                self.retry_at = Some(Instant::now() + RETRY_DELAY);
             }
             (Some(Asked::ForJob(unproven)), Ok(Answer::Plan(plan))) => self.on_plan(plan, unproven),
             (Some(Asked::ForJob(unproven)), Ok(Answer::Chunk(chunk))) => {
@@ -106,11 +108,13 @@ impl IncrementalSnapshots {
                     && let Some(window) = &mut active.window
                 {
                     window.on_chunk(chunk);
-                    (active.writers, active.unproven) = (Vec::new(), unproven);
+                    active.writers = Vec::new();
+                    active.unproven = unproven;
                 }
             }
             (Some(Asked::ForJob(_)), Ok(_)) => {
-                (self.active, self.must_list) = (None, true);
+                self.active = None;
+                self.must_list = true;
                 self.retry_at = Some(Instant::now() + RETRY_DELAY / 10);
             }
             (Some(Asked::ForJob(_)), Err(failure)) if is_transient(&failure) => {
@@ -159,7 +163,8 @@ impl IncrementalSnapshots {
             .front()
             .is_none_or(|job| job.scan.key.is_empty())
         {
-            (self.active, self.uncommitted.1) = (None, None);
+            self.active = None;
+            self.uncommitted.1 = None;
         }
         self.is_dirty = true;
     }
@@ -170,7 +175,8 @@ impl IncrementalSnapshots {
         };
         job.oid = plan.oid;
         if !job.scan.use_key(&plan.key, &plan.order) {
-            (self.uncommitted.1, self.is_dirty) = (None, true);
+            self.uncommitted.1 = None;
+            self.is_dirty = true;
         }
         // A standby does not know who writes to the table, only which transactions have ended.
         let writers = if plan.is_standby {
@@ -194,7 +200,8 @@ impl IncrementalSnapshots {
 
     /// Tries again later. A job that has published nothing lets the others go first.
     fn postpone(&mut self, failure: &Failure) {
-        (self.active, self.retry_at) = (None, Some(Instant::now() + RETRY_DELAY));
+        self.active = None;
+        self.retry_at = Some(Instant::now() + RETRY_DELAY);
         let jobs = &mut self.queue.work.jobs;
         let has_others = jobs.len() > 1;
         let Some(job) = jobs.front_mut() else { return };
@@ -217,7 +224,8 @@ impl IncrementalSnapshots {
         if has_others && job.scan.rows == 0 {
             job.scan = Scan::default();
             jobs.rotate_left(1);
-            (self.uncommitted.1, self.is_dirty) = (None, true);
+            self.uncommitted.1 = None;
+            self.is_dirty = true;
         }
         self.report();
     }

@@ -230,7 +230,8 @@ impl IncrementalSnapshots {
                 );
             }
             job.scan.restart();
-            (self.uncommitted.1, self.is_dirty) = (None, true);
+            self.uncommitted.1 = None;
+            self.is_dirty = true;
         }
         if let Some(active) = &mut self.active
             && let Some(window) = &mut active.window

@@ -82,7 +82,8 @@ impl State {
     fn add(&mut self, text: &str, (tables, concerns_all): (&[u32], bool), is_current: bool) {
         let ended = (!is_current).then(Instant::now);
         if let Some(known) = self.causes.iter_mut().find(|cause| cause.text == text) {
-            (known.ended, known.xmax) = (ended, None);
+            known.ended = ended;
+            known.xmax = None;
             return;
         }
         self.causes.push(Cause {
@@ -205,7 +206,8 @@ impl LossCauses {
             if cause.doubt.is_some() || cause.ended.is_none_or(|ended| ended > began) {
                 return true;
             }
-            (cause.doubt, cause.error) = (cause.find_doubt(run, &state.doubts), None);
+            cause.doubt = cause.find_doubt(run, &state.doubts);
+            cause.error = None;
             cause.doubt.is_some() || settled < *cause.xmax.get_or_insert(run.xmax)
         });
         self.publish(state);

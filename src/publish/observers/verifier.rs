@@ -209,7 +209,8 @@ impl Verifier {
     fn store(&self, position: Option<Verified>) {
         self.horizon.update(|horizon| {
             if !self.ended.is_cancelled() {
-                (horizon.verified, horizon.missing_since_ms) = (position, None);
+                horizon.verified = position;
+                horizon.missing_since_ms = None;
             }
         });
         self.has_run.notify_one();

@@ -71,10 +71,8 @@ impl Pipeline {
     pub(in crate::publish) fn end_chunk(&mut self) -> Result<Lsn, Failure> {
         let end = self.position.reached;
         let end = end.ok_or_else(|| Failure::internal("a chunk precedes the stream"))?;
-        (
-            self.open_transaction_events,
-            self.position.unfinished.is_open,
-        ) = (0, false);
+        self.open_transaction_events = 0;
+        self.position.unfinished.is_open = false;
         self.end_transaction(end)?;
         self.position.is_commit_forced |= self.sender.producer.has_only_complete();
         self.seal();

@@ -850,7 +850,8 @@ fn a_null_column_never_takes_its_default() {
 
 fn null_stays_null(not_null: bool) {
     let mut facts = facts();
-    (facts.columns[3].not_null, facts.columns[4].not_null) = (not_null, not_null);
+    facts.columns[3].not_null = not_null;
+    facts.columns[4].not_null = not_null;
     facts.columns[3].default = Some("'{}'::jsonb".to_owned());
     facts.columns[4].default = Some("7".to_owned());
     let schema = record("Value", r#"{"name":"p","type":["null","int"]}"#);

@@ -26,7 +26,8 @@ pub(super) fn decode(
     };
     // An earlier transform has built the change event, which may no longer be a message.
     if let Some(draft) = record.draft.take_if(|draft| is_message(&draft.value.value)) {
-        (raw.topic, raw.headers) = (draft.topic.into(), draft.headers);
+        raw.topic = draft.topic.into();
+        raw.headers = draft.headers;
     } else if record.draft.is_some() {
         return Ok(Effect::Skipped);
     }

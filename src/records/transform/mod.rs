@@ -351,6 +351,7 @@ fn route<'a>(
             event_router::route(options, roles, state, event(Content::Row(table, row)))?
         }
     };
-    (record.change, record.draft) = (None, Some(draft));
+    record.change = None;
+    record.draft = Some(draft);
     Ok(Effect::Applied)
 }

@@ -220,9 +220,11 @@ impl LostReplays {
             };
             let mut found = letters(sink, log, is_lost).await?;
             found.retain(|one| !ledger.is_pending(one.id, one.partition, one.offset));
-            (self.count, self.offsets) = (found.len(), offsets.clone());
+            self.count = found.len();
+            self.offsets = offsets.clone();
         }
-        (self.events, self.compared_at) = (events, Some(Instant::now()));
+        self.events = events;
+        self.compared_at = Some(Instant::now());
         Ok(self.count)
     }
 }

@@ -70,7 +70,8 @@ impl PartitionBatch<'_> {
 
     /// Removes the records that the database has committed, and advances the partition's position.
     fn advance(&mut self, assignment: &mut Assignment<'_>, Advance { count, history }: Advance) {
-        (self.from.next, self.history) = (self.offset_after(count), history);
+        self.from.next = self.offset_after(count);
+        self.history = history;
         self.records.drain(..count);
         assignment.record_advance(&self.topic_partition, self.from.next, &self.history);
     }

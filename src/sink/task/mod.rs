@@ -259,7 +259,8 @@ impl Task {
             self.block_on(resume::first_start(&sink, &read_model))?;
         }
         self.reconcile_blocks(&read_model)?;
-        (self.read_model, self.has_connected) = (Some(read_model), true);
+        self.read_model = Some(read_model);
+        self.has_connected = true;
         self.batch_limit = batches::small_batch_size(&sink);
         info!(task = self.number, "streaming");
         self.context.telemetry.state(State::Streaming);

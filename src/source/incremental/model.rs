@@ -272,7 +272,8 @@ impl World {
                 68 => {
                     let stored = serde_json::to_string(&self.scan).unwrap();
                     self.scan = serde_json::from_str(&stored).unwrap();
-                    (self.window, self.chunk) = (None, None);
+                    self.window = None;
+                    self.chunk = None;
                 }
                 _ => self.snapshot()?,
             }

@@ -34,7 +34,8 @@ impl Scan {
     pub(crate) fn use_key(&mut self, key: &[String], order: &str) -> bool {
         let is_same = self.key == key && self.order == order;
         if !is_same {
-            (self.key, self.order) = (key.to_vec(), order.to_owned());
+            self.key = key.to_vec();
+            self.order = order.to_owned();
             self.restart();
         }
         is_same
@@ -94,7 +95,10 @@ impl Scan {
         self.was_by_cursor = !matches!(chunk.extent, Extent::Keys(_));
         match chunk.extent {
             Extent::Until(after, last) => self.cursor = Some((after, last)),
-            Extent::End => (self.cursor, self.has_reached_end) = (None, true),
+            Extent::End => {
+                self.cursor = None;
+                self.has_reached_end = true;
+            }
             Extent::Keys(_) => {}
         }
         let rows = Vec::from_iter(chunk.slots.into_iter().filter_map(|slot| slot.row));

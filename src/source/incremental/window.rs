@@ -128,7 +128,8 @@ impl Window {
 
     /// Nothing of the chunk will be published.
     pub(crate) fn spoil(&mut self) {
-        (self.is_spoiled, self.early) = (true, Vec::new());
+        self.is_spoiled = true;
+        self.early = Vec::new();
     }
 
     pub(crate) fn on_chunk(&mut self, chunk: Chunk) {
@@ -235,7 +236,8 @@ impl Rows {
             .as_ref()
             .and_then(|key| self.changed_slot(key, sight))
         {
-            (base, was_doubtful) = (slot.row.take(), std::mem::take(&mut slot.is_doubtful));
+            base = slot.row.take();
+            was_doubtful = std::mem::take(&mut slot.is_doubtful);
         }
         let mut growth = -size(&base);
         let Some((key, new)) = change.new else {

@@ -222,7 +222,9 @@ impl OutboxReader {
         };
         for (column, facts) in relation.columns.iter().zip(&mut facts.columns) {
             if !table.identifies_records_by(&column.name) {
-                (facts.not_null, facts.key, facts.default) = (false, None, None);
+                facts.not_null = false;
+                facts.key = None;
+                facts.default = None;
             }
         }
     }
@@ -275,7 +277,8 @@ impl OutboxReader {
         let states = tables.iter().map(|table| table.state.clone());
         self.snapshot.queue(states.zip(statements).collect());
         self.waiting = tables.into_iter().enumerate().collect();
-        (self.wanted, self.is_brief) = (Vec::new(), false);
+        self.wanted = Vec::new();
+        self.is_brief = false;
     }
 
     /// See [`SnapshotReader::ask`].

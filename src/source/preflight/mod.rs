@@ -297,7 +297,8 @@ impl<'a> Check<'a> {
             .state()
             .await?;
         self.slot(slot.as_ref()).await?;
-        (self.has_backlog, self.is_before_changes) = (slot.is_some(), true);
+        self.has_backlog = slot.is_some();
+        self.is_before_changes = true;
         let tables = self.tables().await?;
         for table in &self.connector.tables.renamed {
             self.notes.push(format!(

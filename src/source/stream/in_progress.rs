@@ -211,7 +211,8 @@ impl Source {
                 // A finished task must not be awaited again.
                 self.streaming = None;
                 let (connection, pid) = connected??;
-                (self.connection, self.backend_pid) = (Some(connection), pid);
+                self.connection = Some(connection);
+                self.backend_pid = pid;
                 self.streaming = Some(StreamingState::new(switch));
                 self.status.due = Instant::now();
                 self.status.reply_deadline = None;

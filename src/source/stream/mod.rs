@@ -170,7 +170,8 @@ impl Source {
 
     /// Whether to yield [`Event::Boundary`] and [`Event::Skipped`].
     pub fn provide_transaction_metadata(&mut self, provide: bool) {
-        (self.metadata, self.yields_skipped) = (provide, provide);
+        self.metadata = provide;
+        self.yields_skipped = provide;
     }
 
     /// Yields [`Event::Skipped`] without transaction metadata too.

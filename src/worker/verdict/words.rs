@@ -31,7 +31,8 @@ pub(crate) fn bytes(bytes: u64) -> String {
     let mut unit = "B";
     while value >= 999.5 {
         let Some(next) = units.next() else { break };
-        (value, unit) = (value / 1000.0, next);
+        value /= 1000.0;
+        unit = next;
     }
     if value < 9.95 {
         format!("{value:.1} {unit}")

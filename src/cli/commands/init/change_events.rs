@@ -37,7 +37,8 @@ pub(crate) async fn init_change_events(
     let mut rights = survey::rights(&session, None, &stream).await?;
     if request.print_sql {
         // An administrator will run it.
-        (rights.can_publish, rights.can_create_role) = (true, true);
+        rights.can_publish = true;
+        rights.can_create_role = true;
         let plan = Plan::for_change_events(&members, &stream, &rights);
         return answer(&format!("{}\n", plan.shown(&rights.role))).map(|()| 0);
     }

@@ -92,7 +92,8 @@ pub(super) async fn find(
             }
             // Offsets are stored under the name, so a polled table elsewhere must not change it.
             if is_alone {
-                (outbox.name, outbox.others) = (own, Vec::new());
+                outbox.name = own;
+                outbox.others = Vec::new();
             }
             outbox.table = Some(table);
             return Ok(outbox);

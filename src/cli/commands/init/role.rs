@@ -54,7 +54,8 @@ async fn earlier_login(
             continue;
         }
         let mut database = admin.database.clone();
-        (database.user, database.password) = (user, Some(password));
+        database.user = user;
+        database.password = Some(password);
         match Session::open(&database, "init").await {
             Ok(_) => {
                 let variable = None;

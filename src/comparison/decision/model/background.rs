@@ -25,7 +25,8 @@ struct Runs {
 
 /// The connector loses the events of some transactions, and often lags.
 pub(super) fn check(world: &mut World) -> Outcome {
-    (world.setup.has_dump, world.setup.has_horizon) = (false, true);
+    world.setup.has_dump = false;
+    world.setup.has_horizon = true;
     let mut runs = Runs::default();
     runs.run(world)?;
     for _ in 0..world.rng.usize(2..8) {

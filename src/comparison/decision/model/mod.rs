@@ -242,7 +242,8 @@ fn no_history_breaks_the_order_of_harm_or_raises_a_false_alarm() {
     for seed in 0..HISTORIES + CONTINUOUS_HISTORIES {
         let (outcome, world) = run(seed);
         let (count, shortest) = outcomes.entry(outcome).or_insert((0, (usize::MAX, 0)));
-        (*count, *shortest) = (*count + 1, (world.events.len(), seed).min(*shortest));
+        *count += 1;
+        *shortest = (world.events.len(), seed).min(*shortest);
     }
     let faults = outcomes.iter().filter(|(outcome, _)| outcome.is_err());
     let describe = |(fault, (_, (_, seed))): (&Outcome, &(u64, (usize, u64)))| {

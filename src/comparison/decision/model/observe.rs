@@ -29,7 +29,8 @@ impl World {
             .map(|(_, newest)| newest.commit_ms);
         let first_ms = samples.first().map(|oldest| oldest.time_ms - 1);
         let gap = &mut table.gap;
-        (gap.has_horizon, gap.sample) = (self.setup.has_horizon, samples.last().copied());
+        gap.has_horizon = self.setup.has_horizon;
+        gap.sample = samples.last().copied();
         gap.from_xid = gap
             .sample
             .map(|one| one.xmin)
@@ -45,7 +46,8 @@ impl World {
             return None;
         }
         let conditions = table.select().unwrap_or(vec![Condition::All]);
-        (rules.is_recovery, rules.publishes) = (true, true);
+        rules.is_recovery = true;
+        rules.publishes = true;
         Some(self.decide(&conditions, table, &rules))
     }
 

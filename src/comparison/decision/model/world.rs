@@ -127,7 +127,8 @@ impl World {
                 .events
                 .iter_mut()
                 .for_each(|event| event.is_excluded = true);
-            (world.start, world.streamed) = (world.events.len(), world.events.len());
+            world.start = world.events.len();
+            world.streamed = world.events.len();
             world.scope = Scope::From(world.xmax, world.now);
         }
         world.catch_up();
@@ -229,7 +230,8 @@ impl World {
         self.xmax = self.xmax.max(transaction.xid + 1);
         for mut event in transaction.events {
             self.xmax = self.xmax.max(event.order.xid + 1);
-            (event.commit_ms, event.next_xid) = (self.now, self.next_xid);
+            event.commit_ms = self.now;
+            event.next_xid = self.next_xid;
             event.order.commit_us = self.setup.has_commit_times.then_some(self.now * 1_000);
             let version = &mut self.versions[event.key as usize];
             if self.setup.version == Version::OfRecreated && self.rng.u8(..3) == 0 {
@@ -304,10 +306,8 @@ impl World {
         let mut xmin = self.xmax;
         let mut began_ms = self.now;
         for transaction in &self.open {
-            (xmin, began_ms) = (
-                xmin.min(transaction.xid),
-                began_ms.min(transaction.began_ms),
-            );
+            xmin = xmin.min(transaction.xid);
+            began_ms = began_ms.min(transaction.began_ms);
         }
         // The oldest stays, as in a horizon.
         if self.readings.len() == 4 {
@@ -361,7 +361,8 @@ impl World {
         let xid = self.take_xid();
         self.xmax = self.next_xid;
         for event in &mut self.events[range] {
-            (event.order.xid, event.order.place) = (xid, (0, 0, 0));
+            event.order.xid = xid;
+            event.order.place = (0, 0, 0);
             event.order.commit_us = event.order.commit_us.map(|_| self.now * 1_000);
         }
         xid
@@ -421,7 +422,8 @@ impl World {
         }
         self.open.clear();
         for event in &mut self.events[position..] {
-            (event.has_row, event.is_excluded) = (false, true);
+            event.has_row = false;
+            event.is_excluded = true;
         }
         self.next_xid = position
             .checked_sub(1)
@@ -434,7 +436,8 @@ impl World {
         self.commit_all();
         self.next_xid = self.rng.u64(90..130);
         self.renew(0..self.events.len());
-        (self.was_updated, self.rewritten_by) = (false, None);
+        self.was_updated = false;
+        self.rewritten_by = None;
     }
 
     fn append(&mut self, key: u64, timestamp_ms: i64, event: Option<usize>) -> usize {
@@ -471,7 +474,9 @@ impl World {
     fn move_topic(&mut self) {
         self.topic_id += 1;
         let zeros = [0; PARTITIONS_MAX];
-        (self.log_starts, self.ends, self.acknowledged) = (zeros, zeros, zeros);
+        self.log_starts = zeros;
+        self.ends = zeros;
+        self.acknowledged = zeros;
         for record in &mut self.log {
             record.offset = self.ends[record.partition];
             self.ends[record.partition] += 1;

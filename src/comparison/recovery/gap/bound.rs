@@ -38,7 +38,8 @@ impl Comparison {
         for witness in stored.iter().rev().filter(|witness| is_shared(witness.lsn)) {
             let row = self.router.reader.find_row(table, &witness.id).await?;
             if request.history != History::Restored || is_same_row(witness, row) {
-                (gap.witness, gap.row) = (Some(witness.clone()), row);
+                gap.witness = Some(witness.clone());
+                gap.row = row;
                 break;
             }
         }
