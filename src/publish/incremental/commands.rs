@@ -54,13 +54,13 @@ impl IncrementalSnapshots {
                 must_see.retain(|_| !active.plan.is_standby);
                 must_see.extend(&active.writers);
                 active.window = Some(Window::open(active.plan.key_positions.clone()));
-                active.trail = job.scan.has_reached_end.then(watch::Sender::default);
+                active.latest_keys = job.scan.has_reached_end.then(watch::Sender::default);
                 let plan = Arc::clone(&active.plan);
                 return Some(Command::Read {
                     plan,
                     range,
                     must_see,
-                    trail: active.trail.as_ref().map(watch::Sender::subscribe),
+                    latest_keys: active.latest_keys.as_ref().map(watch::Sender::subscribe),
                 });
             }
         }
@@ -193,7 +193,7 @@ impl IncrementalSnapshots {
             writers,
             unproven,
             window: None,
-            trail: None,
+            latest_keys: None,
             is_bound: false,
         });
     }

@@ -210,12 +210,12 @@ impl IncrementalSnapshots {
             if !uncommitted.as_ref().unwrap_or(scan).is_affected_by(row) {
                 return true;
             }
-            if let Some(trail) = self
+            if let Some(latest_keys) = self
                 .active
                 .as_ref()
-                .and_then(|active| active.trail.as_ref())
+                .and_then(|active| active.latest_keys.as_ref())
             {
-                trail.send_modify(|trail| trail.follow(row));
+                latest_keys.send_modify(|keys| keys.follow(row));
             }
             uncommitted
                 .get_or_insert_with(|| scan.clone())

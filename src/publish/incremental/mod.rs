@@ -29,7 +29,7 @@ use crate::observability::{SnapshotCall, SnapshotReceipt, Telemetry};
 use crate::offset::OffsetStore;
 use crate::records::route_table;
 use crate::source::incremental::{
-    Answer, ChunkReader, Command, Plan, Scan, StreamedXids, Trail, Window, captured_tables,
+    Answer, ChunkReader, Command, LatestKeys, Plan, Scan, StreamedXids, Window, captured_tables,
 };
 use events::Outgoing;
 use known::Known;
@@ -78,7 +78,7 @@ struct Active {
     unproven: u64,
     window: Option<Window>,
     /// For a chunk of the last moved rows.
-    trail: Option<watch::Sender<Trail>>,
+    latest_keys: Option<watch::Sender<LatestKeys>>,
     /// The pipeline knows the columns of the plan.
     is_bound: bool,
 }
@@ -242,12 +242,12 @@ impl IncrementalSnapshots {
         if self.is_dirty {
             self.checkpoint(at, false);
         }
-        if let Some(trail) = self
+        if let Some(latest_keys) = self
             .active
             .as_ref()
-            .and_then(|active| active.trail.as_ref())
+            .and_then(|active| active.latest_keys.as_ref())
         {
-            trail.send_modify(|trail| trail.passed = Some(at));
+            latest_keys.send_modify(|keys| keys.passed = Some(at));
         }
         self.ask();
     }

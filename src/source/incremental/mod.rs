@@ -52,13 +52,13 @@ pub(crate) enum Range {
 /// Where moved rows have gone since their keys were asked for. Without it, a row whose key changes all the
 /// time would never be at the key that is read.
 #[derive(Debug, Default)]
-pub(crate) struct Trail {
+pub(crate) struct LatestKeys {
     keys: Vec<Key>,
     /// How far the stream has been followed.
     pub(crate) passed: Option<Lsn>,
 }
 
-impl Trail {
+impl LatestKeys {
     const MAX_KEYS: usize = 1_000;
 
     /// Takes a change that [affects the scan](Scan::is_affected_by).

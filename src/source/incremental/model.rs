@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::visibility::{Sight, Visibility};
+use super::visibility::{Visibility, XidVisibility};
 use super::{Chunk, Extent, Key, Range, RowChange, Scan, Window};
 use crate::common::lsn::Lsn;
 use crate::postgres::row::{Cell, OwnedTuple};
@@ -197,7 +197,7 @@ impl World {
 
     fn read(&self, range: &Range, must_see: usize, limit: usize) -> Option<Chunk> {
         let visibility = self.visibility();
-        let is_hidden = |it: &Commit| visibility.of(it.xid) == Sight::Unseen;
+        let is_hidden = |it: &Commit| visibility.of(it.xid) == XidVisibility::Invisible;
         if self.omit != Omit::EarlierTransactions && self.log[..must_see].iter().any(is_hidden) {
             return None;
         }
@@ -228,14 +228,14 @@ impl World {
     /// Takes the snapshot's next step. An error describes a row that is not the stream's newest.
     fn snapshot(&mut self) -> Result<(), String> {
         let Some((mut window, range, must_see)) = self.window.take() else {
-            // A trail adds keys, which need not have been moved to.
-            let trail = [(); 2].map(|()| key(self.rng.u32(..KEYS)));
-            let with_trail = |range| match range {
-                Range::Keys(keys) => Range::Keys([&keys[..], &trail].concat()),
+            // The reader adds the latest keys, which need not have been moved to.
+            let latest_keys = [(); 2].map(|()| key(self.rng.u32(..KEYS)));
+            let with_latest_keys = |range| match range {
+                Range::Keys(keys) => Range::Keys([&keys[..], &latest_keys].concat()),
                 range => range,
             };
             let open = |range| (Window::open(vec![0]), range, self.streamed);
-            self.window = self.scan.next_range().map(with_trail).map(open);
+            self.window = self.scan.next_range().map(with_latest_keys).map(open);
             return Ok(());
         };
         let has_passed = |lsn: Lsn| self.streamed as u64 + 1 >= lsn.as_u64();

@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{Plan, gone};
 use super::tables::{CapturedTable, CapturedTables, captured_tables};
-use super::visibility::{Sight, Visibility};
-use super::{Chunk, Extent, Key, Range, Trail, Wanted, key_of};
+use super::visibility::{Visibility, XidVisibility};
+use super::{Chunk, Extent, Key, LatestKeys, Range, Wanted, key_of};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
@@ -31,7 +31,7 @@ const FIRST_ROWS: usize = 16;
 const VISIBILITY_WAIT: Duration = Duration::from_secs(1);
 
 /// How long a transaction waits for the stream to show where moved rows are.
-const TRAIL_WAIT: Duration = Duration::from_millis(250);
+const LATEST_KEYS_WAIT: Duration = Duration::from_millis(250);
 
 /// The connection is closed after this time without a command.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ pub(crate) enum Command {
         plan: Arc<Plan>,
         range: Range,
         must_see: Vec<u32>,
-        trail: Option<watch::Receiver<Trail>>,
+        latest_keys: Option<watch::Receiver<LatestKeys>>,
     },
 }
 
@@ -193,8 +193,8 @@ impl ChunkReader {
                 plan,
                 range,
                 must_see,
-                trail,
-            } => self.read(&plan, (range, trail), &must_see).await,
+                latest_keys,
+            } => self.read(&plan, (range, latest_keys), &must_see).await,
         }
     }
 
@@ -254,7 +254,7 @@ impl ChunkReader {
                 .ok_or_else(|| Failure::internal("the server has printed an invalid snapshot"))?;
             let Some(hidden) = must_see
                 .iter()
-                .find(|xid| visibility.of(**xid) != Sight::Seen)
+                .find(|xid| visibility.of(**xid) != XidVisibility::Visible)
             else {
                 let end = end.map(|end| self.wal_end(snapshot, end)).transpose()?;
                 return Ok(Some((visibility, end)));
@@ -283,7 +283,7 @@ impl ChunkReader {
     async fn read(
         &mut self,
         plan: &Plan,
-        (mut range, trail): (Range, Option<watch::Receiver<Trail>>),
+        (mut range, latest_keys): (Range, Option<watch::Receiver<LatestKeys>>),
         must_see: &[u32],
     ) -> Result<Answer, Failure> {
         #[cfg(feature = "sabotage")]
@@ -304,11 +304,12 @@ impl ChunkReader {
             Range::Between(_, last) => Some(last.clone()),
             Range::Keys(keys) => {
                 keys.truncate(limit);
-                if let Some(mut trail) = trail {
-                    // By then the trail has the keys that the rows have in this snapshot.
+                if let Some(mut latest_keys) = latest_keys {
+                    // By then they include the keys that the rows have in this snapshot.
                     let lsn = Some(self.chunk_lsn(plan, end).await?);
-                    drop(timeout(TRAIL_WAIT, trail.wait_for(|it| it.passed >= lsn)).await);
-                    keys.extend_from_slice(&trail.borrow().keys);
+                    let passed = latest_keys.wait_for(|it| it.passed >= lsn);
+                    drop(timeout(LATEST_KEYS_WAIT, passed).await);
+                    keys.extend_from_slice(&latest_keys.borrow().keys);
                 }
                 None
             }

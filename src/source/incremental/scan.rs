@@ -101,7 +101,7 @@ impl Scan {
             }
             Extent::Keys(_) => {}
         }
-        let rows = Vec::from_iter(chunk.slots.into_iter().filter_map(|slot| slot.row));
+        let rows = Vec::from_iter(chunk.states.into_iter().filter_map(|state| state.row));
         self.rows += rows.len() as u64;
         Some(rows)
     }

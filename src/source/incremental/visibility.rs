@@ -14,10 +14,11 @@ fn precedes(earlier: u32, later: u32) -> bool {
     earlier.wrapping_sub(later).cast_signed() < 0
 }
 
+/// Whether a snapshot sees a committed transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sight {
-    Seen,
-    Unseen,
+pub(super) enum XidVisibility {
+    Visible,
+    Invisible,
     Unknown,
 }
 
@@ -47,13 +48,13 @@ impl Visibility {
     }
 
     /// For a transaction that has committed by now.
-    pub(super) fn of(&self, xid: u32) -> Sight {
+    pub(super) fn of(&self, xid: u32) -> XidVisibility {
         match &self.running {
-            _ if precedes(xid, self.xmin) => Sight::Seen,
-            _ if !precedes(xid, self.xmax) => Sight::Unseen,
-            Some(running) if running.contains(&xid) => Sight::Unseen,
-            Some(_) => Sight::Seen,
-            None => Sight::Unknown,
+            _ if precedes(xid, self.xmin) => XidVisibility::Visible,
+            _ if !precedes(xid, self.xmax) => XidVisibility::Invisible,
+            Some(running) if running.contains(&xid) => XidVisibility::Invisible,
+            Some(_) => XidVisibility::Visible,
+            None => XidVisibility::Unknown,
         }
     }
 }
@@ -114,7 +115,7 @@ impl StreamedXids {
 
 #[cfg(test)]
 mod tests {
-    use super::Sight::{Seen, Unknown, Unseen};
+    use super::XidVisibility::{Invisible, Unknown, Visible};
     use super::*;
 
     #[test]
@@ -122,12 +123,15 @@ mod tests {
         let wrap = 3_u64 << 32;
         let text = format!("{}:{}:{},{}", wrap - 5, wrap + 9, wrap - 5, wrap + 4);
         let xids = [u32::MAX - 5, u32::MAX - 4, u32::MAX, 4, 8, 9];
-        let sights =
+        let visibilities =
             |is_standby| xids.map(|it| Visibility::parse(&text, is_standby).unwrap().of(it));
-        assert_eq!(sights(false), [Seen, Unseen, Seen, Unseen, Seen, Unseen]);
         assert_eq!(
-            sights(true),
-            [Seen, Unknown, Unknown, Unknown, Unknown, Unseen]
+            visibilities(false),
+            [Visible, Invisible, Visible, Invisible, Visible, Invisible]
+        );
+        assert_eq!(
+            visibilities(true),
+            [Visible, Unknown, Unknown, Unknown, Unknown, Invisible]
         );
         assert!(Visibility::parse("7:7:", false).is_some());
         assert!(Visibility::parse("7:7", false).is_none());

@@ -4,7 +4,7 @@
 //! later change that the chunk may not have seen is applied to it. So no row is dropped for an update with
 //! a TOAST placeholder, and a row that is updated all the time needs no second read.
 
-use super::visibility::{Sight, Visibility};
+use super::visibility::{Visibility, XidVisibility};
 use super::{Chunk, Extent, Key, key_of};
 use crate::common::lsn::Lsn;
 use crate::common::record::FastMap;
@@ -81,9 +81,9 @@ fn merge(new: Tuple<'_>, base: Option<Tuple<'_>>) -> Option<OwnedTuple> {
     (base.is_some() || is_complete(new)).then(|| OwnedTuple::from_cells((0..new.len()).map(cell)))
 }
 
-/// A key of a chunk.
+/// What a chunk has for one key.
 #[derive(Debug, Default)]
-pub(super) struct Slot {
+pub(super) struct KeyState {
     pub(super) row: Option<OwnedTuple>,
     /// A change was applied, so all later ones must be.
     is_changed: bool,
@@ -94,8 +94,8 @@ pub(super) struct Slot {
 /// A chunk with the changes that have followed it.
 #[derive(Debug)]
 pub(super) struct Rows {
-    pub(super) slots: Vec<Slot>,
-    /// The index of each key's slot. It is built when it is first needed.
+    pub(super) states: Vec<KeyState>,
+    /// The index of each key's state. It is built when it is first needed.
     index: FastMap<Key, usize>,
     pub(super) extent: Extent,
     visibility: Visibility,
@@ -133,12 +133,12 @@ impl Window {
     }
 
     pub(crate) fn on_chunk(&mut self, chunk: Chunk) {
-        let slot = |row| Slot {
+        let state = |row| KeyState {
             row: Some(row),
-            ..Slot::default()
+            ..KeyState::default()
         };
         self.rows = Some(Rows {
-            slots: chunk.rows.into_iter().map(slot).collect(),
+            states: chunk.rows.into_iter().map(state).collect(),
             index: FastMap::default(),
             extent: chunk.extent,
             visibility: chunk.visibility,
@@ -159,12 +159,14 @@ impl Window {
             self.bytes += CHANGE_BYTES + cells.map_or(0, |cells| cells.message_bytes());
             return self.early.push(change);
         };
-        let sight = rows.visibility.of(change.xid);
+        let visibility = rows.visibility.of(change.xid);
         if change.old.is_none() && change.new.is_none() {
-            self.is_spoiled |= sight != Sight::Seen;
-        } else if sight != Sight::Seen || !rows.index.is_empty() {
+            self.is_spoiled |= visibility != XidVisibility::Visible;
+        } else if visibility != XidVisibility::Visible || !rows.index.is_empty() {
             rows.build_index(&self.key);
-            self.bytes = self.bytes.saturating_add_signed(rows.apply(change, sight));
+            self.bytes = self
+                .bytes
+                .saturating_add_signed(rows.apply(change, visibility));
         }
     }
 
@@ -180,30 +182,30 @@ impl Window {
 }
 
 impl Rows {
-    /// Also gives each key that was asked for a slot.
+    /// Also adds a state for each key that was asked for.
     pub(super) fn build_index(&mut self, key: &[usize]) {
         if !self.index.is_empty() {
             return;
         }
         let keys = self
-            .slots
+            .states
             .iter()
-            .map(|slot| key_of(slot.row.as_ref()?.as_tuple(), key));
+            .map(|state| key_of(state.row.as_ref()?.as_tuple(), key));
         self.index = keys
             .zip(0..)
             .filter_map(|(key, at)| Some((key?, at)))
             .collect();
         if let Extent::Keys(keys) = &mut self.extent {
             for key in std::mem::take(keys) {
-                self.add_slot(key);
+                self.add_state(key);
             }
         }
     }
 
-    fn add_slot(&mut self, key: Key) {
+    fn add_state(&mut self, key: Key) {
         self.index.entry(key).or_insert_with(|| {
-            self.slots.push(Slot::default());
-            self.slots.len() - 1
+            self.states.push(KeyState::default());
+            self.states.len() - 1
         });
     }
 
@@ -212,32 +214,32 @@ impl Rows {
         let settled = self
             .index
             .iter()
-            .filter(|(_, at)| !self.slots[**at].is_doubtful);
+            .filter(|(_, at)| !self.states[**at].is_doubtful);
         settled.map(|(key, _)| key)
     }
 
-    /// The slot of `key`, if a change with this sight has to be applied to it.
-    fn changed_slot(&mut self, key: &Key, sight: Sight) -> Option<&mut Slot> {
-        let slot = &mut self.slots[*self.index.get(key)?];
-        slot.is_changed |= sight != Sight::Seen;
-        slot.is_changed.then_some(slot)
+    /// The state of `key`, if a change with this visibility has to be applied to it.
+    fn changed_state(&mut self, key: &Key, visibility: XidVisibility) -> Option<&mut KeyState> {
+        let state = &mut self.states[*self.index.get(key)?];
+        state.is_changed |= visibility != XidVisibility::Visible;
+        state.is_changed.then_some(state)
     }
 
     /// Returns the growth in bytes.
-    fn apply(&mut self, change: RowChange, sight: Sight) -> isize {
+    fn apply(&mut self, change: RowChange, visibility: XidVisibility) -> isize {
         let size = |row: &Option<OwnedTuple>| {
             row.as_ref()
                 .map_or(0, |row| row.as_tuple().message_bytes().cast_signed())
         };
         let mut base = None;
         let mut was_doubtful = false;
-        if let Some(slot) = change
+        if let Some(state) = change
             .old
             .as_ref()
-            .and_then(|key| self.changed_slot(key, sight))
+            .and_then(|key| self.changed_state(key, visibility))
         {
-            base = slot.row.take();
-            was_doubtful = std::mem::take(&mut slot.is_doubtful);
+            base = state.row.take();
+            was_doubtful = std::mem::take(&mut state.is_doubtful);
         }
         let mut growth = -size(&base);
         let Some((key, new)) = change.new else {
@@ -249,16 +251,16 @@ impl Rows {
         }
         let has_moved = change.old.as_ref() != Some(&key);
         // If the chunk has seen the move, it may have another row at the old key.
-        base.take_if(|_| has_moved && sight != Sight::Unseen);
+        base.take_if(|_| has_moved && visibility != XidVisibility::Invisible);
         if base.is_some() && !self.index.contains_key(&key) {
-            self.add_slot(key.clone());
+            self.add_state(key.clone());
             growth += CHANGE_BYTES.cast_signed();
         }
-        if let Some(slot) = self.changed_slot(&key, sight) {
-            growth -= size(&slot.row);
-            slot.row = merge(new.as_tuple(), base.as_ref().map(OwnedTuple::as_tuple));
-            slot.is_doubtful = slot.row.is_none() && (has_moved || was_doubtful);
-            growth += size(&slot.row);
+        if let Some(state) = self.changed_state(&key, visibility) {
+            growth -= size(&state.row);
+            state.row = merge(new.as_tuple(), base.as_ref().map(OwnedTuple::as_tuple));
+            state.is_doubtful = state.row.is_none() && (has_moved || was_doubtful);
+            growth += size(&state.row);
         }
         growth
     }
