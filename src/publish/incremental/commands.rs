@@ -83,7 +83,7 @@ impl IncrementalSnapshots {
     pub(super) fn end_job(&mut self, state: SnapshotPhase, cause: Option<&str>) {
         self.queue.end(0, state, cause);
         self.deactivate();
-        self.uncommitted.1 = None;
+        self.uncommitted.scan = None;
         self.is_dirty = true;
     }
 
@@ -164,7 +164,7 @@ impl IncrementalSnapshots {
             .is_none_or(|job| job.scan.key.is_empty())
         {
             self.active = None;
-            self.uncommitted.1 = None;
+            self.uncommitted.scan = None;
         }
         self.is_dirty = true;
     }
@@ -175,7 +175,7 @@ impl IncrementalSnapshots {
         };
         job.oid = plan.oid;
         if !job.scan.use_key(&plan.key, &plan.order) {
-            self.uncommitted.1 = None;
+            self.uncommitted.scan = None;
             self.is_dirty = true;
         }
         // A standby does not know who writes to the table, only which transactions have ended.
@@ -224,7 +224,7 @@ impl IncrementalSnapshots {
         if has_others && job.scan.rows == 0 {
             job.scan = Scan::default();
             jobs.rotate_left(1);
-            self.uncommitted.1 = None;
+            self.uncommitted.scan = None;
             self.is_dirty = true;
         }
         self.report();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 
-use super::IncrementalSnapshots;
+use super::{IncrementalSnapshots, Uncommitted};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
 use crate::config::SnapshotRequest;
@@ -142,7 +142,7 @@ impl IncrementalSnapshots {
             }
             Event::Commit(point) => {
                 self.last_commit = point.lsn();
-                let (signals, scan) = std::mem::take(&mut self.uncommitted);
+                let Uncommitted { signals, scan } = std::mem::take(&mut self.uncommitted);
                 self.is_dirty |= !signals.is_empty() || scan.is_some();
                 self.queue.work.signals.extend(signals);
                 if let (Some(scan), Some(job)) = (scan, self.queue.work.jobs.front_mut()) {
@@ -164,7 +164,12 @@ impl IncrementalSnapshots {
             return;
         }
         let [id, kind, data] = [0, 1, 2].map(|it| change.new_text(it).map(String::from_utf8_lossy));
-        let waiting = self.queue.work.signals.iter().chain(&self.uncommitted.0);
+        let waiting = self
+            .queue
+            .work
+            .signals
+            .iter()
+            .chain(&self.uncommitted.signals);
         let bytes: usize = waiting.clone().map(SnapshotRequest::size).sum();
         let request = match () {
             () if relation.columns.len() != 3 => {
@@ -180,7 +185,7 @@ impl IncrementalSnapshots {
             }
         };
         match request {
-            Ok(request) => self.uncommitted.0.extend(request),
+            Ok(request) => self.uncommitted.signals.extend(request),
             Err(cause) => warn!(
                 "ignoring the signal {:.100}: {cause}",
                 id.unwrap_or_default()
@@ -205,7 +210,7 @@ impl IncrementalSnapshots {
         let key: Option<Vec<usize>> = job.scan.key.iter().map(position).collect();
         let row = key.and_then(|key| RowChange::new(xid, &key, old, new));
         let scan = &job.scan;
-        let uncommitted = &mut self.uncommitted.1;
+        let uncommitted = &mut self.uncommitted.scan;
         let row = row.filter(|row| {
             if !uncommitted.as_ref().unwrap_or(scan).is_affected_by(row) {
                 return true;
@@ -230,7 +235,7 @@ impl IncrementalSnapshots {
                 );
             }
             job.scan.restart();
-            self.uncommitted.1 = None;
+            self.uncommitted.scan = None;
             self.is_dirty = true;
         }
         if let Some(active) = &mut self.active

@@ -83,6 +83,14 @@ struct Active {
     is_bound: bool,
 }
 
+/// What the open transaction adds to the queue at its commit.
+#[derive(Default)]
+struct Uncommitted {
+    signals: Vec<SnapshotRequest>,
+    /// The first job's scan, if the transaction has changed it.
+    scan: Option<Scan>,
+}
+
 pub(super) struct IncrementalSnapshots {
     connector: Arc<SourceConnector>,
     telemetry: Telemetry,
@@ -91,8 +99,7 @@ pub(super) struct IncrementalSnapshots {
     streamed: StreamedXids,
     active: Option<Active>,
     outgoing: Option<Outgoing>,
-    /// What the open transaction adds to the queue at its commit: signals, and the first job's scan.
-    uncommitted: (Vec<SnapshotRequest>, Option<Scan>),
+    uncommitted: Uncommitted,
     last_commit: Lsn,
     /// The queue has changed since its last checkpoint.
     is_dirty: bool,
@@ -151,7 +158,7 @@ impl IncrementalSnapshots {
             streamed: StreamedXids::default(),
             active: None,
             outgoing: None,
-            uncommitted: (Vec::new(), None),
+            uncommitted: Uncommitted::default(),
             last_commit: at,
             is_dirty: true,
             stored: 0,

@@ -162,7 +162,7 @@ impl Queue {
                 let job = &self.work.jobs[index];
                 let root = tables
                     .iter()
-                    .find(|it| it.oid == job.oid)
+                    .find(|it| it.origin.oid == job.oid)
                     .map(|it| &it.selected_as);
                 if matcher(&[job.table.as_str(), root.unwrap_or(&job.table).as_str()]).is_some() {
                     receipt.tables.push(job.table.clone());
@@ -206,7 +206,7 @@ impl Queue {
             .retain(|it| it.view.table != table.label || outlasts(it));
         let job = Job {
             table: table.label.clone(),
-            oid: table.oid,
+            oid: table.origin.oid,
             wanted,
             estimated_rows: table.estimated_rows,
             scan: Scan::default(),

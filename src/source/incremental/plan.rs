@@ -41,8 +41,10 @@ pub(crate) struct Plan {
     pub(super) has_condition: bool,
     /// For each key column, nothing or a cast.
     casts: Vec<String>,
-    /// The table, and a subquery for its wanted rows with the start of a `WHERE` clause.
-    from: (String, String),
+    /// The table, as an item of `FROM`.
+    all_rows: String,
+    /// A subquery for the wanted rows, with the start of a `WHERE` clause.
+    wanted_rows: String,
 }
 
 /// A column's name, type, type modifier and collation.
@@ -75,7 +77,7 @@ impl Plan {
     ) -> Result<Self, Failure> {
         const ATTEMPT: &str = "read the table's definition";
         let catalog = Catalog::new(session);
-        let oid = captured.oid;
+        let oid = captured.origin.oid;
         // Read first, so that a change during the other queries leads to another plan.
         let sql = format!("{LIMITS}; SELECT {}, pg_is_in_recovery()", definition(oid));
         let row = session.row(ATTEMPT, &sql).await?;
@@ -105,15 +107,15 @@ impl Plan {
             .await?
             .remove(&oid);
         let only = if table.partitioned { "" } else { "ONLY " };
-        let from = format!("{only}{}", table.qualified());
+        let all_rows = format!("{only}{}", table.qualified());
         let condition = match wanted {
             Wanted::All => "true".to_owned(),
             Wanted::Where(sql) => sql.clone(),
             Wanted::Partition(oid) => partition_bounds(session, *oid).await?,
         };
         // The line break ends a comment in the condition.
-        let rows = format!(
-            "(SELECT * FROM {from} WHERE ({condition}\n)) wanted WHERE ({})",
+        let wanted_rows = format!(
+            "(SELECT * FROM {all_rows} WHERE ({condition}\n)) wanted WHERE ({})",
             filter.as_deref().unwrap_or("true")
         );
         // Without statistics, Postgres would sort all remaining rows for each chunk. A condition may have a
@@ -134,14 +136,15 @@ impl Plan {
                 "{LIMITS}; SET enable_sort = {has_condition}; SET row_security = {}{search_path}",
                 table.row_security
             ),
-            lock: format!("LOCK TABLE {from} IN ACCESS SHARE MODE"),
+            lock: format!("LOCK TABLE {all_rows} IN ACCESS SHARE MODE"),
             is_current: format!(
                 "to_regclass({})::oid = {oid} AND {} = {}",
                 literal(&table.qualified()),
                 definition(oid),
                 literal(defined)
             ),
-            from: (from, rows),
+            all_rows,
+            wanted_rows,
             has_condition,
             writers: catalog
                 .json("look for the table's writers", &writers(oid))
@@ -172,7 +175,10 @@ impl Plan {
     pub(super) fn select_last_key(&self) -> String {
         let key = self.key_list("");
         let order = self.key_list(" DESC");
-        format!("SELECT {key} FROM {} ORDER BY {order} LIMIT 1", self.from.0)
+        format!(
+            "SELECT {key} FROM {} ORDER BY {order} LIMIT 1",
+            self.all_rows
+        )
     }
 
     /// The literals have no type, so that they take the type and collation of their columns.
@@ -197,7 +203,7 @@ impl Plan {
         format!(
             "SELECT {} FROM {} AND {condition} ORDER BY {} LIMIT {limit}",
             Vec::from_iter(columns).join(", "),
-            self.from.1,
+            self.wanted_rows,
             self.key_list("")
         )
     }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{Plan, gone};
-use super::tables::{CapturedTable, CapturedTables, captured_tables};
+use super::tables::{CapturedTables, captured_tables};
 use super::visibility::{Visibility, XidVisibility};
 use super::{Chunk, Extent, Key, LatestKeys, Range, Wanted, key_of};
 use crate::common::error::{Class, Failure};
@@ -65,7 +65,7 @@ pub(crate) enum Command {
 
 pub(crate) enum Answer {
     /// The tables, and a transaction id that was unassigned after they were listed.
-    Tables(CapturedTables, u32),
+    Tables(Arc<CapturedTables>, u32),
     Plan(Arc<Plan>),
     Chunk(Chunk),
     /// The table's definition has changed.
@@ -103,7 +103,8 @@ pub(crate) struct ChunkReader {
     connector: Arc<SourceConnector>,
     routing: RouteTable,
     max_rows: usize,
-    tables: Vec<CapturedTable>,
+    /// The result of the last [`Command::List`].
+    listed: Arc<CapturedTables>,
     connection: Option<Connection>,
     /// The most rows of the next chunk.
     limit: usize,
@@ -123,7 +124,7 @@ impl ChunkReader {
             connector,
             routing,
             max_rows,
-            tables: Vec::new(),
+            listed: Arc::default(),
             connection: None,
             limit: 1,
             last_snapshot: None,
@@ -175,14 +176,14 @@ impl ChunkReader {
             Command::List => {
                 let (session, connector) = self.session().await?;
                 let captured = captured_tables(&session, &connector, self.routing).await?;
-                self.tables.clone_from(&captured.tables);
+                self.listed = Arc::new(captured);
                 let next_xid = session
                     .number("read the next transaction id", NEXT_XID)
                     .await?;
-                Ok(Answer::Tables(captured, next_xid))
+                Ok(Answer::Tables(Arc::clone(&self.listed), next_xid))
             }
             Command::Plan { table, wanted } => {
-                let table = self.tables.iter().find(|it| it.label == table);
+                let table = self.listed.tables.iter().find(|it| it.label == table);
                 let table = table.ok_or_else(gone)?;
                 let (session, connector) = self.session().await?;
                 let plan = Plan::new(&session, &connector, table, &wanted).await?;

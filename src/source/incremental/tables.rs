@@ -13,7 +13,6 @@ use crate::source::{RouteTable, is_change_table};
 /// A selected table, or a partition of one, under whose name the publication sends rows.
 #[derive(Debug, Clone)]
 pub(crate) struct CapturedTable {
-    pub(crate) oid: u32,
     /// Its present `schema.table`.
     pub(crate) label: String,
     /// The name in its records.
@@ -106,7 +105,6 @@ pub(crate) async fn captured_tables(
         let (schema, selected) = roots.get(&table.oid).unwrap_or(&name);
         let rows = table.published_as(false).into_iter().map(|leaf| leaf.rows);
         CapturedTable {
-            oid: table.oid,
             label: table.label(),
             selected_as: format!("{schema}.{selected}"),
             is_outbox: !is_change_table(connector, routing, &name),
