@@ -36,6 +36,7 @@ pub(crate) use pooling::transaction_pooler;
 pub use prepared::Prepared;
 pub(crate) use prepared::Rows;
 pub(crate) use read_delay::ReadHints;
+pub(crate) use rejection::condition_failure;
 pub(crate) use session::number;
 pub use session::{ServerIdentity, Session};
 pub(crate) use sqlstate::{Doing, is_missing_publication, is_refusal, sqlstate, too_short_type};

@@ -4,6 +4,9 @@
 
 use tokio_postgres::error::DbError;
 
+use super::sqlstate::sqlstate;
+use crate::common::error::Failure;
+
 /// The exceptions of `sql/inbox.sql` that an event can cause, by their text in every release.
 const OF_INBOX: [(&str, &str); 2] = [
     (
@@ -74,6 +77,20 @@ pub(super) fn describe(error: &DbError) -> Option<String> {
     let condition = CONDITIONS.iter().find(|(its, _)| *its == code);
     let condition = condition.map_or_else(String::new, |(_, name)| format!("{name}: "));
     Some(format!("{condition}{what}{}", names(error)))
+}
+
+/// Replaces the failure of a query with a user's condition, because the server's message may quote the
+/// condition or a value.
+pub(crate) fn condition_failure(failure: &Failure) -> Failure {
+    let code = sqlstate(failure).unwrap_or_default();
+    let flaw = match code {
+        "25006" => "writes",
+        "42601" => "has a syntax error",
+        "42703" => "names an unknown column",
+        "42883" => "needs an unknown function or operator",
+        _ => "has failed; try it in psql",
+    };
+    Failure::config(format!("the condition {flaw} (SQLSTATE {code})"))
 }
 
 pub(super) const REJECTED: &str = "the server rejected a value";

@@ -17,7 +17,9 @@ use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
 use crate::postgres::protocol::parse_data_row;
 use crate::postgres::row::{OwnedTuple, Span, Tuple};
-use crate::postgres::{Connection, Doing, Purpose, Session, TextRow, number, sqlstate};
+use crate::postgres::{
+    Connection, Doing, Purpose, Session, TextRow, condition_failure, number, sqlstate,
+};
 use crate::source::replication::first;
 use crate::source::{RouteTable, SessionFactory, follow_outboxes};
 
@@ -82,20 +84,6 @@ pub(crate) fn is_transient(failure: &Failure) -> bool {
         Some(code) => CODES.iter().any(|prefix| code.starts_with(prefix)),
         None => failure.class() == Class::Retriable || failure.is_about_access(),
     }
-}
-
-/// The server's message about a condition may quote it, or a value.
-fn without_quotes(plan: &Plan, failure: Failure) -> Failure {
-    let code = sqlstate(&failure).unwrap_or_default();
-    let flaw = match code {
-        _ if !plan.has_condition || is_transient(&failure) => return failure,
-        "25006" => "writes",
-        "42601" => "has a syntax error",
-        "42703" => "names an unknown column",
-        "42883" => "needs an unknown function or operator",
-        _ => "has failed; try it in psql",
-    };
-    Failure::config(format!("the condition {flaw} (SQLSTATE {code})"))
 }
 
 pub(crate) struct ChunkReader {
@@ -382,7 +370,10 @@ impl ChunkReader {
                 b'E' => {
                     // The usual advice would be wrong for an error of the condition.
                     let failure = Failure::config(attempt).caused_by(connection.error(&frame)?);
-                    return Err(without_quotes(plan, failure));
+                    if plan.has_condition && !is_transient(&failure) {
+                        return Err(condition_failure(&failure));
+                    }
+                    return Err(failure);
                 }
                 b'Z' => {
                     connection
