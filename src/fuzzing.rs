@@ -43,7 +43,7 @@ pub fn check_snapshot_requests(text: &str) {
     for request in signals.into_iter().flatten().chain(unfinished) {
         let stored = serde_json::to_string(&request).expect("a request is JSON");
         assert_eq!(serde_json::from_str(&stored).ok().as_ref(), Some(&request));
-        request.matcher()(&["public.orders"]);
+        request.matcher().unmatched(&["public.orders"]);
     }
 }
 

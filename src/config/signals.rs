@@ -190,33 +190,68 @@ impl SnapshotRequest {
         requests.collect()
     }
 
-    /// The expressions of a start that match none of the `names`.
-    pub(crate) fn unmatched(&self, names: &[&str]) -> Vec<&str> {
-        let conditions = self.conditions.iter().map(|it| &it.0);
-        let texts = self
-            .tables
-            .iter()
-            .chain(conditions.filter(|it| *it != ANY_TABLE));
-        let matches = |it: Pattern| names.iter().any(|name| it.matches(name));
-        let unmatched = texts.filter(|text| !self.is_stop && !pattern(text).is_ok_and(matches));
-        unmatched.map(String::as_str).collect()
+    /// Compiles the expressions.
+    pub(crate) fn matcher(&self) -> TableMatcher<'_> {
+        let conditions = self.conditions.iter();
+        TableMatcher {
+            tables: self.tables.iter().map(|it| Expression::new(it)).collect(),
+            conditions: conditions
+                .map(|(tables, sql)| (Expression::new(tables), sql.as_str()))
+                .collect(),
+        }
+    }
+}
+
+/// The compiled expressions of a [`SnapshotRequest`].
+pub(crate) struct TableMatcher<'r> {
+    tables: Vec<Expression<'r>>,
+    conditions: Vec<(Expression<'r>, &'r str)>,
+}
+
+impl<'r> TableMatcher<'r> {
+    /// Whether the request means the table with these names.
+    pub(crate) fn selects(&self, names: &[&str]) -> bool {
+        self.tables.iter().any(|it| it.matches_any(names))
     }
 
-    /// Compiles the expressions. The result takes the names of a table, and returns `None` if the table is
-    /// not meant, and else its condition.
-    pub(crate) fn matcher(&self) -> impl Fn(&[&str]) -> Option<Option<String>> + use<> {
-        let tables = Vec::from_iter(self.tables.iter().flat_map(|text| pattern(text)));
-        let conditions = self.conditions.iter();
-        let conditions =
-            Vec::from_iter(conditions.filter_map(|it| Some((pattern(&it.0).ok()?, it.1.clone()))));
-        move |names| {
-            let matches = |pattern: &Pattern| names.iter().any(|name| pattern.matches(name));
-            let condition = conditions.iter().find(|it| matches(&it.0));
-            tables
-                .iter()
-                .any(matches)
-                .then(|| condition.map(|it| it.1.clone()))
+    /// The SQL condition for the table with these names.
+    pub(crate) fn condition(&self, names: &[&str]) -> Option<&'r str> {
+        self.conditions
+            .iter()
+            .find(|(tables, _)| tables.matches_any(names))
+            .map(|(_, sql)| *sql)
+    }
+
+    /// The expressions that match none of the `names`.
+    pub(crate) fn unmatched(&self, names: &[&str]) -> Vec<&'r str> {
+        let of_conditions = self.conditions.iter().map(|(tables, _)| tables);
+        self.tables
+            .iter()
+            .chain(of_conditions.filter(|it| it.text != ANY_TABLE))
+            .filter(|it| !it.matches_any(names))
+            .map(|it| it.text)
+            .collect()
+    }
+}
+
+struct Expression<'r> {
+    text: &'r str,
+    /// `None` if it is invalid, which only a request from an edited offset can be.
+    pattern: Option<Pattern>,
+}
+
+impl<'r> Expression<'r> {
+    fn new(text: &'r str) -> Self {
+        Self {
+            text,
+            pattern: pattern(text).ok(),
         }
+    }
+
+    fn matches_any(&self, names: &[&str]) -> bool {
+        self.pattern
+            .as_ref()
+            .is_some_and(|pattern| names.iter().any(|name| pattern.matches(name)))
     }
 }
 
@@ -238,21 +273,22 @@ mod tests {
         let data = r#"{"data-collections": ["public.a.*", "\"s\".\"b(1)\""], "type": "INCREMENTAL",
             "additional-conditions": [{"data-collection": "public.a2", "filter": "id > 5"}]}"#;
         let request = SnapshotRequest::from_signal("execute-snapshot", Some(data));
-        let matcher = request.unwrap().unwrap().matcher();
-        let found = ["public.a1", "public.a2", "s.b(1)", "s.b1"].map(|name| matcher(&[name]));
+        let request = request.unwrap().unwrap();
+        let matcher = request.matcher();
+        let names = ["public.a1", "public.a2", "s.b(1)", "s.b1"];
         assert_eq!(
-            found,
-            [
-                Some(None),
-                Some(Some("id > 5".to_owned())),
-                Some(None),
-                None
-            ]
+            names.map(|name| matcher.selects(&[name])),
+            [true, true, true, false]
         );
+        assert_eq!(
+            names.map(|name| matcher.condition(&[name])),
+            [None, Some("id > 5"), None, None]
+        );
+        assert_eq!(matcher.unmatched(&["public.a1", "s.b(1)"]), ["public.a2"]);
         let stop = SnapshotRequest::from_signal("stop-snapshot", None)
             .unwrap()
             .unwrap();
-        assert!(stop.is_stop && stop.matcher()(&["any.table"]).is_some());
+        assert!(stop.is_stop && stop.matcher().selects(&["any.table"]));
     }
 
     #[test]

@@ -9,21 +9,13 @@ use tracing::{info, warn};
 
 use super::{Active, Asked, IncrementalSnapshots};
 use crate::common::error::Failure;
-use crate::config::SnapshotRequest;
 use crate::observability::SnapshotPhase;
 use crate::source::incremental::{
-    Answer, CapturedTable, CapturedTables, Command, Plan, Scan, Window, is_transient,
+    Answer, CapturedTables, Command, Plan, Scan, Window, is_transient,
 };
 
 /// The pause after a query that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-const NO_MATCH: &str = "no table that is selected and published matches it";
-
-fn unmatched<'r>(request: &'r SnapshotRequest, tables: &[CapturedTable]) -> Vec<&'r str> {
-    let names = tables.iter().flat_map(|it| [&*it.label, &it.selected_as]);
-    request.unmatched(&Vec::from_iter(names))
-}
 
 impl IncrementalSnapshots {
     /// Sends the next command, if there is one and the reader is free.
@@ -140,19 +132,10 @@ impl IncrementalSnapshots {
         }
         self.has_listed = true;
         for signal in Vec::from_iter(self.queue.work.signals.drain(..signals)) {
-            for refusal in self.queue.apply(&signal, tables).refused {
-                warn!("a signal starts no snapshot of {refusal}");
-            }
-            for name in unmatched(&signal, tables) {
-                warn!("ignoring {name:?} in a signal: {NO_MATCH}");
-            }
+            self.queue.apply(&signal, tables).log_for_signal();
         }
         for (request, reply) in Vec::from_iter(self.calls.drain(..calls)) {
-            let mut receipt = self.queue.apply(&request, tables);
-            let names = unmatched(&request, tables).into_iter();
-            receipt
-                .refused
-                .extend(names.map(|name| format!("{name}: {NO_MATCH}")));
+            let receipt = self.queue.apply(&request, tables).into_receipt();
             self.receipts.push((u64::MAX, reply, receipt));
         }
         // Only the first job ever has a key, so this one is new or has started over.

@@ -7,6 +7,7 @@
 mod commands;
 mod events;
 mod known;
+mod outcome;
 mod queue;
 
 use std::sync::Arc;

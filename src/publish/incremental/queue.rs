@@ -9,17 +9,16 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::known::{Known, exclusion};
+use super::outcome::{Outcome, Refusal};
 use crate::common::redact::redact;
 use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
-use crate::observability::{SnapshotPhase, SnapshotReceipt, TableSnapshot};
+use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::SnapshotMembers;
 use crate::source::incremental::{CapturedTable, CapturedTables, Scan, Wanted};
 
 /// How many failures are stored, so that a restart does not hide them.
 const STORED_FAILURES: usize = 20;
-
-const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
 
 const ANOTHER: &str = "another snapshot of this table has failed: ";
 
@@ -150,53 +149,72 @@ impl Queue {
         !before.has_same_tables(&now)
     }
 
-    pub(super) fn apply(
-        &mut self,
-        request: &SnapshotRequest,
-        tables: &[CapturedTable],
-    ) -> SnapshotReceipt {
-        let matcher = request.matcher();
-        let mut receipt = SnapshotReceipt::default();
+    pub(super) fn apply(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
         if request.is_stop {
-            for index in (0..self.work.jobs.len()).rev() {
-                let job = &self.work.jobs[index];
-                let root = tables
-                    .iter()
-                    .find(|it| it.origin.oid == job.oid)
-                    .map(|it| &it.selected_as);
-                if matcher(&[job.table.as_str(), root.unwrap_or(&job.table).as_str()]).is_some() {
-                    receipt.tables.push(job.table.clone());
-                    self.end(index, SnapshotPhase::Stopped, None);
-                }
-            }
-            // That acknowledges a failure, too.
-            for Ended { view, .. } in self.ended.iter_mut().filter(|it| it.has_failed()) {
-                if matcher(&[view.table.as_str()]).is_some() {
-                    view.state = SnapshotPhase::Stopped;
-                    receipt.tables.push(view.table.clone());
-                }
-            }
-            receipt.tables.sort();
-            receipt.tables.dedup();
-            return receipt;
+            self.stop(request, tables)
+        } else {
+            self.start(request, tables)
         }
+    }
+
+    fn start(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
+        let matcher = request.matcher();
+        let mut outcome = Outcome::default();
+        let mut all_names = Vec::new();
         for table in tables {
             let names = [table.label.as_str(), table.selected_as.as_str()];
-            let Some(condition) = matcher(&names) else {
+            all_names.extend(names);
+            if !matcher.selects(&names) {
                 continue;
-            };
+            }
+            let label = table.label.clone();
             let is_named = request.tables.iter().any(|it| names.contains(&it.as_str()));
-            let added = if table.is_outbox && !is_named {
-                Err(OUTBOX.to_owned())
-            } else {
-                self.add(table, condition.map_or(Wanted::All, Wanted::Where))
+            if table.is_outbox && !is_named {
+                outcome.refusals.push(Refusal::Outbox(label));
+                continue;
+            }
+            let wanted = match matcher.condition(&names) {
+                Some(sql) => Wanted::Where(sql.to_owned()),
+                None => Wanted::All,
             };
-            match added {
-                Ok(()) => receipt.tables.push(table.label.clone()),
-                Err(cause) => receipt.refused.push(format!("{}: {cause}", table.label)),
+            match self.add(table, wanted) {
+                Ok(()) => outcome.tables.push(label),
+                Err(cause) => outcome.refusals.push(Refusal::Failed {
+                    table: label,
+                    cause,
+                }),
             }
         }
-        receipt
+        for text in matcher.unmatched(&all_names) {
+            outcome.refusals.push(Refusal::Unmatched(text.to_owned()));
+        }
+        outcome
+    }
+
+    fn stop(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
+        let matcher = request.matcher();
+        let mut outcome = Outcome::default();
+        for index in (0..self.work.jobs.len()).rev() {
+            let job = &self.work.jobs[index];
+            let selected_as = tables
+                .iter()
+                .find(|it| it.origin.oid == job.oid)
+                .map_or(&job.table, |it| &it.selected_as);
+            if matcher.selects(&[job.table.as_str(), selected_as.as_str()]) {
+                outcome.tables.push(job.table.clone());
+                self.end(index, SnapshotPhase::Stopped, None);
+            }
+        }
+        // That acknowledges a failure, too.
+        for Ended { view, .. } in self.ended.iter_mut().filter(|it| it.has_failed()) {
+            if matcher.selects(&[view.table.as_str()]) {
+                view.state = SnapshotPhase::Stopped;
+                outcome.tables.push(view.table.clone());
+            }
+        }
+        outcome.tables.sort();
+        outcome.tables.dedup();
+        outcome
     }
 
     /// The same snapshot starts over, because whoever asks may have missed its first rows.
