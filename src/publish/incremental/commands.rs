@@ -126,8 +126,8 @@ impl IncrementalSnapshots {
         (signals, calls): (usize, usize),
     ) {
         let tables = &captured.tables;
-        let has_changed = self.queue.discover(&self.connector, captured);
-        if has_changed || !self.has_listed {
+        let discovery = self.queue.discover(&self.connector, captured);
+        if discovery.has_other_tables || !self.has_listed {
             self.streamed.distrust_before(next_xid);
         }
         self.has_listed = true;
@@ -149,7 +149,7 @@ impl IncrementalSnapshots {
             self.active = None;
             self.uncommitted.scan = None;
         }
-        self.is_dirty = true;
+        self.is_dirty |= discovery.must_be_stored || signals > 0 || calls > 0;
     }
 
     fn on_plan(&mut self, plan: Arc<Plan>, unproven: u64) {

@@ -76,6 +76,14 @@ fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
     decoded
 }
 
+/// How a list of the tables differs from the previous one.
+#[derive(Default)]
+pub(super) struct Discovery {
+    /// The state in the offset is outdated.
+    pub(super) must_be_stored: bool,
+    pub(super) has_other_tables: bool,
+}
+
 pub(super) struct Queue {
     pub(super) work: Work,
     known: Option<Arc<str>>,
@@ -122,31 +130,45 @@ impl Queue {
         number
     }
 
-    /// Queues the tables whose earlier changes were not streamed. Returns whether the tables have changed.
+    /// Queues the tables whose earlier changes were not streamed.
     pub(super) fn discover(
         &mut self,
         connector: &SourceConnector,
         captured: &CapturedTables,
-    ) -> bool {
-        let before = decode::<Known>(self.known.as_deref());
+    ) -> Discovery {
         let now = Known::new(connector, captured);
-        self.known = Some(encode(&now));
+        let stored = self.known.replace(encode(&now));
+        if stored == self.known {
+            return Discovery::default();
+        }
+        let before = decode::<Known>(stored.as_deref());
+        let discovery = Discovery {
+            must_be_stored: true,
+            has_other_tables: before.as_ref().is_none_or(|it| !it.has_same_tables(&now)),
+        };
         // Debezium's offset names no tables.
-        let Some(before) = before else { return true };
+        let Some(before) = before else {
+            return discovery;
+        };
         for table in &captured.tables {
             let unsent = before.unsent(&now, table);
-            match exclusion(connector, table).filter(|_| !unsent.is_empty()) {
-                Some(property) => warn!(
+            if unsent.is_empty() {
+                continue;
+            }
+            if let Some(property) = exclusion(connector, table) {
+                warn!(
                     "{} is newly selected or published, or has a newly attached partition, so rows may be \
                      missing from Kafka; {property} rules out an automatic snapshot, \"walpost snapshot\" takes one",
                     table.label
-                ),
-                None => unsent
-                    .into_iter()
-                    .for_each(|wanted| drop(self.add(table, wanted))),
+                );
+                continue;
+            }
+            for wanted in unsent {
+                // A failure is logged, and shows in the status.
+                drop(self.add(table, wanted));
             }
         }
-        !before.has_same_tables(&now)
+        discovery
     }
 
     pub(super) fn apply(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
