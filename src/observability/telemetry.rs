@@ -218,7 +218,7 @@ impl Telemetry {
         counter.fetch_add(rows, Ordering::Relaxed);
     }
 
-    /// Counts an outbox table that entered the publication after its creation.
+    /// Counts a table whose earlier changes the stream has not sent.
     pub(crate) fn late_table(&self) {
         self.reporter.late_tables.fetch_add(1, Ordering::Relaxed);
     }

@@ -129,6 +129,10 @@ impl TableLog {
         ownership: &Ownership,
         telemetry: &Telemetry,
     ) -> Result<(), Failure> {
+        // Incremental snapshots find and count the late tables of change events.
+        if self.has_change_events {
+            return Ok(());
+        }
         let key = |table: &LateTable| (table.membership, table.oid);
         let catalog = Catalog::new(session);
         let tables = catalog.late_tables(connector).await?;
@@ -153,9 +157,6 @@ impl TableLog {
                 continue;
             }
             telemetry.late_table();
-            if self.has_change_events {
-                continue;
-            }
             self.causes.add_late_table(&table.label, &[table.oid]);
             if !was_reported {
                 warn!(
@@ -192,8 +193,6 @@ pub(super) async fn prepare(
     if with_snapshot && log.has_change_events {
         // The snapshot has the rows of every table that the publication has by now.
         coverage.forget_added_late();
-        let late = Catalog::new(session).late_tables(connector).await?;
-        log.logged().late = Some(late.iter().map(|it| (it.membership, it.oid)).collect());
     }
     log.causes.recall();
     log.report(&coverage, telemetry);

@@ -131,6 +131,9 @@ impl IncrementalSnapshots {
             self.streamed.distrust_before(next_xid);
         }
         self.has_listed = true;
+        for _ in 0..discovery.late_tables {
+            self.telemetry.late_table();
+        }
         for signal in Vec::from_iter(self.queue.work.signals.drain(..signals)) {
             self.queue.apply(&signal, tables).log_for_signal();
         }

@@ -82,6 +82,8 @@ pub(super) struct Discovery {
     /// The state in the offset is outdated.
     pub(super) must_be_stored: bool,
     pub(super) has_other_tables: bool,
+    /// How many tables have rows that the stream has not sent.
+    pub(super) late_tables: usize,
 }
 
 pub(super) struct Queue {
@@ -142,9 +144,10 @@ impl Queue {
             return Discovery::default();
         }
         let before = decode::<Known>(stored.as_deref());
-        let discovery = Discovery {
+        let mut discovery = Discovery {
             must_be_stored: true,
             has_other_tables: before.as_ref().is_none_or(|it| !it.has_same_tables(&now)),
+            late_tables: 0,
         };
         // Debezium's offset names no tables.
         let Some(before) = before else {
@@ -155,6 +158,7 @@ impl Queue {
             if unsent.is_empty() {
                 continue;
             }
+            discovery.late_tables += 1;
             if let Some(property) = exclusion(connector, table) {
                 warn!(
                     "{} is newly selected or published, or has a newly attached partition, so rows may be \

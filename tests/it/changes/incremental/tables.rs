@@ -185,6 +185,7 @@ fn a_late_table_waits_for_the_writers_whose_changes_were_not_published() {
     writer.batch_execute("commit").unwrap();
     wait_completed(&scene, &mut walpost, "late");
     assert_fold_is_table(&mut scene, "late");
+    assert_eq!(walpost.metrics().sum("walpost_late_tables_total", &[]), 1.0);
     walpost.stop();
 
     scene.sql("create table unwanted (id int primary key); insert into unwanted values (1)");
