@@ -13,7 +13,7 @@ use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed,
 pub(super) struct Known {
     /// A hash of the lists that have selected them.
     lists: u32,
-    /// By OID, a number that changes when a table or partition is published anew, or gets another topic.
+    /// By OID, a number that changes when a table or partition is published again, or gets another topic.
     tables: BTreeMap<u32, (u32, Renamed)>,
     /// A table up to this OID existed, so it was left out if it is not listed.
     newest_oid: u32,

@@ -243,7 +243,7 @@ impl Queue {
         outcome
     }
 
-    /// The same snapshot starts over, because whoever asks may have missed its first rows.
+    /// The same snapshot starts over, because the client that asks again may have missed its first rows.
     fn add(&mut self, table: &CapturedTable, wanted: Wanted) -> Result<(), String> {
         let outlasts = |it: &Ended| it.has_failed() && it.needs_all_rows && wanted != Wanted::All;
         self.ended
