@@ -72,6 +72,18 @@ fn drain_changes(
     compare(&backlog, &slots, debezium, results);
 }
 
+/// The table that an initial or an incremental snapshot reads. No slot has its rows.
+pub(super) fn snapshot_table(stage: &Stage, rows: u64) -> Backlog<'_> {
+    Backlog::write(
+        stage,
+        &CHANGE_SNAPSHOT,
+        rows,
+        PER_TRANSACTION,
+        PARTITIONS,
+        0,
+    )
+}
+
 pub(super) fn snapshot(
     stage: &Stage,
     options: &Options,
@@ -79,14 +91,7 @@ pub(super) fn snapshot(
     results: &mut Results,
 ) {
     let rows = options.rows(EVENTS);
-    let table = Backlog::write(
-        stage,
-        &CHANGE_SNAPSHOT,
-        rows,
-        PER_TRANSACTION,
-        PARTITIONS,
-        0,
-    );
+    let table = snapshot_table(stage, rows);
     // A connector takes a snapshot when it creates its slot.
     let runs = 0..DEBEZIUM_RUNS.len() + options.rounds;
     let slots = Vec::from_iter(runs.map(|_| random::name("slot")));

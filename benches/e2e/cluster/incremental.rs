@@ -2,16 +2,17 @@
 
 use std::time::Instant;
 
+use super::changes::snapshot_table;
 use super::debezium::Debezium;
 use super::results::{DEBEZIUM, Results, WALPOST};
-use super::throughput::{PER_TRANSACTION, figures};
+use super::throughput::figures;
 use crate::audit::{self, Lookup};
 use crate::backlog::{Backlog, Delivery, PARTITIONS, PUBLICATION, Setup, Stage};
 use crate::contender::{self, Run, Watch};
 use crate::latency::{self, Pace};
 use crate::options::Options;
 use crate::support::{Connector, Worker, random};
-use crate::workload::{self, CHANGE_SNAPSHOT, CHANGES};
+use crate::workload::{self, CHANGES};
 
 const ROWS: u64 = 50_000;
 const LARGE_ROWS: u64 = 200;
@@ -22,14 +23,7 @@ pub(super) const TUNED_CHUNK: u32 = 8_192;
 
 /// A table of `rows` rows, and a published signal table.
 fn prepare(stage: &Stage, rows: u64) -> Backlog<'_> {
-    let table = Backlog::write(
-        stage,
-        &CHANGE_SNAPSHOT,
-        rows,
-        PER_TRANSACTION,
-        PARTITIONS,
-        0,
-    );
+    let table = snapshot_table(stage, rows);
     let sql = format!(
         "create table if not exists signals (id text primary key, type text, data text);
          alter publication {PUBLICATION} add table signals; analyze outbox"
