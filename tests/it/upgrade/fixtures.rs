@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use rdkafka::ClientConfig;
@@ -16,6 +17,8 @@ use super::scenario;
 use crate::support::postgres::Shutdown;
 use crate::support::{Postgres, Record, Scene, consumer, wait};
 
+const STORED: &str = "stored.json";
+
 const TABLES: [&str; 5] = [
     "inbox",
     "inbox_aggregate",
@@ -25,7 +28,7 @@ const TABLES: [&str; 5] = [
 ];
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+pub(super) struct Stored {
     name: String,
     system_id: i64,
     tables: BTreeMap<String, Value>,
@@ -43,8 +46,94 @@ struct SinkCommit {
 }
 
 impl Stored {
-    fn read(release: &Path) -> Self {
-        serde_json::from_slice(&fs::read(release.join("stored.json")).unwrap()).unwrap()
+    pub(super) fn read(file: &Path) -> Self {
+        serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
+    }
+
+    pub(super) fn write(&self, file: &Path) {
+        fs::write(file, serde_json::to_string_pretty(self).unwrap() + "\n").unwrap();
+    }
+
+    pub(super) fn collect(scene: &mut Scene, tables: &[&str], has_sink_commit: bool) -> Self {
+        let mut stored = Self {
+            name: scene.name.clone(),
+            system_id: scene
+                .number("select system_identifier from pg_control_system()")
+                .unwrap(),
+            tables: BTreeMap::new(),
+            topics: BTreeMap::new(),
+            sink: None,
+        };
+        if has_sink_commit {
+            let commit = scenario::sink_group(scene).committed(&scene.topic("loan"));
+            let (offset, metadata) = commit.expect("the sink has committed");
+            stored.sink = Some(SinkCommit {
+                topic_id: topic_id(scene),
+                offset,
+                metadata,
+            });
+        }
+        for &table in tables {
+            let rows = scene
+                .client()
+                .query_one(&format!("select json_agg(t)::text from {table} t"), &[]);
+            stored.tables.insert(
+                table.to_owned(),
+                serde_json::from_str(rows.unwrap().get(0)).unwrap(),
+            );
+        }
+        for topic in scene.kafka.topics().into_keys() {
+            // The internal topics and the sink's input, not what the sources published.
+            if topic.starts_with(&format!("{}-", scene.name)) || topic == scene.topic("loan") {
+                let records = consumer::read(&scene.kafka.bootstrap(), &[&topic]);
+                stored
+                    .topics
+                    .insert(topic, records.into_iter().map(TextRecord::from).collect());
+            }
+        }
+        stored
+    }
+
+    /// `create` makes the database with the recorded name, and its tables.
+    pub(super) fn restore(&self, create: impl FnOnce(Arc<Postgres>, &str) -> Scene) -> Scene {
+        let postgres = Postgres::private(&[]);
+        postgres.stop(Shutdown::Fast);
+        set_system_id(postgres.folder(), self.system_id);
+        postgres.start();
+        let mut scene = create(postgres, &self.name);
+        // Transaction ids below those of a recorded horizon would show a restore from a backup.
+        scene.sql(
+            "do $$ begin for i in 1..200 loop perform txid_current(); commit; end loop; end $$",
+        );
+        for (table, rows) in &self.tables {
+            let insert = format!(
+                "insert into {table} select * from json_populate_recordset(null::{table}, $1::text::json)"
+            );
+            scene
+                .client()
+                .execute(&insert, &[&rows.to_string()])
+                .unwrap();
+        }
+        for (topic, records) in &self.topics {
+            let compacted = ["-offsets", "-configs", "-status"]
+                .iter()
+                .any(|end| topic.ends_with(end));
+            let policy = if compacted { "compact" } else { "delete" };
+            scene
+                .kafka
+                .create_topic(topic, 1, &[("cleanup.policy", policy)]);
+            produce(&scene, topic, records);
+        }
+        if let Some(sink) = &self.sink {
+            // Kafka cannot be given a topic id, so the checkpoints get that of the restored topic.
+            let (old, new) = (&sink.topic_id, topic_id(&scene));
+            scene.sql(&format!(
+                "update inbox set event_id = replace(event_id, '{old}', '{new}'),
+                     digest = convert_to(replace(convert_from(digest, 'UTF8'), '{old}', '{new}'), 'UTF8')
+                 where consumer ~ '^__walpost'"
+            ));
+        }
+        scene
     }
 }
 
@@ -79,104 +168,32 @@ impl From<Record> for TextRecord {
 }
 
 pub(super) fn save(scene: &mut Scene, release: &Path) {
-    let mut stored = Stored {
-        name: scene.name.clone(),
-        system_id: scene
-            .number("select system_identifier from pg_control_system()")
-            .unwrap(),
-        tables: BTreeMap::new(),
-        topics: BTreeMap::new(),
-        sink: None,
-    };
     let mut tables = Vec::new();
     if scenario::has_sinks(release) {
         tables.extend(TABLES);
     }
-    if scenario::has_checkpoints(release) {
+    let has_checkpoints = scenario::has_checkpoints(release);
+    if has_checkpoints {
         tables.push("walpost_cleanup");
-        let commit = scenario::sink_group(scene).committed(&scene.topic("loan"));
-        let (offset, metadata) = commit.expect("the sink has committed");
-        stored.sink = Some(SinkCommit {
-            topic_id: topic_id(scene),
-            offset,
-            metadata,
-        });
     }
-    for table in tables {
-        let rows = scene
-            .client()
-            .query_one(&format!("select json_agg(t)::text from {table} t"), &[]);
-        stored.tables.insert(
-            table.to_owned(),
-            serde_json::from_str(rows.unwrap().get(0)).unwrap(),
-        );
-    }
-    for topic in scene.kafka.topics().into_keys() {
-        // The internal topics and the sink's input, not what the sources published.
-        if topic.starts_with(&format!("{}-", scene.name)) || topic == scene.topic("loan") {
-            let records = consumer::read(&scene.kafka.bootstrap(), &[&topic]);
-            stored
-                .topics
-                .insert(topic, records.into_iter().map(TextRecord::from).collect());
-        }
-    }
-    fs::write(
-        release.join("stored.json"),
-        serde_json::to_string_pretty(&stored).unwrap() + "\n",
-    )
-    .unwrap();
+    Stored::collect(scene, &tables, has_checkpoints).write(&release.join(STORED));
 }
 
 pub(super) fn restore(release: &Path) -> Scene {
-    let stored = Stored::read(release);
-    let postgres = Postgres::private(&[]);
-    postgres.stop(Shutdown::Fast);
-    set_system_id(postgres.folder(), stored.system_id);
-    postgres.start();
-    let mut scene = scenario::database(postgres, &stored.name, release);
-    // Transaction ids below those of a recorded horizon would show a restore from a backup.
-    scene.sql("do $$ begin for i in 1..200 loop perform txid_current(); commit; end loop; end $$");
-    for (table, rows) in &stored.tables {
-        let insert = format!(
-            "insert into {table} select * from json_populate_recordset(null::{table}, $1::text::json)"
-        );
-        scene
-            .client()
-            .execute(&insert, &[&rows.to_string()])
-            .unwrap();
-    }
-    for (topic, records) in &stored.topics {
-        let compacted = ["-offsets", "-configs", "-status"]
-            .iter()
-            .any(|end| topic.ends_with(end));
-        let policy = if compacted { "compact" } else { "delete" };
-        scene
-            .kafka
-            .create_topic(topic, 1, &[("cleanup.policy", policy)]);
-        produce(&scene, topic, records);
-    }
-    if let Some(sink) = &stored.sink {
-        // Kafka cannot be given a topic id, so the checkpoints get that of the restored topic.
-        let (old, new) = (&sink.topic_id, topic_id(&scene));
-        scene.sql(&format!(
-            "update inbox set event_id = replace(event_id, '{old}', '{new}'),
-                 digest = convert_to(replace(convert_from(digest, 'UTF8'), '{old}', '{new}'), 'UTF8')
-             where consumer ~ '^__walpost'"
-        ));
-    }
-    scene
+    let stored = Stored::read(&release.join(STORED));
+    stored.restore(|postgres, name| scenario::database(postgres, name, release))
 }
 
 /// Restores the sink's commit to its consumer group, with the id of the restored topic.
 pub(super) fn restore_sink_commit(scene: &Scene, release: &Path) {
-    let sink = Stored::read(release).sink.unwrap();
+    let sink = Stored::read(&release.join(STORED)).sink.unwrap();
     assert!(sink.metadata.contains(&sink.topic_id));
     let metadata = sink.metadata.replace(&sink.topic_id, &topic_id(scene));
     scenario::sink_group(scene).commit(&scene.topic("loan"), sink.offset, &metadata);
 }
 
 pub(super) fn cleanup_cutoff(release: &Path) -> String {
-    let row = &Stored::read(release).tables["walpost_cleanup"][0];
+    let row = &Stored::read(&release.join(STORED)).tables["walpost_cleanup"][0];
     row["cutoff"].as_str().unwrap().to_owned()
 }
 

@@ -7,6 +7,7 @@ mod settings;
 mod signatures;
 mod stored;
 mod surface;
+mod unfinished;
 mod version;
 
 use std::fs;
@@ -21,7 +22,7 @@ fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(root().join("tests/releases")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
-    assert!(releases.len() >= 5);
+    assert!(releases.len() >= 6);
     releases
 }
 
@@ -39,4 +40,5 @@ fn record_a_release() {
     scenario::run_other_stores(&mut deployment.scene, &release);
     scenario::interrupt_a_recovery(&mut deployment.scene, &release);
     fixtures::save(&mut deployment.scene, &release);
+    unfinished::record(&release);
 }

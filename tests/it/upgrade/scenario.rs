@@ -45,11 +45,16 @@ pub(super) fn install(scene: &mut Scene, release: &Path, outbox: &str) {
 }
 
 /// A database of this name, since stored offsets name theirs.
-pub(super) fn database(postgres: Arc<Postgres>, name: &str, release: &Path) -> Scene {
+pub(super) fn empty_database(postgres: Arc<Postgres>, name: &str) -> Scene {
     let mut scene = Scene::bare("upgrade", postgres, Kafka::shared());
     scene.sql(&format!("create database {name}"));
     name.clone_into(&mut scene.name);
     scene.reconnect();
+    scene
+}
+
+pub(super) fn database(postgres: Arc<Postgres>, name: &str, release: &Path) -> Scene {
+    let mut scene = empty_database(postgres, name);
     install(&mut scene, release, "outbox.sql");
     scene.sql("alter table outbox alter type set default 'T'");
     scene.sql(VIEW);

@@ -18,6 +18,8 @@ const ROUTES: &str = "/ /health /health/live /health/ready /livez /readyz /statu
     /connectors/{}/resume /connectors/{}/stop /connectors/{}/tasks /connectors/{}/tasks/0/status
     /connectors/{}/tasks/0/restart /connectors/{}/topics /connectors/{}/topics/reset /connectors/{}/offsets
     /connectors/{}/dead-letters /connectors/{}/dead-letters/replay /connectors/{}/dead-letters/discard
+    /connectors/{}/missing-events /connectors/{}/missing-events/repair
+    /connectors/{}/snapshots /connectors/{}/snapshots/stop
     /connector-plugins /connector-plugins/PostgresConnector/config
     /connector-plugins/PostgresConnector/config/validate /admin/loggers /admin/loggers/root";
 
