@@ -21,8 +21,9 @@ pub use init::{InitRequest, init};
 
 // Released as hidden items, when the binary needed them.
 #[doc(hidden)]
+pub use crate::comparison::Target;
+#[doc(hidden)]
 pub use {
-    crate::comparison::Target,
     crate::compat::functions::{
         adopt_offsets, locate, preview_reset, recover, set_offsets, verify,
     },
