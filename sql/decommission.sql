@@ -76,3 +76,4 @@ $$;
 -- remains:
 --
 --   DROP TABLE IF EXISTS outbox, walpost_cleanup;
+--   DROP SEQUENCE IF EXISTS outbox_seq_seq;

@@ -251,6 +251,31 @@ impl ComparedTable {
         Ok((count(0)?, count(1)?))
     }
 
+    /// Whether one of the latest 1,000 rows has NULL in the sequence column. That takes a scan, so it is not
+    /// asked of a column whose default draws from a sequence that every role may use.
+    pub(crate) async fn lacks_sequence_values(&self, session: &Session) -> Result<bool, Failure> {
+        let name = self.columns.sequence.as_deref();
+        let column = name.and_then(|name| self.state.column(name));
+        let Some(column) = column.filter(|column| !column.not_null) else {
+            return Ok(false);
+        };
+        let sql = format!(
+            "SET LOCAL statement_timeout = '5s'; \
+             SELECT NOT EXISTS (SELECT FROM pg_attribute JOIN pg_attrdef d ON (adrelid, adnum) = (attrelid, attnum) \
+             JOIN pg_depend ON (classid, objid) = (d.tableoid, d.oid) JOIN pg_sequence ON seqrelid = refobjid \
+             WHERE attrelid = {} AND attname = {} \
+             AND has_sequence_privilege('public', seqrelid, 'USAGE')) \
+             AND EXISTS (SELECT FROM (SELECT {} FROM {} ORDER BY age(xmin) LIMIT 1000) latest (value) \
+             WHERE value IS NULL)",
+            self.oid(),
+            literal(&column.name),
+            identifier(&column.name),
+            self.source()
+        );
+        let attempt = format!("sample the sequence column of table {}", self.label);
+        Ok(session.row(&attempt, &sql).await?.get(0) == Some("t"))
+    }
+
     /// Fails unless the role sees every row, and the configured columns exist.
     pub(crate) fn check(&self, user: &str, options: &RecoveryOptions) -> Result<(), Failure> {
         if !self.state.may_select {

@@ -68,8 +68,13 @@ fn init_and_check_warn_until_a_remedy_is_applied() {
     outbox.scene.sql("alter table outbox drop version");
     let advice = warning(&outbox);
     assert!(advice.contains("no version column"), "{advice}");
-    (outbox.scene).sql(&advice[advice.find("ALTER TABLE").unwrap()..]);
+    (outbox.scene).sql(&advice[advice.find("CREATE SEQUENCE").unwrap()..]);
     assert_eq!(warning(&outbox), "", "the pasted statements add a sequence");
+    outbox
+        .scene
+        .sql("alter table outbox alter seq drop default");
+    (outbox.scene).sql("insert into outbox (aggregatetype, aggregateid, type) values (1, 1, 1)");
+    assert!(warning(&outbox).contains("has NULL in its sequence column"));
     outbox.scene.sql("alter table outbox drop seq");
     (outbox.scene).sql("alter system set track_commit_timestamp = on");
     (outbox.scene.postgres).restart(crate::support::postgres::Shutdown::Fast);
