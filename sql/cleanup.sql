@@ -32,17 +32,26 @@ BEGIN
     -- One row, in the schema of the outbox: events older than cutoff may have been deleted. `walpost
     -- reconcile` and a recovery read it, and apply it only to the table named outbox. The name must
     -- not match a table.include.list such as public.outbox.*
+    -- deleted counts the rows that this file's routines have deleted. A recovery compares it with the
+    -- server's statistics, to notice other deletes.
     EXECUTE format(
         'CREATE TABLE IF NOT EXISTS %1$s.walpost_cleanup (
              singleton   boolean     PRIMARY KEY DEFAULT true CHECK (singleton),
              cutoff      timestamptz NOT NULL,
-             recorded_at timestamptz NOT NULL DEFAULT now()
+             recorded_at timestamptz NOT NULL DEFAULT now(),
+             deleted     bigint      NOT NULL DEFAULT 0
          );
          GRANT SELECT ON %1$s.walpost_cleanup TO PUBLIC;
          GRANT INSERT, UPDATE ON %1$s.walpost_cleanup TO %2$s',
         home,
         (SELECT relowner::regrole FROM pg_class WHERE oid = 'outbox'::regclass)
     );
+    IF NOT EXISTS (SELECT FROM pg_attribute
+                   WHERE attrelid = to_regclass(home || '.walpost_cleanup') AND attname = 'deleted')
+    THEN
+        SET LOCAL lock_timeout = '500ms';
+        EXECUTE format('ALTER TABLE %s.walpost_cleanup ADD deleted bigint NOT NULL DEFAULT 0', home);
+    END IF;
 END
 $$;
 
@@ -76,6 +85,26 @@ $$;
 
 GRANT EXECUTE ON FUNCTION outbox_record_cutoff TO PUBLIC;
 
+-- Records that this transaction has deleted so many rows, all older than the recorded cutoff. Both
+-- routines below do this themselves.
+CREATE OR REPLACE FUNCTION outbox_record_deletes(row_count bigint)
+RETURNS void
+LANGUAGE plpgsql
+SECURITY DEFINER
+AS $$
+DECLARE
+    caller name := coalesce(nullif(pg_catalog.current_setting('role'), 'none'), session_user::text);
+BEGIN
+    IF NOT pg_catalog.has_table_privilege(caller, 'outbox', 'DELETE') THEN
+        RAISE EXCEPTION 'permission denied: recording deletes requires DELETE on table outbox'
+            USING ERRCODE = 'insufficient_privilege';
+    END IF;
+    UPDATE walpost_cleanup SET deleted = deleted + row_count WHERE singleton AND row_count > 0;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION outbox_record_deletes TO PUBLIC;
+
 -- Deletes rows older than max_age, batch_size at a time, each batch in its own transaction, so
 -- that locks and snapshots are short-lived. Locked rows are left for the next run.
 --
@@ -92,6 +121,7 @@ DECLARE
     until   timestamptz := now() - max_age;
     batch   record;
     deleted boolean;
+    counted bigint;
 BEGIN
     IF max_age IS NULL OR max_age < interval '0' THEN
         RAISE EXCEPTION 'max_age must not be negative'
@@ -129,7 +159,9 @@ BEGIN
                 WHERE tableoid = batch.partition AND created_at < until AND ctid = ANY (batch.tids)
                 FOR UPDATE SKIP LOCKED
             ));
-            deleted := deleted OR FOUND;
+            GET DIAGNOSTICS counted = ROW_COUNT;
+            deleted := deleted OR counted > 0;
+            PERFORM outbox_record_deletes(counted);
             COMMIT;
         END LOOP;
         EXIT WHEN NOT deleted;
@@ -152,7 +184,7 @@ AS $$
 DECLARE
     until    timestamptz := now() - max_age;
     fallback regclass := nullif(partdefid, 0) FROM pg_partitioned_table WHERE partrelid = 'outbox'::regclass;
-    deleted  bigint := 0;
+    removed  bigint := 0;
     expired  regclass[];
 BEGIN
     IF max_age IS NULL OR max_age < interval '0' THEN
@@ -166,13 +198,16 @@ BEGIN
     LOCK ONLY outbox IN SHARE UPDATE EXCLUSIVE MODE;
     IF fallback IS NOT NULL THEN
         EXECUTE format('DELETE FROM %s WHERE created_at < $1', fallback) USING until;
-        GET DIAGNOSTICS deleted = ROW_COUNT;
+        GET DIAGNOSTICS removed = ROW_COUNT;
     END IF;
     -- Written directly: the owner may run this on behalf of a role without privileges.
     INSERT INTO walpost_cleanup AS c
-    VALUES (true, CASE WHEN deleted > 0 THEN until ELSE date_trunc('day', until, 'UTC') END)
+    VALUES (true, CASE WHEN removed > 0 THEN until ELSE date_trunc('day', until, 'UTC') END)
     ON CONFLICT (singleton) DO UPDATE SET cutoff = excluded.cutoff, recorded_at = excluded.recorded_at
     WHERE c.cutoff < excluded.cutoff;
+    IF removed > 0 THEN
+        UPDATE walpost_cleanup SET deleted = deleted + removed WHERE singleton;
+    END IF;
 
     SELECT array_agg(c.oid ORDER BY c.relname) INTO expired
     FROM pg_inherits i
@@ -210,7 +245,8 @@ BEGIN
     EXECUTE replace(body, 'PERFORM outbox_', format('PERFORM %I.outbox_', current_schema()));
     EXECUTE format(
         'ALTER FUNCTION outbox_drop_partitions_older_than SET search_path = %1$s, pg_temp;
-         ALTER FUNCTION outbox_record_cutoff SET search_path = %1$s, pg_temp',
+         ALTER FUNCTION outbox_record_cutoff SET search_path = %1$s, pg_temp;
+         ALTER FUNCTION outbox_record_deletes SET search_path = %1$s, pg_temp',
         home
     );
 END

@@ -22,8 +22,9 @@ use serde_json::{Map, Value};
 use file::FileStore;
 pub(crate) use gap::{Gap, MUST_REBUILD, invalidating_setting};
 pub(crate) use horizon::{
-    Checkpoint, DeleteCounts, Horizon, HorizonTracker, LateJoin, MissingEvents, OpenCause, ReadLog,
-    ReadPartition, RecoveryMark, Sample, Scope, Unverified, Updates, Verified, Witness, XidRanges,
+    Checkpoint, DeleteCounts, DeleteStatistics, Horizon, HorizonTracker, LateJoin, MissingEvents,
+    OpenCause, ReadLog, ReadPartition, RecoveryMark, Sample, Scope, Unverified, Updates, Verified,
+    Witness, XidRanges,
 };
 use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};

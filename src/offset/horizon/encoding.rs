@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoint, Horizon, LateJoin, OpenCause, RecoveryMark, Sample, Scope, Verified, Witness,
+    Checkpoint, EarlierDeletes, Horizon, LateJoin, OpenCause, RecoveryMark, Sample, Scope,
+    Verified, Witness,
 };
 use crate::common::lsn::Lsn;
 use crate::kafka::TopicEnds;
@@ -30,6 +31,8 @@ struct Stored {
     at: Base,
     samples: Vec<StoredSample>,
     witnesses: BTreeMap<String, Vec<StoredWitness>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deletes: Option<EarlierDeletes>,
     scope: Scope,
     members: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -164,6 +167,7 @@ impl Horizon {
                 .iter()
                 .map(|(table, history)| (table.clone(), history.iter().map(witness).collect()))
                 .collect(),
+            deletes: self.deletes.clone(),
             scope: self.scope,
             members: self.members,
             late: self.late.iter().map(late).collect(),
@@ -217,6 +221,7 @@ impl Horizon {
                 .into_iter()
                 .map(history)
                 .collect::<Option<_>>()?,
+            deletes: stored.deletes,
             scope: stored.scope,
             members: stored.members,
             late: stored.late.into_iter().map(late).collect(),
@@ -247,6 +252,7 @@ mod tests {
         let horizon = Horizon {
             samples: vec![at_second(0).0, at_second(50).0],
             witnesses: [(table.clone(), vec![at_second(3).1, at_second(51).1])].into(),
+            deletes: None,
             scope: Scope::From(7, 8),
             members: 9,
             late: vec![LateJoin {

@@ -5,6 +5,7 @@
 //! about 4 kB each.
 
 mod checkpoints;
+mod deletes;
 mod encoding;
 mod tracker;
 mod verified;
@@ -15,6 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::common::lsn::Lsn;
 pub(crate) use checkpoints::Checkpoint;
+pub(crate) use deletes::DeleteStatistics;
+use deletes::EarlierDeletes;
 pub(crate) use tracker::HorizonTracker;
 pub(crate) use verified::{
     DeleteCounts, MissingEvents, OpenCause, ReadLog, ReadPartition, Unverified, Updates, Verified,
@@ -102,6 +105,8 @@ pub(crate) struct Horizon {
     pub(crate) samples: Vec<Sample>,
     /// By outbox table, oldest first.
     pub(crate) witnesses: BTreeMap<String, Vec<Witness>>,
+    /// See [`Horizon::deletes_before`].
+    pub(crate) deletes: Option<EarlierDeletes>,
     pub(crate) scope: Scope,
     /// Oldest first. They say nothing about delivery, so they outlast `offsets set`.
     pub(crate) checkpoints: Vec<Checkpoint>,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::{Horizon, Sample, Witness};
+use super::{DeleteStatistics, Horizon, Sample, Witness};
 use crate::common::lsn::Lsn;
 use crate::kafka::TopicEnds;
 
@@ -16,6 +16,7 @@ struct State {
     horizon: Horizon,
     samples: VecDeque<Sample>,
     witnesses: VecDeque<(String, Witness)>,
+    deletes: VecDeque<(Lsn, DeleteStatistics)>,
     /// The newest offset that is stored, or being stored.
     offset: Option<Lsn>,
     /// Kafka has acknowledged or committed all events up to this LSN.
@@ -89,6 +90,11 @@ impl HorizonTracker {
         self.state().samples.push_back(sample);
     }
 
+    /// `statistics` were read before the sample at `lsn`.
+    pub(crate) fn add_deletes(&self, lsn: Lsn, statistics: DeleteStatistics) {
+        self.state().deletes.push_back((lsn, statistics));
+    }
+
     /// It is stored with the next offset, whichever that is.
     pub(crate) fn add_checkpoint(
         &self,
@@ -136,6 +142,9 @@ impl HorizonTracker {
         }
         while let Some((table, witness)) = state.witnesses.pop_front_if(|(_, one)| one.lsn <= at) {
             state.horizon.add_witness(table, witness);
+        }
+        while let Some((lsn, statistics)) = state.deletes.pop_front_if(|(lsn, _)| *lsn <= at) {
+            state.horizon.add_deletes(lsn.as_u64(), statistics);
         }
         let recovered = &mut state.horizon.recovered;
         recovered.retain(|(_, until)| *until > at.as_u64());

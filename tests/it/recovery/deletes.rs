@@ -48,6 +48,32 @@ fn the_cutoff_of_the_outbox_excuses_no_delete_of_another_table() {
 }
 
 #[test]
+fn a_cutoff_excuses_only_the_deletes_of_the_cleanup() {
+    const UNCOUNTED: &str = "that sql/cleanup.sql has not counted";
+    let mut outbox = Outbox::on("deletes", Postgres::private(&[]), "outbox.sql");
+    outbox.scene.sql(&scene::file("cleanup.sql"));
+    // A delete from before the gap is no obstacle.
+    at_once(&mut outbox, 9);
+    (outbox.scene).sql("alter table outbox alter created_at set default now() - interval '2 days'");
+    outbox.deliver(1..=2);
+    outbox.scene.drop_slot();
+    (outbox.scene).sql("alter table outbox alter created_at set default now()");
+    outbox.insert(3..=4);
+    (outbox.scene).sql("call outbox_delete_older_than(interval '1 day')");
+    let planned = outbox.json(&["recover", "--dry-run"], 0);
+    assert_eq!(counts(&planned), "missing 2");
+
+    // The session reports the delete to the statistics only after some seconds.
+    outbox.scene.sql("select count(*) from outbox");
+    outbox.scene.sql("delete from outbox where version = 3");
+    (outbox.run(&["recover"]).expect(3)).says(&[MAY_LACK, UNCOUNTED, "--force"]);
+    outbox.scene.sql("select pg_stat_reset()");
+    (outbox.run(&["recover"]).expect(3)).says(&[MAY_LACK, "statistics do not reach back"]);
+    outbox.run(&["recover", "--force"]).expect(0);
+    outbox.assert_exactly([1, 2, 4]);
+}
+
+#[test]
 fn a_cutoff_excuses_no_truncation() {
     let mut outbox = Outbox::new("deletes");
     outbox.scene.sql(&scene::file("cleanup.sql"));

@@ -139,10 +139,10 @@ fn recording_a_cutoff_takes_the_delete_privilege_on_the_outbox_and_no_other() {
     let mut scene = scene(&["outbox.sql", "cleanup.sql"]);
     let job = random::name("job");
     scene.sql(&format!("create role {job}; set role {job}"));
-    let denied = scene
-        .client()
-        .batch_execute("select outbox_record_cutoff(now())");
-    assert_eq!(denied.unwrap_err().code().unwrap().code(), "42501");
+    for call in ["outbox_record_cutoff(now())", "outbox_record_deletes(1)"] {
+        let denied = scene.client().batch_execute(&format!("select {call}"));
+        assert_eq!(denied.unwrap_err().code().unwrap().code(), "42501");
+    }
     scene.sql(&format!(
         "reset role; grant select, update, delete on outbox to {job}; set role {job}"
     ));

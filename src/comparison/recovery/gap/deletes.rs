@@ -1,12 +1,95 @@
 //! Evidence that a table still has the rows of a gap.
 
-use rdkafka::Message as _;
+use std::time::Duration;
 
-use super::GapRequest;
+use rdkafka::Message as _;
+use tokio::time::{Instant, sleep_until};
+
+use super::{GapRequest, History};
 use crate::common::error::Failure;
 use crate::comparison::Comparison;
 use crate::comparison::decision::{TableRules, UNEXPLAINED_DELETES};
+use crate::comparison::recovery::horizon::read_deletes;
+use crate::offset::DeleteStatistics;
+use crate::postgres::Session;
 use crate::source::{ComparedTable, Condition};
+
+/// An idle session reports its deletes to the statistics after ten seconds.
+const STATISTICS_DELAY: Duration = Duration::from_secs(11);
+
+const NO_STATISTICS: &str = "a cleanup has removed its last delivered event, and the server's \
+    statistics do not reach back to the offset, so other deletes would go unnoticed";
+
+/// A table whose witness a cleanup may have removed. Its cutoff does not show that nothing else has deleted rows.
+pub(super) struct CleanedTable {
+    oid: u32,
+    pub(super) label: String,
+    /// When the statistics began, and its unexplained deletes before the gap.
+    before_gap: Option<(i64, i64)>,
+}
+
+impl CleanedTable {
+    /// For a table without another sign of deletes. `None` if its evidence does not rest on a cutoff.
+    pub(super) fn of(
+        table: &ComparedTable,
+        rules: &TableRules,
+        request: &GapRequest,
+    ) -> Option<Self> {
+        let gap = &rules.gap;
+        if gap.row.is_some() || (gap.witness.is_none() && !rules.activity.has_deletes) {
+            return None;
+        }
+        let sample = gap.sample.filter(|_| request.history == History::Same);
+        let statistics = sample.and_then(|sample| request.horizon.deletes_before(sample));
+        Some(Self {
+            oid: table.oid(),
+            label: table.label.clone(),
+            before_gap: statistics.map(|it| (it.reset_us, it.unexplained_of(table.oid()))),
+        })
+    }
+
+    /// The tables that something other than the cleanup may have deleted from, each with the reason.
+    /// The rows' snapshot was taken before `since`.
+    pub(super) async fn find_other_deletes<'t>(
+        tables: &'t [Self],
+        session: &Session,
+        since: Instant,
+    ) -> Result<Vec<(&'t Self, String)>, Failure> {
+        if tables.is_empty() {
+            return Ok(Vec::new());
+        }
+        loop {
+            let is_final = since.elapsed() >= STATISTICS_DELAY;
+            let statistics = read_deletes(session).await?;
+            let doubts = tables
+                .iter()
+                .filter_map(|table| Some((table, table.doubt(statistics.as_ref(), is_final)?)));
+            let doubts: Vec<_> = doubts.collect();
+            if is_final || !doubts.is_empty() {
+                return Ok(doubts);
+            }
+            sleep_until(since + STATISTICS_DELAY).await;
+        }
+    }
+
+    /// Until the statistics are final, they may lack deletes that the cleanup has counted.
+    fn doubt(&self, now: Option<&DeleteStatistics>, is_final: bool) -> Option<String> {
+        let both = self.before_gap.zip(now);
+        let Some(((_, before), now)) =
+            both.filter(|((reset_us, _), now)| *reset_us == now.reset_us)
+        else {
+            return Some(NO_STATISTICS.to_owned());
+        };
+        match now.unexplained_of(self.oid) - before {
+            0 => None,
+            ..0 => is_final.then(|| NO_STATISTICS.to_owned()),
+            deletes => Some(format!(
+                "a cleanup has removed its last delivered event, and since the offset it has had deletes \
+                 that sql/cleanup.sql has not counted ({deletes} in the server's statistics)"
+            )),
+        }
+    }
+}
 
 impl Comparison {
     /// Why rows of the gap may have been deleted; `None` if there is evidence that they were not.

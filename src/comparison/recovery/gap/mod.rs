@@ -7,6 +7,9 @@ mod restore;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use deletes::CleanedTable;
+use tokio::time::Instant;
+
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::comparison::decision::Rules;
@@ -82,18 +85,20 @@ impl Comparison {
         let mut witnesses = BTreeMap::new();
         let mut from_ms = i64::MAX;
         let mut unless_published = Vec::new();
+        let mut cleaned = Vec::new();
+        let began = Instant::now();
         for table in self.tables.clone() {
             let (conditions, mut rules) = self.select_gap(&table, request).await?;
             let has_gap = !has_slot || rules.gap.is_late;
-            if has_gap
-                && needs_evidence
-                && let Some(reason) = self.find_deletes(&table, &rules, request).await?
-            {
-                let reason = format!("table {} may lack rows of the gap: {reason}", table.label);
-                if rules.gap.has_horizon || has_slot {
-                    refuse_unless_forced(request, &reason)?;
-                } else {
-                    unless_published.push((tables.len(), reason));
+            if has_gap && needs_evidence {
+                match self.find_deletes(&table, &rules, request).await? {
+                    Some(reason) if rules.gap.has_horizon || has_slot => {
+                        refuse_unless_forced(request, &may_lack_rows(&table.label, &reason))?;
+                    }
+                    Some(reason) => {
+                        unless_published.push((tables.len(), may_lack_rows(&table.label, &reason)));
+                    }
+                    None => cleaned.extend(CleanedTable::of(&table, &rules, request)),
                 }
             }
             if let Some((witness, row)) = rules.gap.witness.clone().zip(rules.gap.row) {
@@ -123,6 +128,10 @@ impl Comparison {
             ..Rules::default()
         };
         let mut report = self.run(tables, &rules).await?;
+        let session = &self.router.session;
+        for (table, reason) in CleanedTable::find_other_deletes(&cleaned, session, began).await? {
+            refuse_unless_forced(request, &may_lack_rows(&table.label, &reason))?;
+        }
         // Without a horizon, a published row of the table serves as the witness, unless a later one is gone.
         let lacks_last = !unless_published.is_empty() && self.lacks_row_of_newest_record().await?;
         for (index, reason) in unless_published {
@@ -194,6 +203,10 @@ fn refuse_doubtful_rows(report: &Report) -> Result<(), Failure> {
 fn is_same_row(witness: &Witness, row: Option<FoundRow>) -> bool {
     let has_same_time = |row: FoundRow| row.time_us.is_some() && row.time_us == witness.row_time_us;
     row.is_some_and(|row| is_uuid(&witness.id) || has_same_time(row))
+}
+
+fn may_lack_rows(table: &str, reason: &str) -> String {
+    format!("table {table} may lack rows of the gap: {reason}")
 }
 
 fn refuse_unless_forced(request: &GapRequest, reason: &str) -> Result<(), Failure> {

@@ -1,10 +1,12 @@
 //! Collects the samples and witnesses of a connector's [`Horizon`](crate::offset::Horizon) while it
 //! streams.
 
+mod deletes;
 mod reading;
 mod sampler;
 mod witnesses;
 
+pub(super) use deletes::read_deletes;
 pub(crate) use reading::Reading;
 pub(crate) use sampler::{LateTables, Sampler, SamplerTask, postpone_recovery};
 pub(crate) use witnesses::Witnesses;

@@ -12,6 +12,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Instrument as _, debug, warn};
 
+use super::deletes::DeleteWatch;
 use super::reading::{OpenTransactions, Reading};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::Lsn;
@@ -168,6 +169,7 @@ fn note_membership(horizon: &mut Horizon, mut table: ComparedTable, added: &[Lat
 pub(crate) struct Sampler {
     pub(crate) late_tables: LateTables,
     open_transactions: OpenTransactions,
+    deletes: DeleteWatch,
     /// Set once the stream awaits the sampler's session, which then must not wait for a lock on a table.
     credentials: Option<Arc<CredentialSource>>,
     has_warned: bool,
@@ -178,6 +180,7 @@ impl Sampler {
         Self {
             open_transactions: OpenTransactions::after(late_tables.horizon.newest_sample()),
             late_tables,
+            deletes: DeleteWatch::default(),
             credentials: None,
             has_warned: false,
         }
@@ -189,6 +192,9 @@ impl Sampler {
         let late = &self.late_tables;
         if !late.connector.has_event_ids() {
             return Ok(None);
+        }
+        if self.deletes.is_due() {
+            self.deletes.read(session).await;
         }
         let reading = async {
             let reading = Reading::take(session, &late.connector.publication.name, late.version);
@@ -204,6 +210,9 @@ impl Sampler {
             Ok(reading) => {
                 late.horizon
                     .add_sample(self.open_transactions.sample(&reading));
+                if let Some(statistics) = self.deletes.take_for_sample() {
+                    late.horizon.add_deletes(reading.lsn, statistics);
+                }
                 Ok(Some(reading))
             }
             Err(failure) if failure.class() == Class::Retriable => Err(failure),
@@ -272,9 +281,13 @@ impl Sampler {
                 _ = ticks.tick() => false,
                 () = requested.notified() => true,
             };
+            // The statistics lag behind the WAL, so they can change on an idle server.
+            if is_last || self.deletes.is_due() {
+                self.deletes.read(&session).await;
+            }
             // A sample starts a postponed recovery, which can become due while the server is idle.
             let is_needed = horizon.needs_sample() || self.late_tables.is_recovery_due();
-            if !(is_first || is_last || is_needed) {
+            if !(is_first || is_last || is_needed || self.deletes.has_news()) {
                 continue;
             }
             let sampling = async {

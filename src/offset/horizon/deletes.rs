@@ -1,0 +1,103 @@
+//! The deletes that no cleanup explains. Once a cleanup has removed a table's witness, only their number shows
+//! that nothing else has deleted rows of a gap.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Horizon, Sample};
+
+/// The offset is written many times a second. With more tables it keeps older numbers, which prove less.
+const TABLES_KEPT: usize = 200;
+
+/// What the server's statistics count for the tables of `sql/cleanup.sql`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeleteStatistics {
+    /// When the statistics began. A crash changes it too, and each server has its own.
+    pub(crate) reset_us: i64,
+    /// The deleted rows of all tables.
+    pub(crate) total: u64,
+    /// By table OID: the deleted rows less those that the cleanup has recorded, unless that is 0.
+    pub(crate) unexplained: BTreeMap<u32, i64>,
+}
+
+/// Statistics whose unexplained deletes all precede `lsn`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EarlierDeletes {
+    lsn: u64,
+    #[serde(rename = "counts")]
+    statistics: DeleteStatistics,
+}
+
+impl DeleteStatistics {
+    pub(crate) fn unexplained_of(&self, table: u32) -> i64 {
+        self.unexplained.get(&table).copied().unwrap_or(0)
+    }
+}
+
+impl Horizon {
+    /// The statistics of deletes that cannot have removed a row of the gap after `sample`.
+    pub(crate) fn deletes_before(&self, sample: Sample) -> Option<&DeleteStatistics> {
+        let earlier = self.deletes.as_ref()?;
+        (earlier.lsn <= sample.lsn.as_u64()).then_some(&earlier.statistics)
+    }
+
+    /// `statistics` were read before the WAL had reached `lsn`.
+    pub(super) fn add_deletes(&mut self, mut lsn: u64, mut statistics: DeleteStatistics) {
+        // A dropped partition takes its deletes out of the total.
+        if let Some(earlier) = &self.deletes
+            && earlier.statistics.reset_us == statistics.reset_us
+            && earlier.statistics.total <= statistics.total
+        {
+            // The statistics lag behind the cleanup's own count, which lowers the difference for a while.
+            let known = &earlier.statistics;
+            let tables = known
+                .unexplained
+                .keys()
+                .chain(statistics.unexplained.keys());
+            let highest = |table| {
+                known
+                    .unexplained_of(table)
+                    .max(statistics.unexplained_of(table))
+            };
+            statistics.unexplained = tables
+                .map(|table| (*table, highest(*table)))
+                .filter(|(_, count)| *count != 0)
+                .collect();
+            if statistics.unexplained == known.unexplained {
+                lsn = earlier.lsn;
+            }
+        }
+        if statistics.unexplained.len() <= TABLES_KEPT {
+            self.deletes = Some(EarlierDeletes { lsn, statistics });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::at_second;
+    use super::*;
+
+    #[test]
+    fn a_lower_count_is_taken_only_after_a_reset_or_a_dropped_partition() {
+        let mut horizon = Horizon::default();
+        let mut add = |second, reset_us, total, unexplained| {
+            let sample = at_second(second).0;
+            let statistics = DeleteStatistics {
+                reset_us,
+                total,
+                unexplained: [(7, unexplained)].into(),
+            };
+            horizon.add_deletes(sample.lsn.as_u64(), statistics);
+            assert_eq!(Horizon::decode(&horizon.encode()).as_ref(), Some(&horizon));
+            let count = |at| Some(horizon.deletes_before(at)?.unexplained_of(7));
+            (count(at_second(second - 1).0), count(sample))
+        };
+        assert_eq!(add(1, 1, 10, 2), (None, Some(2)));
+        assert_eq!(add(2, 1, 10, -3), (Some(2), Some(2)));
+        assert_eq!(add(3, 1, 16, 3), (None, Some(3)));
+        assert_eq!(add(4, 1, 14, 1), (None, Some(1)));
+        assert_eq!(add(5, 2, 14, -9), (None, Some(-9)));
+    }
+}
