@@ -58,14 +58,16 @@ $$;
 
 COMMENT ON TABLE outbox IS 'Events to publish to Kafka. Insert only; see cleanup.sql.';
 
--- Only for an older table whose seq is an identity column. Before Postgres 17, a partition does not share
--- it, so a direct insert would fail. This trigger draws seq for such inserts, in every partition.
+-- Only an older table whose seq is an identity column gets this trigger. Before Postgres 17, a partition
+-- does not share that column, so a direct insert would fail. The trigger draws seq for such inserts.
 -- SECURITY DEFINER, so that a writer needs no privilege on the sequence, as with an identity column.
 DO $$
+DECLARE
+    is_identity boolean := attidentity = 'd' FROM pg_attribute
+                           WHERE attrelid = 'outbox'::regclass AND attname = 'seq';
 BEGIN
     IF current_setting('server_version_num')::integer < 170000
-        AND EXISTS (SELECT FROM pg_attribute
-                    WHERE attrelid = 'outbox'::regclass AND attname = 'seq' AND attidentity = 'd')
+        AND is_identity IS NOT NULL
         AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'outbox'::regclass AND tgname = 'outbox_seq')
     THEN
         CREATE OR REPLACE FUNCTION outbox_next_seq()
@@ -79,10 +81,12 @@ BEGIN
             RETURN NEW;
         END
         $body$;
-        LOCK outbox IN SHARE UPDATE EXCLUSIVE MODE;
-        SET LOCAL lock_timeout = '500ms';
-        CREATE TRIGGER outbox_seq BEFORE INSERT ON outbox
-            FOR EACH ROW WHEN (NEW.seq IS NULL) EXECUTE FUNCTION outbox_next_seq();
+        IF is_identity THEN
+            LOCK outbox IN SHARE UPDATE EXCLUSIVE MODE;
+            SET LOCAL lock_timeout = '500ms';
+            CREATE TRIGGER outbox_seq BEFORE INSERT ON outbox
+                FOR EACH ROW WHEN (NEW.seq IS NULL) EXECUTE FUNCTION outbox_next_seq();
+        END IF;
     END IF;
 END
 $$;

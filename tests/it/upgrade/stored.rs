@@ -207,9 +207,11 @@ fn the_sql_of_every_release_is_updated_in_place() {
                  values ('order', 'old', 'T', now() - interval '9 days'), ('order', 'new', 'T', now())",
             );
             scenario::install(&mut scene, root(), outbox);
-            // Only new tables get `seq`.
+            // Only new tables get `seq`, and the function that draws it for their partitions.
             let mut expected = fresh.clone();
-            expected.retain(|line| before.contains(line) || !line.contains("outbox.seq "));
+            let is_for_seq =
+                |line: &str| line.contains("outbox.seq ") || line.contains("next_seq(");
+            expected.retain(|line| before.contains(line) || !is_for_seq(line));
             assert_eq!(surface::sql(&mut scene), expected);
             assert_eq!(scene.number("select count(*) from outbox"), Some(2));
             scene.sql("call outbox_delete_older_than('3 days')");
