@@ -375,3 +375,27 @@ impl Job {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::WorkerPairs;
+    use crate::config::internal::source_from_pairs;
+
+    #[test]
+    fn a_list_of_tables_is_stored_only_if_it_has_changed() {
+        let pairs = [("name", "c"), ("table.include.list", "public.outbox")];
+        let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let connector = source_from_pairs("test", pairs.to_vec(), &WorkerPairs::default()).unwrap();
+        let mut queue = Queue::new(SnapshotMembers::default(), Vec::new());
+        let found = [100, 100, 101].map(|newest_oid| {
+            let captured = CapturedTables {
+                tables: Vec::new(),
+                newest_oid,
+            };
+            let discovery = queue.discover(&connector, &captured);
+            (discovery.must_be_stored, discovery.has_other_tables)
+        });
+        assert_eq!(found, [(true, true), (false, false), (true, false)]);
+    }
+}

@@ -235,10 +235,15 @@ fn any_worker_of_a_cluster_takes_a_request() {
 }
 
 #[test]
-fn a_name_without_a_table_is_reported() {
+fn a_name_without_a_table_or_a_key_is_reported_once() {
     let mut scene = scene("typo");
-    let connector = without_rows(&scene).set("signal.data.collection", "public.signals");
-    let mut walpost = start(&scene, &connector).allowing("signal");
+    scene.sql("create table log (id int); alter table log replica identity full");
+    let connector = without_rows(&scene)
+        .set("signal.data.collection", "public.signals")
+        .set("table.include.list", "public.orders,public.log");
+    let mut walpost = start(&scene, &connector)
+        .allowing("signal")
+        .allowing("has failed");
     walpost.wait_complaint(&["signal.data.collection does not exist"]);
     let body = json!({ "tables": ["public.orders", "public.typo"] });
     let receipt = post(&scene, &mut walpost, "", &body).json();
@@ -255,9 +260,14 @@ fn a_name_without_a_table_is_reported() {
          alter publication {} add table signals",
         scene.name
     ));
+    let keyless = json!({ "data-collections": ["public.log"] });
+    signal(&mut scene, "keyless", "execute-snapshot", &keyless);
     let mut data = filtered("false");
     data["additional-conditions"][0]["data-collection"] = json!("orders");
     signal(&mut scene, "a", "execute-snapshot", &data);
     walpost.wait_complaint(&["orders", "in a signal: no table"]);
+    let mut complaints = walpost.complaints();
+    complaints.retain(|line| line.contains("no primary key or unique index"));
+    assert_eq!(complaints.len(), 1, "{complaints:?}");
     walpost.stop();
 }
