@@ -239,8 +239,8 @@ fn record_verification(scene: Scene) -> Scene {
     outbox.scene
 }
 
-/// Cleanup has deleted rows 1 and 2, and the other rows are older than the topic's retention. So only the
-/// offset knows how many events were verified, and that 4 and 5 are missing rather than expired like 3.
+/// Cleanup has deleted rows 1 and 2, and the other rows are too old to be judged. So only the
+/// offset knows how many events were verified, and that 4 and 5 are missing rather than unknown like 3.
 fn resume_verification(scene: &Scene) {
     scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
     let source = scene.connector().set("verify.interval.ms", "3600000");
