@@ -4,8 +4,7 @@
 //! record with the same id and key may also be another table's, or be from before a sequence restarted.
 //!
 //! Unless history has forked, such a record may be the row's. If the times do not prove that, the
-//! recovery needs `--force`. Background verification calls the row unknown, unless the record precedes it.
-//! It does so too for an updated row whose id has a record with another topic or key.
+//! recovery needs `--force`.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -24,12 +23,6 @@ use crate::source::RowId;
 /// How far a time column may be ahead of the server's clock.
 const CLOCK_SKEW_MS: i64 = 60_000;
 
-/// How far the clock of a record's timestamp may be behind the server's, beyond what is known.
-const RECORD_SKEW_MS: i64 = 1_000;
-
-/// The most rows whose records are looked for, which bounds memory.
-const CAPACITY: usize = 1_000_000;
-
 impl Comparison {
     /// The decisions of the absent rows that a record with their id and key may stand for. A record that
     /// is much older than a new row cannot.
@@ -40,7 +33,7 @@ impl Comparison {
         rules: &Rules,
     ) -> Result<HashMap<RowId, RowDecision>, Failure> {
         let mut decisions = HashMap::new();
-        if !(rules.ids_are_stable || rules.is_continuous) {
+        if !rules.ids_are_stable {
             return Ok(decisions);
         }
         let names = self.router.topic_names().to_vec();
@@ -51,18 +44,10 @@ impl Comparison {
             Some(identity(&names[record.topic], id, record.key))
         };
         let is_only_table = self.tables.len() == 1;
-        // The second reading confirms a loss.
-        let looks_anywhere = rules.is_continuous && rules.reads_from_start;
-        let anywhere_of = |row: &Row, id: &str| {
-            let is_absent = !row.is_published(absent) && !rules.is_known_missing(row);
-            (looks_anywhere && is_absent && (is_only_table || is_uuid(id))).then(|| anywhere(id))
-        };
         // By identity, the timestamp of the newest record.
         let mut newest_ms: HashMap<u64, Option<i64>> = HashMap::new();
         self.for_each_row(|row, id| {
-            let anywhere = anywhere_of(row, id).filter(|_| newest_ms.len() < CAPACITY);
-            let identities = identity_of(row, id).into_iter().chain(anywhere);
-            newest_ms.extend(identities.map(|it| (it, None)));
+            newest_ms.extend(identity_of(row, id).map(|it| (it, None)));
         })
         .await?;
         if newest_ms.is_empty() {
@@ -74,36 +59,17 @@ impl Comparison {
             .topics
             .read(topics, from_ms, newest_ms, |newest_ms, record, id, _| {
                 let key = record.key().map(|key| topic_and_key(record.topic(), key));
-                for identity in [identity(record.topic(), id, key), anywhere(id)] {
-                    if let Some(ms) = newest_ms.get_mut(&identity) {
-                        *ms = (*ms).max(record.timestamp().to_millis().or(Some(i64::MAX)));
-                    }
+                if let Some(ms) = newest_ms.get_mut(&identity(record.topic(), id, key)) {
+                    *ms = (*ms).max(record.timestamp().to_millis().or(Some(i64::MAX)));
                 }
             });
         let newest_ms = reading.await?;
         let has_dates = self.topics.dates_records();
-        let skew_ms = self.topics.clock_lag_ms + RECORD_SKEW_MS;
         self.for_each_row(|row, id| {
             let table = &table_rules[row.table];
-            let newest = |identity: Option<u64>| *newest_ms.get(&identity?)?;
-            let same_key_ms = newest(identity_of(row, id));
-            let Some(record_ms) = same_key_ms.or(newest(anywhere_of(row, id))) else {
+            let Some(record_ms) = identity_of(row, id).and_then(|it| *newest_ms.get(&it)?) else {
                 return;
             };
-            if rules.is_continuous {
-                let committed_ms = table.committed_from_ms(&row.order).filter(|_| has_dates);
-                let decision = if committed_ms > Some(record_ms.saturating_add(skew_ms)) {
-                    State::Missing.into()
-                } else if same_key_ms.is_some() {
-                    Reason::MayBeEdited.into()
-                } else if table.has_original_xid(&row.order) {
-                    State::Missing.into()
-                } else {
-                    Reason::Rerouted.into()
-                };
-                decisions.insert(row.id, decision);
-                return;
-            }
             let inserted_ms = table.inserted_ms(&row.order);
             let inserted_ms = inserted_ms.filter(|_| has_dates && !table.time_is_local);
             let witness_ms = table.gap.witness.as_ref().map(|witness| {
@@ -131,9 +97,4 @@ impl Comparison {
 
 fn identity(topic: &str, id: &str, key: Option<u64>) -> u64 {
     FixedState::default().hash_one((topic, id, key))
-}
-
-/// The identity of an id in any topic, and with any key.
-fn anywhere(id: &str) -> u64 {
-    identity("", id, None)
 }

@@ -4,12 +4,14 @@ use std::collections::{HashMap, HashSet};
 
 use super::decision::{Evidence, Gap, Rules, TableRules};
 use super::fingerprints::Fingerprints;
+use super::letters::LetteredEvent;
 use super::{Comparison, letters};
 use crate::common::error::Failure;
 use crate::config::SnapshotMode;
+use crate::config::internal::SourceConnector;
 use crate::offset::{Checkpoint, Horizon, Sample, Scope};
 use crate::producer::creation_group;
-use crate::source::{ComparedTable, Condition, Selection};
+use crate::source::{ComparedTable, Condition, Selection, counted_changes};
 
 /// The most ids in one statement.
 const IDS_AT_ONCE: usize = 50_000;
@@ -19,6 +21,34 @@ impl TableRules {
         Self {
             time_is_local: table.columns.time_is_local,
             ..Self::default()
+        }
+    }
+}
+
+impl Evidence {
+    /// What the configuration tells, for a comparison of so many tables.
+    pub(super) fn of(connector: &SourceConnector, tables: usize) -> Self {
+        let setting = |name| {
+            connector
+                .delivery
+                .producer
+                .get(name)
+                .map(|text| text.trim())
+        };
+        Self {
+            is_exactly_once: connector.delivery.exactly_once.is_some(),
+            skips_existing_rows: connector.snapshot.mode == SnapshotMode::NoData,
+            skips_poison: connector.errors.tolerate && connector.errors.dead_letters.is_none(),
+            max_request_bytes: setting("max.request.size").and_then(|text| text.parse().ok()),
+            compresses: setting("compression.type").is_some_and(|codec| codec != "none"),
+            published: vec![None; tables],
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn add_letters(&mut self, letters: Vec<LetteredEvent>) {
+        for letter in letters {
+            self.letters.entry(letter.key()).or_default().push(letter);
         }
     }
 }
@@ -49,10 +79,18 @@ impl Comparison {
             horizon.scope,
         );
         let mut rules = self.rules_with(table, gap, dates).await?;
-        let verified = horizon.verified.as_ref();
-        if let Some(updates) = verified.and_then(|it| it.updates.get(&table.oid())) {
-            let has_later = !updates.is_current(rules.activity.counted_updates);
-            rules.activity.limit_updates(updates.below);
+        // Background verification knows when a table was last updated. Marking updates every row.
+        if let Some(verified) = horizon
+            .verified
+            .as_ref()
+            .filter(|_| table.unsent_condition.is_none())
+            && let Some(baseline) = verified.baseline
+            && (rules.activity.has_updates || baseline.updates > Some(0))
+        {
+            let counted = counted_changes(&self.router.session, &verified.members).await?;
+            let has_later =
+                rules.activity.has_updates && baseline.changes_until(counted).0 != Some(0);
+            rules.activity.limit_updates(baseline.updated_below);
             rules.activity.has_updates = has_later;
             rules.note_updated_witness();
         }
@@ -106,25 +144,11 @@ impl Comparison {
     ) -> Result<Evidence, Failure> {
         let connector = &self.connector;
         let names = self.router.topic_names().to_vec();
-        let setting = |name| {
-            connector
-                .delivery
-                .producer
-                .get(name)
-                .map(|text| text.trim())
-        };
-        let mut evidence = Evidence {
-            is_exactly_once: connector.delivery.exactly_once.is_some(),
-            skips_existing_rows: connector.snapshot.mode == SnapshotMode::NoData,
-            skips_poison: connector.errors.tolerate && connector.errors.dead_letters.is_none(),
-            max_request_bytes: setting("max.request.size").and_then(|text| text.parse().ok()),
-            compresses: setting("compression.type").is_some_and(|codec| codec != "none"),
-            topics: self.topics.describe(&names, &rules.checkpoints).await?,
-            published: vec![None; tables.len()],
-            ..Evidence::default()
-        };
+        let mut evidence = Evidence::of(connector, tables.len());
+        evidence.topics = self.topics.describe(&names, &rules.checkpoints).await?;
         for (name, topic) in names.iter().zip(&mut evidence.topics) {
             topic.compacted_until_ms = rules.compacted_until_ms.get(name).copied();
+            topic.has_lost_records = rules.lost_topics.contains(name);
             let group = creation_group(connector.delivery.topic_creation.as_ref(), name)?;
             let policy = group
                 .as_ref()
@@ -132,13 +156,7 @@ impl Comparison {
             topic.will_be_compacted =
                 topic.partitions.is_empty() && policy.is_some_and(|it| it.contains("compact"));
         }
-        for letter in letters::read(connector, &self.tables).await? {
-            evidence
-                .letters
-                .entry(letter.key())
-                .or_default()
-                .push(letter);
-        }
+        evidence.add_letters(letters::read(connector, &self.tables).await?);
         let mut keys = HashSet::new();
         let mut topics = HashSet::new();
         self.for_each_row(|row, _| {

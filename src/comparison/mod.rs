@@ -35,7 +35,10 @@ use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::records::router_of;
 use crate::source::{ComparedTable, Condition, OutboxReader, RowId, Selection};
-pub(crate) use background::{Finished, Request, TableDoubts, Verification, explain_unverified};
+pub(crate) use background::{
+    Finished, LOG_LOST, Request, TableDoubts, Verification, begin_with_snapshot, begin_with_stream,
+    explain_unverified,
+};
 use decision::{Evidence, LastEvents, Rules, TableRules};
 use fingerprints::{Fingerprint, Fingerprints};
 pub(crate) use letters::blocked_aggregates;
@@ -43,7 +46,6 @@ pub use locate::Target;
 pub(crate) use locate::{LocateRequest, LocatedEvent, may_publish_to};
 pub(crate) use progress::log_progress;
 pub(crate) use report::Report;
-use report::Tally;
 pub(crate) use rows::id_header;
 use rows::{Routed, Row, RowRouter};
 use state::RowDecision;
@@ -64,8 +66,6 @@ pub(crate) struct Comparison {
     router: RowRouter,
     topics: Topics,
     selections: Vec<Selection>,
-    /// If set, limits the selected rows to those with these records, and to poison rows.
-    suspects: Option<HashSet<Fingerprint>>,
     /// The selected rows with their ids, if there are few.
     cache: Option<Vec<(Row, String)>>,
     /// The rows that a recovery or repair has to publish.
@@ -100,6 +100,12 @@ fn check_tables(connector: &SourceConnector, tables: &[ComparedTable]) -> Result
         .try_for_each(|table| table.check(&connector.database.user, &connector.recovery))
 }
 
+fn no_table() -> Failure {
+    Failure::config(
+        "no table matches table.include.list and a router; logical messages cannot be verified",
+    )
+}
+
 impl Comparison {
     /// Takes a snapshot of the server of `session`, or imports a slot's, which ends at its point.
     pub(crate) async fn open(
@@ -124,7 +130,6 @@ impl Comparison {
             connector,
             tables,
             selections: Vec::new(),
-            suspects: None,
             cache: None,
             to_publish: HashSet::new(),
             deferred: HashSet::new(),
@@ -179,7 +184,6 @@ impl Comparison {
             report.add_count(State::Published, rows.total - rows.dropped);
             report.add_count(State::Dropped, rows.dropped);
             report.tables_with_published = rows.tables_with_records;
-            report.tally.verified = rows.uncounted;
             return Ok(report);
         }
         let edited = self.find_edited(&absent, &table_rules, rules).await?;
@@ -200,14 +204,10 @@ impl Comparison {
         let mut key_tables = HashMap::new();
         self.for_each_row(|row, id| {
             let decision = last_events.judge(row, decide(row), rules);
-            report.add(row, id, decision);
-            report
-                .tally
-                .add(row, decision, &table_rules[row.table], rules);
-            if decision.state == State::Missing && !rules.is_known_missing(row) {
-                report.has_new_missing = true;
-                report.has_reused_id |= edited.contains_key(&row.id);
-            }
+            report.add(id, decision);
+
+            report.has_new_missing |=
+                decision.state == State::Missing && !rules.is_known_missing(row);
             if rules.publishes && decision.is_to_be_published() {
                 to_publish.insert(row.id);
                 if let Some(key) = row
@@ -279,7 +279,6 @@ impl Comparison {
             let mut from_ms = Some(rules.unmatched_from_ms.unwrap_or(i64::MAX));
             let visit = |row: &Row, _: &str| {
                 counts.total += 1;
-                counts.uncounted += u64::from(Tally::counts(row, &table_rules[row.table], rules));
                 match &row.routed {
                     Routed::Dropped => counts.dropped += 1,
                     Routed::Poison => counts.unrouted += 1,
@@ -339,12 +338,11 @@ impl Comparison {
         mut visit: impl FnMut(&Row, &str),
     ) -> Result<bool, Failure> {
         if is_brief && self.cache.is_none() {
-            let reading = self.router.read_brief(&self.selections, |row, id| {
-                if is_among(row, self.suspects.as_ref()) {
-                    visit(row, id);
-                }
-            });
-            return reading.await;
+            let visit = |row: &Row, id: &str, _: Option<&[u8]>| visit(row, id);
+            return self
+                .router
+                .read_identified(&self.selections, true, visit)
+                .await;
         }
         self.for_each_row(visit).await.map(|()| true)
     }
@@ -356,9 +354,6 @@ impl Comparison {
         }
         let mut cache = Some(Vec::new());
         let reading = self.router.read(&self.selections, |row, id| {
-            if !is_among(row, self.suspects.as_ref()) {
-                return;
-            }
             visit(row, id);
             match &mut cache {
                 Some(rows) if rows.len() < CACHED_ROWS => rows.push((row.clone(), id.to_owned())),
@@ -371,20 +366,9 @@ impl Comparison {
     }
 }
 
-/// See [`Comparison::suspects`].
-fn is_among(row: &Row, suspects: Option<&HashSet<Fingerprint>>) -> bool {
-    suspects.is_none_or(|suspects| match &row.routed {
-        Routed::Record(record) => suspects.contains(&record.fingerprint),
-        Routed::Poison => true,
-        Routed::Dropped => false,
-    })
-}
-
 #[derive(Default)]
 struct RowCounts {
     total: u64,
-    /// See [`Tally::counts`].
-    uncounted: u64,
     dropped: u64,
     /// Poison rows, which have no topic.
     unrouted: u64,

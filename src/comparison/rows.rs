@@ -52,6 +52,7 @@ pub(crate) struct RoutedRecord {
     pub(super) size: usize,
     /// Its timestamp, if a column sets it.
     pub(super) column_timestamp_ms: Option<i64>,
+    pub(super) is_tombstone: bool,
     /// Its Avro converter rejects it.
     pub(super) is_poison: bool,
 }
@@ -156,8 +157,6 @@ pub(super) struct RowRouter {
     records: RecordDigester,
     /// Counts the rows that are read.
     pub(super) progress: Arc<AtomicU64>,
-    /// How often rows were selected.
-    pub(super) readings: u32,
 }
 
 /// Reduces records to [`RoutedRecord`]s, and collects their topics.
@@ -187,7 +186,6 @@ impl RowRouter {
             resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
             publishes_inserts: connector.routing.insert_events,
             progress: Arc::default(),
-            readings: 0,
             has_letters: connector.errors.dead_letters.is_some(),
             records: RecordDigester {
                 id_header,
@@ -215,18 +213,19 @@ impl RowRouter {
         self.records.earliest_timestamp_ms
     }
 
-    /// Passes the rows of [`OutboxReader::select_brief`] to `visit`. Returns whether each has the
-    /// fingerprint that its whole row has.
-    pub(super) async fn read_brief(
+    /// As [`RowRouter::read_with_id_column`], or with the rows of [`OutboxReader::select_brief`]. Returns whether each
+    /// has the fingerprint that its whole row has.
+    pub(super) async fn read_identified(
         &mut self,
         selections: &[Selection],
-        mut visit: impl FnMut(&Row, &str),
+        is_brief: bool,
+        mut visit: impl FnMut(&Row, &str, Option<&[u8]>),
     ) -> Result<bool, Failure> {
         let mut is_exact = true;
-        let reading = self.route(selections, true, |row, id, _| {
-            let lacks_content = selections[row.table].table.is_brief_without_content();
+        let reading = self.route(selections, is_brief, |row, id, id_column| {
+            let lacks_content = is_brief && selections[row.table].table.is_brief_without_content();
             is_exact &= !lacks_content || (row.record().is_some() && is_uuid(id));
-            visit(row, id);
+            visit(row, id, id_column);
         });
         reading.await.map(|()| is_exact)
     }
@@ -256,7 +255,6 @@ impl RowRouter {
         is_brief: bool,
         mut visit: impl FnMut(&Row, &str, Option<&[u8]>),
     ) -> Result<(), Failure> {
-        self.readings += u32::from(!selections.is_empty());
         let id_positions = selections.iter().map(|one| one.table.id_position());
         let id_positions: Vec<_> = id_positions.collect();
         if is_brief {
@@ -373,6 +371,7 @@ impl RecordDigester {
             key: key.map(|key| topic_and_key(topic, key)),
             partition: record.partition.map(i32::unsigned_abs).or(by_key),
             size: record.size(),
+            is_tombstone: record.value.is_none(),
             column_timestamp_ms: record.timestamp_ms.filter(|ms| *ms != self.now_ms),
             is_poison,
         };

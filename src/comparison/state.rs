@@ -75,11 +75,6 @@ impl Reason {
         Self::Rerouted,
     ];
 
-    /// Whether it applies to every delivered row, sooner or later.
-    pub(super) fn is_aging(self) -> bool {
-        matches!(self, Self::Expired | Self::Compacted)
-    }
-
     /// A fixed word.
     pub(crate) fn label(self) -> &'static str {
         self.texts().0

@@ -30,7 +30,7 @@ const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_secs(5);
 const UNKNOWN_TOPIC_POLL: Duration = Duration::from_millis(250);
 
 /// Kafka's default, for a topic whose configuration may not be read.
-const DELETE_RETENTION_MS: i64 = 86_400_000;
+pub(super) const DELETE_RETENTION_MS: i64 = 86_400_000;
 
 pub(super) struct Topics {
     reader: Arc<TopicReader>,
@@ -125,6 +125,23 @@ impl Topics {
         Ok(expected)
     }
 
+    /// Those of the `expected` records that the topics lack from the server's time `from_ms` on.
+    pub(super) async fn find_absent(
+        &mut self,
+        topics: Vec<String>,
+        from_ms: Option<i64>,
+        expected: Fingerprints,
+    ) -> Result<Fingerprints, Failure> {
+        let mut absent = Fingerprints::default();
+        let scanned = self.scan(topics, from_ms, expected, None).await?;
+        if scanned.move_unseen_to(&mut absent).is_some() {
+            return Err(Failure::internal(
+                "too many records to look for in one scan",
+            ));
+        }
+        Ok(absent)
+    }
+
     /// Passes `state` and each record that has an event id to `visit`, from the server's time `from_ms` on.
     pub(super) async fn read<T: Send + 'static>(
         &mut self,
@@ -181,9 +198,9 @@ impl Topics {
         std::mem::take(&mut self.unmatched)
     }
 
-    /// Whether a partition of the last scan has lost its first records.
-    pub(super) fn has_deleted_records(&self) -> bool {
-        self.scanned.iter().any(|one| one.log_start > 0)
+    /// Whether a scan has found a record without an event id in the topic.
+    pub(super) fn has_records_without_id(&self, topic: &str) -> bool {
+        self.without_id.contains(topic)
     }
 
     pub(super) fn exists(&self, topic: &str) -> bool {
@@ -219,10 +236,11 @@ impl Topics {
             tokio::time::sleep(UNKNOWN_TOPIC_POLL).await;
             let unknown = unknown.clone();
             let found = self
-                .blocking(move |reader, _| reader.topic_ids(&unknown))
+                .blocking(move |reader, _| reader.ids_of_readable_topics(&unknown))
                 .await?;
             if !found.is_empty() {
-                self.existing.extend(found.into_keys());
+                let readable = found.into_iter().filter(|(_, id)| id.is_some());
+                self.existing.extend(readable.map(|(name, _)| name));
                 // The next scan takes time, in which no other topic is asked for.
                 self.waits_since = None;
                 return Ok(true);
@@ -349,13 +367,13 @@ impl Topics {
         Ok(topics.iter().map(state).collect())
     }
 
-    /// Those of `topics` that are known to be compacted.
-    pub(super) async fn compacted(&self, topics: Vec<String>) -> Result<Vec<String>, Failure> {
+    pub(super) async fn settings(
+        &self,
+        topics: Vec<String>,
+    ) -> Result<HashMap<String, TopicSettings>, Failure> {
         let configs = self.reader.inspector.settings_of_topics(&topics).await;
         let configs = configs.map_err(|error| error.failure("describe the event topics"))?;
-        let compacted = topics.into_iter().zip(configs);
-        let compacted = compacted.filter(|(_, config)| config.is_compacted() == Some(true));
-        Ok(compacted.map(|(name, _)| name).collect())
+        Ok(topics.into_iter().zip(configs).collect())
     }
 
     fn configured(&self, name: &str, config: &TopicSettings) -> Topic {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::background::known_missing;
 use super::decision::{MAX_ZONE_OFFSET_MS, Rules, TableRules};
-use super::{Comparison, Reason, Report, State};
+use super::{Comparison, Reason, Report, State, no_table};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::offset::{Horizon, Scope};
@@ -50,7 +50,9 @@ pub(crate) async fn wait_for_connector(
 
 impl Comparison {
     pub(crate) async fn verify(&mut self, request: &VerifyRequest<'_>) -> Result<Report, Failure> {
-        self.require_tables()?;
+        if self.tables.is_empty() {
+            return Err(no_table());
+        }
         let horizon = request.horizon;
         let mut tables = Vec::new();
         for table in self.tables.clone() {
@@ -69,6 +71,9 @@ impl Comparison {
         let verified = horizon.verified.as_ref();
         let mut rules = Rules {
             known_missing: known_missing(verified),
+            lost_topics: verified
+                .and_then(|it| Some(it.missing.as_ref()?.lost_topics.clone()))
+                .unwrap_or_default(),
             compacted_until_ms: verified
                 .map(|it| it.compacted_until_ms.clone())
                 .unwrap_or_default(),
@@ -92,17 +97,8 @@ impl Comparison {
         }
     }
 
-    pub(super) fn require_tables(&self) -> Result<(), Failure> {
-        if self.tables.is_empty() {
-            return Err(Failure::config(
-                "no table matches table.include.list and a router; logical messages cannot be verified",
-            ));
-        }
-        Ok(())
-    }
-
     /// Confirms a loss, since a time column may be later than its record's timestamp.
-    pub(super) async fn run_from_start(
+    async fn run_from_start(
         &mut self,
         tables: Vec<(Selection, TableRules)>,
         mut rules: Rules,

@@ -22,9 +22,10 @@ use serde_json::{Map, Value};
 use file::FileStore;
 pub(crate) use gap::{Gap, MUST_REBUILD, invalidating_setting};
 pub(crate) use horizon::{
-    Checkpoint, DeleteCounts, DeleteStatistics, Horizon, HorizonTracker, LateJoin, MissingEvents,
-    OpenCause, ReadLog, ReadPartition, RecoveryMark, Sample, Scope, Unverified, Updates, Verified,
-    Witness, XidRanges,
+    Baseline, Checkpoint, ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon,
+    HorizonTracker, LateJoin, LogHistory, MissingEvents, NewestRow, OpenCause, ReadLog,
+    ReadPartition, RecoveryMark, Sample, Scope, Unverified, Verified, Witness, XidRanges,
+    event_key,
 };
 use kafka::KafkaStore;
 pub(crate) use mode::{Mode, ModeMismatch, stored_mode};
@@ -398,6 +399,7 @@ impl OffsetStore {
             let horizon = Horizon {
                 checkpoints: loaded.checkpoints,
                 verified: loaded.verified,
+                uncompared: loaded.uncompared,
                 open_cause: loaded.open_cause,
                 ..Horizon::default()
             };

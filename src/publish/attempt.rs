@@ -18,6 +18,7 @@ use super::stream::RunningStream;
 use super::{Recovered, catch_up, publication, slot_creation, snapshot};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
+use crate::comparison::{begin_with_snapshot, begin_with_stream};
 use crate::config::internal::SourceConnector;
 use crate::config::{Slot, SnapshotMode, Worker};
 use crate::offset::{Decision, Horizon, MUST_REBUILD, Mode, Partial, Scope, SlotFate, Stored};
@@ -265,7 +266,10 @@ impl<'c> Attempt<'c> {
         };
         self.context.observers.horizon.reset(horizon, None);
         // A sample from before the slot is valid with the first offset.
-        ready.sampler.sample(&ready.session).await?;
+        let reading = ready.sampler.sample(&ready.session).await?;
+        if let Some(now) = reading.filter(|_| with_snapshot) {
+            begin_with_snapshot(&connector, &self.context.observers.horizon, &now);
+        }
         let mut replication = self.connect_replication(&ready.server).await?;
         if with_snapshot {
             // Stored before the slot exists, so that after a crash the slot is not mistaken for one
@@ -466,7 +470,13 @@ impl<'c> Attempt<'c> {
             .await?;
         // Before the connector is ready, or `verify` could not vouch for its first events.
         ready.sampler.start_scope(&ready.session).await?;
-        source.skip_recovered(self.context.observers.horizon.current().1.recovered);
+        let horizon = &self.context.observers.horizon;
+        let verifies =
+            connector.recovery.verify_interval.is_some() || horizon.current().1.verified.is_some();
+        if verifies && let Some(now) = ready.sampler.sample(&ready.session).await? {
+            begin_with_stream(&ready.session, &connector, horizon, at, &now).await?;
+        }
+        source.skip_recovered(horizon.current().1.recovered);
         if let Some(lock) = ready.lock {
             // From here on the active slot excludes other instances, and only while this process is
             // responsive.

@@ -207,6 +207,11 @@ impl Recovery {
             None => horizon.recovered.clear(),
         }
         horizon.recovered.dedup();
+        if let Some(position) = &mut horizon.verified
+            && self.request.history == History::OtherCluster
+        {
+            position.move_to_other_cluster();
+        }
         if self.request.history != History::Same {
             let moved = |(table, witness)| {
                 (

@@ -45,8 +45,8 @@ pub use lock::SetupLock;
 pub(crate) use outbox_rows::has_cutoff;
 pub(crate) use outbox_rows::{
     CleanupSigns, ComparedTable, Condition, FoundRow, OutboxReader, RowColumns, RowDetails,
-    RowEvent, RowId, Selection, TableActivity, TableSummary, UNKNOWN_COMMAND, counted_deletes,
-    rfc3339,
+    RowEvent, RowId, Selection, Survey, TableActivity, TableSummary, UNKNOWN_COMMAND,
+    counted_changes, counted_deletes, rfc3339,
 };
 pub use outboxes::{OutboxColumns, OutboxTable};
 pub use ownership::Inventory;

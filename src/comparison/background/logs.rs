@@ -1,250 +1,389 @@
-//! Reads the records since the last run, and notices a log that has lost records which were read before.
+//! Follows the topics that rows need, and notices a log that has lost records which were read before.
 
-use std::collections::BTreeMap;
-use std::hash::BuildHasher as _;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use foldhash::quality::FixedState;
-use rdkafka::Message as _;
-use tokio_util::sync::CancellationToken;
-
+use super::absence::LogFacts;
+use super::log_reader::{Anchors, LogReader, LogToRead, checksum};
 use super::recent::RecentRecords;
+use super::standing::Start;
 use crate::common::error::Failure;
-use crate::common::record::FastMap;
-use crate::comparison::fingerprints::Fingerprint;
-use crate::comparison::topics::{Topics, event_id};
-use crate::kafka::{Offsets, ScanStart, ScannedPartition, TopicReader, short_topic_id};
-use crate::offset::{ReadLog, ReadPartition};
-
-/// How far before the end of a new log to look for an anchor. Transaction markers take offsets too.
-const ANCHOR_SEARCH: i64 = 8;
-
-type Logs = BTreeMap<String, ReadLog>;
+use crate::comparison::topics::{DELETE_RETENTION_MS, Topics};
+use crate::kafka::{ScanStart, TopicSettings, short_topic_id};
+use crate::offset::{LogHistory, ReadLog, Verified};
 
 /// The logs of a run, and the records that were read from them.
-#[derive(Default)]
 pub(super) struct Follower {
-    pub(super) logs: Logs,
+    logs: BTreeMap<String, Log>,
     pub(super) recent: RecentRecords,
+    /// How often a log was found to have lost records.
+    pub(super) losses: u32,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Anchors {
-    /// An idle partition then costs no fetch.
-    OfGrownLogs,
-    All,
+#[derive(Default)]
+struct Log {
+    /// It has no partitions while the topic does not exist.
+    read: ReadLog,
+    history: LogHistory,
+    compacted_until_ms: Option<i64>,
+    /// Its reading begins near its end, because a search covers the earlier records.
+    skips_to_end: bool,
+    is_unreadable: bool,
+    /// The log start offsets.
+    starts: Vec<i64>,
+    /// `None` unless the topic exists.
+    settings: Option<TopicSettings>,
+    /// Set if it has lost records: the checksums of the anchors that it had.
+    lost_anchors: Option<Vec<u32>>,
+}
+
+impl Log {
+    fn exists(&self) -> bool {
+        !self.read.1.is_empty()
+    }
+
+    fn ends(&self) -> Vec<i64> {
+        self.read.1.iter().map(|partition| partition.0).collect()
+    }
+
+    /// Without `DescribeConfigs`, every topic may be compacted.
+    fn may_be_compacted_until_ms(&self) -> Option<i64> {
+        match self.settings.map(|settings| settings.is_compacted()) {
+            Some(Some(true) | None) => Some(i64::MAX),
+            _ => self.compacted_until_ms,
+        }
+    }
+
+    /// Starts over with a log that was truncated or replaced. Returns whether it had records to lose.
+    fn start_over(&mut self, id: u32) -> bool {
+        let had_records = self.ends().iter().sum::<i64>() > self.history.log_starts;
+        if had_records {
+            let anchors = self.read.1.iter().filter_map(|partition| partition.1);
+            let lost = self.lost_anchors.get_or_insert_default();
+            lost.extend(anchors.map(|(_, checksum)| checksum));
+        }
+        self.history.forget_offsets(id != self.read.0);
+        self.skips_to_end = had_records;
+        self.read = ReadLog(id, Vec::new());
+        self.starts.clear();
+        had_records
+    }
 }
 
 impl Follower {
-    /// Reads all logs to their ends. Returns the topics that were truncated, replaced or deleted, and forgets
-    /// their logs.
+    pub(super) fn new(position: &Verified, recent: RecentRecords) -> Self {
+        let log = |(name, read): (&String, &ReadLog)| {
+            let mut log = Log {
+                read: read.clone(),
+                history: position.histories.get(name).cloned().unwrap_or_default(),
+                compacted_until_ms: position.compacted_until_ms.get(name).copied(),
+                ..Log::default()
+            };
+            let ends = log.ends();
+            log.history.recall_ends(ends);
+            (name.clone(), log)
+        };
+        Self {
+            logs: position.logs.iter().map(log).collect(),
+            recent,
+            losses: 0,
+        }
+    }
+
+    /// Reads all logs to their ends.
     pub(super) async fn follow(
         &mut self,
         topics: &mut Topics,
         anchors: Anchors,
-    ) -> Result<Vec<String>, Failure> {
-        if self.logs.is_empty() {
-            return Ok(Vec::new());
+    ) -> Result<(), Failure> {
+        let names = Vec::from_iter(self.logs.keys().cloned());
+        let expected = self.logs.iter().filter(|(_, log)| log.exists());
+        let expected = expected.map(|(name, _)| name.clone()).collect();
+        let losses = self.losses;
+        self.look_up(topics, &names, expected).await?;
+        let recent = std::mem::take(&mut self.recent);
+        let (recent, truncated) = self.read(topics, &names, anchors, recent).await?;
+        for name in &truncated {
+            if let Some(log) = self.logs.get_mut(name) {
+                self.losses += u32::from(log.start_over(log.read.0));
+            }
+        }
+        self.read(topics, &truncated, anchors, RecentRecords::default())
+            .await?;
+        if self.losses == losses {
+            self.recent = recent;
+        }
+        Ok(())
+    }
+
+    /// Follows these topics too. Their records so far do not become recent ones, and have to be searched.
+    pub(super) async fn adopt(
+        &mut self,
+        topics: &mut Topics,
+        names: &BTreeSet<String>,
+    ) -> Result<(), Failure> {
+        let is_unknown = |name: &&String| {
+            let log = self.logs.get(*name);
+            log.is_none_or(|log| !log.exists() && !log.is_unreadable)
+        };
+        let names = Vec::from_iter(names.iter().filter(is_unknown).cloned());
+        self.look_up(topics, &names, names.clone()).await?;
+        for (_, log) in self
+            .logs
+            .iter_mut()
+            .filter(|(name, _)| names.contains(name))
+        {
+            log.skips_to_end = true;
+        }
+        let reading = self.read(
+            topics,
+            &names,
+            Anchors::OfGrownLogs,
+            RecentRecords::default(),
+        );
+        reading.await.map(drop)
+    }
+
+    /// Reads the ids and settings of topics. It waits briefly for `expected` ones that a broker calls unknown.
+    async fn look_up(
+        &mut self,
+        topics: &mut Topics,
+        names: &[String],
+        expected: Vec<String>,
+    ) -> Result<(), Failure> {
+        if names.is_empty() {
+            return Ok(());
         }
         let ids = loop {
-            let names = Vec::from_iter(self.logs.keys().cloned());
-            let ids = topics.blocking(move |reader, _| reader.topic_ids(&names));
+            let names = names.to_vec();
+            let ids = topics.blocking(move |reader, _| reader.ids_of_readable_topics(&names));
             let ids = ids.await?;
-            let unknown = self.logs.keys().filter(|name| !ids.contains_key(*name));
+            let unknown = expected.iter().filter(|name| !ids.contains_key(*name));
             if !topics.wait_for_any(unknown.cloned().collect()).await? {
                 break ids;
             }
         };
-        let is_replaced = |name: &String, log: &mut ReadLog| {
-            ids.get(name).map(|id| short_topic_id(*id)) != Some(log.0)
-        };
-        let replaced = self.logs.extract_if(.., is_replaced);
-        let mut changed: Vec<String> = replaced.map(|(name, _)| name).collect();
-        let mut own = std::mem::take(self);
-        let header = topics.id_header.clone();
-        let reading = topics.blocking(move |reader, cancel| {
-            let truncated = own.read(reader, cancel, &header, anchors)?;
-            Ok((own, truncated))
-        });
-        let (own, truncated) = reading.await?;
-        *self = own;
-        changed.extend(truncated);
-        if !changed.is_empty() {
-            self.logs.retain(|name, _| !changed.contains(name));
-            self.recent = RecentRecords::default();
+        let existing = ids.iter().filter(|(_, id)| id.is_some());
+        let mut settings = topics
+            .settings(existing.map(|(name, _)| name.clone()).collect())
+            .await?;
+        for name in names {
+            let log = self.logs.entry(name.clone()).or_default();
+            log.is_unreadable = ids.get(name) == Some(&None);
+            log.settings = settings.remove(name);
+            let id = ids.get(name).copied().flatten().map(short_topic_id);
+            if !log.is_unreadable && (id != Some(log.read.0) || !log.exists()) {
+                self.losses += u32::from(log.start_over(id.unwrap_or(0)));
+            }
         }
-        Ok(changed)
+        Ok(())
     }
 
-    /// Follows these topics from about their present ends on, unless it does already or they do not exist.
-    /// Returns whether it has added any.
-    pub(super) async fn adopt(
+    /// Adds the new records of these topics to `recent`. Also returns the topics that were truncated.
+    async fn read(
         &mut self,
         topics: &Topics,
         names: &[String],
-    ) -> Result<bool, Failure> {
-        let names = names.iter().filter(|name| !self.logs.contains_key(*name));
-        let names = Vec::from_iter(names.cloned());
-        if names.is_empty() {
-            return Ok(false);
-        }
-        // Their last records are not kept, since an earlier run may have counted them.
-        let mut new = Self::default();
-        let header = topics.id_header.clone();
-        let reading = topics.blocking(move |reader, cancel| {
-            for (name, id) in reader.topic_ids(&names)? {
-                new.logs
-                    .insert(name, ReadLog(short_topic_id(id), Vec::new()));
-            }
-            for one in new.list_ends(reader, cancel)? {
-                let start = ReadPartition((one.end - ANCHOR_SEARCH).max(one.log_start), None);
-                let log = new.logs.get_mut(&one.topic);
-                log.into_iter().for_each(|log| log.1.push(start));
-            }
-            new.read(reader, cancel, &header, Anchors::OfGrownLogs)?;
-            Ok(new)
-        });
-        let new = reading.await?;
-        let has_added = !new.logs.is_empty();
-        self.logs.extend(new.logs);
-        Ok(has_added)
-    }
-
-    fn list_ends(
-        &self,
-        reader: &TopicReader,
-        cancel: &CancellationToken,
-    ) -> Result<Vec<ScannedPartition>, Failure> {
-        let names = Vec::from_iter(self.logs.keys().cloned());
-        if names.is_empty() {
-            Ok(Vec::new())
-        } else {
-            reader.scan(&names, &ScanStart::Time(i64::MAX), cancel, |_| {})
-        }
-    }
-
-    /// Returns the topics that were truncated. Blocks.
-    fn read(
-        &mut self,
-        reader: &TopicReader,
-        cancel: &CancellationToken,
-        id_header: &str,
         anchors: Anchors,
-    ) -> Result<Vec<String>, Failure> {
-        let mut partitions = self.list_ends(reader, cancel)?;
-        let mut starts = Offsets::new();
-        let mut progress = FastMap::<_, Vec<_>>::default();
-        for one in &partitions {
-            let log = self.logs.get(&one.topic);
-            let known = log.and_then(|log| log.1.get(one.partition as usize));
-            let new = Progress::new(known.copied().unwrap_or_default(), one, anchors);
-            starts.insert((one.topic.clone(), one.partition), new.start);
-            progress.entry(one.topic.clone()).or_default().push(new);
-        }
-        if partitions
-            .iter()
-            .zip(starts.values())
-            .any(|(one, start)| *start < one.end)
-        {
-            let names = Vec::from_iter(self.logs.keys().cloned());
-            partitions = reader.scan(&names, &ScanStart::Offsets(starts), cancel, |record| {
-                let topic = record.topic();
-                let id = event_id(record, id_header);
-                let checksum = (record.timestamp().to_millis(), record.key(), &id);
-                let checksum = FixedState::default().hash_one(checksum) as u32;
-                let all = progress.get_mut(topic);
-                let one = all.and_then(|all| all.get_mut(record.partition() as usize));
-                let is_new = one.is_none_or(|one| one.on_record(record.offset(), checksum));
-                if let Some(id) = id.filter(|_| is_new) {
-                    self.recent
-                        .add(Fingerprint::of(topic, &id, record.key(), record.payload()));
-                }
-            })?;
-        }
-        let mut truncated = Vec::new();
-        for (name, ReadLog(_, read)) in &mut self.logs {
-            let first = partitions.partition_point(|one| one.topic < *name);
-            let scanned = partitions[first..].iter();
-            let scanned = scanned.take_while(|one| one.topic == *name);
-            let pairs = progress.get(name).into_iter().flatten().zip(scanned);
-            match Option::<Vec<_>>::from_iter(pairs.map(|(one, scanned)| one.finish(scanned))) {
-                Some(now) if now.len() >= read.len() => *read = now,
-                _ => truncated.push(name.clone()),
-            }
-        }
-        Ok(truncated)
-    }
-}
-
-/// The reading of one partition.
-struct Progress {
-    known: ReadPartition,
-    start: i64,
-    /// The anchor that has yet to be read again.
-    expected: Option<(i64, u32)>,
-    last: Option<(i64, u32)>,
-}
-
-impl Progress {
-    fn new(known: ReadPartition, now: &ScannedPartition, anchors: Anchors) -> Self {
-        let ReadPartition(end, anchor) = known;
-        let anchor = anchor.filter(|(offset, _)| *offset >= now.log_start);
-        let expected = anchor.filter(|_| now.end > end || anchors == Anchors::All);
-        Self {
-            known,
-            start: expected.map_or(end.max(now.log_start), |(offset, _)| offset),
-            expected,
-            last: anchor,
-        }
-    }
-
-    /// Returns whether the record is read for the first time.
-    fn on_record(&mut self, offset: i64, checksum: u32) -> bool {
-        self.last = Some((offset, checksum));
-        self.expected.take_if(|one| *one == (offset, checksum));
-        offset >= self.known.0
-    }
-
-    /// `None` if the partition was truncated. An anchor that compaction has removed looks the same.
-    fn finish(&self, scanned: &ScannedPartition) -> Option<ReadPartition> {
-        let lacks_anchor = self
-            .expected
-            .is_some_and(|(offset, _)| offset >= scanned.log_start);
-        (scanned.end >= self.known.0 && !lacks_anchor)
-            .then_some(ReadPartition(scanned.end, self.last))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_truncated_partition_is_noticed_also_after_it_has_grown_again() {
-        // Offsets 0 to 9 have been read; the checksum of the last record is 7.
-        let read = |log_start, end, anchors, records: &[(i64, u32)]| {
-            let now = ScannedPartition {
-                topic: String::new(),
-                partition: 0,
-                log_start,
-                from: 0,
-                end,
+        recent: RecentRecords,
+    ) -> Result<(RecentRecords, Vec<String>), Failure> {
+        let to_read = |name: &String| {
+            let log = self.logs.get(name).filter(|log| log.settings.is_some())?;
+            let to_read = LogToRead {
+                known: log.read.1.clone(),
+                skips_to_end: log.skips_to_end,
+                may_be_compacted: log.may_be_compacted_until_ms().is_some(),
             };
-            let mut progress = Progress::new(ReadPartition(10, Some((9, 7))), &now, anchors);
-            for (offset, checksum) in records {
-                progress.on_record(*offset, *checksum);
-            }
-            (progress.start, progress.finish(&now))
+            Some((name.clone(), to_read))
         };
-        let grown = Anchors::OfGrownLogs;
-        let all = Anchors::All;
-        let at = |end, anchor| Some(ReadPartition(end, anchor));
-        assert_eq!(read(0, 10, grown, &[]), (10, at(10, Some((9, 7)))));
-        let appended = read(0, 11, grown, &[(9, 7), (10, 1)]);
-        assert_eq!(appended, (9, at(11, Some((10, 1)))));
-        assert_eq!(read(12, 12, all, &[]), (12, at(12, None)), "expired");
-        assert_eq!(read(0, 8, grown, &[]).1, None);
-        assert_eq!(read(0, 11, grown, &[(9, 2), (10, 7)]).1, None);
-        assert_eq!(read(0, 11, grown, &[(10, 1)]).1, None);
-        assert_eq!(read(0, 10, all, &[(9, 2)]).1, None);
+        let mut log_reader = LogReader {
+            logs: names.iter().filter_map(to_read).collect(),
+            id_header: topics.id_header.clone(),
+            anchors,
+            recent,
+        };
+        if log_reader.logs.is_empty() {
+            return Ok((log_reader.recent, Vec::new()));
+        }
+        let reading = topics.blocking(move |reader, cancel| {
+            Ok((log_reader.read(reader, cancel)?, log_reader.recent))
+        });
+        let (results, recent) = reading.await?;
+        let mut truncated = Vec::new();
+        for (name, result) in results {
+            match (self.logs.get_mut(&name), result) {
+                (Some(log), Some(partitions)) => {
+                    (log.read.1, log.starts) = partitions.into_iter().unzip();
+                    log.skips_to_end = false;
+                }
+                _ => truncated.push(name),
+            }
+        }
+        Ok((recent, truncated))
+    }
+
+    /// Looks up the log start offsets again. Call this after a search, which retention may have overtaken.
+    pub(super) async fn list_starts(
+        &mut self,
+        topics: &Topics,
+        names: Vec<String>,
+    ) -> Result<(), Failure> {
+        let nothing = ScanStart::Time(i64::MAX);
+        let listing =
+            topics.blocking(move |reader, cancel| reader.scan(&names, &nothing, cancel, |_| {}));
+        for one in listing.await? {
+            let log = self.logs.get_mut(&one.topic);
+            if let Some(start) = log.and_then(|log| log.starts.get_mut(one.partition as usize)) {
+                *start = one.log_start;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes what retention has deleted. `xmax` must have been read after the log start offsets.
+    pub(super) async fn note_retention(
+        &mut self,
+        topics: &Topics,
+        start: &Start,
+        xmax: u64,
+    ) -> Result<(), Failure> {
+        let has_moved = |log: &Log| log.starts.iter().sum::<i64>() > log.history.log_starts;
+        let mut partitions = Vec::new();
+        for (name, log) in self.logs.iter().filter(|(_, log)| has_moved(log)) {
+            let numbers = (0..).zip(&log.starts).filter(|(_, start)| **start > 0);
+            partitions.extend(numbers.map(|(number, _)| (name.clone(), number)));
+        }
+        if partitions.is_empty() {
+            return Ok(());
+        }
+        let asked = partitions.clone();
+        let first = topics.blocking(move |reader, _| reader.first_timestamps(&asked));
+        let first = first.await?;
+        for (name, log) in self.logs.iter_mut().filter(|(_, log)| has_moved(log)) {
+            let own = partitions.iter().filter(|(topic, _)| topic == name);
+            let first_ms = own.map(|partition| {
+                first.get(partition).map_or(start.now.time_ms, |ms| {
+                    ms.saturating_add(topics.clock_lag_ms)
+                })
+            });
+            // The producer's end offsets also reach back to before the topic was followed.
+            let checkpoints = start.horizon.checkpoints.iter().filter_map(|checkpoint| {
+                let topic = checkpoint
+                    .topics
+                    .get(name)
+                    .filter(|it| it.id == log.read.0)?;
+                Some((checkpoint.xmax, &topic.ends[..]))
+            });
+            let until_ms = first_ms.max().unwrap_or(0);
+            log.history
+                .note_deleted(&log.starts, checkpoints, xmax, until_ms);
+        }
+        Ok(())
+    }
+
+    /// `None` if the topic cannot be read.
+    pub(super) fn facts(&self, name: &str, topics: &Topics, now_ms: i64) -> Option<LogFacts> {
+        let log = self.logs.get(name).filter(|log| !log.is_unreadable)?;
+        let settings = log.settings.unwrap_or_default();
+        // The retention of the log that is gone decides what it had.
+        let expiry_ms = log.history.expiry_ms.or(settings.expiry_ms());
+        let delete_retention_ms = settings.delete_retention_ms.unwrap_or(DELETE_RETENTION_MS);
+        Some(LogFacts {
+            complete_from: log.history.complete_from,
+            deleted_until_ms: log.history.deleted_until_ms,
+            expired_ms: expiry_ms.map(|ms| now_ms.saturating_sub(ms)),
+            compacted_until_ms: log.may_be_compacted_until_ms(),
+            tombstones_expired_ms: now_ms.saturating_sub(delete_retention_ms),
+            has_records_without_id: topics.has_records_without_id(name),
+        })
+    }
+
+    pub(super) fn settings(&self, name: &str) -> Option<TopicSettings> {
+        self.logs.get(name)?.settings
+    }
+
+    /// The topics that exist and can be read.
+    pub(super) fn existing(&self) -> impl Iterator<Item = &String> {
+        self.names_where(|log| log.settings.is_some())
+    }
+
+    pub(super) fn unreadable(&self) -> impl Iterator<Item = &String> {
+        self.names_where(|log| log.is_unreadable)
+    }
+
+    pub(super) fn lost(&self) -> impl Iterator<Item = &String> {
+        self.names_where(|log| log.lost_anchors.is_some())
+    }
+
+    fn names_where(&self, is_wanted: fn(&Log) -> bool) -> impl Iterator<Item = &String> {
+        let logs = self.logs.iter().filter(move |(_, log)| is_wanted(log));
+        logs.map(|(name, _)| name)
+    }
+
+    /// Whether each of these lost logs has all its anchors at other offsets, as a complete copy does.
+    pub(super) async fn are_copies(
+        &self,
+        topics: &Topics,
+        names: Vec<String>,
+    ) -> Result<bool, Failure> {
+        let mut anchors = HashSet::new();
+        for name in &names {
+            let lost = self
+                .logs
+                .get(name)
+                .and_then(|log| log.lost_anchors.as_ref());
+            match lost.filter(|lost| !lost.is_empty()) {
+                Some(lost) => anchors.extend(lost.iter().copied()),
+                None => return Ok(false),
+            }
+        }
+        let id_header = topics.id_header.clone();
+        let search = topics.blocking(move |reader, cancel| {
+            reader.scan(&names, &ScanStart::Earliest, cancel, |record| {
+                anchors.remove(&checksum(record, &id_header));
+            })?;
+            Ok(anchors.is_empty())
+        });
+        search.await
+    }
+
+    /// Puts the logs that rows still need into `position`. `needed` has the newest transaction of this run's rows
+    /// for each topic, and `xmax` was read after the logs.
+    pub(super) fn store(
+        &self,
+        position: &mut Verified,
+        needed: &BTreeMap<String, u64>,
+        oldest_row: Option<u64>,
+        (xmax, now_ms): (u64, i64),
+    ) {
+        position.logs.clear();
+        position.histories.clear();
+        position.compacted_until_ms.clear();
+        for (name, log) in &self.logs {
+            let mut history = log.history.clone();
+            // All rows of a lost log have just been read.
+            let earlier = log.lost_anchors.is_none().then_some(history.needed_by);
+            let needed_by = needed.get(name).copied().max(earlier);
+            let Some(needed_by) =
+                needed_by.filter(|xid| oldest_row.is_some_and(|oldest| *xid >= oldest))
+            else {
+                continue;
+            };
+            history.needed_by = needed_by;
+            let mut compacted_until_ms = log.compacted_until_ms;
+            if let Some(settings) = log.settings {
+                history.add_ends(xmax, log.ends(), position.below);
+                history.expiry_ms = settings.expiry_ms();
+                // A topic does not show that it was compacted once its `cleanup.policy` has changed.
+                compacted_until_ms = match settings.is_compacted() {
+                    Some(true) => Some(i64::MAX),
+                    _ => compacted_until_ms.map(|ms| ms.min(now_ms)),
+                };
+            }
+            position
+                .compacted_until_ms
+                .extend(compacted_until_ms.map(|ms| (name.clone(), ms)));
+            position.logs.insert(name.clone(), log.read.clone());
+            position.histories.insert(name.clone(), history);
+        }
     }
 }

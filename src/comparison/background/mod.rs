@@ -1,74 +1,64 @@
-//! Background verification, which compares each row once.
+//! Background verification, which judges each outbox row once.
 //!
-//! A run reads the records since the last run (`logs`), selects the rows of new transactions (`run`), and
-//! matches the two (`matching`). It compares all rows if it cannot rely on earlier runs: at first, after a
-//! restart of Postgres, which may have been a restore, and after a log has lost records.
+//! A run takes a `snapshot`, reads the records since the last run (`logs`), and gives each row of its `window` an
+//! outcome (`search`). Three pure modules decide: `standing` tells new rows from those with a verdict, `absence`
+//! judges a row without a record, and `tally` derives the next position. A seeded model checks them.
+//!
+//! A verdict is final. It is questioned only on evidence: a log that has lost records, or a restarted server that
+//! lacks the newest verified row.
 
+mod absence;
+mod beginning;
 mod deletes;
+mod log_reader;
 mod logs;
-mod matching;
+#[cfg(test)]
+mod model;
+mod reasons;
 mod recent;
-mod run;
-mod updates;
+mod search;
+mod snapshot;
+mod standing;
+mod suspects;
+mod tally;
+mod window;
 
 use std::collections::HashSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::info;
+use tracing::warn;
 
-use super::decision::Moment;
 use super::fingerprints::Fingerprint;
-use super::{Reason, Report, State};
+use super::id_header;
+use super::topics::Topics;
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
-use crate::offset::{HorizonTracker, MissingEvents, Unverified, Verified};
+use crate::offset::{ComparedEvents, HorizonTracker, Verified};
 use crate::postgres::Session;
-use logs::{Anchors, Follower};
-use matching::{Known, Matched};
+pub(crate) use beginning::{begin_with_snapshot, begin_with_stream};
+use log_reader::Anchors;
+use logs::Follower;
+pub(crate) use reasons::{LOG_LOST, explain_unverified};
 use recent::RecentRecords;
-use run::Run;
+use search::{Options, Search, Searched};
+use snapshot::{Part, Snapshot};
+use standing::{Census, Judge, Start};
+use tally::Closing;
+use window::Moment;
 
 /// Work that grows with the history may take one part in so many of the time.
 const DUTY_CYCLE: u32 = 100;
 
-/// The most fingerprints of missing events in an offset.
-const FINGERPRINTS_STORED: usize = 64;
-
-/// The reasons of [`Verified::unverified`] besides those of unknown rows, each with its explanation.
-const ROWS_DELETED: (&str, &str) = (
-    "rows_deleted",
-    "rows may have been deleted before they were compared",
-);
-const NOT_FOUND_AGAIN: (&str, &str) = (
-    "not_found_again",
-    "the rows of missing events were deleted or changed before a repair",
-);
-const LOGICAL_MESSAGES: (&str, &str) = (
-    "logical_messages",
-    "logical messages have no row to compare",
-);
-
-/// A clause that explains a reason of [`Verified::unverified`].
-pub(crate) fn explain_unverified(label: &str) -> String {
-    let others = [ROWS_DELETED, NOT_FOUND_AGAIN, LOGICAL_MESSAGES];
-    if let Some((_, text)) = others.iter().find(|(other, _)| *other == label) {
-        return (*text).to_owned();
-    }
-    match Reason::ALL.iter().find(|reason| reason.label() == label) {
-        Some(reason) => format!("Kafka lacks rows that {}", reason.explanation()),
-        None => "another release of walpost could not verify rows".to_owned(),
-    }
-}
+/// The same for runs with too many missing events to remember, which search for all of them again.
+const DUTY_CYCLE_OF_SEARCHES: u32 = 3;
 
 /// The missing events that an offset remembers.
 pub(super) fn known_missing(stored: Option<&Verified>) -> HashSet<Fingerprint> {
     let missing = stored.iter().flat_map(|stored| &stored.missing);
     let fingerprints = missing.flat_map(|missing| &missing.fingerprints);
-    fingerprints
-        .copied()
-        .map(Fingerprint::from_stored)
-        .collect()
+    let fingerprints = fingerprints.copied().map(Fingerprint::from_stored);
+    fingerprints.collect()
 }
 
 pub(crate) struct Request<'a> {
@@ -77,10 +67,12 @@ pub(crate) struct Request<'a> {
     pub(crate) horizon: &'a HorizonTracker,
     /// Limits the run to the tables with these OIDs, and to those that earlier runs have compared.
     pub(crate) tables: Option<&'a [u32]>,
-    /// Explain the missing events again, however long that took the last time.
+    /// Search for the missing events again, however long that took the last time.
     pub(crate) rechecks: bool,
     /// The run may end without a result, to be repeated in a few seconds.
     pub(crate) may_defer: bool,
+    /// Is called with a topic that has lost records, before its rows are compared again.
+    pub(crate) on_lost_log: &'a (dyn Fn(&str) + Sync),
 }
 
 /// What a run has found besides its position.
@@ -88,6 +80,9 @@ pub(crate) struct Finished {
     /// No transaction from this one on had ended when the run began.
     pub(crate) xmax: u64,
     pub(crate) tables: Vec<TableDoubts>,
+    /// The topics that have lost records, each with why the comparison cannot clear that, if it cannot.
+    pub(crate) lost_logs: Vec<(String, Option<&'static str>)>,
+    pub(crate) compared: ComparedEvents,
 }
 
 /// What a run could not prove for the members of a table.
@@ -97,7 +92,7 @@ pub(crate) struct TableDoubts {
     /// The table's OID, and those of the members.
     pub(crate) oids: Vec<u32>,
     pub(crate) deleted_until_ms: Option<i64>,
-    /// The transaction of the newest unknown row.
+    /// The transaction of the newest unverified row.
     pub(crate) unknown_xid: Option<u64>,
 }
 
@@ -109,10 +104,18 @@ pub(crate) struct Verification {
     earlier: [Moment; 2],
     missing: HashSet<Fingerprint>,
     missing_ids: Vec<String>,
-    /// See [`Known::is_due`]; `None` is now.
+    /// When to search for the missing events again; `None` is now.
     recheck_at: Option<Instant>,
-    /// The time that the last run has spent on scans of whole tables.
-    scan_time: Duration,
+    pause: Duration,
+    /// The topics about which a warning has been logged, each with that warning.
+    warned: HashSet<(String, &'static str)>,
+}
+
+/// The parts of a run that read.
+struct Run {
+    snapshot: Snapshot,
+    topics: Topics,
+    follower: Follower,
 }
 
 impl Verification {
@@ -124,6 +127,7 @@ impl Verification {
         *self = Self {
             missing: known_missing(stored.as_ref()),
             position: stored,
+            warned: std::mem::take(&mut self.warned),
             ..Self::default()
         };
     }
@@ -133,8 +137,7 @@ impl Verification {
     }
 
     pub(crate) fn missing_events(&self) -> u64 {
-        let missing = self.position.as_ref().and_then(|it| it.missing.as_ref());
-        missing.map_or(0, |missing| missing.count)
+        self.position.as_ref().map_or(0, Verified::missing_events)
     }
 
     pub(crate) fn missing_ids(&self) -> &[String] {
@@ -143,241 +146,233 @@ impl Verification {
 
     /// How long the next run must wait, so that scans take their share of the time at most.
     pub(crate) fn pause(&self) -> Duration {
-        self.scan_time.saturating_mul(DUTY_CYCLE)
+        self.pause
     }
 
     /// `None` if the run has deferred its result. Neither that nor an error changes the position.
     pub(crate) async fn run(&mut self, request: &Request<'_>) -> Result<Option<Finished>, Failure> {
-        let previous = self.position.clone().unwrap_or_default();
-        self.scan_time = Duration::ZERO;
-        let mut run = Run::open(request, previous, self.earlier).await?;
+        let previous = match &self.position {
+            Some(position) => position.clone(),
+            None => beginning::for_cause(request.connector, &request.horizon.current().1),
+        };
+        self.pause = Duration::ZERO;
+        let (snapshot, start) = Snapshot::open(request, previous, &mut self.earlier).await?;
+        let connector = &snapshot.connector;
         self.recent.age();
-        let mut follower = Follower {
-            logs: run.previous.logs.clone(),
-            recent: std::mem::take(&mut self.recent),
+        let mut run = Run {
+            topics: Topics::open(connector, id_header(connector)?, start.now.time_ms)?,
+            follower: Follower::new(&start.previous, std::mem::take(&mut self.recent)),
+            snapshot,
         };
-        let outcome = self.compare(&mut run, &mut follower, request).await;
-        self.recent = follower.recent;
-        // The other statements read only the blocks of the selected rows, but those may be all blocks.
-        let matched = outcome.as_ref().ok().and_then(Option::as_ref);
-        let read_time = matched.and_then(|(matched, _)| matched.read_time);
-        let read_time = read_time.map_or(run.survey_time, |time| time.min(run.survey_time));
-        self.scan_time = run.survey_time + read_time * run.comparison.router.readings;
-        let Some((matched, report)) = outcome? else {
-            return Ok(None);
-        };
-        let mut position = run.next_position();
-        position.logs = follower.logs;
-        run.note_compaction(&mut position).await?;
-        let missing = matched.missing.len() as u64 + report.count(State::Missing);
-        let new_rows = (matched.verified + report.tally.verified + missing)
-            .saturating_sub(self.missing_events());
-        let tables = run.note_deletes(&mut position, &report, new_rows).await?;
-        self.note_states(&run, &mut position, matched, report);
-        position.forget_old_unverified();
-        self.position = Some(position);
-        if !run.is_same_server {
-            self.earlier = Default::default();
-        }
-        if run.window.unsettled_from.is_some() {
-            self.earlier = [self.earlier[1], run.now];
-        }
-        let xmax = run.now.xmax;
-        Ok(Some(Finished { xmax, tables }))
+        let outcome = self.complete(&mut run, &start, request).await;
+        self.pause = self
+            .pause
+            .max(run.snapshot.survey_time.saturating_mul(DUTY_CYCLE));
+        self.recent = run.follower.recent;
+        outcome
     }
 
-    async fn compare(
+    async fn complete(
         &mut self,
-        run: &mut Run<'_>,
-        follower: &mut Follower,
+        run: &mut Run,
+        start: &Start,
         request: &Request<'_>,
-    ) -> Result<Option<(Matched, Report)>, Failure> {
-        let known = Known {
-            fingerprints: &self.missing,
-            is_complete: self.missing.len() as u64 >= self.missing_events(),
-            is_due: request.rechecks || self.recheck_at <= Some(Instant::now()),
-        };
-        run.follow(follower, Anchors::OfGrownLogs).await?;
-        let mut matched = run.match_rows(follower, &known).await?;
-        if !matched.has_suspects() {
-            return Ok(Some((matched, Report::default())));
-        }
-        // A log may have been truncated, and have grown to the same length.
-        if run.follow(follower, Anchors::All).await? {
-            matched = run.match_rows(follower, &known).await?;
-        }
-        // Before the search, so that no record falls between the search and the next run.
-        run.adopt_topics(follower).await?;
+    ) -> Result<Option<Finished>, Failure> {
         let began = Instant::now();
-        let report = run
-            .explain(&mut matched, &known, &run.next_position())
-            .await?;
-        if request.may_defer && self.missing_events() == 0 && run.may_be_premature(&report) {
+        let rechecks_missing = request.rechecks || self.recheck_at <= Some(began);
+        let comparing = run.compare(start, &self.missing, rechecks_missing, request);
+        let Some((census, mut searched)) = comparing.await? else {
+            return Ok(None);
+        };
+        // Reading the selected rows is a scan too, if they are spread over the table.
+        let survey_time = run.snapshot.survey_time;
+        self.pause = (survey_time + searched.read_time.min(survey_time)).saturating_mul(DUTY_CYCLE);
+        let judge = Judge {
+            start,
+            census: &census,
+            known_missing: &self.missing,
+        };
+        let is_first_alarm = searched.tally.missing.has_new && self.missing_events() == 0;
+        let may_be_premature = searched.tally.awaits_statistics(&judge)
+            || (is_first_alarm && run.snapshot.awaits_recovery);
+        if request.may_defer && may_be_premature {
             return Ok(None);
         }
-        let next = Instant::now() + began.elapsed().saturating_mul(DUTY_CYCLE);
-        self.recheck_at = if run.adopt_topics(follower).await? {
-            None
-        } else if known.is_due || known.fingerprints.is_empty() {
-            Some(next)
-        } else {
-            self.recheck_at
-        };
-        Ok(Some((matched, report)))
+        let (position, finished) = run.finish(&judge, &mut searched).await?;
+        self.warn_about_topics(&run.follower, &searched);
+        let missing = searched.tally.missing;
+        if rechecks_missing {
+            self.recheck_at = Some(Instant::now() + began.elapsed().saturating_mul(DUTY_CYCLE));
+        }
+        if missing.count > missing.fingerprints.len() as u64 {
+            self.pause = self
+                .pause
+                .max(began.elapsed().saturating_mul(DUTY_CYCLE_OF_SEARCHES));
+        }
+        self.missing = missing.fingerprints;
+        self.missing_ids = missing.ids;
+        self.position = Some(position);
+        if !start.window.is_lagging() {
+            self.earlier = [self.earlier[1], start.now];
+        }
+        Ok(Some(finished))
     }
 
-    /// Adds the verified, unknown and missing rows of a run to `position`.
-    fn note_states(
-        &mut self,
-        run: &Run<'_>,
-        position: &mut Verified,
-        mut matched: Matched,
-        report: Report,
-    ) {
-        let tally = &report.tally;
-        position.events += matched.verified + tally.verified;
-        position.events = position.events.saturating_sub(tally.revoked);
-        // A row that is dated in the future must not keep later ones from being counted.
-        let until_ms = matched.counted_until_ms.max(position.counted_until_ms);
-        position.counted_until_ms = until_ms.min(run.now.time_ms);
-        for (record, is_counted) in matched.records {
-            self.recent.renew(record, is_counted);
-        }
-        for (reason, rows) in &tally.unknown {
-            position.add_unverified(reason.label(), run.period(Some(*rows)));
-        }
-        let is_complete = self.missing.len() as u64 >= self.missing_events();
-        if run.window.from == 0 || !is_complete {
-            // Old rows were compared again. It is no news that their records have expired since.
-            let is_news = |reason: &Reason| !is_complete || !reason.is_aging();
-            for (reason, rows) in report.unknown.iter().filter(|(reason, _)| is_news(reason)) {
-                let listed = position
-                    .unverified
-                    .get(reason.label())
-                    .and_then(|one| one.rows);
-                let all = Unverified {
-                    from_ms: 0,
-                    ..run.period(Some(rows.count.saturating_sub(listed.unwrap_or(0))))
-                };
-                position.add_unverified(reason.label(), all);
+    fn warn_about_topics(&mut self, follower: &Follower, searched: &Searched) {
+        const UNREADABLE: &str = "cannot verify the events of a topic; grant the Read ACL on it";
+        const UNDESCRIBED: &str =
+            "cannot tell whether the topic is compacted; grant DescribeConfigs on it";
+        let is_undescribed = |topic: &&String| {
+            let settings = follower.settings(topic);
+            settings.is_some_and(|settings| settings.cleanup_policy.is_none())
+        };
+        let unreadable = follower.unreadable().map(|topic| (topic, UNREADABLE));
+        let undescribed = follower.existing().filter(is_undescribed);
+        for (topic, text) in unreadable.chain(undescribed.map(|topic| (topic, UNDESCRIBED))) {
+            if searched.needed.contains_key(topic) && self.warned.insert((topic.clone(), text)) {
+                warn!(topic, "{text}");
             }
         }
-        let is_gone = |record: &&Fingerprint| {
-            !(matched.known_rows.contains(*record) || report.missing.contains(*record))
-                && self.recent.find(**record).is_none()
-        };
-        if let gone @ 1.. = self.missing.iter().filter(is_gone).count() {
-            position.add_unverified(NOT_FOUND_AGAIN.0, run.period(Some(gone as u64)));
-        }
-        let count = matched.missing.len() as u64 + report.count(State::Missing);
-        for range in &tally.missing_xids.0 {
-            matched.missing_xids.add(*range);
-        }
-        self.missing = matched.missing;
-        self.missing_ids = matched.missing_ids;
-        self.missing.extend(report.missing);
-        self.missing_ids.extend(report.missing_ids);
-        let fingerprints = self.missing.iter().take(FINGERPRINTS_STORED);
-        position.missing = (count > 0).then(|| MissingEvents {
-            count,
-            xids: matched.missing_xids,
-            fingerprints: fingerprints.map(|record| record.to_stored()).collect(),
-        });
     }
 }
 
-impl Run<'_> {
-    /// Returns whether a log has lost records, so that all rows are compared again.
-    async fn follow(&mut self, follower: &mut Follower, anchors: Anchors) -> Result<bool, Failure> {
-        let changed = follower
-            .follow(&mut self.comparison.topics, anchors)
-            .await?;
-        if let Some(topic) = changed.first() {
-            info!(
-                topic,
-                "a topic may have lost records; comparing all rows again"
-            );
-            self.compare_all_rows();
-        }
-        Ok(!changed.is_empty())
-    }
-
-    async fn adopt_topics(&self, follower: &mut Follower) -> Result<bool, Failure> {
-        let names = self.comparison.router.topic_names();
-        follower.adopt(&self.comparison.topics, names).await
-    }
-
-    /// The previous position, advanced to this run's window.
-    fn next_position(&self) -> Verified {
-        let previous = &self.previous;
-        let now = (self.now.xmax, self.now.time_ms);
-        let routing = self.comparison.connector.recovery.routing_checksum;
-        let is_rerouted = previous.began.is_some() && previous.routing != routing;
-        // After a move to another cluster, only the time holds.
-        let holding = |(xid, ms): (u64, i64)| (if xid > now.0 { 0 } else { xid }, ms);
-        let mut position = Verified {
-            below: self.window.settled,
-            through_ms: self.window.through_ms,
-            server_start_ms: self.server_start_ms,
-            began: Some(previous.began.map_or(now, holding)),
-            routing,
-            rerouted: is_rerouted
-                .then_some(now)
-                .or(previous.rerouted.map(holding)),
-            members: self.members(),
-            updates: self.updates.clone(),
-            has_unsettled_changes: self.has_unsettled_changes(),
-            ..previous.clone()
-        };
-        if self.comparison.connector.wants_messages() {
-            position.add_unverified(LOGICAL_MESSAGES.0, self.period(None));
-        }
-        position
-    }
-
-    /// The period that this run covers.
-    fn period(&self, rows: Option<u64>) -> Unverified {
-        Unverified {
-            rows,
-            from_ms: self.window.previous_ms,
-            until_ms: self.window.through_ms.max(self.now.time_ms),
-        }
-    }
-
-    /// A topic does not show that it was compacted once its `cleanup.policy` has changed.
-    async fn note_compaction(&self, position: &mut Verified) -> Result<(), Failure> {
-        let names = position.logs.keys();
-        let until_ms = &mut position.compacted_until_ms;
-        until_ms.retain(|name, ms| {
-            *ms = self.now.time_ms.min(*ms);
-            position.logs.contains_key(name)
-        });
-        let compacted = self.comparison.topics.compacted(names.cloned().collect());
-        until_ms.extend(compacted.await?.into_iter().map(|name| (name, i64::MAX)));
-        Ok(())
-    }
-
-    async fn note_deletes(
+impl Run {
+    /// `None` if the rows cannot be judged until the connector has delivered them.
+    async fn compare(
         &mut self,
-        position: &mut Verified,
-        report: &Report,
-        new_rows: u64,
-    ) -> Result<Vec<TableDoubts>, Failure> {
-        let deletes = self.find_deletes(new_rows).await?;
-        position.deletes = deletes.counts;
-        if let Some(until_ms) = deletes.until_ms.iter().copied().flatten().max() {
-            let period = Unverified {
-                until_ms,
-                ..self.period(None)
+        start: &Start,
+        known_missing: &HashSet<Fingerprint>,
+        rechecks_missing: bool,
+        request: &Request<'_>,
+    ) -> Result<Option<(Census, Searched)>, Failure> {
+        // A brief row shows neither its marker, nor whether it is poison.
+        let has_marker = request.connector.recovery.unsent_condition.is_some();
+        let mut options = Options {
+            is_brief: !has_marker && start.previous.missing.is_none(),
+            rechecks_missing,
+        };
+        self.follower
+            .follow(&mut self.topics, Anchors::OfGrownLogs)
+            .await?;
+        loop {
+            let losses = self.follower.losses;
+            self.follower
+                .lost()
+                .for_each(|topic| (request.on_lost_log)(topic));
+            let census = self.snapshot.survey(start, losses > 0).await?;
+            let mut parts = self.snapshot.parts.iter();
+            if start.window.is_lagging() && parts.any(|part| part.rows.restored > 0) {
+                return Ok(None);
+            }
+            let search = Search {
+                judge: &Judge {
+                    start,
+                    census: &census,
+                    known_missing,
+                },
+                snapshot: &mut self.snapshot,
+                topics: &mut self.topics,
+                follower: &mut self.follower,
+                options,
             };
-            position.add_unverified(ROWS_DELETED.0, period);
+            let Some(searched) = search.run().await? else {
+                options.is_brief = false;
+                continue;
+            };
+            if searched.has_searched {
+                // A log may have been truncated, and have grown to the same length.
+                self.follower.follow(&mut self.topics, Anchors::All).await?;
+            }
+            if self.follower.losses == losses {
+                return Ok(Some((census, searched)));
+            }
         }
-        let doubts = |(index, part): (usize, &run::Part)| TableDoubts {
+    }
+
+    async fn finish(
+        &mut self,
+        judge: &Judge<'_>,
+        searched: &mut Searched,
+    ) -> Result<(Verified, Finished), Failure> {
+        let start = judge.start;
+        let xmax = self.snapshot.current_xmax().await?;
+        self.follower
+            .note_retention(&self.topics, start, xmax)
+            .await?;
+        let closing = Closing {
+            counted: self.snapshot.counted,
+            xmax: self.snapshot.router.reader.xmax,
+            unnamed_before: self.snapshot.unnamed_before,
+            has_other_tables: self.snapshot.has_other_tables,
+            is_recent: &|record| self.follower.recent.contains(record),
+        };
+        let (mut position, compared) = searched.tally.close(judge, &closing);
+        let lost_logs = self.close_lost_logs(judge, searched, &mut position).await?;
+        position.members = self.snapshot.members();
+        self.snapshot.note_newest_row(start, &mut position).await?;
+        let oldest_row = self.snapshot.oldest_row();
+        self.follower.store(
+            &mut position,
+            &searched.needed,
+            oldest_row,
+            (xmax, start.now.time_ms),
+        );
+        if self.snapshot.connector.wants_messages() {
+            position.add_unverified(reasons::LOGICAL_MESSAGES, tally::period(judge, None));
+        }
+        position.forget_old_unverified();
+
+        let deleted_rows = searched.tally.deleted_rows(judge);
+        let deleted_until_ms =
+            deletes::deleted_until_ms(&mut self.snapshot, start, deleted_rows).await?;
+        let doubts = |(index, part): (usize, &Part)| TableDoubts {
             label: part.table.label.clone(),
             oids: part.table.member_oids().chain([part.table.oid()]).collect(),
-            deleted_until_ms: deletes.until_ms[index],
-            unknown_xid: report.tally.newest_unknown.get(&index).copied(),
+            deleted_until_ms: deleted_until_ms[index],
+            unknown_xid: searched.tally.newest_unverified.get(&index).copied(),
         };
-        Ok(self.parts.iter().enumerate().map(doubts).collect())
+        let finished = Finished {
+            xmax: start.now.xmax,
+            tables: self.snapshot.parts.iter().enumerate().map(doubts).collect(),
+            lost_logs,
+            compared,
+        };
+        Ok((position, finished))
+    }
+
+    /// See [`Finished::lost_logs`].
+    async fn close_lost_logs(
+        &self,
+        judge: &Judge<'_>,
+        searched: &Searched,
+        position: &mut Verified,
+    ) -> Result<Vec<(String, Option<&'static str>)>, Failure> {
+        let is_needed = |topic: &String| searched.needed.contains_key(topic);
+        let needed = Vec::from_iter(
+            self.follower
+                .lost()
+                .filter(|topic| is_needed(topic))
+                .cloned(),
+        );
+        let mut doubt = searched
+            .tally
+            .doubt_about_lost_logs(judge)
+            .filter(|_| !needed.is_empty());
+        if doubt.is_some()
+            && self
+                .follower
+                .are_copies(&self.topics, needed.clone())
+                .await?
+        {
+            doubt = None;
+        }
+        searched
+            .tally
+            .close_lost_logs(judge, doubt.is_some(), position);
+        if let Some(missing) = &mut position.missing {
+            missing.add_lost_topics(needed);
+        }
+        let with_doubt = |topic: &String| (topic.clone(), doubt.filter(|_| is_needed(topic)));
+        Ok(self.follower.lost().map(with_doubt).collect())
     }
 }

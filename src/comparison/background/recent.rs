@@ -1,22 +1,24 @@
 //! The records that the last runs have read. A record often precedes the run that compares its row: the row
 //! was committed after that run's snapshot, or marking has given it a new `xmin`.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use crate::common::record::FastMap;
+use foldhash::fast::RandomState;
+
 use crate::comparison::fingerprints::Fingerprint;
 
-/// The most records in a generation: 9 MB. The rows of further ones are looked up by their time.
-pub(super) const CAPACITY: usize = 450_000;
+/// The most records in a generation: 5 MB. The rows of further ones are searched for.
+const CAPACITY: usize = 450_000;
 
 /// A generation lasts for this time, or for one run if that is longer.
 const GENERATION: Duration = Duration::from_secs(20);
 
-/// Two generations of fingerprints, each with whether its event has been counted.
+/// Two generations of fingerprints.
 #[derive(Default)]
 pub(super) struct RecentRecords {
-    young: FastMap<Fingerprint, bool>,
-    old: FastMap<Fingerprint, bool>,
+    young: HashSet<Fingerprint, RandomState>,
+    old: HashSet<Fingerprint, RandomState>,
     began: Option<Instant>,
 }
 
@@ -32,22 +34,11 @@ impl RecentRecords {
 
     pub(super) fn add(&mut self, record: Fingerprint) {
         if self.young.len() < CAPACITY {
-            let is_counted = self.old.get(&record) == Some(&true);
-            self.young.entry(record).or_insert(is_counted);
+            self.young.insert(record);
         }
     }
 
-    /// Whether its event has been counted; `None` if there is no such record.
-    pub(super) fn find(&self, record: Fingerprint) -> Option<bool> {
-        self.young.get(&record).or(self.old.get(&record)).copied()
-    }
-
-    /// Keeps a record for another generation, if it is known.
-    pub(super) fn renew(&mut self, record: Fingerprint, is_counted: bool) {
-        if self.find(record).is_some() {
-            self.add(record);
-            let entry = self.young.get_mut(&record).or(self.old.get_mut(&record));
-            entry.into_iter().for_each(|flag| *flag |= is_counted);
-        }
+    pub(super) fn contains(&self, record: Fingerprint) -> bool {
+        self.young.contains(&record) || self.old.contains(&record)
     }
 }

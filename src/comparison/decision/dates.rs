@@ -4,7 +4,7 @@
 //! Only a commit timestamp or a later sample gives an upper bound. An update, a rewrite or a dump
 //! renews `xmin`, which then dates nothing.
 
-use super::{Gap, Window};
+use super::Gap;
 use crate::comparison::rows::{Order, Row};
 use crate::offset::{Checkpoint, Sample, Scope};
 use crate::source::TableActivity;
@@ -32,8 +32,6 @@ pub(crate) struct TableRules {
     /// Nothing reads the topics again from their start if a record seems absent.
     pub(crate) scans_once: bool,
     pub(crate) gap: Gap,
-    /// For background verification.
-    pub(crate) window: Window,
 }
 
 impl TableRules {
@@ -105,9 +103,7 @@ impl TableRules {
 
     /// The row was not committed before this time.
     pub(crate) fn committed_from_ms(&self, row: &Order) -> Option<i64> {
-        let inserted_ms = self
-            .inserted_ms(row)
-            .max(self.window.committed_from_ms(row.xid));
+        let inserted_ms = self.inserted_ms(row);
         match (self.has_original_xid(row), row.commit_us) {
             (false, _) => inserted_ms,
             (true, Some(us)) => Some(us.div_euclid(1_000)),

@@ -12,10 +12,9 @@ mod order;
 #[cfg(test)]
 mod tests;
 mod topic;
-mod window;
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::fingerprints::Fingerprint;
 use super::letters::LetteredEvent;
@@ -26,7 +25,6 @@ pub(super) use dates::{MAX_ZONE_OFFSET_MS, TableRules};
 pub(super) use gap::{Gap, UNEXPLAINED_DELETES};
 pub(super) use order::LastEvents;
 pub(super) use topic::{LastRecord, Partition, Topic};
-pub(super) use window::{Moment, Window};
 
 #[derive(Debug, Default)]
 pub(super) struct Rules {
@@ -46,12 +44,8 @@ pub(super) struct Rules {
     pub(super) known_missing: HashSet<Fingerprint>,
     /// By topic, as background verification has seen it.
     pub(super) compacted_until_ms: BTreeMap<String, i64>,
-    /// Background verification, which nobody tells about a migration or a change of the configuration.
-    pub(super) is_continuous: bool,
-    /// Rows from before this `xmax` and time may have been routed by other properties.
-    pub(super) rerouted: Option<(u64, i64)>,
-    /// Of the rows from before this `xmax` and time, a statement of the operator has chosen the snapshot's.
-    pub(super) selected_before: Option<(u64, i64)>,
+    /// Background verification has found events missing since these topics have lost records.
+    pub(super) lost_topics: BTreeSet<String>,
 }
 
 impl Rules {
@@ -202,7 +196,6 @@ impl Absence<'_> {
 
     /// What can explain the absence without a loss.
     fn explanation(&self, order: Ordering) -> Option<Reason> {
-        let may_precede = |(xmax, ms): (u64, i64)| !self.follows(xmax, ms);
         let is_in_gap = self.is_above_horizon() || self.follows_offset();
         if order.is_le() && self.may_be_compacted_away() {
             Some(Reason::Compacted)
@@ -212,12 +205,8 @@ impl Absence<'_> {
             Some(Reason::Compacted)
         } else if self.row.order.is_sent && self.may_be_of_polling_relay() {
             Some(Reason::OtherRelay)
-        } else if self.may_predate_connector()
-            || self.rules.selected_before.is_some_and(may_precede)
-        {
+        } else if self.may_predate_connector() {
             Some(Reason::BeforeConnector)
-        } else if self.rules.rerouted.is_some_and(may_precede) {
-            Some(Reason::Rerouted)
         } else if is_in_gap {
             None
         } else if self.tombstone_may_have_expired() {

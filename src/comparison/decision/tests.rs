@@ -50,6 +50,7 @@ impl Case {
             partition: Some(7),
             size: 100,
             column_timestamp_ms: None,
+            is_tombstone: false,
             is_poison: false,
         };
         let routed = Routed::Record(record);

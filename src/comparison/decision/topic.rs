@@ -38,6 +38,8 @@ pub(crate) struct Topic {
     pub(crate) has_records_without_id: bool,
     /// It was deleted, recreated, copied or truncated since the connector last wrote to it.
     pub(crate) is_replaced: bool,
+    /// A fault explains why a key has no record, better than a tombstone that has expired.
+    pub(crate) has_lost_records: bool,
     /// The `xmax`, time and end offsets of each checkpoint of this very log, oldest first.
     pub(crate) earlier_ends: Vec<(u64, i64, Vec<i64>)>,
 }
@@ -116,6 +118,7 @@ impl Absence<'_> {
     /// Whether a later tombstone may have removed the record, and then itself.
     pub(super) fn tombstone_may_have_expired(&self) -> bool {
         self.topic.may_be_compacted
+            && !self.topic.has_lost_records
             && self.last_records().is_empty()
             && self.record_ms() <= Some(self.topic.tombstones_expired_ms)
             && !self.follows_offset()

@@ -161,6 +161,18 @@ impl TopicReader {
             .collect())
     }
 
+    /// As [`TopicReader::topic_ids`], but a topic without the ACLs to read it has `None`, whether it exists or not.
+    pub(crate) fn ids_of_readable_topics(
+        &self,
+        topics: &[String],
+    ) -> Result<BTreeMap<String, Option<u128>>, Failure> {
+        let topics = topics.iter().map(String::as_str).collect();
+        let described = self.described_topics(&topics, &describe_attempt(&topics))?;
+        let id =
+            |topic: TopicDescription| (topic.name, (!topic.is_read_denied).then_some(topic.id));
+        Ok(described.into_iter().map(id).collect())
+    }
+
     /// The partition count of a topic, which is 0 if it does not exist. Fails without a `Read` ACL.
     pub(crate) fn readable_partition_count(&self, topic: &str) -> Result<usize, Failure> {
         let topics = BTreeSet::from([topic]);
@@ -211,18 +223,31 @@ impl TopicReader {
         topics: &BTreeSet<&str>,
         attempt: &str,
     ) -> Result<Vec<TopicDescription>, Failure> {
+        let described = self.described_topics(topics, attempt)?;
+        match described.iter().find(|topic| topic.is_read_denied) {
+            Some(topic) => Err(topic_failure(topic, Code::TopicAuthorizationFailed)),
+            None => Ok(described),
+        }
+    }
+
+    /// Those of `topics` that exist, or that the principal may not even describe.
+    fn described_topics(
+        &self,
+        topics: &BTreeSet<&str>,
+        attempt: &str,
+    ) -> Result<Vec<TopicDescription>, Failure> {
         let described = self.inspector.describe_topics(topics, true);
         let described = described.map_err(|error| error.read_failure(attempt))?;
         let mut existing = Vec::new();
         for topic in described {
-            let failed = |code| read_failure(&format!("read topic {:?}", topic.name), code);
             match topic.error {
-                Code::NoError if topic.is_read_denied => {
-                    return Err(failed(Code::TopicAuthorizationFailed));
-                }
                 Code::NoError => existing.push(topic),
+                Code::TopicAuthorizationFailed => existing.push(TopicDescription {
+                    is_read_denied: true,
+                    ..topic
+                }),
                 Code::UnknownTopicOrPartition | Code::InvalidTopic => {}
-                code => return Err(failed(code)),
+                code => return Err(topic_failure(&topic, code)),
             }
         }
         Ok(existing)
@@ -255,6 +280,10 @@ pub(crate) fn scan_ranges(
     let isolation = settings.get("isolation.level").unwrap_or("read_committed");
     let overrides = [GROUP, ("isolation.level", isolation)];
     Scan::new(settings, &overrides, attempt, cancel)?.read(ranges, on_record)
+}
+
+fn topic_failure(topic: &TopicDescription, code: Code) -> Failure {
+    read_failure(&format!("read topic {:?}", topic.name), code)
 }
 
 fn describe_attempt(topics: &BTreeSet<&str>) -> String {

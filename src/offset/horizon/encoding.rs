@@ -55,6 +55,8 @@ struct Stored {
     #[serde(skip_serializing_if = "Option::is_none")]
     verified: Option<Verified>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    uncompared: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     open_cause: Option<OpenCause>,
 }
 
@@ -193,6 +195,7 @@ impl Horizon {
                 .collect(),
             ends: encode_ends(&self.checkpoints),
             verified: self.verified.clone(),
+            uncompared: self.uncompared,
             open_cause: self.open_cause.clone(),
         };
         // Numbers and strings always serialize.
@@ -236,6 +239,7 @@ impl Horizon {
             marked_below: stored.marked_below,
             checkpoints: at.decode_checkpoints(&stored.checkpoints, &stored.ends),
             verified: stored.verified,
+            uncompared: stored.uncompared,
             open_cause: stored.open_cause,
         })
     }
@@ -269,6 +273,7 @@ mod tests {
                 members: vec![4],
                 ..Verified::default()
             }),
+            uncompared: Some(3),
             open_cause: Some(OpenCause {
                 text: "late".to_owned(),
                 since: (1, 2),

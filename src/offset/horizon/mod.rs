@@ -2,13 +2,16 @@
 //!
 //! Older samples, witnesses and checkpoints are spaced exponentially, because the offset is written
 //! many times a second. The encoded horizon is near 1 kB, and checkpoints and verification add at most
-//! about 4 kB each.
+//! about 4 kB and 10 kB.
 
 mod checkpoints;
 mod deletes;
+mod delivered;
 mod encoding;
+mod log_history;
 mod tracker;
 mod verified;
+mod xid_ranges;
 
 use std::collections::BTreeMap;
 
@@ -18,11 +21,13 @@ use crate::common::lsn::Lsn;
 pub(crate) use checkpoints::Checkpoint;
 pub(crate) use deletes::DeleteStatistics;
 use deletes::EarlierDeletes;
+pub(crate) use delivered::{ComparedEvents, DeliveredEvents, EventBatch, event_key};
+pub(crate) use log_history::LogHistory;
 pub(crate) use tracker::HorizonTracker;
 pub(crate) use verified::{
-    DeleteCounts, MissingEvents, OpenCause, ReadLog, ReadPartition, Unverified, Updates, Verified,
-    XidRanges,
+    Baseline, MissingEvents, NewestRow, OpenCause, ReadLog, ReadPartition, Unverified, Verified,
 };
+pub(crate) use xid_ranges::XidRanges;
 
 /// How far back samples and witnesses are kept, for a forked timeline.
 const HISTORY_MS: i64 = 24 * 3_600_000;
@@ -122,6 +127,8 @@ pub(crate) struct Horizon {
     pub(crate) missing_since_ms: Option<i64>,
     /// It says nothing about delivery, so it outlasts `offsets set`.
     pub(crate) verified: Option<Verified>,
+    /// How many delivered events it has yet to compare, if they were counted.
+    pub(crate) uncompared: Option<u64>,
     pub(crate) open_cause: Option<OpenCause>,
     pub(crate) recovering: Option<RecoveryMark>,
     /// Without an unsent condition: the delivered rows of transactions below this one are marked as sent.

@@ -1,9 +1,12 @@
-//! Holds samples and witnesses back until the offset has reached them.
+//! Holds samples, witnesses and events back until the offset has reached them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::{DeleteStatistics, Horizon, Sample, Witness};
+use super::{
+    ComparedEvents, DeleteStatistics, DeliveredEvents, EventBatch, Horizon, Sample, Verified,
+    Witness,
+};
 use crate::common::lsn::Lsn;
 use crate::kafka::TopicEnds;
 
@@ -17,6 +20,9 @@ struct State {
     samples: VecDeque<Sample>,
     witnesses: VecDeque<(String, Witness)>,
     deletes: VecDeque<(Lsn, DeleteStatistics)>,
+    events: VecDeque<(Lsn, EventBatch)>,
+    /// The events that the offset has reached, and that verification has yet to compare.
+    delivered: DeliveredEvents,
     /// The newest offset that is stored, or being stored.
     offset: Option<Lsn>,
     /// Kafka has acknowledged or committed all events up to this LSN.
@@ -31,6 +37,7 @@ impl HorizonTracker {
     pub(crate) fn reset(&self, mut horizon: Horizon, offset: Option<Lsn>) {
         horizon.recovering = None;
         *self.state() = State {
+            delivered: DeliveredEvents::of_count(horizon.uncompared),
             horizon,
             offset,
             ..State::default()
@@ -111,6 +118,51 @@ impl HorizonTracker {
             .push_back((table.to_owned(), witness));
     }
 
+    /// The last transaction of `events` ends at `end`.
+    pub(crate) fn add_events(&self, end: Lsn, events: EventBatch) {
+        self.state().events.push_back((end, events));
+    }
+
+    pub(crate) fn delivered_events(&self) -> DeliveredEvents {
+        self.state().delivered.clone()
+    }
+
+    pub(crate) fn unnamed_events(&self) -> Option<u64> {
+        self.state().delivered.unnamed()
+    }
+
+    /// Begins a proof, which expects no row for the events so far.
+    pub(crate) fn begin_verifying(&self, position: Verified) {
+        let mut state = self.state();
+        state.horizon.verified = Some(position);
+        state.delivered = DeliveredEvents::of_count(Some(0));
+        state.changed = true;
+    }
+
+    /// The stream counts no events while verification is off.
+    pub(crate) fn stop_counting_events(&self) {
+        self.state().delivered = DeliveredEvents::of_count(None);
+    }
+
+    /// Stores the result of a run, unless `is_current` says otherwise. Both parts must reach the same offset.
+    pub(crate) fn set_verified(
+        &self,
+        position: Option<Verified>,
+        compared: Option<&ComparedEvents>,
+        is_current: impl FnOnce() -> bool,
+    ) {
+        let mut state = self.state();
+        if !is_current() {
+            return;
+        }
+        if let Some(compared) = compared {
+            state.delivered.remove(compared);
+        }
+        state.changed |= state.horizon.verified != position;
+        state.horizon.verified = position;
+        state.horizon.missing_since_ms = None;
+    }
+
     /// The newest sample, even if the offset has not reached it.
     pub(crate) fn newest_sample(&self) -> Option<Sample> {
         let state = self.state();
@@ -146,6 +198,10 @@ impl HorizonTracker {
         while let Some((lsn, statistics)) = state.deletes.pop_front_if(|(lsn, _)| *lsn <= at) {
             state.horizon.add_deletes(lsn.as_u64(), statistics);
         }
+        while let Some((_, events)) = state.events.pop_front_if(|(end, _)| *end <= at) {
+            state.delivered.add(events);
+        }
+        state.horizon.uncompared = state.delivered.count();
         let recovered = &mut state.horizon.recovered;
         recovered.retain(|(_, until)| *until > at.as_u64());
         state.offset = Some(at);

@@ -6,6 +6,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use tracing::warn;
+
 use crate::common::error::{Class, Failure};
 use crate::comparison::{Finished, TableDoubts};
 use crate::observability::{LossCause, Telemetry};
@@ -13,6 +15,12 @@ use crate::offset::{HorizonTracker, OpenCause};
 
 /// The offset is written many times a second.
 const STORED_CHARS: usize = 300;
+
+const LOST_LOG: &str = "has lost records, or was replaced";
+
+fn lost_log(topic: &str) -> String {
+    format!("topic {topic:?} {LOST_LOG}")
+}
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -171,6 +179,27 @@ impl LossCauses {
         self.publish_and_request(&state);
     }
 
+    /// A run has found that the topic has lost records, and is about to compare its rows again.
+    pub(super) fn add_lost_log(&self, topic: &str) {
+        let mut state = self.state();
+        let text = lost_log(topic);
+        if state.causes.iter().all(|cause| cause.text != text) {
+            warn!(
+                topic,
+                "the topic has lost records, or was replaced; comparing its rows again"
+            );
+            state.add(&text, (&[], false), false);
+            self.publish(&state);
+        }
+    }
+
+    pub(super) fn has_lost_log(&self) -> bool {
+        self.state()
+            .causes
+            .iter()
+            .any(|cause| cause.text.ends_with(LOST_LOG))
+    }
+
     /// Whether a cause waits for a comparison.
     pub(super) fn is_due(&self) -> bool {
         self.state().causes.iter().any(Cause::is_due)
@@ -203,6 +232,14 @@ impl LossCauses {
             known.unknown_xid = known.unknown_xid.max(table.unknown_xid);
         }
         state.causes.retain_mut(|cause| {
+            if let Some((_, doubt)) = run
+                .lost_logs
+                .iter()
+                .find(|(topic, _)| cause.text == lost_log(topic))
+            {
+                cause.doubt = doubt.map(str::to_owned).or(cause.doubt.take());
+                return cause.doubt.is_some();
+            }
             if cause.doubt.is_some() || cause.ended.is_none_or(|ended| ended > began) {
                 return true;
             }

@@ -1,5 +1,6 @@
-//! The one interface through which marking and recovery see the pipeline's events.
+//! The one interface through which marking, recovery and verification see the pipeline's events.
 
+use super::streamed::StreamedEvents;
 use super::unmarked::UndeliveredRows;
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
@@ -15,11 +16,15 @@ pub(in crate::publish) struct EventObserver {
     late_tables: LateTables,
     /// `None` without `mark.sent.statement`.
     to_mark: Option<UndeliveredRows>,
+    /// `None` without `verify.interval.ms`.
+    to_verify: Option<StreamedEvents>,
 }
 
 impl EventObserver {
     pub(in crate::publish) fn new(context: &Context, late_tables: LateTables) -> Self {
+        let interval = context.connector.recovery.verify_interval;
         Self {
+            to_verify: interval.map(|_| StreamedEvents::new(context.observers.horizon.clone())),
             witnesses: Witnesses::new(
                 context.connector.clone(),
                 context.ownership.clone(),
@@ -57,6 +62,9 @@ impl EventObserver {
     pub(in crate::publish) fn on_event(&mut self, item: &Item<'_>) {
         if let Item::Change(change) = item {
             self.witnesses.on_change(change);
+            if let Some(events) = &mut self.to_verify {
+                events.on_change(change, &self.witnesses);
+            }
         }
         if let Some(rows) = &mut self.to_mark {
             rows.on_event(item, &self.witnesses);
@@ -73,6 +81,9 @@ impl EventObserver {
     /// A Postgres transaction or the snapshot ends at `end`.
     pub(in crate::publish) fn on_commit(&mut self, end: ResumePoint) {
         self.witnesses.on_commit(end);
+        if let Some(events) = &mut self.to_verify {
+            events.on_commit(end.lsn());
+        }
     }
 
     /// All events so far precede the open batch's resume point.
@@ -89,6 +100,9 @@ impl EventObserver {
         is_transaction_open: bool,
     ) {
         self.witnesses.on_batch_sealed();
+        if let Some(events) = &mut self.to_verify {
+            events.on_batch_sealed();
+        }
         if let Some((rows, end)) = self.to_mark.as_mut().zip(end) {
             rows.on_batch_sealed(end.lsn(), is_transaction_open);
         }

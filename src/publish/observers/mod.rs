@@ -2,6 +2,7 @@
 
 mod causes;
 mod events;
+mod streamed;
 mod tasks;
 mod unmarked;
 mod verifier;

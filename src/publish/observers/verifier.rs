@@ -14,7 +14,7 @@ use tracing::{Instrument as _, debug, error, warn};
 use super::LossCauses;
 use crate::common::background;
 use crate::common::error::Failure;
-use crate::comparison::{Finished, Request, Verification, explain_unverified};
+use crate::comparison::{Finished, LOG_LOST, Request, Verification, explain_unverified};
 use crate::config::internal::SourceConnector;
 use crate::observability::{Proof, Telemetry, Unproven};
 use crate::offset::{HorizonTracker, Unverified, Verified};
@@ -73,6 +73,14 @@ pub(super) fn start(context: &Context, has_run: Arc<Notify>) -> DropGuard {
         ended: ended.clone(),
         has_run,
     };
+    // A restart has cleared that cause, so the proof begins after its rows.
+    if !verifier.causes.has_lost_log() {
+        verifier.horizon.update(|horizon| {
+            if let Some(position) = &mut horizon.verified {
+                position.pass_unverified(LOG_LOST);
+            }
+        });
+    }
     let (_, horizon) = verifier.horizon.current();
     let stored = verifier.proof(horizon.verified.as_ref());
     context.telemetry.verifies(verifier.interval, stored);
@@ -110,16 +118,10 @@ impl Verifier {
     async fn run(self) {
         let state = &mut *self.state.lock().await;
         let (_, horizon) = self.horizon.current();
-        let routing = self.connector.recovery.routing_checksum;
-        // Rows that are absent stay unknown until a run has noted the new routing.
-        let is_rerouted = horizon
-            .verified
-            .as_ref()
-            .is_some_and(|it| it.routing != routing);
         state.verification.recall(horizon.verified);
         let first = self.interval.unwrap_or_default().min(FIRST_RUN_WITHIN);
         state.due.get_or_insert(Instant::now() + first);
-        if is_rerouted || self.causes.is_due() {
+        if self.causes.is_due() {
             state.due = Some(Instant::now());
         }
         loop {
@@ -158,6 +160,7 @@ impl Verifier {
             horizon: &self.horizon,
             tables: tables.as_deref(),
             rechecks: is_requested,
+            on_lost_log: &|topic| self.causes.add_lost_log(topic),
             may_defer: state
                 .deferred_since
                 .is_none_or(|at| at.elapsed() < DEFERRED_FOR),
@@ -200,19 +203,16 @@ impl Verifier {
                 if !self.has_work(state) {
                     state.verification = Verification::default();
                 }
-                self.store(state.verification.position().map(Verified::to_store));
+                self.store(state.verification.position().map(Verified::to_store), &run);
             }
         }
         interval
     }
 
-    fn store(&self, position: Option<Verified>) {
-        self.horizon.update(|horizon| {
-            if !self.ended.is_cancelled() {
-                horizon.verified = position;
-                horizon.missing_since_ms = None;
-            }
-        });
+    fn store(&self, position: Option<Verified>, run: &Finished) {
+        let compared = self.interval.map(|_| &run.compared);
+        self.horizon
+            .set_verified(position, compared, || !self.ended.is_cancelled());
         self.has_run.notify_one();
     }
 

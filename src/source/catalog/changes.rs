@@ -141,8 +141,7 @@ pub(in crate::source) fn activity(tables: &[u32]) -> String {
     format!(
         "SELECT bool_or(pg_stat_get_tuples_deleted(oid) > 0) OR pg_is_in_recovery(), \
          bool_or(pg_stat_get_tuples_updated(oid) > 0) OR pg_is_in_recovery(), \
-         (array_agg(xmin::text ORDER BY age(xmin)) FILTER (WHERE relfilenode <> oid))[1], \
-         CASE WHEN NOT pg_is_in_recovery() THEN sum(pg_stat_get_tuples_updated(oid)) END \
+         (array_agg(xmin::text ORDER BY age(xmin)) FILTER (WHERE relfilenode <> oid))[1] \
          FROM pg_class WHERE oid = ANY ({})",
         oid_array(tables.iter().copied())
     )

@@ -35,7 +35,7 @@ pub(crate) use columns::RowColumns;
 use query::{CONTRADICTED, EXTRA_COLUMNS, Extra, RENEWED, TIED, Tids, UNVERSIONED};
 pub(crate) use query::{Condition, UNKNOWN_COMMAND};
 pub(crate) use summary::{TableSummary, rfc3339};
-pub(crate) use survey::counted_deletes;
+pub(crate) use survey::{Survey, counted_changes, counted_deletes};
 pub(crate) use table::{ComparedTable, FoundRow, TableActivity};
 
 /// The values of [`Extra::Doubt`], each with its cause and remedy.

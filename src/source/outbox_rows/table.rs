@@ -56,8 +56,6 @@ pub(crate) struct TableActivity {
     pub(crate) has_updates: bool,
     /// The last transaction that may have truncated or rewritten it.
     pub(crate) replaced_by: Option<u64>,
-    /// `None` on a standby.
-    pub(crate) counted_updates: Option<u64>,
 }
 
 impl TableActivity {
@@ -324,12 +322,6 @@ impl ComparedTable {
         Some(part)
     }
 
-    pub(crate) fn has_row_filter(&self) -> bool {
-        self.members
-            .values()
-            .any(|member| member.row_filter.is_some())
-    }
-
     pub(super) fn has_member(&self, oid: u32) -> bool {
         self.members.contains_key(&oid)
     }
@@ -461,7 +453,6 @@ impl OutboxReader {
             has_deletes: first(&rows, 0) == Some("t"),
             has_updates: first(&rows, 1) == Some("t"),
             replaced_by: xid.map(|xid| self.widen_xid(xid)),
-            counted_updates: first(&rows, 3).and_then(|text| text.parse().ok()),
         })
     }
 

@@ -77,16 +77,20 @@ fn proof(active: &[&Figures], all: &[&Figures]) -> Vec<String> {
     let is_complete = reasons.is_empty() && sources.len() == all.len();
     let verifications = active.iter().filter_map(|it| it.verification.as_ref());
     let from = verifications.filter_map(|it| it.verified_from_timestamp_seconds);
-    let from = from
-        .reduce(f64::max)
-        .map_or_else(String::new, |at| format!("from {} ", timestamp(at)));
+    let compared = match from.reduce(f64::max) {
+        Some(at) => format!(
+            "Outbox rows are compared with Kafka since {}.",
+            timestamp(at)
+        ),
+        None => "All outbox rows are compared with Kafka.".to_owned(),
+    };
     let mut sentences = Vec::from_iter(verified.map(|(events, through)| {
         let number = many(events, "event");
         let through = timestamp(through);
         match (events, is_complete) {
-            (0, _) => format!("There was no event to verify {from}through {through}."),
+            (0, _) => format!("There was no event to verify through {through}. {compared}"),
             (_, true) => {
-                format!("Everything is delivered {from}through {through}: {number} verified.")
+                format!("Everything is delivered through {through}: {number} verified. {compared}")
             }
             (_, false) => format!("{number} verified in Kafka through {through}."),
         }

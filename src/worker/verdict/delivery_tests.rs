@@ -43,11 +43,13 @@ fn everything_is_delivered_only_with_proof() {
     for (verification, expected) in [
         (
             verified(json!({})),
-            "Everything is delivered through 2026-01-31 12:00:00 UTC: 1,200 events verified.",
+            "Everything is delivered through 2026-01-31 12:00:00 UTC: 1,200 events verified. \
+             All outbox rows are compared with Kafka.",
         ),
         (
             verified(json!({"verified_events": 0})),
-            "There was no event to verify through 2026-01-31 12:00:00 UTC.",
+            "There was no event to verify through 2026-01-31 12:00:00 UTC. \
+             All outbox rows are compared with Kafka.",
         ),
         (
             verified(json!({"unverified": [{"explanation": "they may have expired", "rows": 2}]})),
@@ -65,8 +67,8 @@ fn everything_is_delivered_only_with_proof() {
         ),
         (
             verified(json!({"verified_from_timestamp_seconds": 1_769_774_400})),
-            "Everything is delivered from 2026-01-30 12:00:00 UTC through 2026-01-31 12:00:00 UTC: \
-             1,200 events verified.",
+            "Everything is delivered through 2026-01-31 12:00:00 UTC: 1,200 events verified. \
+             Outbox rows are compared with Kafka since 2026-01-30 12:00:00 UTC.",
         ),
         (Value::Null, off),
         (verified(json!({"interval_seconds": null})), off),
@@ -103,7 +105,8 @@ fn several_connectors_are_verified_only_as_far_as_each_of_them_is() {
         (
             vec![&proven, &earlier],
             "All is well. The connectors have caught up. \
-             Everything is delivered through 2026-01-31 11:59:00 UTC: 2,400 events verified."
+             Everything is delivered through 2026-01-31 11:59:00 UTC: 2,400 events verified. \
+             All outbox rows are compared with Kafka."
                 .to_owned(),
         ),
         (

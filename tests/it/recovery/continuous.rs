@@ -9,14 +9,14 @@ use crate::support::verification::{
 };
 use crate::support::{Postgres, Relay, Walpost, http, scene, wait};
 
-const ALARM: &str = "events are missing from Kafka";
+pub(super) const ALARM: &str = "events are missing from Kafka";
 
-fn verifying() -> Outbox {
+pub(super) fn verifying() -> Outbox {
     Outbox::new("continuous").set("verify.interval.ms", "100")
 }
 
 #[track_caller]
-fn proven(walpost: &mut Walpost) -> String {
+pub(super) fn proven(walpost: &mut Walpost) -> String {
     summary(&through_now(walpost))
 }
 
@@ -28,7 +28,7 @@ pub(super) fn unsent(publication: &str, sql: &str) -> String {
     )
 }
 
-fn lose(outbox: &mut Outbox, events: impl IntoIterator<Item = i64>) {
+pub(super) fn lose(outbox: &mut Outbox, events: impl IntoIterator<Item = i64>) {
     let sql = unsent(&outbox.scene.name, &insert("outbox", events));
     outbox.scene.sql(&sql);
 }
@@ -177,19 +177,30 @@ fn marking_and_rewrites_neither_raise_an_alarm_nor_count_an_event_twice() {
 }
 
 #[test]
-fn edited_rows_and_changed_transforms_are_unknown() {
+fn an_edit_or_a_changed_transform_leaves_only_rows_without_a_verdict_unknown() {
     let mut outbox = verifying();
     (outbox.scene).sql("alter table outbox drop id, drop created_at, add id bigserial primary key");
     let mut walpost = outbox.start();
     outbox.insert(1..=3);
     assert_eq!(proven(&mut walpost), "verified 3");
-    (outbox.scene).sql("update outbox set payload = '{}' where id = 1");
-    // The reason depends on whether the statistics show the update yet.
-    let edited = proven(&mut walpost);
-    let expected = ["verified 3, undated 1", "verified 3, may_be_edited 1"];
-    assert!(expected.contains(&edited.as_str()), "{edited}");
+    update_one_row(
+        &mut outbox,
+        &mut walpost,
+        "update outbox set payload = '{}' where id = 1",
+    );
+    assert_eq!(proven(&mut walpost), "verified 3");
     walpost.stop();
     assert!(!walpost.log().contains(ALARM));
+    // No run has seen this row before its edit.
+    outbox = outbox.set("verify.interval.ms", "3600000");
+    outbox.deliver(4..=4);
+    outbox
+        .scene
+        .sql("update outbox set payload = '{}' where id = 4");
+    outbox = outbox.set("verify.interval.ms", "100");
+    let mut walpost = outbox.start();
+    assert_eq!(proven(&mut walpost), "verified 3, may_be_edited 1");
+    walpost.stop();
 
     let mut outbox = verifying();
     let mut walpost = outbox.start();
@@ -272,7 +283,7 @@ fn an_earlier_update_hides_no_loss_in_a_table_without_a_time_column() {
     for event in 6..=8 {
         deliver_one(&mut outbox, &mut walpost, event);
     }
-    assert_eq!(proven(&mut walpost), "verified 8, undated 1");
+    assert_eq!(proven(&mut walpost), "verified 8");
     // A cleanup makes verified rows disappear, as an update does.
     let lost = format!(
         "{}; delete from outbox where version = 2",
@@ -280,12 +291,12 @@ fn an_earlier_update_hides_no_loss_in_a_table_without_a_time_column() {
     );
     let sql = unsent(&outbox.scene.name, &lost);
     outbox.scene.connect().batch_execute(&sql).unwrap();
-    assert_eq!(proven(&mut walpost), "verified 8, missing 1, undated 1");
+    assert_eq!(proven(&mut walpost), "verified 8, missing 1");
     assert_eq!(
         outbox.json(&["verify", "--all", "--repair"], 0)["repaired"],
         1
     );
-    assert_eq!(proven(&mut walpost), "verified 9, undated 1");
+    assert_eq!(proven(&mut walpost), "verified 9");
 }
 
 #[test]
@@ -326,7 +337,7 @@ fn a_row_that_an_update_gives_another_topic_or_key_is_not_missing() {
         assert_eq!(proven(&mut walpost), "verified 3");
         let update = format!("update outbox set {change} where version = 1");
         update_one_row(&mut outbox, &mut walpost, &update);
-        assert_eq!(proven(&mut walpost), "verified 3, rerouted 1", "{change}");
+        assert_eq!(proven(&mut walpost), "verified 3", "{change}");
         assert!(!walpost.log().contains(ALARM));
     }
 }
@@ -338,8 +349,12 @@ fn a_record_with_the_id_of_an_edited_row_stands_for_it_unless_it_is_older() {
     let mut walpost = outbox.start();
     outbox.insert(1..=3);
     assert_eq!(proven(&mut walpost), "verified 3");
-    (outbox.scene).sql("update outbox set payload = '{}' where id = 1");
-    assert_eq!(proven(&mut walpost), "verified 3, may_be_edited 1");
+    update_one_row(
+        &mut outbox,
+        &mut walpost,
+        "update outbox set payload = '{}' where id = 1",
+    );
+    assert_eq!(proven(&mut walpost), "verified 3");
     assert!(!walpost.log().contains(ALARM));
     let reuse = "delete from outbox where id = 3; select setval('outbox_id_seq', 2), pg_sleep(1.1)";
     outbox.scene.sql(reuse);
@@ -351,13 +366,12 @@ fn a_record_with_the_id_of_an_edited_row_stands_for_it_unless_it_is_older() {
 
 #[test]
 fn deleted_rows_leave_a_period_unverified_unless_they_were_verified_first() {
-    let at_once = format!(
-        "{}; delete from outbox where version = 9",
-        insert("outbox", [9])
-    );
-    let lost = "delete from outbox where version = 8";
     let cleanup = "call outbox_delete_older_than('0')";
-    for deletion in [&at_once, lost, "truncate outbox", cleanup] {
+    for deletion in [
+        "delete from outbox where version = 8",
+        "truncate outbox",
+        cleanup,
+    ] {
         let mut outbox = verifying();
         outbox.scene.sql(&scene::file("cleanup.sql"));
         let mut walpost = outbox.start();
@@ -370,9 +384,14 @@ fn deleted_rows_leave_a_period_unverified_unless_they_were_verified_first() {
         through_now(&mut walpost);
         assert_eq!(proven(&mut walpost), "verified 3");
         walpost.stop();
-        if deletion != at_once {
-            lose(&mut outbox, [8]);
+        // Only the offset tells the next process of an event that no run has compared.
+        outbox = outbox.set("verify.interval.ms", "3600000");
+        if deletion == cleanup {
+            outbox.deliver(8..=8);
+        } else {
+            outbox.insert([8]);
         }
+        outbox = outbox.set("verify.interval.ms", "100");
         delete(&outbox, deletion);
         let mut walpost = outbox.start();
         through_now(&mut walpost);
@@ -413,7 +432,7 @@ fn rows_that_were_updated_or_dropped_explain_no_later_delete() {
         assert_eq!(proven(&mut walpost), "verified 7", "{change}");
         outbox.catch_up();
         walpost.stop();
-        lose(&mut outbox, [8]);
+        outbox.insert([8]);
         let delete = "delete from outbox where version >= 7";
         outbox.scene.connect().batch_execute(delete).unwrap();
         let deletes = "select sum(n_tup_del)::bigint from pg_stat_user_tables";
@@ -437,12 +456,14 @@ fn rows_from_before_compaction_was_turned_off_are_not_missing() {
     walpost.stop();
     // The log cleaner takes too long, and leaves a row without a record just as this does.
     lose(&mut outbox, [2]);
+    outbox.insert([5]);
     (outbox.scene.kafka).set_topic(&outbox.topic(), &policy("delete"));
     let mut walpost = outbox.start();
-    assert_eq!(proven(&mut walpost), "verified 1, compacted 1");
+    assert_eq!(proven(&mut walpost), "verified 2, compacted 1");
     through_now(&mut walpost);
     lose(&mut outbox, [3]);
-    assert_eq!(proven(&mut walpost), "verified 1, missing 1, compacted 1");
+    outbox.insert([6]);
+    assert_eq!(proven(&mut walpost), "verified 3, missing 1, compacted 1");
 }
 
 #[test]
@@ -515,18 +536,22 @@ fn rows_that_a_recovery_is_about_to_publish_raise_no_alarm() {
 #[test]
 #[ignore = "extended"]
 fn a_large_table_is_compared_in_bounded_memory_and_scanned_less_often() {
-    let mut outbox = verifying().set("snapshot.mode", "no_data");
+    let mut outbox = verifying();
     outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
-    outbox.scene.sql(
-        "alter table outbox drop constraint outbox_pkey, replica identity full;
-         insert into outbox (aggregatetype, aggregateid, type)
-         select 'order', 'k', 'T' from generate_series(1, 460000)",
-    );
+    outbox
+        .scene
+        .sql("alter table outbox drop constraint outbox_pkey, replica identity full");
+    outbox.start().stop();
+    // More events than a process remembers by their fingerprints.
+    let rows = "insert into outbox (aggregatetype, aggregateid, type)
+                select 'order', 'k', 'T' from generate_series(1, 460000)";
+    outbox.scene.sql(rows);
+    outbox.skip_backlog();
     let mut walpost = outbox.start();
     let mut runs = Runs::from_now(&mut walpost);
     wait::until("a run", 4 * wait::SOON, || runs.count(&mut walpost) == 1);
     let verification = &connector(&mut walpost)["verification"];
-    assert_eq!(summary(verification), "verified 0, before_connector 460000");
+    assert_eq!(summary(verification), "verified 0, missing 460000");
     assert!(walpost.peak_memory() < 150 << 20);
     // No server scans these rows in 10 ms.
     wait::throughout("no second run", Duration::from_secs(1), || {

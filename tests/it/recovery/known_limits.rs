@@ -149,6 +149,10 @@ fn settings_and_commands_that_discard_events() {
     assert_named(&outbox, &mut walpost, 2);
 
     walpost.stop();
+    assert_eq!(
+        outbox.json(&["verify", "--all", "--repair"], 0)["repaired"],
+        2
+    );
     outbox = outbox
         .set("slot.drop.on.stop", "true")
         .set("snapshot.mode", "no_data");
@@ -156,7 +160,12 @@ fn settings_and_commands_that_discard_events() {
     outbox.insert([7]);
     outbox.run(&["offsets", "reset"]).expect(0);
     let mut walpost = outbox.start();
-    assert_named(&outbox, &mut walpost, 3);
+    // The proof begins again with the offset, and says so.
+    assert!(through_now(&mut walpost)["verified_from_timestamp_seconds"].is_f64());
+    assert_eq!(
+        outbox.json(&["verify", "--all", "--repair"], 0)["repaired"],
+        1
+    );
 
     // A table enters the publication after its first row.
     let create =
@@ -164,7 +173,7 @@ fn settings_and_commands_that_discard_events() {
     outbox.scene.sql(create);
     outbox.scene.sql(&insert("outbox2", [6]));
     (outbox.scene).sql(&format!("alter publication {name} add table outbox2"));
-    assert_named(&outbox, &mut walpost, 4);
+    assert_named(&outbox, &mut walpost, 1);
 }
 
 #[test]

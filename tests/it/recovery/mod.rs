@@ -3,8 +3,10 @@
 mod causes;
 mod continuous;
 mod deletes;
+mod final_verdicts;
 pub(crate) mod known_limits;
 mod locate;
+mod lost_logs;
 mod order;
 mod outage;
 mod output;

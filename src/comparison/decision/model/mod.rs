@@ -2,7 +2,6 @@
 //! are deleted oldest first, and that a time column holds the start of the row's transaction. For the
 //! assumption about versions, see [`versions_mislead`].
 
-mod background;
 mod observe;
 mod setup;
 mod world;
@@ -16,9 +15,6 @@ use world::{Event, HOUR, RETENTION, World};
 
 const HISTORIES: u64 = 100_000;
 
-/// Further ones, with several runs of background verification each.
-const CONTINUOUS_HISTORIES: u64 = 20_000;
-
 /// What a history shows, or how it breaks a rule.
 type Outcome = Result<&'static str, &'static str>;
 
@@ -28,7 +24,6 @@ fn run(seed: u64) -> (Outcome, World) {
         world.step(true);
     }
     let outcome = match seed % 4 {
-        _ if seed >= HISTORIES => background::check(&mut world),
         0 => check_verification(&mut world),
         _ => check_recovery(&mut world),
     };
@@ -239,7 +234,7 @@ fn has_later_record(world: &World, index: usize) -> bool {
 fn no_history_breaks_the_order_of_harm_or_raises_a_false_alarm() {
     // By outcome: the number of histories, and the seed of the shortest.
     let mut outcomes: BTreeMap<Outcome, (u64, (usize, u64))> = BTreeMap::new();
-    for seed in 0..HISTORIES + CONTINUOUS_HISTORIES {
+    for seed in 0..HISTORIES {
         let (outcome, world) = run(seed);
         let (count, shortest) = outcomes.entry(outcome).or_insert((0, (usize::MAX, 0)));
         *count += 1;
@@ -258,11 +253,6 @@ fn no_history_breaks_the_order_of_harm_or_raises_a_false_alarm() {
         "{outcomes:?}"
     );
     assert!(count("verify finds a loss") > 5_000, "{outcomes:?}");
-    let overlooked = count("a run calls a row unknown that verify finds missing");
-    assert!(
-        count("a run finds a loss") > 5_000.max(50 * overlooked),
-        "{outcomes:?}"
-    );
     println!("{outcomes:?}");
     assert!(
         compacted > 4 * count("an ordinary gap of a compacted topic stops"),

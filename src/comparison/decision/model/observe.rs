@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::world::{RETENTION, World, hash};
 use crate::common::lsn::Lsn;
 use crate::comparison::decision::{
-    Evidence, Gap, LastEvents, LastRecord, Moment, Partition, Rules, TableRules, Topic, Window,
+    Evidence, Gap, LastEvents, LastRecord, Partition, Rules, TableRules, Topic,
 };
 use crate::comparison::fingerprints::Fingerprint;
 use crate::comparison::rows::{Routed, RoutedRecord, Row};
@@ -54,26 +54,6 @@ impl World {
     pub(super) fn verify(&self) -> Verdicts {
         let (table, rules) = self.rules(self.offset);
         self.decide(&[Condition::All], table, &rules)
-    }
-
-    /// A run of background verification, whose first run was at `first`.
-    pub(super) fn verify_window(
-        &self,
-        window: &Window,
-        first: Moment,
-        updated_below: u64,
-    ) -> Verdicts {
-        let (mut table, mut rules) = self.rules(self.offset);
-        table.window = *window;
-        table.activity.limit_updates(updated_below);
-        let began = Checkpoint {
-            xmax: first.xmax,
-            time_ms: first.time_ms,
-            topics: BTreeMap::new(),
-        };
-        rules.checkpoints.insert(0, began);
-        rules.is_continuous = window.from > 0;
-        self.decide(&window.conditions(), table, &rules)
     }
 
     pub(super) fn offset_time_ms(&self) -> Option<i64> {
@@ -151,7 +131,6 @@ impl World {
                 has_deletes: self.has_deletes,
                 has_updates: self.was_updated,
                 replaced_by: self.rewritten_by,
-                counted_updates: None,
             },
             ..TableRules::default()
         };
@@ -198,6 +177,7 @@ impl World {
                 partition: Some(hash(event.key)),
                 size: 1,
                 column_timestamp_ms: Some(event.column_timestamp_ms),
+                is_tombstone: false,
                 is_poison: false,
             });
             let row = Row {
@@ -248,8 +228,7 @@ impl World {
             ..Evidence::default()
         };
         rows.retain(|(row, is_published)| {
-            // A later run explains only the rows that have no recent record.
-            if *is_published && !rules.is_continuous {
+            if *is_published {
                 evidence.add_published(row);
             }
             !is_published

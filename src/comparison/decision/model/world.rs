@@ -3,7 +3,6 @@
 use fastrand::Rng;
 
 use super::setup::{Cleanup, Setup, Version};
-use crate::comparison::decision::Moment;
 use crate::comparison::rows::Order;
 use crate::offset::{Sample, Scope};
 
@@ -290,15 +289,6 @@ impl World {
         self.stream();
         self.offset = self.streamed;
         self.sample();
-    }
-
-    pub(super) fn moment(&self) -> Moment {
-        let open = self.open.iter().map(|transaction| transaction.xid);
-        Moment {
-            xmin: open.fold(self.xmax, u64::min),
-            xmax: self.xmax,
-            time_ms: self.now,
-        }
     }
 
     fn sample(&mut self) {

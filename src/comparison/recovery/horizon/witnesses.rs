@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{FastMap, wall_clock_ms};
 use crate::config::internal::SourceConnector;
-use crate::offset::{HorizonTracker, Ownership, Witness};
+use crate::offset::{HorizonTracker, Ownership, Witness, event_key};
 use crate::postgres::row::Cell;
 use crate::records::{router_of, timestamp_micros};
 use crate::source::RowColumns;
@@ -105,6 +105,19 @@ impl Witnesses {
     /// The position of the id column in the rows of a bound table.
     pub(crate) fn id_position(&self, oid: u32) -> Option<usize> {
         self.columns.get(&oid).map(|columns| columns.id)
+    }
+
+    /// What identifies the event of an inserted row for background verification.
+    pub(crate) fn event_key(&self, change: &Change<'_>) -> Option<u64> {
+        if !matches!(
+            change.operation,
+            Operation::Insert { .. } | Operation::Read { .. }
+        ) {
+            return None;
+        }
+        let columns = self.columns.get(&change.relation.oid)?;
+        let id = change.new_text(columns.id).unwrap_or_default();
+        Some(event_key(&self.tables[columns.table].label, id))
     }
 
     pub(crate) fn on_change(&mut self, change: &Change<'_>) {

@@ -1,0 +1,198 @@
+//! What it means that a row's record is not in its topic. No I/O, no clock.
+//!
+//! A new row is missing if its topic has no hole since before its transaction, which offsets show. Clocks count
+//! only for a row whose verdict is questioned, since the offsets of a lost log say nothing.
+
+use super::standing::{Judge, RowFacts, Standing};
+use crate::comparison::Reason;
+
+/// How far a record's timestamp may be before its commit, by the server's clock.
+const RECORD_SKEW_MS: i64 = 1_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// It is published, dead-lettered or dropped.
+    Verified,
+    /// Its absence says nothing about the verdict that it has.
+    Unchanged,
+    Unverified(Reason),
+    /// Its topic, or the dead-letter queue, cannot be read.
+    Unreadable,
+    Missing,
+}
+
+/// What a topic may have lost without a fault.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct LogFacts {
+    /// Retention has removed no record of this transaction or a later one.
+    pub(super) complete_from: u64,
+    /// Nor one with a later timestamp than this, unless a column sets the timestamps.
+    pub(super) deleted_until_ms: i64,
+    /// Records up to this timestamp are older than `retention.ms`.
+    pub(super) expired_ms: Option<i64>,
+    /// It may have been compacted until this time.
+    pub(super) compacted_until_ms: Option<i64>,
+    /// Tombstones up to this timestamp are older than `delete.retention.ms`.
+    pub(super) tombstones_expired_ms: i64,
+    /// Another producer, such as a polling relay, has written to it.
+    pub(super) has_records_without_id: bool,
+}
+
+/// The records that may stand for a row's own. The default has none, and so excuses nothing.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Related {
+    /// The latest timestamp of a record with its id; `i64::MAX` if that does not date the record.
+    pub(super) same_id_ms: Option<i64>,
+    /// The last record of its key in each partition that has one.
+    pub(super) same_key: Vec<KeyRecord>,
+    /// A row as new as this one deletes its key.
+    pub(super) is_tombstoned: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct KeyRecord {
+    /// `None` if a column sets it.
+    pub(super) timestamp_ms: Option<i64>,
+    /// The `xmin` of its row, if it has one.
+    pub(super) row_xid: Option<u64>,
+    /// Compaction may have removed a record before it.
+    pub(super) follows_hole: bool,
+}
+
+impl Judge<'_> {
+    pub(super) fn absence(&self, row: &RowFacts, log: &LogFacts, related: &Related) -> Outcome {
+        let is_of_other_relay = row.is_sent == Some(true) && log.has_records_without_id;
+        match self.standing(row) {
+            Standing::Skipped | Standing::Old => Outcome::Unchanged,
+            Standing::Earlier => Outcome::Unverified(Reason::BeforeConnector),
+            Standing::Undated => Outcome::Unverified(Reason::Undated),
+            Standing::Missing => Self::absence_of_missing(row, log, related),
+            _ if is_of_other_relay => Outcome::Unverified(Reason::OtherRelay),
+            Standing::New | Standing::NewByStatistics => self.absence_of_new(row, log, related),
+            Standing::Questioned => self.absence_of_questioned(row, log, related),
+        }
+    }
+
+    /// No repair publishes an event that would overwrite a later one, so it must not stay missing.
+    fn absence_of_missing(row: &RowFacts, log: &LogFacts, related: &Related) -> Outcome {
+        let is_later = |record: &KeyRecord| record.row_xid > Some(row.xid);
+        if log.compacted_until_ms.is_some() && related.same_key.iter().any(is_later) {
+            return Outcome::Unverified(Reason::Compacted);
+        }
+        Outcome::Missing
+    }
+
+    /// Whether the stream may have published the row, which an update may have changed since.
+    pub(super) fn may_be_delivered(&self, row: &RowFacts) -> bool {
+        let delivered = &self.start.delivered;
+        delivered.contains(row.event) || delivered.unnamed() != Some(0)
+    }
+
+    /// The transaction from which on a new row was inserted, and the time from which on that was committed.
+    pub(super) fn inserted_from(&self, row: &RowFacts) -> (u64, i64) {
+        let window = self.window(row);
+        let xid = match self.start.delivered.xid(row.event, self.start.now.xmax) {
+            Some(xid) => xid,
+            None if self.is_original(row) => row.xid,
+            // Updates can have kept the row among the unsettled ones for any time.
+            None if self.may_be_delivered(row) => 0,
+            None => window.below.min(row.xid),
+        };
+        let previous_ms = if xid >= window.below {
+            window.previous_ms
+        } else {
+            0
+        };
+        (xid, previous_ms.max(self.began_after_ms(xid)))
+    }
+
+    fn absence_of_new(&self, row: &RowFacts, log: &LogFacts, related: &Related) -> Outcome {
+        let window = self.window(row);
+        let (inserted_from, committed_from_ms) = self.inserted_from(row);
+        let is_earlier = |record: &KeyRecord| {
+            let has_lower_xid = record.row_xid.is_some_and(|xid| xid < inserted_from);
+            let is_from_earlier_run = match record.timestamp_ms {
+                Some(ms) => ms < committed_from_ms,
+                None => has_lower_xid && record.row_xid < Some(window.below),
+            };
+            is_from_earlier_run || (has_lower_xid && !record.follows_hole)
+        };
+        let may_be_delivered = self.may_be_delivered(row);
+        // The key's later record may have been a tombstone, which goes too.
+        let may_be_tombstoned = may_be_delivered && committed_from_ms <= log.tombstones_expired_ms;
+        let may_be_compacted = log.compacted_until_ms >= Some(committed_from_ms);
+        let rerouted_below = self.start.previous.rerouted.map_or(0, |(xid, _)| xid);
+
+        let reason = if inserted_from < rerouted_below && !self.start.delivered.contains(row.event)
+        {
+            Reason::Rerouted
+        } else if may_be_delivered && related.same_id_ms >= Some(committed_from_ms - RECORD_SKEW_MS)
+        {
+            Reason::MayBeEdited
+        } else if may_be_compacted
+            && (may_be_tombstoned || !related.same_key.iter().all(is_earlier))
+        {
+            Reason::Compacted
+        } else if inserted_from < log.complete_from {
+            Reason::RecordsDeleted
+        } else {
+            return Outcome::Missing;
+        };
+        Outcome::Unverified(reason)
+    }
+
+    fn absence_of_questioned(&self, row: &RowFacts, log: &LogFacts, related: &Related) -> Outcome {
+        let previous = &self.start.previous;
+        // Only a restart questions this row, and it is from before any restore.
+        if !row.is_log_lost && !self.may_be_missing(row) && self.is_dated_old(row) {
+            return Outcome::Unchanged;
+        }
+        let is_original = (previous.renewed_below..self.start.window.below).contains(&row.xid);
+        let by_xid = is_original.then(|| self.began_after_ms(row.xid));
+        let written_from_ms = by_xid.max(self.inserted_from_ms(row)).unwrap_or(0);
+        let written_from_ms = written_from_ms.max(previous.started_ms);
+        let record_ms = row.column_timestamp_ms.unwrap_or(written_from_ms);
+        let was_retained = log.complete_from == 0
+            || (is_original && row.xid >= log.complete_from)
+            || (row.column_timestamp_ms.is_none() && written_from_ms > log.deleted_until_ms);
+        let is_earlier = |record: &KeyRecord| {
+            let precedes = |ms: Option<i64>| record.timestamp_ms.is_some_and(|own| Some(own) < ms);
+            let has_earlier_row = record.row_xid.is_some_and(|xid| xid < row.xid);
+            // Either alone is normal for overlapping transactions, or for a clock that is ahead.
+            precedes(Some(written_from_ms)) || (has_earlier_row && precedes(self.inserted_ms(row)))
+        };
+        let is_superseded = related.is_tombstoned || !related.same_key.iter().all(is_earlier);
+
+        let reason = if log.compacted_until_ms.is_some() && is_superseded {
+            Reason::Compacted
+        } else if !self.was_verified(row) {
+            Reason::Undated
+        } else if related.same_id_ms.is_some() {
+            Reason::MayBeEdited
+        } else if Some(record_ms) <= log.expired_ms {
+            Reason::Expired
+        } else if !was_retained {
+            Reason::RecordsDeleted
+        } else {
+            return Outcome::Missing;
+        };
+        Outcome::Unverified(reason)
+    }
+
+    /// Whether a questioned row once had the record that today's routing gives it.
+    fn was_verified(&self, row: &RowFacts) -> bool {
+        let previous = &self.start.previous;
+        let (rerouted_below, rerouted_ms) = previous.rerouted.unwrap_or_default();
+        let is_in_proven_transaction = (rerouted_below..self.start.window.below).contains(&row.xid)
+            && !previous.unproven.contains(row.xid);
+        let is_dated_in_proof =
+            self.inserted_from_ms(row) > Some(rerouted_ms.max(previous.beginning.1));
+        if self.start.restored_from.is_none_or(|xid| row.xid < xid) {
+            return is_in_proven_transaction || is_dated_in_proof;
+        }
+        // A restore can bring back versions of rows that no run has seen, and 0.4.0 has not noted unproven ones.
+        let is_original = row.xid >= previous.renewed_below && !previous.has_unsettled_changes;
+        previous.baseline.is_some()
+            && ((is_in_proven_transaction && is_original) || is_dated_in_proof)
+    }
+}

@@ -1,0 +1,152 @@
+//! Where the proof begins: at the offset from which the connector first streams with verification on. That
+//! includes its backlog and its initial snapshot. Earlier rows are left to `walpost verify --all`.
+
+use crate::common::error::Failure;
+use crate::common::hash::fnv1a;
+use crate::common::lsn::ResumePoint;
+use crate::comparison::recovery::horizon::Reading;
+use crate::config::Converter;
+use crate::config::internal::SourceConnector;
+use crate::offset::{Baseline, Horizon, HorizonTracker, Scope, Verified};
+use crate::postgres::Session;
+use crate::source::ReplicationSlot;
+
+/// Call this before an initial snapshot, with a reading from before its slot.
+pub(crate) fn begin_with_snapshot(
+    connector: &SourceConnector,
+    tracker: &HorizonTracker,
+    now: &Reading,
+) {
+    if connector.recovery.verify_interval.is_none() {
+        return;
+    }
+    let mut position = if tracker.current().1.scope == Scope::All {
+        of_all_rows(connector)
+    } else if connector.snapshot.select_overrides.is_empty() {
+        // The first run adds the unsent rows.
+        starting_at(connector, now.xmin, (now.xmax, now.time_ms))
+    } else {
+        // Any row may be among those that the statement selects.
+        starting_at(connector, 0, (now.xmax, now.time_ms))
+    };
+    position.started_ms = now.time_ms;
+    tracker.begin_verifying(position);
+}
+
+/// Call this before a stream from `at` delivers its first event.
+pub(crate) async fn begin_with_stream(
+    session: &Session,
+    connector: &SourceConnector,
+    tracker: &HorizonTracker,
+    at: ResumePoint,
+    now: &Reading,
+) -> Result<(), Failure> {
+    let (_, horizon) = tracker.current();
+    let is_on = connector.recovery.verify_interval.is_some();
+    if !is_on {
+        tracker.stop_counting_events();
+    }
+    if let Some(stored) = &horizon.verified
+        && !(is_on && stored.is_for_cause)
+    {
+        let position = resumed(stored.clone(), connector, horizon.scope, now);
+        tracker.update(|horizon| horizon.verified = Some(position));
+        return Ok(());
+    }
+    if !is_on {
+        return Ok(());
+    }
+    let (below, beginning) = match horizon.samples.last() {
+        Some(sample) => (sample.xmin, (sample.xmin, sample.began_ms)),
+        None => {
+            let oldest = ReplicationSlot::of(session, connector)
+                .catalog_xmin()
+                .await?;
+            // The rows in between may be another connector's, and count only if the stream delivers them.
+            let beginning = at.commit().map_or((now.xmax, now.time_ms), |commit| {
+                let age = (now.xmax as u32).wrapping_sub(commit.xid);
+                let next = now.xmax.saturating_sub(age.into()) + 1;
+                (
+                    next.clamp(oldest, now.xmax.max(oldest)),
+                    commit.time_us / 1_000,
+                )
+            });
+            (oldest.min(beginning.0), beginning)
+        }
+    };
+    // The comparison that clears a cause must cover its rows.
+    let since = horizon.open_cause.map_or(beginning, |cause| cause.since);
+    let mut position = starting_at(connector, below.min(since.0), beginning.min(since));
+    position.started_ms = position.beginning.1;
+    position.missing = horizon.verified.and_then(|stored| stored.missing);
+    tracker.begin_verifying(position);
+    Ok(())
+}
+
+/// The position of a comparison that only clears a cause. It covers all rows of the connector.
+pub(super) fn for_cause(connector: &SourceConnector, horizon: &Horizon) -> Verified {
+    let position = match horizon.scope {
+        Scope::All => of_all_rows(connector),
+        Scope::From(xid, ms) => starting_at(connector, xid, (xid, ms)),
+        Scope::Unknown => starting_at(connector, 0, (0, 0)),
+    };
+    Verified {
+        is_for_cause: true,
+        ..position
+    }
+}
+
+fn of_all_rows(connector: &SourceConnector) -> Verified {
+    Verified {
+        baseline: Some(Baseline::OF_NO_ROWS),
+        ..starting_at(connector, 0, (0, 0))
+    }
+}
+
+fn starting_at(connector: &SourceConnector, below: u64, beginning: (u64, i64)) -> Verified {
+    Verified {
+        below,
+        beginning,
+        from_ms: beginning.1,
+        routing: connector.recovery.routing_checksum,
+        converters: Some(converters_checksum(connector)),
+        ..Verified::default()
+    }
+}
+
+/// Notes a change of the routing, since earlier rows have other records than today's routing gives them.
+fn resumed(
+    mut position: Verified,
+    connector: &SourceConnector,
+    scope: Scope,
+    now: &Reading,
+) -> Verified {
+    position.migrate(scope);
+    let routing = connector.recovery.routing_checksum;
+    let converters = converters_checksum(connector);
+    if position.routing != routing || position.converters.is_some_and(|known| known != converters) {
+        position.rerouted = Some((now.xmax, now.time_ms));
+    }
+    Verified {
+        routing,
+        converters: Some(converters),
+        ..position
+    }
+}
+
+fn converters_checksum(connector: &SourceConnector) -> u32 {
+    let converters = &connector.routing.converters;
+    let names = [&converters.key, &converters.value].map(converter_name);
+    fnv1a(names.join(" ").as_bytes())
+}
+
+/// What decides the bytes of a key or value. A registry's options do not, and include secrets.
+fn converter_name(converter: &Converter) -> String {
+    match converter {
+        Converter::Json(options) => format!("json {}", options.schemas),
+        Converter::BinaryData(Some(delegate)) => format!("binary {}", converter_name(delegate)),
+        Converter::String => "string".to_owned(),
+        _ if converter.avro().is_some() => "avro".to_owned(),
+        _ => "other".to_owned(),
+    }
+}

@@ -1,0 +1,364 @@
+//! Gives each selected row its outcome. Most rows match a recent record. The others are searched for in their
+//! topics, in bounded batches, since there may be millions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::absence::Outcome;
+use super::logs::Follower;
+use super::snapshot::{Part, Snapshot};
+use super::standing::{Judge, RowFacts, Standing};
+use super::suspects::{Disposals, Suspect, Suspects};
+use super::tally::Tally;
+use crate::common::error::Failure;
+use crate::comparison::SCAN_MARGIN_MS;
+use crate::comparison::fingerprints::{Fingerprint, Fingerprints};
+use crate::comparison::rows::{Routed, Row};
+use crate::comparison::topics::Topics;
+use crate::offset::event_key;
+use crate::source::{Condition, Selection};
+
+/// A search begins once this many rows wait for one: 14 MB of fingerprints, and at most half as many again.
+const SEARCHED_AT_ONCE: u64 = 2_000_000;
+
+/// The same for the absent rows, which need more: 8 MB.
+const SUSPECTS_AT_ONCE: u64 = 50_000;
+
+/// The most rows in a heap block of 8 kB.
+const ROWS_PER_BLOCK: u64 = 291;
+
+pub(super) struct Search<'a> {
+    pub(super) judge: &'a Judge<'a>,
+    pub(super) snapshot: &'a mut Snapshot,
+    pub(super) topics: &'a mut Topics,
+    pub(super) follower: &'a mut Follower,
+    pub(super) options: Options,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Options {
+    /// Read only the columns that identify a record, which is enough unless the result says otherwise.
+    pub(super) is_brief: bool,
+    /// Search for the known missing events too. Otherwise only a recent record ends their absence.
+    pub(super) rechecks_missing: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Searched {
+    pub(super) tally: Tally,
+    /// By topic: the newest transaction of a compared row.
+    pub(super) needed: BTreeMap<String, u64>,
+    /// Some rows have had no recent record.
+    pub(super) has_searched: bool,
+    /// How long the first reading of the rows has taken.
+    pub(super) read_time: Duration,
+}
+
+/// Some blocks of a part.
+#[derive(Clone, Copy)]
+struct Piece {
+    part: usize,
+    blocks: (u32, u32),
+}
+
+/// The rows that wait for a search.
+struct Batch {
+    pieces: Vec<Piece>,
+    rows: u64,
+    /// The records that no scan has found yet.
+    absent: Fingerprints,
+    /// The indexes of their topics.
+    topics: BTreeSet<usize>,
+    has_poison: bool,
+    /// From which time their records are likely to be; `None` is the start of the topics.
+    from_ms: Option<i64>,
+    earliest_column_ms: i64,
+}
+
+/// Decides what needs no search. It gives the same answer each time that a row is read.
+struct Filter<'a> {
+    judge: &'a Judge<'a>,
+    follower: &'a Follower,
+    parts: &'a [Part],
+    /// The indexes of the topics whose logs have lost records.
+    lost: Vec<usize>,
+    rechecks_missing: bool,
+}
+
+enum Step {
+    Skip,
+    Done(Outcome),
+    Search,
+}
+
+impl Piece {
+    /// Splits the piece so that none has more than `rows` rows.
+    fn split(self, parts: &[Part], rows: u64) -> Vec<Self> {
+        let part = &parts[self.part];
+        if part.survey.selected <= rows {
+            return vec![self];
+        }
+        let blocks = rows / (ROWS_PER_BLOCK * part.table.member_count() as u64);
+        let blocks = blocks.clamp(1, u32::MAX.into()) as u32;
+        let (first, last) = self.blocks;
+        let piece = |first: u32| Self {
+            part: self.part,
+            blocks: (first, first.saturating_add(blocks - 1).min(last)),
+        };
+        (first..=last).step_by(blocks as usize).map(piece).collect()
+    }
+
+    fn selection(self, parts: &[Part]) -> [Selection; 1] {
+        let part = &parts[self.part];
+        let blocks = Condition::Blocks(self.blocks.0, self.blocks.1);
+        [Selection {
+            table: Arc::clone(&part.table),
+            conditions: vec![blocks.and(part.selected.clone())],
+        }]
+    }
+}
+
+impl Batch {
+    fn new() -> Self {
+        Self {
+            pieces: Vec::new(),
+            rows: 0,
+            absent: Fingerprints::default(),
+            topics: BTreeSet::new(),
+            has_poison: false,
+            from_ms: Some(i64::MAX),
+            earliest_column_ms: i64::MAX,
+        }
+    }
+
+    fn add(&mut self, judge: &Judge<'_>, facts: &RowFacts, row: &Row) {
+        self.rows += 1;
+        let Some(record) = row.record() else {
+            self.has_poison = true;
+            return;
+        };
+        self.absent.add(record.fingerprint);
+        self.topics.insert(record.topic);
+        let column_ms = record.column_timestamp_ms.unwrap_or(i64::MAX);
+        self.earliest_column_ms = self.earliest_column_ms.min(column_ms);
+        let previous = &judge.start.previous;
+        let previous_ms = previous.through_ms.max(previous.started_ms);
+        let from_ms = match judge.standing(facts) {
+            Standing::Questioned => None,
+            Standing::Undated => Some(
+                judge
+                    .inserted_ms(facts)
+                    .map_or(previous_ms, |ms| ms.min(previous_ms)),
+            ),
+            _ => Some(previous_ms),
+        };
+        self.from_ms = self.from_ms.min(from_ms);
+    }
+}
+
+impl Filter<'_> {
+    fn facts(&self, piece: Piece, row: &Row, id: &str, id_column: Option<&[u8]>) -> RowFacts {
+        let table = &self.parts[piece.part].table;
+        let record = row.record();
+        // A poison row has no record, but can be missing from the dead-letter queue.
+        let fingerprint = record.map_or_else(
+            || Fingerprint::of(&table.label, id, None, None),
+            |it| it.fingerprint,
+        );
+        RowFacts {
+            table: piece.part,
+            xid: row.order.xid,
+            time_us: row.order.time_us,
+            event: event_key(&table.label, id_column.unwrap_or_default()),
+            fingerprint,
+            has_recent_record: self.follower.recent.contains(fingerprint),
+            is_sent: table.unsent_condition.as_ref().map(|_| row.order.is_sent),
+            column_timestamp_ms: record.and_then(|record| record.column_timestamp_ms),
+            is_log_lost: record.is_some_and(|record| self.lost.contains(&record.topic)),
+        }
+    }
+
+    fn step(&self, facts: &RowFacts, row: &Row) -> Step {
+        let is_verified = matches!(row.routed, Routed::Dropped) || facts.has_recent_record;
+        let has_unnamed_events = self.judge.start.delivered.unnamed() > Some(0);
+        match self.judge.standing(facts) {
+            Standing::Skipped => Step::Skip,
+            _ if is_verified => Step::Done(Outcome::Verified),
+            Standing::Old => Step::Done(Outcome::Unchanged),
+            Standing::Earlier if !has_unnamed_events && !self.judge.table(facts).is_new => {
+                Step::Done(Outcome::Unchanged)
+            }
+            Standing::Missing if !self.rechecks_missing => Step::Done(Outcome::Missing),
+            _ => Step::Search,
+        }
+    }
+}
+
+impl Search<'_> {
+    /// `None` if brief rows are not enough.
+    pub(super) async fn run(mut self) -> Result<Option<Searched>, Failure> {
+        // Rows have the indexes of their topics, which the router assigns as it meets them.
+        self.snapshot.router.add_topics(self.follower.lost());
+        let mut searched = Searched::default();
+        let mut needed = BTreeMap::new();
+        let mut batch = Batch::new();
+        let mut disposals = None;
+        let mut pieces = Vec::new();
+        for (index, part) in self.snapshot.parts.iter().enumerate() {
+            let piece = Piece {
+                part: index,
+                blocks: part.survey.blocks,
+            };
+            if part.survey.selected > 0 {
+                pieces.extend(piece.split(&self.snapshot.parts, SEARCHED_AT_ONCE / 2));
+            }
+        }
+        for (index, piece) in pieces.iter().enumerate() {
+            let began = Instant::now();
+            if !self
+                .match_rows(*piece, &mut searched.tally, &mut needed, &mut batch)
+                .await?
+            {
+                return Ok(None);
+            }
+            searched.read_time += began.elapsed();
+            let is_last = index + 1 == pieces.len();
+            if batch.rows >= SEARCHED_AT_ONCE || (is_last && batch.rows > 0) {
+                // Before the search, since a replay moves an event from the queue to its topic.
+                let disposals = match &mut disposals {
+                    Some(disposals) => disposals,
+                    none => none.insert(Disposals::read(self.snapshot).await?),
+                };
+                let batch = std::mem::replace(&mut batch, Batch::new());
+                self.search(batch, disposals, &mut searched.tally).await?;
+                searched.has_searched = true;
+            }
+        }
+        let names = self.snapshot.router.topic_names();
+        let needed = needed
+            .into_iter()
+            .map(|(index, xid)| (names[index].clone(), xid));
+        searched.needed = needed.collect();
+        Ok(Some(searched))
+    }
+
+    fn lost_topics(&self) -> Vec<usize> {
+        let names = self.snapshot.router.topic_names();
+        let position = |lost: &String| names.iter().position(|name| name == lost);
+        self.follower.lost().filter_map(position).collect()
+    }
+
+    /// Tallies the rows that need no search, and adds the others to `batch`. Returns `false` as `run` returns `None`.
+    async fn match_rows(
+        &mut self,
+        piece: Piece,
+        tally: &mut Tally,
+        needed: &mut BTreeMap<usize, u64>,
+        batch: &mut Batch,
+    ) -> Result<bool, Failure> {
+        let filter = Filter {
+            judge: self.judge,
+            lost: self.lost_topics(),
+            follower: self.follower,
+            parts: &self.snapshot.parts,
+            rechecks_missing: self.options.rechecks_missing,
+        };
+        let rows_before = batch.rows;
+        let visit = |row: &Row, id: &str, id_column: Option<&[u8]>| {
+            let facts = filter.facts(piece, row, id, id_column);
+            match filter.step(&facts, row) {
+                Step::Skip => return,
+                Step::Done(outcome) => tally.add(filter.judge, &facts, id, outcome),
+                Step::Search => batch.add(filter.judge, &facts, row),
+            }
+            if let Some(record) = row.record() {
+                let newest = needed.entry(record.topic).or_default();
+                *newest = facts.xid.max(*newest);
+            }
+        };
+        let selection = piece.selection(filter.parts);
+        let reading =
+            self.snapshot
+                .router
+                .read_identified(&selection, self.options.is_brief, visit);
+        let is_exact = reading.await?;
+        if batch.rows > rows_before {
+            batch.pieces.push(piece);
+        }
+        Ok(is_exact)
+    }
+
+    /// Scans the topics for the batch's records, and reads its rows again to tally them.
+    async fn search(
+        &mut self,
+        mut batch: Batch,
+        disposals: &mut Disposals,
+        tally: &mut Tally,
+    ) -> Result<(), Failure> {
+        let names = self.snapshot.router.topic_names();
+        let names = BTreeSet::from_iter(batch.topics.iter().map(|index| names[*index].clone()));
+        // Before the scan, so that no record falls between the scan and the next run.
+        self.follower.adopt(self.topics, &names).await?;
+        let existing = self
+            .follower
+            .existing()
+            .filter(|name| names.contains(*name));
+        let existing = Vec::from_iter(existing.cloned());
+        let mut from_ms = batch.from_ms.map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
+        self.topics.earliest_column_ms = Some(batch.earliest_column_ms);
+        let mut absent = self
+            .topics
+            .find_absent(existing.clone(), from_ms, batch.absent)
+            .await?;
+        if from_ms.is_some() && absent.len() as u64 > SUSPECTS_AT_ONCE {
+            from_ms = None;
+            absent = self.topics.find_absent(existing, None, absent).await?;
+        }
+        disposals.describe_topics(self.snapshot, self.follower);
+
+        let is_brief = self.options.is_brief && absent.is_empty() && !batch.has_poison;
+        if absent.len() as u64 > SUSPECTS_AT_ONCE || batch.has_poison {
+            let pieces = batch.pieces.iter();
+            let pieces =
+                pieces.flat_map(|piece| piece.split(&self.snapshot.parts, SUSPECTS_AT_ONCE));
+            batch.pieces = pieces.collect();
+        }
+        let mut suspects = Suspects::new(from_ms.is_none());
+        for (index, piece) in batch.pieces.iter().enumerate() {
+            let filter = Filter {
+                judge: self.judge,
+                lost: self.lost_topics(),
+                follower: self.follower,
+                parts: &self.snapshot.parts,
+                rechecks_missing: self.options.rechecks_missing,
+            };
+            let visit = |row: &Row, id: &str, id_column: Option<&[u8]>| {
+                let facts = filter.facts(*piece, row, id, id_column);
+                if !matches!(filter.step(&facts, row), Step::Search) {
+                    return;
+                }
+                let outcome = if row.is_published(&absent) {
+                    Some(Outcome::Verified)
+                } else {
+                    disposals.outcome(row, piece.part)
+                };
+                match outcome {
+                    Some(outcome) => tally.add(filter.judge, &facts, id, outcome),
+                    None => suspects.rows.push(Suspect::new(facts, row, id)),
+                }
+            };
+            let selection = piece.selection(filter.parts);
+            self.snapshot
+                .router
+                .read_identified(&selection, is_brief, visit)
+                .await?;
+            if suspects.rows.len() as u64 >= SUSPECTS_AT_ONCE || index + 1 == batch.pieces.len() {
+                suspects.explain(self, disposals, tally).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,415 @@
+//! The snapshot of one run, and the rows that it selects in each table.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Request;
+use super::standing::{Census, Start, TableFacts};
+use super::window::{Moment, Window};
+use crate::common::error::Failure;
+use crate::common::lsn::{Lsn, ResumePoint};
+use crate::comparison::decision::MAX_ZONE_OFFSET_MS;
+use crate::comparison::recovery::horizon::Reading;
+use crate::comparison::rows::RowRouter;
+use crate::comparison::{check_tables, id_header, no_table, outbox_tables, wait_for_connector};
+use crate::config::Autocreate;
+use crate::config::internal::SourceConnector;
+use crate::offset::{Horizon, NewestRow, Verified, Witness};
+use crate::postgres::Session;
+use crate::source::{
+    ComparedTable, Condition, OutboxReader, Server, Survey, TableActivity, counted_changes,
+};
+
+/// An idle connector stores its offset once a second. If it takes longer, the WAL may not be flushed.
+const FLUSH_AFTER: Duration = Duration::from_millis(1_500);
+
+pub(super) struct Snapshot {
+    pub(super) connector: Arc<SourceConnector>,
+    pub(super) router: RowRouter,
+    pub(super) tables: Vec<ComparedTable>,
+    pub(super) parts: Vec<Part>,
+    /// The updates and deletes in the statistics, and the unnamed events, as of before the snapshot.
+    pub(super) counted: Option<(u64, u64)>,
+    pub(super) unnamed_before: u64,
+    /// The publication leaves out tables that a router would take.
+    pub(super) has_other_tables: bool,
+    /// Some rows may be absent because their table is about to be published and recovered.
+    pub(super) awaits_recovery: bool,
+    /// The time that the server has spent on surveys.
+    pub(super) survey_time: Duration,
+}
+
+/// A table's members that earlier runs have compared, or its other members.
+pub(super) struct Part {
+    pub(super) table: Arc<ComparedTable>,
+    pub(super) is_new: bool,
+    pub(super) activity: TableActivity,
+    /// The table's last event that was delivered since the previous run, and that the snapshot sees.
+    pub(super) witness: Option<Witness>,
+    pub(super) selected: Condition,
+    pub(super) survey: Survey,
+    pub(super) rows: PartRows,
+}
+
+/// What a survey has counted besides the selected and the settled rows.
+#[derive(Default)]
+pub(super) struct PartRows {
+    /// Those of transactions that the previous run has settled.
+    pub(super) kept: u64,
+    /// Those of them that a restore may have replaced.
+    pub(super) restored: u64,
+    /// Those that a rewrite has kept, and that a truncation has not.
+    pub(super) before_replacement: u64,
+    pub(super) witnesses: u64,
+}
+
+impl Snapshot {
+    /// Takes the snapshot, and waits for the connector to deliver it.
+    pub(super) async fn open(
+        request: &Request<'_>,
+        mut previous: Verified,
+        earlier: &mut [Moment; 2],
+    ) -> Result<(Self, Start), Failure> {
+        let session = request.session;
+        let connector = Arc::new(request.connector.at(session.host()));
+        let header = id_header(&connector)?;
+        let tables = outbox_tables(session, &connector).await?;
+        let routed_members = members(&tables).len();
+        let tables = compared_tables(tables, &connector, request.tables, &previous.members)?;
+        let server_start_ms = Server::new(session).start_ms().await?;
+        let counted = counted_changes(session, &members(&tables)).await?;
+        let unnamed_before = request.horizon.unnamed_events().unwrap_or(0);
+        let (_, horizon_before) = request.horizon.current();
+        let before = read_server(session, &connector).await?;
+        let mut reader =
+            OutboxReader::open(&connector.database, None, ResumePoint::slot_start(Lsn::MIN))
+                .await?;
+        reader.yield_to_locks(session).await?;
+        let after = read_server(session, &connector).await?;
+        let stored = wait_until_stored(request, after.lsn).await?;
+        let (_, horizon) = request.horizon.current();
+
+        let has_restarted = previous.server_start_ms != server_start_ms && previous.has_run();
+        let has_rewound =
+            previous.below > before.xmax || (has_restarted && previous.below > before.xmin);
+        let mut restored_from = None;
+        if has_rewound || has_restarted {
+            *earlier = Default::default();
+            if has_rewound {
+                previous.rewind(before.xmin);
+            }
+            restored_from = Some(first_reused_xid(&mut reader, &tables, &previous).await?);
+        }
+        if previous.below > 0 && !reader.is_recent_xid(previous.below) {
+            previous.baseline = None;
+        }
+        let now = Moment {
+            xmin: before.xmin,
+            xmax: before.xmax,
+            time_ms: before.time_ms,
+        };
+        // A sample from before a restart may be of another history.
+        let sample = stored.and_then(|stored| horizon.sample_at(stored));
+        let sample = sample.filter(|sample| sample.time_ms >= server_start_ms);
+        let delivered_below = (stored < Some(after.lsn)).then(|| sample.map_or(0, |one| one.xmin));
+        let position = (previous.below, previous.through_ms);
+        let window = Window::after(position, now, delivered_below, *earlier, &horizon);
+        let current = counted_changes(session, &previous.members).await?;
+        let (updates, deletes) = previous.baseline.unwrap_or_default().changes_until(current);
+
+        let is_unpublished =
+            |table: &ComparedTable| table.published_members().count() < table.member_count();
+        let awaits_recovery = connector.recovery.recovers_gaps
+            && (!horizon.late.is_empty()
+                || horizon.members != after.members
+                || tables.iter().any(is_unpublished));
+        let horizons = [&horizon_before, &horizon];
+        let parts = find_parts(&mut reader, &tables, &previous, horizons, before.lsn).await?;
+        let snapshot = Self {
+            has_other_tables: members(&tables).len() < routed_members,
+            router: RowRouter::new(session, &connector, header, reader),
+            connector,
+            tables,
+            parts,
+            counted,
+            unnamed_before,
+            awaits_recovery,
+            survey_time: Duration::ZERO,
+        };
+        let start = Start {
+            previous,
+            horizon,
+            now,
+            window,
+            delivered: request.horizon.delivered_events(),
+            server_start_ms,
+            restored_from,
+            updates,
+            deletes,
+        };
+        Ok((snapshot, start))
+    }
+
+    /// Sorted.
+    pub(super) fn members(&self) -> Vec<u32> {
+        members(&self.tables)
+    }
+
+    pub(super) fn has_lost_member(&self, previous: &Verified) -> bool {
+        let members = self.members();
+        let is_member = |oid: &u32| members.binary_search(oid).is_ok();
+        !previous.members.iter().all(is_member)
+    }
+
+    /// No transaction from this one on has ended by now.
+    pub(super) async fn current_xmax(&self) -> Result<u64, Failure> {
+        Ok(read_server(&self.router.session, &self.connector)
+            .await?
+            .xmax)
+    }
+
+    /// Scans the tables for the rows to compare. After a lost log, those are all rows of the proof.
+    pub(super) async fn survey(
+        &mut self,
+        start: &Start,
+        has_lost_log: bool,
+    ) -> Result<Census, Failure> {
+        let has_lost_member = self.has_lost_member(&start.previous);
+        let reader = &mut self.router.reader;
+        let mut census = Census::default();
+        for part in &mut self.parts {
+            let window = if part.is_new {
+                start.window.of_new_member()
+            } else {
+                start.window
+            };
+            part.selected = selection(reader, start, window, &part.table, has_lost_log);
+            let replaced_by = part.activity.replaced_by;
+            let counted = [
+                reader.between(0, window.below),
+                reader.between(
+                    if has_lost_log {
+                        start.previous.beginning.0
+                    } else {
+                        u64::MAX
+                    },
+                    window.below,
+                ),
+                reader.between(start.restored_from.unwrap_or(u64::MAX), window.below),
+                reader.between(
+                    0,
+                    replaced_by
+                        .filter(|xid| *xid >= window.below)
+                        .map_or(0, |xid| xid + 1),
+                ),
+                Condition::IdIn(part.witness.iter().map(|one| one.id.clone()).collect()),
+            ];
+            let surveying = reader.survey(&part.table, &part.selected, window.settled, counted);
+            let (survey, [kept, kept_in_proof, restored, before_replacement, witnesses]) =
+                surveying.await?;
+            part.survey = survey;
+            part.rows = PartRows {
+                kept,
+                restored,
+                before_replacement,
+                witnesses,
+            };
+            self.survey_time += survey.duration;
+            census.kept += kept;
+            census.kept_in_proof += kept_in_proof;
+            census.settled += survey.settled;
+            census.unsettled += survey.all - survey.settled;
+            census.newest_us = census.newest_us.max(survey.newest_us);
+            census.has_null_time |= survey.has_null_time;
+            // The column of an added table is new, but so are its rows, unless the table replaces another.
+            let is_added = part.is_new && !has_lost_member;
+            census.tables.push(TableFacts {
+                is_new: part.is_new,
+                has_new_time_column: survey.time_column_xid >= Some(start.window.below)
+                    && !is_added,
+                zone_ms: MAX_ZONE_OFFSET_MS * i64::from(part.table.columns.time_is_local),
+                was_never_updated: !part.activity.has_updates,
+                replaced_by,
+            });
+        }
+        Ok(census)
+    }
+
+    pub(super) fn oldest_row(&self) -> Option<u64> {
+        let parts = self.parts.iter();
+        parts.filter_map(|part| part.survey.oldest_xid).min()
+    }
+
+    /// Remembers a row of the newest settled transaction, which shows after a restart how much history is left.
+    pub(super) async fn note_newest_row(
+        &mut self,
+        start: &Start,
+        position: &mut Verified,
+    ) -> Result<(), Failure> {
+        let newest = self.parts.iter().max_by_key(|part| part.survey.newest_xid);
+        let Some((part, xid)) = newest.and_then(|part| Some((part, part.survey.newest_xid?)))
+        else {
+            position.newest_rows.clear();
+            return Ok(());
+        };
+        let reader = &mut self.router.reader;
+        if let Some(from) = start.restored_from {
+            position.newest_rows.retain(|row| row.xid < from);
+        }
+        if position
+            .newest_rows
+            .last()
+            .is_some_and(|row| row.xid == xid)
+        {
+            return Ok(());
+        }
+        let (first, last) = part.survey.blocks;
+        let mut rows = reader.between(xid, xid + 1);
+        if xid >= start.window.below {
+            rows = Condition::Blocks(first, last).and(rows);
+        }
+        if let Some((columns, checksum)) = reader.row_checksum(&part.table, &rows).await? {
+            position.add_newest_row(NewestRow {
+                xid,
+                columns,
+                checksum,
+                time_ms: start.now.time_ms,
+            });
+        }
+        Ok(())
+    }
+}
+
+/// The rows of the window, and those whose verdicts may change.
+fn selection(
+    reader: &OutboxReader,
+    start: &Start,
+    window: Window,
+    table: &ComparedTable,
+    has_lost_log: bool,
+) -> Condition {
+    let previous = &start.previous;
+    let questioned_from = has_lost_log
+        .then_some(previous.beginning.0)
+        .or(start.restored_from);
+    let from = questioned_from.map_or(window.below, |xid| xid.min(window.below));
+    let mut selected = vec![reader.between(from, window.settled)];
+    selected.extend(window.unsettled_from.map(Condition::XidFrom));
+    if let Some(missing) = &previous.missing {
+        let ranges = missing.xids.0.iter();
+        selected.extend(ranges.map(|(from, to)| reader.between(*from, *to)));
+        // An update may have moved a missing row among those that a later run settles.
+        selected.push(Condition::XidFrom(window.settled));
+    }
+    // Of the earlier rows, an initial snapshot has published these.
+    if !previous.has_run() && table.unsent_condition.is_some() {
+        selected.push(Condition::Unsent);
+    }
+    Condition::Any(selected)
+}
+
+/// A restore from a disk snapshot looks like a restart. It has kept all that precedes a row which is unchanged.
+async fn first_reused_xid(
+    reader: &mut OutboxReader,
+    tables: &[ComparedTable],
+    previous: &Verified,
+) -> Result<u64, Failure> {
+    for row in previous.newest_rows.iter().rev() {
+        let rows = reader.between(row.xid, row.xid + 1);
+        for table in tables {
+            if reader
+                .has_checksum(table, &rows, (row.columns, row.checksum))
+                .await?
+            {
+                return Ok(previous.beginning.0.max(row.xid + 1));
+            }
+        }
+    }
+    Ok(previous.beginning.0)
+}
+
+/// With `wanted` OIDs, only their tables and those that have a `known` member.
+fn compared_tables(
+    mut tables: Vec<ComparedTable>,
+    connector: &SourceConnector,
+    wanted: Option<&[u32]>,
+    known: &[u32],
+) -> Result<Vec<ComparedTable>, Failure> {
+    check_tables(connector, &tables)?;
+    // Without lists, the publication chooses the tables.
+    if !connector.tables.has_lists() && connector.publication.autocreate != Autocreate::Filtered {
+        tables.retain_mut(ComparedTable::keep_published);
+    }
+    match wanted {
+        Some(wanted) => tables.retain(|table| {
+            let mut oids = table.member_oids().chain([table.oid()]);
+            oids.any(|oid| wanted.contains(&oid) || known.binary_search(&oid).is_ok())
+        }),
+        None if tables.is_empty() => return Err(no_table()),
+        None => {}
+    }
+    Ok(tables)
+}
+
+fn members(tables: &[ComparedTable]) -> Vec<u32> {
+    let mut members = Vec::from_iter(tables.iter().flat_map(ComparedTable::member_oids));
+    members.sort_unstable();
+    members
+}
+
+/// The snapshot sees the commits up to `visible`.
+async fn find_parts(
+    reader: &mut OutboxReader,
+    tables: &[ComparedTable],
+    previous: &Verified,
+    horizons: [&Horizon; 2],
+    visible: Lsn,
+) -> Result<Vec<Part>, Failure> {
+    let is_new = |oid: u32| previous.has_run() && previous.members.binary_search(&oid).is_err();
+    let mut parts = Vec::new();
+    for table in tables {
+        let witnesses = horizons.iter().flat_map(|it| it.witnesses_of(&table.label));
+        let witnesses =
+            witnesses.filter(|one| one.lsn <= visible && one.commit_ms > previous.through_ms);
+        let witness = witnesses.max_by_key(|one| one.lsn);
+        for wants_new in [false, true] {
+            let Some(table) = table.with_members(|oid| is_new(oid) == wants_new) else {
+                continue;
+            };
+            parts.push(Part {
+                activity: reader.activity(&table, None).await?,
+                table: Arc::new(table),
+                is_new: wants_new,
+                witness: witness.cloned(),
+                selected: Condition::All,
+                survey: Survey::default(),
+                rows: PartRows::default(),
+            });
+        }
+    }
+    Ok(parts)
+}
+
+async fn read_server(session: &Session, connector: &SourceConnector) -> Result<Reading, Failure> {
+    Reading::take(
+        session,
+        &connector.publication.name,
+        session.version().await?,
+    )
+    .await
+}
+
+/// Returns the stored offset once it has reached `end`, or the connector takes too long.
+async fn wait_until_stored(request: &Request<'_>, end: Lsn) -> Result<Option<Lsn>, Failure> {
+    let mut flush_at = Some(Instant::now() + FLUSH_AFTER);
+    let stored = async || {
+        if flush_at.take_if(|at| Instant::now() >= *at).is_some() {
+            Server::new(request.session).request_wal_flush(end).await?;
+        }
+        Ok(request.horizon.stored().or(Some(Lsn::MIN)))
+    };
+    wait_for_connector(end, stored).await?;
+    Ok(request.horizon.stored())
+}

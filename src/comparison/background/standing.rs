@@ -1,0 +1,305 @@
+//! What a row is to a run: new, or one that already has a verdict. No I/O, no clock.
+//!
+//! An update or a rewrite *renews* a row: it gives the row a new `xmin`, and so moves it into the window again.
+//! Its record may have expired, or differ from the row. Only a row that is provably new can therefore be missing.
+
+use std::collections::HashSet;
+
+use super::window::{Moment, Window};
+use crate::comparison::fingerprints::Fingerprint;
+use crate::offset::{DeliveredEvents, Horizon, Verified};
+
+/// How far the clock of a time column may differ from the server's.
+pub(super) const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// What a run knows when it has taken its snapshot.
+#[derive(Debug, Default)]
+pub(super) struct Start {
+    pub(super) previous: Verified,
+    pub(super) horizon: Horizon,
+    pub(super) now: Moment,
+    pub(super) window: Window,
+    pub(super) delivered: DeliveredEvents,
+    pub(super) server_start_ms: i64,
+    /// After a restart of the server, which may have been a restore: it may have used the transaction ids from
+    /// this one on again.
+    pub(super) restored_from: Option<u64>,
+    /// How many updates and deletes the statistics have counted since the previous run, if they can tell.
+    pub(super) updates: Option<u64>,
+    pub(super) deletes: Option<u64>,
+}
+
+/// What a scan of the tables has found.
+#[derive(Debug, Default)]
+pub(super) struct Census {
+    pub(super) tables: Vec<TableFacts>,
+    /// The rows that the previous run has settled, and that still have their `xmin`.
+    pub(super) kept: u64,
+    /// After a lost log, those of them that do not precede the proof.
+    pub(super) kept_in_proof: u64,
+    pub(super) settled: u64,
+    pub(super) unsettled: u64,
+    /// The latest value of a time column among the settled rows.
+    pub(super) newest_us: Option<i64>,
+    /// A time column has a NULL, which an update may replace with any time.
+    pub(super) has_null_time: bool,
+}
+
+/// Those members of a table that earlier runs have compared, or its other members.
+#[derive(Debug, Clone, Default)]
+pub(super) struct TableFacts {
+    pub(super) is_new: bool,
+    /// Its time column may have been added since the previous run, with the time of the migration.
+    pub(super) has_new_time_column: bool,
+    /// How far the time column can be from UTC.
+    pub(super) zone_ms: i64,
+    /// The statistics count no update at all.
+    pub(super) was_never_updated: bool,
+    /// The last transaction that may have truncated or rewritten it.
+    pub(super) replaced_by: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RowFacts {
+    /// An index into [`Census::tables`].
+    pub(super) table: usize,
+    pub(super) xid: u64,
+    pub(super) time_us: Option<i64>,
+    /// See [`crate::offset::event_key`].
+    pub(super) event: u64,
+    pub(super) fingerprint: Fingerprint,
+    /// `None` without `mark.unsent.condition`.
+    pub(super) is_sent: Option<bool>,
+    /// Its record's timestamp, if a column sets that.
+    pub(super) column_timestamp_ms: Option<i64>,
+    /// One of the last runs has read its record.
+    pub(super) has_recent_record: bool,
+    /// The log of its topic has lost records since the previous run.
+    pub(super) is_log_lost: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// This run does not compare it.
+    Skipped,
+    /// No run has compared it.
+    New,
+    /// The same, unless the statistics have yet to count an update.
+    NewByStatistics,
+    /// It is new or renewed.
+    Undated,
+    /// It is renewed: its time column dates it before the previous run.
+    Old,
+    /// It may precede the proof's beginning.
+    Earlier,
+    /// An earlier run has found it missing.
+    Missing,
+    /// It has a verdict, but there is evidence that the verdict may not hold any more.
+    Questioned,
+}
+
+/// The facts of one run, and what follows from them for a row.
+pub(super) struct Judge<'a> {
+    pub(super) start: &'a Start,
+    pub(super) census: &'a Census,
+    pub(super) known_missing: &'a HashSet<Fingerprint>,
+}
+
+impl Judge<'_> {
+    pub(super) fn standing(&self, row: &RowFacts) -> Standing {
+        let is_selected = self.window(row).selects(row.xid);
+        if self.known_missing.contains(&row.fingerprint) {
+            Standing::Missing
+        } else if !is_selected && !self.is_settled(row) {
+            Standing::Skipped
+        } else if self.start.delivered.contains(row.event) {
+            Standing::New
+        } else if is_selected {
+            self.standing_in_window(row)
+        } else {
+            self.standing_below_window(row)
+        }
+    }
+
+    fn standing_in_window(&self, row: &RowFacts) -> Standing {
+        let previous = &self.start.previous;
+        let is_old = self.is_dated_old(row) && !self.table(row).is_new;
+        if row.xid < previous.beginning.0 {
+            Standing::Earlier
+        } else if !self.may_have_renewed_rows() || self.is_dated_new(row) {
+            Standing::New
+        } else if self.is_original(row) && !self.may_be_copy(row) {
+            // Without an earlier run, nothing confirms the statistics.
+            if is_old && previous.baseline.is_none() {
+                Standing::Undated
+            } else {
+                Standing::NewByStatistics
+            }
+        } else if row.is_log_lost || self.may_be_missing(row) {
+            Standing::Questioned
+        } else if is_old {
+            Standing::Old
+        } else {
+            Standing::Undated
+        }
+    }
+
+    fn standing_below_window(&self, row: &RowFacts) -> Standing {
+        let previous = &self.start.previous;
+        let may_be_restored = self.start.restored_from.is_some_and(|xid| row.xid >= xid);
+        let is_in_doubt = row.xid >= previous.beginning.0 && (may_be_restored || row.is_log_lost);
+        if !previous.has_run() {
+            Standing::Earlier
+        } else if may_be_restored && self.is_dated_new(row) && !self.is_dated_old(row) {
+            Standing::New
+        } else if is_in_doubt || self.may_be_missing(row) {
+            Standing::Questioned
+        } else {
+            Standing::Skipped
+        }
+    }
+
+    /// How many of the rows that the previous run has settled were deleted or renewed since.
+    pub(super) fn vanished(&self) -> Option<u64> {
+        let baseline = self.start.previous.baseline?;
+        Some(baseline.rows.saturating_sub(self.census.kept))
+    }
+
+    pub(super) fn may_have_renewed_rows(&self) -> bool {
+        self.vanished() != Some(0) || self.start.previous.has_unsettled_changes
+    }
+
+    /// How many missing events have no remembered fingerprint.
+    pub(super) fn unidentified_missing(&self) -> u64 {
+        let missing = self.start.previous.missing_events();
+        missing.saturating_sub(self.known_missing.len() as u64)
+    }
+
+    /// Whether the row may be one of those.
+    pub(super) fn may_be_missing(&self, row: &RowFacts) -> bool {
+        let missing = self.start.previous.missing.as_ref();
+        self.unidentified_missing() > 0 && missing.is_some_and(|all| all.xids.contains(row.xid))
+    }
+
+    pub(super) fn is_settled(&self, row: &RowFacts) -> bool {
+        row.xid < self.start.window.settled
+    }
+
+    pub(super) fn table(&self, row: &RowFacts) -> &TableFacts {
+        &self.census.tables[row.table]
+    }
+
+    pub(super) fn window(&self, row: &RowFacts) -> Window {
+        if self.table(row).is_new {
+            self.start.window.of_new_member()
+        } else {
+            self.start.window
+        }
+    }
+
+    /// Whether a row of the window seems to have the `xmin` of its insert.
+    pub(super) fn is_original(&self, row: &RowFacts) -> bool {
+        let table = self.table(row);
+        let start = self.start;
+        // A crash resets the statistics, so they count only if the server has run since before the transaction.
+        let has_no_update = match self.vanished().filter(|_| !self.is_first_sight(row)) {
+            Some(vanished) => {
+                let updated_below = start.previous.baseline.map_or(0, |it| it.updated_below);
+                self.shows_no_update()
+                    && row.xid >= updated_below
+                    && start.deletes >= Some(vanished)
+            }
+            None => {
+                let began_ms = self.began_after_ms(row.xid).max(start.previous.beginning.1);
+                table.was_never_updated && start.server_start_ms <= began_ms
+            }
+        };
+        // Marking updates every row, but its marker shows that.
+        Some(row.xid) > table.replaced_by && (has_no_update || row.is_sent == Some(false))
+    }
+
+    fn is_first_sight(&self, row: &RowFacts) -> bool {
+        self.table(row).is_new || !self.start.previous.has_run()
+    }
+
+    /// A migration can move rows into a new table, partition or cluster, where they look inserted.
+    fn may_be_copy(&self, row: &RowFacts) -> bool {
+        self.is_first_sight(row) && self.vanished().is_some()
+    }
+
+    /// A crash resets the statistics, which then show none either.
+    pub(super) fn shows_no_update(&self) -> bool {
+        self.start.updates == Some(0) && self.start.restored_from.is_none()
+    }
+
+    pub(super) fn shows_no_delete(&self) -> bool {
+        self.start.deletes == Some(0) && self.start.restored_from.is_none()
+    }
+
+    /// Whether the statistics or the catalog show what may have renewed rows since the previous run.
+    pub(super) fn shows_renewal(&self) -> bool {
+        let start = self.start;
+        let is_replaced = |table: &TableFacts| table.replaced_by >= Some(start.window.below);
+        start.updates > Some(0)
+            || start.previous.has_unsettled_changes
+            || self.census.tables.iter().any(is_replaced)
+    }
+
+    fn time_us(&self, row: &RowFacts) -> Option<i64> {
+        row.time_us.filter(|_| !self.table(row).has_new_time_column)
+    }
+
+    /// Whether the row is later than all earlier ones. That holds whichever clock the column follows.
+    fn is_dated_new(&self, row: &RowFacts) -> bool {
+        let previous = &self.start.previous;
+        let newest_us = match previous.baseline {
+            Some(baseline) => baseline.newest_us,
+            None => {
+                let ms = previous.through_ms.max(previous.beginning.1);
+                Some((ms + CLOCK_SKEW_MS + self.table(row).zone_ms).saturating_mul(1_000))
+            }
+        };
+        newest_us.is_some() && self.time_us(row) > newest_us
+    }
+
+    /// Every row that was inserted before this time has a verdict, or precedes the proof.
+    pub(super) fn judged_until_ms(&self) -> i64 {
+        let baseline = self.start.previous.baseline;
+        baseline.map_or_else(
+            || self.began_after_ms(self.start.window.below),
+            |it| it.judged_until_ms,
+        )
+    }
+
+    pub(super) fn is_dated_old(&self, row: &RowFacts) -> bool {
+        let margin_ms = CLOCK_SKEW_MS + self.table(row).zone_ms;
+        self.time_us(row)
+            .is_some_and(|us| us.div_euclid(1_000) + margin_ms < self.judged_until_ms())
+    }
+
+    /// By its time column, the row was not inserted before this time.
+    pub(super) fn inserted_from_ms(&self, row: &RowFacts) -> Option<i64> {
+        Some(self.inserted_ms(row)? - CLOCK_SKEW_MS)
+    }
+
+    /// The same, if the column's clock is right.
+    pub(super) fn inserted_ms(&self, row: &RowFacts) -> Option<i64> {
+        let previous = &self.start.previous;
+        // A migration may still be filling the column.
+        if previous.baseline.is_some_and(|it| it.newest_us.is_none()) {
+            return None;
+        }
+        let undated_until_us = previous.undated_until_us;
+        let time_us = self
+            .time_us(row)
+            .filter(|us| Some(*us) > undated_until_us)?;
+        Some(time_us.div_euclid(1_000) - self.table(row).zone_ms)
+    }
+
+    /// This transaction and later ones did not begin before this time.
+    pub(super) fn began_after_ms(&self, xid: u64) -> i64 {
+        let mut samples = self.start.horizon.samples.iter();
+        let sample = samples.rfind(|sample| sample.xmin <= xid);
+        sample.map_or(0, |sample| sample.began_ms)
+    }
+}

@@ -1,0 +1,78 @@
+//! Which rows a run compares for the first time, and how far it advances.
+//!
+//! Transaction ids are *settled* up to the oldest transaction that is open or not delivered. A run
+//! compares and counts the rows from the previous run's settled id to its own. It also looks at newer rows,
+//! so that a long transaction hides no loss, but compares those again once they are settled.
+
+use crate::offset::Horizon;
+
+/// The server's state just before a snapshot.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Moment {
+    /// Every earlier transaction had ended.
+    pub(super) xmin: u64,
+    /// No transaction from this one on had ended.
+    pub(super) xmax: u64,
+    pub(super) time_ms: i64,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Window {
+    /// Earlier runs have compared the rows below this transaction.
+    pub(super) below: u64,
+    pub(super) settled: u64,
+    /// The unsettled rows to look at; `None` while some rows of the snapshot are not delivered.
+    pub(super) unsettled_from: Option<u64>,
+    /// The time through which earlier runs have compared all rows, and the one that this run reaches.
+    pub(super) previous_ms: i64,
+    pub(super) through_ms: i64,
+}
+
+impl Window {
+    /// Continues from a transaction id and time. `delivered_below` is set unless the connector has delivered
+    /// the whole snapshot. `earlier` are the last two runs that have looked at unsettled rows, oldest first.
+    pub(super) fn after(
+        (below, previous_ms): (u64, i64),
+        now: Moment,
+        delivered_below: Option<u64>,
+        earlier: [Moment; 2],
+        horizon: &Horizon,
+    ) -> Self {
+        let settled = now.xmin.min(delivered_below.unwrap_or(u64::MAX)).max(below);
+        // At each of these times, no transaction from its id on had ended.
+        let samples = horizon.samples.iter().map(|one| (one.xmin, one.began_ms));
+        let checkpoints = horizon.checkpoints.iter();
+        let checkpoints = checkpoints.map(|one| (one.xmax, one.time_ms));
+        let moments = earlier.iter().chain([&now]);
+        let moments = moments.map(|one| (one.xmax, one.time_ms));
+        let unended = samples.chain(checkpoints).chain(moments);
+        let times = unended.filter_map(|(xid, ms)| (xid <= settled).then_some(ms));
+        // The run before the last one, so that only transactions which outlast a whole interval wait.
+        let unsettled_from = settled.max(earlier[0].xmax);
+        Self {
+            below,
+            settled,
+            unsettled_from: delivered_below.is_none().then_some(unsettled_from),
+            previous_ms,
+            through_ms: times.fold(previous_ms, i64::max),
+        }
+    }
+
+    /// The window of a table or partition that no run has compared. It may have old rows too.
+    pub(super) fn of_new_member(self) -> Self {
+        Self {
+            below: 0,
+            previous_ms: 0,
+            unsettled_from: self.unsettled_from.map(|_| self.settled),
+            ..self
+        }
+    }
+
+    pub(super) fn is_lagging(&self) -> bool {
+        self.unsettled_from.is_none()
+    }
+
+    pub(super) fn selects(&self, xid: u64) -> bool {
+        (self.below..self.settled).contains(&xid) || self.unsettled_from.is_some_and(|at| xid >= at)
+    }
+}

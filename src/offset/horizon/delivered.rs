@@ -1,0 +1,162 @@
+//! The events that the stream has delivered, and that background verification has yet to compare. An event whose
+//! row a run does not find was deleted too early.
+//!
+//! The offset has only their number, so the events of an earlier attempt are *unnamed*. So are those that do not
+//! fit into memory.
+
+use std::hash::BuildHasher as _;
+
+use foldhash::quality::FixedState;
+
+use crate::common::record::FastMap;
+
+/// The most named events: 4 MB.
+const CAPACITY: usize = 225_000;
+
+/// Stands for the transaction of a row that a snapshot has read.
+const NOT_STREAMED: u32 = 0;
+
+/// Identifies an event by its table's label, and the text of its id column.
+pub(crate) fn event_key(table: &str, id: &[u8]) -> u64 {
+    FixedState::default().hash_one((table, id))
+}
+
+/// The events of some transactions.
+#[derive(Debug, Default)]
+pub(crate) struct EventBatch {
+    /// Each key with its top-level transaction.
+    named: Vec<(u64, u32)>,
+    unnamed: u64,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DeliveredEvents {
+    /// The newest top-level transaction by key, so that a resent event counts once.
+    named: FastMap<u64, u32>,
+    /// `None` if events were delivered without being counted.
+    unnamed: Option<u64>,
+}
+
+/// The delivered events that a run is done with.
+#[derive(Debug, Default)]
+pub(crate) struct ComparedEvents {
+    pub(crate) named: Vec<u64>,
+    pub(crate) unnamed: u64,
+}
+
+impl EventBatch {
+    pub(crate) fn add(&mut self, key: u64, xid: Option<u32>) {
+        if self.named.len() < CAPACITY {
+            self.named.push((key, xid.unwrap_or(NOT_STREAMED)));
+        } else {
+            self.unnamed += 1;
+        }
+    }
+
+    /// Leaves `other` empty.
+    pub(crate) fn append(&mut self, other: &mut Self) {
+        self.named.append(&mut other.named);
+        self.unnamed += std::mem::take(&mut other.unnamed);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.named.is_empty()
+    }
+}
+
+impl DeliveredEvents {
+    pub(crate) fn of_count(count: Option<u64>) -> Self {
+        Self {
+            named: FastMap::default(),
+            unnamed: count,
+        }
+    }
+
+    pub(crate) fn count(&self) -> Option<u64> {
+        Some(self.unnamed? + self.named.len() as u64)
+    }
+
+    pub(crate) fn unnamed(&self) -> Option<u64> {
+        self.unnamed
+    }
+
+    pub(crate) fn contains(&self, key: u64) -> bool {
+        self.named.contains_key(&key)
+    }
+
+    /// The transaction of a named event, which is 0 if a snapshot has read its row. `xmax` is a recent transaction
+    /// id, which gives the others their epoch.
+    pub(crate) fn xid(&self, key: u64, xmax: u64) -> Option<u64> {
+        self.named.get(&key).map(|xid| widen(*xid, xmax))
+    }
+
+    /// Each named event with its [`DeliveredEvents::xid`].
+    pub(crate) fn named(&self, xmax: u64) -> impl Iterator<Item = (u64, u64)> {
+        self.named
+            .iter()
+            .map(move |(key, xid)| (*key, widen(*xid, xmax)))
+    }
+
+    pub(crate) fn add(&mut self, batch: EventBatch) {
+        if self.named.len() + batch.named.len() > CAPACITY {
+            *self = Self::of_count(self.count());
+        }
+        self.named.extend(batch.named);
+        self.unnamed = self.unnamed.map(|count| count + batch.unnamed);
+    }
+
+    pub(crate) fn remove(&mut self, compared: &ComparedEvents) {
+        // An event that is not there has lost its name since the run began.
+        let keys = compared.named.iter();
+        let nameless = keys.filter(|key| self.named.remove(*key).is_none()).count() as u64;
+        let unnamed = self.unnamed.unwrap_or(0);
+        self.unnamed = Some(unnamed.saturating_sub(compared.unnamed + nameless));
+    }
+}
+
+fn widen(xid: u32, xmax: u64) -> u64 {
+    if xid == NOT_STREAMED {
+        return 0;
+    }
+    let age = (xmax as u32).wrapping_sub(xid) as i32;
+    xmax.saturating_add_signed(-i64::from(age))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batch(keys: std::ops::Range<u64>, xid: Option<u32>) -> EventBatch {
+        let mut batch = EventBatch::default();
+        keys.for_each(|key| batch.add(key, xid));
+        batch
+    }
+
+    #[test]
+    fn events_beyond_the_capacity_are_still_counted_also_during_a_run() {
+        let all = CAPACITY as u64 + 5;
+        let mut events = DeliveredEvents::of_count(Some(0));
+        events.add(batch(0..all, None));
+        assert_eq!((events.count(), events.unnamed()), (Some(all), Some(5)));
+        let compared = ComparedEvents {
+            named: events.named(1).map(|(key, _)| key).collect(),
+            unnamed: 5,
+        };
+        events.add(batch(all..all + 2, Some(7)));
+        events.remove(&compared);
+        assert_eq!((events.count(), events.unnamed()), (Some(2), Some(0)));
+    }
+
+    #[test]
+    fn a_resent_event_counts_once_and_transactions_compare_across_a_wraparound() {
+        let mut events = DeliveredEvents::of_count(Some(0));
+        events.add(batch(0..2, Some(u32::MAX - 1)));
+        events.add(batch(1..2, Some(9)));
+        assert_eq!(events.count(), Some(2));
+        let xmax = (1 << 32) + 5;
+        assert_eq!(
+            [0, 1].map(|key| events.xid(key, xmax)),
+            [Some(xmax - 7), Some(xmax + 4)]
+        );
+    }
+}

@@ -1,0 +1,124 @@
+//! A log that has lost records is a cause of loss, which a comparison of its rows clears if it can.
+
+use serde_json::Value;
+
+use super::continuous::{ALARM, proven, verifying};
+use crate::support::verification::{connector, through_now, wait_for};
+
+const COMPACTED: [(&str, &str); 2] = [("cleanup.policy", "compact"), ("delete.retention.ms", "1")];
+
+fn has_no_cause(status: &Value) -> bool {
+    status["loss_causes"].as_array().is_some_and(Vec::is_empty)
+}
+
+#[test]
+fn the_keys_of_a_recreated_compacted_topic_are_missing_until_they_are_repaired() {
+    let mut outbox = verifying();
+    outbox
+        .scene
+        .kafka
+        .create_topic(&outbox.topic(), 1, &COMPACTED);
+    let mut walpost = outbox.start();
+    // More than an offset remembers by their fingerprints.
+    outbox.scene.sql(
+        "insert into outbox (aggregatetype, aggregateid, type, payload)
+         select 'order', 'k' || n, 'T', '{}' from generate_series(1, 70) n",
+    );
+    assert_eq!(proven(&mut walpost), "verified 70");
+    walpost.stop();
+    outbox.scene.kafka.delete_topic(&outbox.topic());
+    outbox
+        .scene
+        .kafka
+        .create_topic(&outbox.topic(), 1, &COMPACTED);
+    let mut walpost = outbox.start();
+    assert_eq!(proven(&mut walpost), "verified 0, missing 70");
+    wait_for(&mut walpost, has_no_cause);
+    walpost.stop();
+
+    let mut walpost = outbox.start();
+    assert_eq!(proven(&mut walpost), "verified 0, missing 70");
+    assert_eq!(
+        outbox.json(&["verify", "--all", "--repair"], 0)["repaired"],
+        70
+    );
+    assert_eq!(proven(&mut walpost), "verified 70");
+}
+
+#[test]
+fn a_complete_copy_raises_no_alarm_and_an_incomplete_one_stays_a_cause_until_a_restart() {
+    let mut outbox = verifying();
+    outbox.scene.kafka.create_topic(&outbox.topic(), 1, &[]);
+    let mut walpost = outbox.start();
+    outbox.insert(1..=2);
+    assert_eq!(proven(&mut walpost), "verified 2");
+    outbox.expire();
+    through_now(&mut walpost);
+    outbox.insert(3..=5);
+    assert_eq!(proven(&mut walpost), "verified 5");
+    walpost.stop();
+    let records = outbox.scene.records("order");
+    outbox
+        .scene
+        .kafka
+        .replace_topic(&outbox.topic(), 1, &records);
+    let mut walpost = outbox.start();
+    assert_eq!(proven(&mut walpost), "verified 3");
+    let status = wait_for(&mut walpost, has_no_cause);
+    let first_beginning = status["verification"]["verified_from_timestamp_seconds"].as_f64();
+    assert!(first_beginning.is_some() && !walpost.log().contains(ALARM));
+    walpost.stop();
+
+    outbox.scene.sql("delete from outbox where version = 4");
+    outbox
+        .scene
+        .kafka
+        .replace_topic(&outbox.topic(), 1, &records[..1]);
+    let mut walpost = outbox.start();
+    assert_eq!(proven(&mut walpost), "verified 2, missing 1, log_lost");
+    let status = wait_for(&mut walpost, |it| {
+        it["loss_causes"][0]["clearable"] == false
+    });
+    let cause = status["loss_causes"][0]["cause"].as_str().unwrap();
+    assert!(
+        cause.contains(&outbox.topic()) && cause.contains("has lost records"),
+        "{cause}"
+    );
+    walpost.stop();
+
+    let mut walpost = outbox.start();
+    assert_eq!(proven(&mut walpost), "verified 2, missing 1");
+    let status = connector(&mut walpost);
+    assert!(has_no_cause(&status));
+    assert!(status["verification"]["verified_from_timestamp_seconds"].as_f64() > first_beginning);
+}
+
+#[test]
+fn a_copy_without_a_deleted_key_raises_no_alarm() {
+    let mut outbox = verifying();
+    outbox.connector = outbox
+        .connector
+        .router("route.tombstone.on.empty.payload", "true");
+    outbox
+        .scene
+        .kafka
+        .create_topic(&outbox.topic(), 1, &COMPACTED);
+    let mut walpost = outbox.start();
+    outbox.insert([3, 1]);
+    outbox
+        .scene
+        .sql("insert into outbox (aggregatetype, aggregateid, type) values ('order', 'k0', 'T')");
+    outbox.insert([4]);
+    assert_eq!(proven(&mut walpost), "verified 4");
+    walpost.stop();
+    // What the log cleaner leaves.
+    let records = outbox.scene.records("order");
+    outbox
+        .scene
+        .kafka
+        .replace_topic(&outbox.topic(), 1, &records[3..]);
+    let mut walpost = outbox.start();
+    assert_eq!(proven(&mut walpost), "verified 1");
+    wait_for(&mut walpost, has_no_cause);
+    assert!(!walpost.log().contains(ALARM));
+}
