@@ -60,19 +60,26 @@ pub(crate) fn drain(
     run
 }
 
-/// Runs a command that prints little and must succeed. Returns its output, time and peak memory.
+/// Runs a command that must succeed. Returns its output, time and peak memory.
 pub(crate) fn command(command: &mut Command) -> (String, Duration, u64) {
+    command_with_code(command, 0)
+}
+
+/// As [`command`], for one that must exit with `code`.
+pub(crate) fn command_with_code(command: &mut Command, code: i32) -> (String, Duration, u64) {
     let began = Instant::now();
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    // A full pipe would block the command.
+    let stdout = child.stdout.take().unwrap();
+    let reading = std::thread::spawn(|| std::io::read_to_string(stdout).unwrap());
     let mut peak = 0;
     while child.try_wait().unwrap().is_none() {
         peak = peak.max(usage::peak_memory(child.id()));
         std::thread::sleep(wait::POLL);
     }
     let time = began.elapsed();
-    let output = child.wait_with_output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success(), "{}: {said}", output.status);
+    let said = reading.join().unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(code), "{said}");
     (said, time, peak)
 }
 

@@ -26,6 +26,7 @@ mod fleet;
 mod guards;
 mod latency;
 mod marking;
+mod memory;
 mod options;
 mod read_back;
 mod reconcile;
@@ -56,8 +57,14 @@ fn main() {
         return support::cleanup::finish();
     }
     let stage = backlog::Stage::open(&options);
-    if !options.only(&["recovery", "counts", "verify", "changes", "incremental"])
-        && !cluster::has_own_brokers(&options)
+    if !options.only(&[
+        "recovery",
+        "counts",
+        "verify",
+        "memory",
+        "changes",
+        "incremental",
+    ]) && !cluster::has_own_brokers(&options)
     {
         bare::warm_up(&stage, options.warm_up);
     }
@@ -93,6 +100,9 @@ fn main() {
     }
     if options.part("verify") {
         verify::measure(&stage, &options);
+    }
+    if options.part("memory") {
+        memory::measure(&stage, &options);
     }
     if options.part("recovery") {
         recovery::compare(&stage, &options);

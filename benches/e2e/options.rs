@@ -17,6 +17,7 @@ const PARTS: &[&str] = &[
     "chart",
     "marking",
     "verify",
+    "memory",
     "recovery",
     "read-back",
     "reconcile",
@@ -45,6 +46,8 @@ pub(crate) struct Options {
     pub(crate) output: PathBuf,
     /// The sizes of the table in `read-back`.
     pub(crate) read_back_rows: [u64; 3],
+    /// The size of the tables in `memory`.
+    pub(crate) memory_rows: u64,
     /// Rows of the bulk job, and events of the single transaction, in `bulk`.
     pub(crate) bulk_rows: u64,
     pub(crate) bulk_events: u64,
@@ -57,7 +60,7 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn from_environment() -> Self {
         let parts = text("BENCH_PARTS").unwrap_or_else(|| {
-            "throughput,counts,formats,avro,latency,cluster,marking,verify".to_owned()
+            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory".to_owned()
         });
         let parts: Vec<String> = parts
             .split(',')
@@ -86,6 +89,7 @@ impl Options {
                 let largest = number("BENCH_READ_BACK_ROWS").unwrap_or(10_000_000);
                 [largest / 10, largest / 2, largest]
             },
+            memory_rows: number("BENCH_MEMORY_ROWS").unwrap_or(10_000_000),
             bulk_rows: number("BENCH_BULK_ROWS").unwrap_or(6_000_000),
             bulk_events: number("BENCH_BULK_EVENTS").unwrap_or(5_000_000),
             fleet: usize::try_from(number("BENCH_FLEET").unwrap_or(20).max(1)).unwrap(),

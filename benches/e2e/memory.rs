@@ -1,0 +1,172 @@
+//! Peak memory beside a large table: of a connector that verifies in the background, and of `verify --all`.
+
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::backlog::{PARTITIONS, Stage};
+use crate::options::Options;
+use crate::support::command::binary;
+use crate::support::connector::write_files;
+use crate::support::outbox::{Outbox, counts};
+use crate::support::plain::plain;
+use crate::support::postgres::Shutdown;
+use crate::support::{Scene, Walpost, verification, wait};
+use crate::{contender, report};
+
+const LIMIT: Duration = Duration::from_secs(1_800);
+
+const CONNECTOR_TARGET_MB: u64 = 100;
+const COMMAND_TARGET_MB: u64 = 200;
+
+/// The name, type and value of each kind of id. Ascending UUIDs keep the index cheap to fill.
+const IDS: [(&str, &str, &str); 2] = [
+    ("serial ids", "bigint", "n"),
+    ("UUIDs", "uuid", "lpad(to_hex(n), 32, '0')::uuid"),
+];
+
+pub(crate) fn measure(stage: &Stage, options: &Options) {
+    let rows = options.memory_rows;
+    for (name, id_type, id) in IDS {
+        report::headline(&format!("memory: {rows} rows with {name}"));
+        old_sent_rows(Table::fill(stage, id_type, id, rows));
+        published_rows(Table::fill(stage, id_type, id, rows));
+    }
+}
+
+/// The table of a polling relay, whose records are not in the topic.
+fn old_sent_rows(mut table: Table) {
+    let mark = "UPDATE outbox SET sent_at = now() WHERE id = ANY (:ids)";
+    table.outbox = (table.outbox)
+        .set("mark.sent.statement", mark)
+        .set("mark.unsent.condition", "sent_at IS NULL");
+    let mut walpost = table.start();
+    table.report_connector(&mut walpost, "old rows marked as sent");
+    table.restart_postgres(&mut walpost);
+    walpost.stop();
+    table.report_command("absent and marked as sent", "unknown");
+}
+
+fn published_rows(mut table: Table) {
+    table.outbox = table.outbox.set("snapshot.mode", "initial");
+    let mut walpost = table.start();
+    table.report_connector(&mut walpost, "initial snapshot of all rows");
+    table.report_command("published", "published");
+    table.restart_postgres(&mut walpost);
+    let kafka = &table.outbox.scene.kafka;
+    let topic = table.outbox.topic();
+    kafka.delete_topic(&topic);
+    kafka.ensure_topic(&topic, PARTITIONS);
+    wait_for_verification(&mut walpost, |it| it["missing_events"].as_u64() > Some(0));
+    print_peak(
+        "connector, its topic deleted",
+        walpost.peak_memory(),
+        CONNECTOR_TARGET_MB,
+    );
+    walpost.stop();
+    table.report_command("its topic deleted", "missing");
+}
+
+struct Table {
+    outbox: Outbox,
+    /// The value of the id column for the number `n`.
+    id: &'static str,
+    old_rows: u64,
+    new_rows: u64,
+}
+
+impl Table {
+    fn fill(stage: &Stage, id_type: &str, id: &'static str, rows: u64) -> Self {
+        let Scene {
+            postgres, kafka, ..
+        } = &stage.scene;
+        let mut scene = Scene::bare("memory", Arc::clone(postgres), Arc::clone(kafka));
+        scene.sql(&format!(
+            "create table outbox (id {id_type} primary key, aggregatetype text, aggregateid text,
+                 payload jsonb, created_at timestamptz default now(), sent_at timestamptz)"
+        ));
+        scene.sql(&insert(id, 1, rows, "now()"));
+        scene.sql("vacuum analyze outbox");
+        let outbox = Outbox {
+            worker: scene.worker(),
+            connector: scene.connector().set("verify.interval.ms", "1000"),
+            scene,
+        };
+        kafka.create_topic(&outbox.topic(), PARTITIONS, &[]);
+        Self {
+            outbox,
+            id,
+            old_rows: rows,
+            new_rows: 0,
+        }
+    }
+
+    fn start(&self) -> Walpost {
+        let mut walpost = self.outbox.spawn();
+        let mut client = self.outbox.scene.connect();
+        wait::until("the snapshot is complete", LIMIT, || {
+            assert!(walpost.is_running(), "walpost ended:\n{}", walpost.log());
+            let streaming = "select from pg_stat_replication where state = 'streaming'";
+            !client.query(streaming, &[]).unwrap().is_empty()
+        });
+        walpost
+    }
+
+    fn restart_postgres(&mut self, walpost: &mut Walpost) {
+        self.outbox.scene.postgres.restart(Shutdown::Fast);
+        self.outbox.scene.reconnect();
+        self.report_connector(walpost, "after a restart of Postgres");
+    }
+
+    /// Reports the peak since the process started, once a new row has been verified.
+    fn report_connector(&mut self, walpost: &mut Walpost, case: &str) {
+        self.new_rows += 1;
+        let n = self.old_rows + self.new_rows;
+        self.outbox.scene.sql(&insert(self.id, n, n, "null"));
+        let now = Some(verification::unix_seconds());
+        wait_for_verification(walpost, |it| verification::through(it) > now);
+        let status = verification::connector(walpost);
+        assert_eq!(status["verification"]["missing_events"], 0, "{status:#}");
+        let case = format!("connector, {case}");
+        print_peak(&case, walpost.peak_memory(), CONNECTOR_TARGET_MB);
+    }
+
+    /// Fails unless `verify --all` finds the old rows in `state`.
+    fn report_command(&self, case: &str, state: &str) {
+        let mut command = plain(binary());
+        command.args(["verify", "--all", "--format", "json"]);
+        command.args(write_files(&self.outbox.worker, &[&self.outbox.connector]));
+        let code = if state == "missing" { 3 } else { 0 };
+        let (output, time, peak) =
+            contender::command_with_code(command.stderr(Stdio::null()), code);
+        let result: Value = serde_json::from_str(&output).unwrap();
+        assert!(
+            result[state].as_u64() >= Some(self.old_rows),
+            "{}",
+            counts(&result)
+        );
+        let case = format!("verify --all, {case}, {} s", time.as_secs());
+        print_peak(&case, peak, COMMAND_TARGET_MB);
+    }
+}
+
+fn insert(id: &str, first: u64, last: u64, sent_at: &str) -> String {
+    format!(
+        "insert into outbox (id, aggregatetype, aggregateid, payload, sent_at)
+         select {id}, 'order', n::text, '1', {sent_at} from generate_series({first}, {last}) n"
+    )
+}
+
+fn wait_for_verification(walpost: &mut Walpost, condition: impl Fn(&Value) -> bool) {
+    wait::until("a verification has finished", LIMIT, || {
+        assert!(walpost.is_running(), "walpost ended:\n{}", walpost.log());
+        condition(&verification::connector(walpost)["verification"])
+    });
+}
+
+fn print_peak(case: &str, bytes: u64, target_mb: u64) {
+    let megabytes = bytes / 1_000_000;
+    println!("{case:<52} {megabytes:>5} MB (target: under {target_mb})");
+}
