@@ -4,7 +4,7 @@ use super::recover::connect;
 use super::verify::{SlotUse, await_snapshot};
 use crate::common::error::Failure;
 use crate::comparison::recovery::Facts;
-use crate::comparison::{Comparison, LocateRequest, LocatedEvent, State, Target};
+use crate::comparison::{Comparison, LocateRequest, LocatedEvent, Locator, State, Target};
 use crate::config::Worker;
 use crate::config::internal::{Config, Connector, SinkConnector, SourceConnector};
 use crate::dry_run::backlog::Backlog;
@@ -34,7 +34,7 @@ pub(crate) async fn locate(
         subscriptions: sinks.iter().map(|sink| &sink.topics).collect(),
     };
     let _progress = comparison.log_progress();
-    let mut events = comparison.locate(&request).await?;
+    let mut events = Locator::new(&mut comparison).locate(&request).await?;
     find_poison(&config.worker, &connector, &facts, &mut events).await;
     let mut states = vec![Vec::new(); events.len()];
     for sink in sinks {

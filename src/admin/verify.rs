@@ -14,7 +14,8 @@ use crate::common::record::{Header, Record, wall_clock_ms};
 use crate::comparison::recovery::Facts;
 use crate::comparison::recovery::horizon::Reading;
 use crate::comparison::{
-    Comparison, Report, VerifyRequest, blocked_aggregates, log_progress, wait_for_connector,
+    Comparison, Report, Verifier, VerifyRequest, blocked_aggregates, log_progress,
+    wait_for_connector,
 };
 use crate::config::internal::{Config, SourceConnector};
 use crate::config::{SnapshotMode, Worker};
@@ -68,7 +69,7 @@ pub(crate) async fn verify(
         repairs,
     };
     let progress = comparison.log_progress();
-    let report = comparison.verify(&request).await?;
+    let report = Verifier::new(&mut comparison).verify(&request).await?;
     drop(progress);
     let tables = comparison.summary();
     let (repaired, conflicts) = match newer.filter(|_| !report.missing_ids.is_empty()) {

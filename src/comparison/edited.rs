@@ -1,100 +1,221 @@
-//! Finds delivered rows whose payload an update or a migration has changed since.
+//! Finds delivered rows that an update, a migration or another converter has changed since.
 //!
-//! Unless an id is a UUID, its record must also have the row's value, so such rows look absent. But a
+//! Unless an id is a UUID, its record must also have the row's key and value, so such rows look absent. But a
 //! record with the same id and key may also be another table's, or be from before a sequence restarted.
 //!
-//! Unless history has forked, such a record may be the row's. If the times do not prove that, the
-//! recovery needs `--force`.
+//! Unless history has forked, such a record may be the row's. If the times do not prove that, a recovery needs
+//! `--force`. A verification calls the row unknown, unless the record precedes it. It does so too for a row that
+//! may have been updated, and whose id has a record with another topic or key.
 
-use std::collections::HashMap;
 use std::hash::BuildHasher as _;
+use std::sync::Arc;
 
 use foldhash::quality::FixedState;
 use rdkafka::Message as _;
+use rdkafka::message::BorrowedMessage;
 
 use super::Comparison;
+use super::bounded::{HashFilter, HashRange, RangeMap, RowSet};
 use super::decision::{Rules, TableRules};
 use super::fingerprints::{Fingerprints, is_uuid};
-use super::rows::{Row, topic_and_key};
+use super::rows::{Row, id_and_key};
 use super::state::{Reason, RowDecision, State};
 use crate::common::error::Failure;
-use crate::source::RowId;
 
 /// How far a time column may be ahead of the server's clock.
 const CLOCK_SKEW_MS: i64 = 60_000;
 
-impl Comparison {
-    /// The decisions of the absent rows that a record with their id and key may stand for. A record that
-    /// is much older than a new row cannot.
-    pub(super) async fn find_edited(
-        &mut self,
+/// The most records that one reading of the topics collects: 18 MB.
+const RECORDS_AT_ONCE: usize = 900_000;
+
+/// The absent rows that a record with other content may stand for.
+#[derive(Default)]
+pub(super) struct EditedRows {
+    by_decision: Vec<(RowDecision, RowSet)>,
+}
+
+/// What a record must share with a row.
+#[derive(Clone, Copy)]
+enum Shared {
+    IdAndKey,
+    Id,
+}
+
+impl EditedRows {
+    /// Looks among the `absent` rows that are wanted.
+    pub(super) async fn find(
+        comparison: &mut Comparison,
         absent: &Fingerprints,
-        table_rules: &[TableRules],
+        tables: &[TableRules],
         rules: &Rules,
-    ) -> Result<HashMap<RowId, RowDecision>, Failure> {
-        let mut decisions = HashMap::new();
-        if !rules.ids_are_stable {
-            return Ok(decisions);
+        is_wanted: impl Fn(&Row) -> bool,
+    ) -> Result<Self, Failure> {
+        let mut edited = Self::default();
+        let has_only_uuids = comparison.tables.iter().all(|it| it.columns.has_uuid_ids());
+        if has_only_uuids || (rules.is_recovery && !rules.ids_are_stable) {
+            return Ok(edited);
         }
-        let names = self.router.topic_names().to_vec();
-        let identity_of = |row: &Row, id: &str| {
-            let record = row.record().filter(|_| {
-                !row.is_published(absent) && !is_uuid(id) && !rules.is_known_missing(row)
-            })?;
-            Some(identity(&names[record.topic], id, record.key))
+        let is_open =
+            |row: &Row| is_wanted(row) && !row.is_published(absent) && !rules.is_known_missing(row);
+        let is_only_table = comparison.tables.len() == 1;
+        let has_dates = comparison.topics.dates_records();
+        let clock_lag_ms = comparison.topics.clock_lag_ms;
+        let may_be_of = |row: &Row, record_ms: i64| {
+            let record_ms = has_dates.then_some(record_ms.saturating_add(clock_lag_ms));
+            tables[row.table].may_have_record_from(&row.order, record_ms)
         };
-        let is_only_table = self.tables.len() == 1;
-        // By identity, the timestamp of the newest record.
-        let mut newest_ms: HashMap<u64, Option<i64>> = HashMap::new();
-        self.for_each_row(|row, id| {
-            newest_ms.extend(identity_of(row, id).map(|it| (it, None)));
-        })
-        .await?;
-        if newest_ms.is_empty() {
-            return Ok(decisions);
-        }
-        let topics = names.clone();
-        let from_ms = self.topics.last_start_ms;
-        let reading = self
-            .topics
-            .read(topics, from_ms, newest_ms, |newest_ms, record, id, _| {
-                let key = record.key().map(|key| topic_and_key(record.topic(), key));
-                if let Some(ms) = newest_ms.get_mut(&identity(record.topic(), id, key)) {
-                    *ms = (*ms).max(record.timestamp().to_millis().or(Some(i64::MAX)));
+        let search =
+            Shared::IdAndKey.search(comparison, absent.len(), is_open, |row, record_ms| {
+                let decision = if rules.is_recovery {
+                    let record_ms = has_dates.then_some(record_ms);
+                    decide_for_recovery(row, &tables[row.table], record_ms, is_only_table, rules)
+                } else {
+                    may_be_of(row, record_ms).then(|| Reason::MayBeEdited.into())
+                };
+                if let Some(decision) = decision {
+                    edited.insert(row, decision);
                 }
             });
-        let newest_ms = reading.await?;
-        let has_dates = self.topics.dates_records();
-        self.for_each_row(|row, id| {
-            let table = &table_rules[row.table];
-            let Some(record_ms) = identity_of(row, id).and_then(|it| *newest_ms.get(&it)?) else {
-                return;
+        search.await?;
+        // Only the second reading confirms a loss.
+        if rules.reads_from_start && is_only_table {
+            let may_be_rerouted = |row: &Row| {
+                is_open(row)
+                    && !tables[row.table].has_original_xid(&row.order)
+                    && edited.decision(row).is_none()
             };
-            let inserted_ms = table.inserted_ms(&row.order);
-            let inserted_ms = inserted_ms.filter(|_| has_dates && !table.time_is_local);
-            let witness_ms = table.gap.witness.as_ref().map(|witness| {
-                let row_ms = witness.row_time_us.map(|us| us.div_euclid(1_000));
-                row_ms.map_or(witness.commit_ms, |ms| ms.max(witness.commit_ms))
-            });
-            let is_new = inserted_ms > witness_ms;
-            if is_new && inserted_ms > Some(record_ms.saturating_add(CLOCK_SKEW_MS)) {
-                return;
-            }
-            let existed = !is_new && inserted_ms.is_some_and(|ms| ms <= record_ms);
-            let decision = if existed && is_only_table {
-                State::Published.into()
-            } else if rules.force {
-                return;
-            } else {
-                RowDecision::needing_force(Reason::MayBeEdited)
-            };
-            decisions.insert(row.id, decision);
-        })
-        .await?;
-        Ok(decisions)
+            let mut rerouted = RowSet::default();
+            let search = Shared::Id.search(
+                comparison,
+                absent.len(),
+                may_be_rerouted,
+                |row, record_ms| {
+                    if may_be_of(row, record_ms) {
+                        rerouted.insert(row.id);
+                    }
+                },
+            );
+            search.await?;
+            edited.by_decision.push((Reason::Rerouted.into(), rerouted));
+        }
+        Ok(edited)
+    }
+
+    /// What replaces the decision that the row is missing or needs force.
+    pub(super) fn decision(&self, row: &Row) -> Option<RowDecision> {
+        let found = self
+            .by_decision
+            .iter()
+            .find(|(_, rows)| rows.contains(row.id));
+        found.map(|(decision, _)| *decision)
+    }
+
+    fn insert(&mut self, row: &Row, decision: RowDecision) {
+        let known = self.by_decision.iter().position(|it| it.0 == decision);
+        let index = known.unwrap_or_else(|| {
+            self.by_decision.push((decision, RowSet::default()));
+            self.by_decision.len() - 1
+        });
+        self.by_decision[index].1.insert(row.id);
     }
 }
 
-fn identity(topic: &str, id: &str, key: Option<u64>) -> u64 {
-    FixedState::default().hash_one((topic, id, key))
+impl Shared {
+    /// Visits each candidate that has such a record, with the timestamp of the newest. If there are too many
+    /// records for memory, rows and topics are read once for each range of hashes.
+    async fn search(
+        self,
+        comparison: &mut Comparison,
+        most_candidates: usize,
+        is_candidate: impl Fn(&Row) -> bool,
+        mut visit: impl FnMut(&Row, i64),
+    ) -> Result<(), Failure> {
+        let hash_of = |row: &Row, id: &str| self.of_row(row, id).filter(|_| is_candidate(row));
+        let mut wanted = HashFilter::for_count(most_candidates);
+        let mut next = None;
+        let reading = comparison.for_each_row(|row, id| {
+            if let Some(hash) = hash_of(row, id) {
+                wanted.insert(hash);
+                next = Some(HashRange::ALL);
+            }
+        });
+        reading.await?;
+        let wanted = Arc::new(wanted);
+        while let Some(range) = next {
+            let topics = comparison.router.topic_names().to_vec();
+            let from_ms = comparison.topics.last_start_ms;
+            let newest_ms = RangeMap::<i64>::new(range, RECORDS_AT_ONCE);
+            let wanted = Arc::clone(&wanted);
+            let reading = comparison.topics.read(
+                topics,
+                from_ms,
+                newest_ms,
+                move |newest_ms, record, id, _| {
+                    let hash = self
+                        .of_record(record, id)
+                        .filter(|it| wanted.may_contain(*it));
+                    if let Some(ms) = hash.and_then(|hash| newest_ms.entry(hash)) {
+                        *ms = record.timestamp().to_millis().unwrap_or(i64::MAX).max(*ms);
+                    }
+                },
+            );
+            let newest_ms = reading.await?;
+            next = newest_ms.range.next();
+            if newest_ms.entries.is_empty() {
+                continue;
+            }
+            let reading = comparison.for_each_row(|row, id| {
+                if let Some(ms) = hash_of(row, id).and_then(|hash| newest_ms.entries.get(&hash)) {
+                    visit(row, *ms);
+                }
+            });
+            reading.await?;
+        }
+        Ok(())
+    }
+
+    fn of_row(self, row: &Row, id: &str) -> Option<u64> {
+        match self {
+            Self::IdAndKey => row.record()?.id_and_key,
+            Self::Id => row.record().and(hash_of_id(id)),
+        }
+    }
+
+    fn of_record(self, record: &BorrowedMessage<'_>, id: &str) -> Option<u64> {
+        match self {
+            Self::IdAndKey => id_and_key(record.topic(), id, record.key()),
+            Self::Id => hash_of_id(id),
+        }
+    }
+}
+
+fn hash_of_id(id: &str) -> Option<u64> {
+    (!is_uuid(id)).then(|| FixedState::default().hash_one(id))
+}
+
+/// `record_ms` is `None` if timestamps do not date the records. A record that is much older than a new row
+/// cannot stand for it.
+fn decide_for_recovery(
+    row: &Row,
+    table: &TableRules,
+    record_ms: Option<i64>,
+    is_only_table: bool,
+    rules: &Rules,
+) -> Option<RowDecision> {
+    let inserted_ms = table.inserted_ms(&row.order);
+    let times = inserted_ms.filter(|_| !table.time_is_local).zip(record_ms);
+    if let Some((inserted_ms, record_ms)) = times {
+        let witness_ms = table.gap.witness.as_ref().map(|witness| {
+            let row_ms = witness.row_time_us.map(|us| us.div_euclid(1_000));
+            row_ms.map_or(witness.commit_ms, |ms| ms.max(witness.commit_ms))
+        });
+        let is_new = Some(inserted_ms) > witness_ms;
+        if is_new && inserted_ms > record_ms.saturating_add(CLOCK_SKEW_MS) {
+            return None;
+        }
+        if !is_new && inserted_ms <= record_ms && is_only_table {
+            return Some(State::Published.into());
+        }
+    }
+    (!rules.force).then(|| RowDecision::needing_force(Reason::MayBeEdited))
 }

@@ -1,20 +1,24 @@
 //! Compares outbox rows with the connector's topics. It writes nothing. Change events are not compared, because a
 //! table keeps no history.
 //!
-//! Four modules use the comparison: `recovery` closes a gap in the slot, `verify` checks a period on request,
-//! `background` checks each new row while the connector runs, and `locate` finds single events. They share the rest.
+//! `recovery` closes a gap in the slot, `verify` checks a period on request, `locate` finds single events, and
+//! `unsent` finds the rows to mark. Each works on a [`Comparison`]. `background` checks each new row while the
+//! connector runs.
 //!
-//! Rows are routed with the connector's configuration and reduced to fingerprints, which one scan of
-//! the topics ticks off. Only if some remain are the rows read again, to explain each absence.
+//! Rows are routed with the connector's configuration and reduced to fingerprints, which one scan of the topics
+//! ticks off (`absent`). Only if some remain are the rows read again, to explain each absence (`judge`).
 //!
 //! Before a verification reports a loss, it repeats the scan from the start of the topics, in case
 //! the time column is wrong.
 
+mod absent;
 mod background;
+mod bounded;
 mod decision;
 mod edited;
 mod evidence;
 mod fingerprints;
+mod judge;
 mod letters;
 mod locate;
 mod progress;
@@ -26,32 +30,34 @@ mod topics;
 mod unsent;
 mod verify;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
+
+use tokio_util::sync::DropGuard;
 
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::SourceConnector;
+use crate::offset::Horizon;
 use crate::postgres::Session;
 use crate::records::router_of;
-use crate::source::{ComparedTable, Condition, OutboxReader, RowId, Selection};
+use crate::source::{ComparedTable, Condition, OutboxReader, RowId, Selection, TableSummary};
 pub(crate) use background::{
     Finished, LOG_LOST, Request, TableDoubts, Verification, begin_with_snapshot, begin_with_stream,
     explain_unverified,
 };
-use decision::{Evidence, LastEvents, Rules, TableRules};
-use fingerprints::{Fingerprint, Fingerprints};
+use decision::MAX_ZONE_OFFSET_MS;
 pub(crate) use letters::blocked_aggregates;
 pub use locate::Target;
-pub(crate) use locate::{LocateRequest, LocatedEvent, may_publish_to};
+pub(crate) use locate::{LocateRequest, LocatedEvent, Locator, may_publish_to};
 pub(crate) use progress::log_progress;
 pub(crate) use report::Report;
 pub(crate) use rows::id_header;
-use rows::{Routed, Row, RowRouter};
-use state::RowDecision;
+use rows::{Row, RowRouter};
 pub(crate) use state::{Reason, State};
 use topics::Topics;
-pub(crate) use verify::{VerifyRequest, wait_for_connector};
+pub(crate) use unsent::PublishedRows;
+pub(crate) use verify::{Verifier, VerifyRequest, wait_for_connector};
 
 /// Up to this many rows are kept in memory instead of being read again.
 const CACHED_ROWS: usize = 100_000;
@@ -70,7 +76,7 @@ pub(crate) struct Comparison {
     cache: Option<Vec<(Row, String)>>,
     /// The rows that a recovery or repair has to publish.
     to_publish: HashSet<RowId>,
-    /// See [`LastEvents::deferred`].
+    /// See [`decision::LastEvents::deferred`].
     deferred: HashSet<RowId>,
 }
 
@@ -144,6 +150,19 @@ impl Comparison {
         Ok(names.len())
     }
 
+    /// Logs how much has been read, until the result is dropped. A row or record counts each time.
+    pub(crate) fn log_progress(&self) -> DropGuard {
+        progress::log_reading(
+            Arc::clone(&self.router.progress),
+            Arc::clone(&self.topics.progress),
+        )
+    }
+
+    /// The rows and columns of the last comparison.
+    pub(crate) fn summary(&self) -> Vec<TableSummary> {
+        self.selections.iter().map(Selection::summary).collect()
+    }
+
     /// A reader of the rows that the comparison has chosen to publish, each key's in order.
     pub(crate) fn into_rows_to_publish(self) -> OutboxReader {
         let mut reader = self.router.reader;
@@ -165,169 +184,40 @@ impl Comparison {
         self.tables.iter().map(selection).collect()
     }
 
-    /// Gives each selected row a state. `tables` are the selections with their rules.
-    async fn run(
-        &mut self,
-        tables: Vec<(Selection, TableRules)>,
-        rules: &Rules,
-    ) -> Result<Report, Failure> {
-        let (selections, table_rules): (_, Vec<_>) = tables.into_iter().unzip();
+    /// Selects at least the rows since a time. `None` if nothing dates the table's rows.
+    fn rows_since(
+        &self,
+        table: &ComparedTable,
+        since_ms: i64,
+        horizon: &Horizon,
+    ) -> Option<Vec<Condition>> {
+        if table.columns.time.is_some() {
+            let zone_ms = if table.columns.time_is_local {
+                MAX_ZONE_OFFSET_MS
+            } else {
+                0
+            };
+            let since_us = since_ms.saturating_sub(zone_ms).saturating_mul(1_000);
+            return Some(vec![Condition::TimeFrom(since_us), Condition::NoTime]);
+        }
+        if self.router.reader.has_commit_times {
+            let condition = Condition::CommitTimeFrom(since_ms.saturating_mul(1_000));
+            return Some(vec![condition]);
+        }
+        let sample = horizon
+            .samples
+            .iter()
+            .rfind(|sample| sample.time_ms <= since_ms)?;
+        let is_usable = self.router.reader.is_recent_xid(sample.xmin);
+        is_usable.then(|| vec![Condition::XidFrom(sample.xmin)])
+    }
+
+    /// Sets the rows that are visited from now on.
+    fn select(&mut self, selections: Vec<Selection>) {
         self.selections = selections;
         self.cache = None;
-        (self.to_publish, self.deferred) = Default::default();
-        let mut report = Report::default();
-        let (mut rows, mut absent) = self.find_absent(&table_rules, rules).await?;
-        while self.has_missed_topic(&absent, &table_rules).await? {
-            (rows, absent) = self.find_absent(&table_rules, rules).await?;
-        }
-        if rows.unrouted == 0 && absent.is_empty() {
-            report.add_count(State::Published, rows.total - rows.dropped);
-            report.add_count(State::Dropped, rows.dropped);
-            report.tables_with_published = rows.tables_with_records;
-            return Ok(report);
-        }
-        let edited = self.find_edited(&absent, &table_rules, rules).await?;
-        let evidence = self.gather_evidence(&absent, &table_rules, rules).await?;
-        report.tables_with_published = evidence.published.iter().map(Option::is_some).collect();
-        let decide = |row: &Row| -> RowDecision {
-            if row.is_published(&absent) {
-                return State::Published.into();
-            }
-            let decision = evidence.decide(row, &table_rules, rules);
-            let is_open = decision.state == State::Missing || decision.needs_force;
-            *edited.get(&row.id).filter(|_| is_open).unwrap_or(&decision)
-        };
-        let last_events = self
-            .find_last_events(&evidence, &table_rules, rules, &decide)
-            .await?;
-        let mut to_publish = HashSet::new();
-        let mut key_tables = HashMap::new();
-        self.for_each_row(|row, id| {
-            let decision = last_events.judge(row, decide(row), rules);
-            report.add(id, decision);
-
-            report.has_new_missing |=
-                decision.state == State::Missing && !rules.is_known_missing(row);
-            if rules.publishes && decision.is_to_be_published() {
-                to_publish.insert(row.id);
-                if let Some(key) = row
-                    .record()
-                    .and_then(|record| record.key)
-                    .filter(|_| table_rules.len() > 1)
-                {
-                    report.has_key_in_several_tables |=
-                        *key_tables.entry(key).or_insert(row.table) != row.table;
-                }
-            }
-        })
-        .await?;
-        #[cfg(feature = "sabotage")]
-        crate::common::sabotage::omit_one(&mut to_publish);
-        self.to_publish = to_publish;
-        self.deferred = last_events.deferred();
-        Ok(report)
-    }
-
-    /// Finds each key's last event among the rows that `decide` would publish to a compacted topic.
-    async fn find_last_events(
-        &mut self,
-        evidence: &Evidence,
-        tables: &[TableRules],
-        rules: &Rules,
-        decide: impl Fn(&Row) -> RowDecision,
-    ) -> Result<LastEvents, Failure> {
-        let mut last = LastEvents::default();
-        let key = |row: &Row| {
-            evidence
-                .compacted_key(row)
-                .filter(|_| decide(row).is_to_be_published())
-        };
-        if rules.publishes && evidence.has_compacted_topic() {
-            self.for_each_row(|row, _| {
-                key(row)
-                    .into_iter()
-                    .for_each(|key| last.propose(key, row, tables))
-            })
-            .await?;
-        }
-        if last.has_key_with_several_rows() {
-            self.for_each_row(|row, _| {
-                key(row)
-                    .into_iter()
-                    .for_each(|key| last.confirm(key, row, tables))
-            })
-            .await?;
-        }
-        Ok(last)
-    }
-
-    /// Counts the selected rows, and returns the fingerprints that the topics lack. If there are too
-    /// many for memory, rows and topics are read once for each range of fingerprints.
-    async fn find_absent(
-        &mut self,
-        table_rules: &[TableRules],
-        rules: &Rules,
-    ) -> Result<(RowCounts, Fingerprints), Failure> {
-        let mut absent = Fingerprints::default();
-        let mut next = Some(Fingerprints::default());
-        let mut counts = RowCounts::default();
-        // A recovery expects absent rows, and would only read them twice.
-        let mut is_brief = !rules.is_recovery;
-        while let Some(mut expected) = next {
-            counts = RowCounts::default();
-            // `None` is the start of the topics.
-            let mut from_ms = Some(rules.unmatched_from_ms.unwrap_or(i64::MAX));
-            let visit = |row: &Row, _: &str| {
-                counts.total += 1;
-                match &row.routed {
-                    Routed::Dropped => counts.dropped += 1,
-                    Routed::Poison => counts.unrouted += 1,
-                    Routed::Record(record) => {
-                        expected.add(record.fingerprint);
-                        counts.tables_with_records.resize(table_rules.len(), false);
-                        counts.tables_with_records[row.table] = true;
-                        from_ms = from_ms.min(table_rules[row.table].earliest_record_ms(row));
-                    }
-                }
-            };
-            if !self.identify_rows(is_brief, visit).await? {
-                is_brief = false;
-                absent = Fingerprints::default();
-                next = Some(Fingerprints::default());
-                continue;
-            }
-            // A recovery must also find the record of a row whose timestamp column was updated.
-            self.topics.earliest_column_ms =
-                (!rules.is_recovery).then(|| self.router.earliest_timestamp_ms());
-            let from_ms = from_ms.filter(|_| !rules.reads_from_start);
-            let from_ms = from_ms.map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
-            #[cfg(feature = "sabotage")]
-            let from_ms = crate::common::sabotage::scan_start(from_ms);
-            let names = self.router.topic_names().to_vec();
-            let scan = self
-                .topics
-                .scan(names, from_ms, expected, rules.unmatched_from_ms);
-            next = scan.await?.move_unseen_to(&mut absent);
-        }
-        Ok((counts, absent))
-    }
-
-    /// Counts those of some records, given with their event ids, that belong to no row.
-    async fn count_records_without_row(
-        &mut self,
-        mut unmatched: HashMap<Fingerprint, String>,
-    ) -> Result<u64, Failure> {
-        if !unmatched.is_empty() {
-            let ids = Condition::IdIn(unmatched.values().cloned().collect());
-            let selections = self.in_every_table(&ids);
-            let reading = self.router.read(&selections, |row, _| {
-                if let Routed::Record(record) = &row.routed {
-                    unmatched.remove(&record.fingerprint);
-                }
-            });
-            reading.await?;
-        }
-        Ok(unmatched.len() as u64)
+        self.to_publish.clear();
+        self.deferred.clear();
     }
 
     /// Visits the selected rows. A brief row is quicker to read, but has only its fingerprint, topic, times
@@ -364,14 +254,4 @@ impl Comparison {
         self.cache = cache;
         Ok(())
     }
-}
-
-#[derive(Default)]
-struct RowCounts {
-    total: u64,
-    dropped: u64,
-    /// Poison rows, which have no topic.
-    unrouted: u64,
-    /// By selection.
-    tables_with_records: Vec<bool>,
 }

@@ -1,15 +1,12 @@
-//! What an operator sees of a comparison: its progress, and which rows it has covered.
+//! Logs the progress of a long command.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{Instrument as _, info};
-
-use super::Comparison;
-use crate::source::{Selection, TableSummary};
 
 /// A run that is shorter than this logs no progress.
 const FIRST_LINE_AFTER: Duration = Duration::from_secs(2);
@@ -30,19 +27,11 @@ pub(crate) fn log_progress(log: impl Fn(u64) + Send + 'static) -> DropGuard {
     done.drop_guard()
 }
 
-impl Comparison {
-    /// Logs how much has been read, until the result is dropped. A row or record counts each time.
-    pub(crate) fn log_progress(&self) -> DropGuard {
-        let [rows, records] = [&self.router.progress, &self.topics.progress].map(Arc::clone);
-        log_progress(move |seconds| {
-            let rows_read = rows.load(Relaxed);
-            let records_read = records.load(Relaxed);
-            info!(rows_read, records_read, seconds, "comparison in progress");
-        })
-    }
-
-    /// The rows and columns of the last comparison.
-    pub(crate) fn summary(&self) -> Vec<TableSummary> {
-        self.selections.iter().map(Selection::summary).collect()
-    }
+/// Logs how many rows and records a comparison has read, until the result is dropped.
+pub(super) fn log_reading(rows: Arc<AtomicU64>, records: Arc<AtomicU64>) -> DropGuard {
+    log_progress(move |seconds| {
+        let rows_read = rows.load(Relaxed);
+        let records_read = records.load(Relaxed);
+        info!(rows_read, records_read, seconds, "comparison in progress");
+    })
 }

@@ -47,6 +47,8 @@ pub(crate) struct RoutedRecord {
     pub(super) topic: usize,
     /// A hash of topic and key.
     pub(super) key: Option<u64>,
+    /// See [`id_and_key`].
+    pub(super) id_and_key: Option<u64>,
     /// Its partition, modulo their number.
     pub(super) partition: Option<u32>,
     pub(super) size: usize,
@@ -83,6 +85,12 @@ impl Order {
 /// See [`RoutedRecord::key`].
 pub(super) fn topic_and_key(topic: &str, key: &[u8]) -> u64 {
     FixedState::default().hash_one((topic, key))
+}
+
+/// A hash that stays the same if the value changes, or the key's JSON quotes and envelope. `None` for a UUID,
+/// which identifies its record by itself.
+pub(super) fn id_and_key(topic: &str, id: &str, key: Option<&[u8]>) -> Option<u64> {
+    (!is_uuid(id)).then(|| FixedState::default().hash_one((topic, id, key.map(decode_event_id))))
 }
 
 /// `Equal` unless both are set.
@@ -370,6 +378,7 @@ impl RecordDigester {
             topic: self.topic_index(topic),
             key: key.map(|key| topic_and_key(topic, key)),
             partition: record.partition.map(i32::unsigned_abs).or(by_key),
+            id_and_key: id_and_key(topic, &id, key),
             size: record.size(),
             is_tombstone: record.value.is_none(),
             column_timestamp_ms: record.timestamp_ms.filter(|ms| *ms != self.now_ms),

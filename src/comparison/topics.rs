@@ -10,6 +10,7 @@ use rdkafka::Message as _;
 use rdkafka::message::{BorrowedMessage, Headers as _};
 use tokio_util::sync::CancellationToken;
 
+use super::bounded::{HashRange, RangeMap};
 use super::decision::{LastRecord, Partition, Topic};
 use super::fingerprints::{Fingerprint, Fingerprints};
 use super::rows::topic_and_key;
@@ -256,6 +257,19 @@ impl Topics {
         from_ms: Option<i64>,
         keys: HashSet<u64>,
     ) -> Result<Vec<KeyRecord>, Failure> {
+        let all = RangeMap::new(HashRange::ALL, usize::MAX);
+        let found = self.last_records_in(topics, from_ms, move |key| keys.contains(&key), all);
+        Ok(found.await?.entries.into_values().flatten().collect())
+    }
+
+    /// As [`Topics::last_records`], for the wanted keys in the range of `found`.
+    pub(super) async fn last_records_in(
+        &mut self,
+        topics: Vec<String>,
+        from_ms: Option<i64>,
+        is_wanted: impl Fn(u64) -> bool + Send + 'static,
+        mut found: RangeMap<Vec<KeyRecord>>,
+    ) -> Result<RangeMap<Vec<KeyRecord>>, Failure> {
         let start = self.start_at(from_ms);
         let id_header = self.id_header.clone();
         let progress = Arc::clone(&self.progress);
@@ -263,7 +277,6 @@ impl Topics {
         let scan = self.blocking(move |reader, cancel| {
             // By topic and partition: the next offset, and the latest timestamp after a hole.
             let mut positions = HashMap::new();
-            let mut found = HashMap::new();
             let scanned = reader.scan(&topics, &start, cancel, |record| {
                 progress.fetch_add(1, Relaxed);
                 let topic = record.topic();
@@ -278,7 +291,10 @@ impl Topics {
                     *after_hole_ms = timestamp_ms.or(Some(i64::MAX)).max(*after_hole_ms);
                 }
                 let key = record.key().map(|key| topic_and_key(topic, key));
-                let Some(key) = key.filter(|key| keys.contains(key)) else {
+                let Some(key) = key.filter(|key| is_wanted(*key)) else {
+                    return;
+                };
+                let Some(of_key) = found.entry(key) else {
                     return;
                 };
                 let last = LastRecord {
@@ -292,13 +308,15 @@ impl Topics {
                     let fingerprint = Fingerprint::of(topic, &id, record.key(), record.payload());
                     (id.into_owned(), fingerprint)
                 });
-                found.insert((key, partition), (key, last, event));
+                of_key.retain(|(_, earlier, _)| earlier.partition != last.partition);
+                of_key.reserve_exact(1);
+                of_key.push((key, last, event));
             })?;
             Ok((found, scanned, topics))
         });
         let (found, scanned, topics) = scan.await?;
         self.note_existing(&topics, &scanned)?;
-        Ok(found.into_values().collect())
+        Ok(found)
     }
 
     fn start_at(&self, from_ms: Option<i64>) -> ScanStart {

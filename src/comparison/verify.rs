@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::background::known_missing;
-use super::decision::{MAX_ZONE_OFFSET_MS, Rules, TableRules};
+use super::decision::{Rules, TableRules};
+use super::judge::compare;
 use super::{Comparison, Reason, Report, State, no_table};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::offset::{Horizon, Scope};
-use crate::source::{ComparedTable, Condition, Selection};
+use crate::source::{Condition, Selection};
 
 /// How long to wait for a connector that makes no progress, and for one that does.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
@@ -48,47 +48,50 @@ pub(crate) async fn wait_for_connector(
     Ok(())
 }
 
-impl Comparison {
+/// Gives each row of a period its state, and chooses the rows of a repair.
+pub(crate) struct Verifier<'a> {
+    comparison: &'a mut Comparison,
+}
+
+impl<'a> Verifier<'a> {
+    pub(crate) fn new(comparison: &'a mut Comparison) -> Self {
+        Self { comparison }
+    }
+
     pub(crate) async fn verify(&mut self, request: &VerifyRequest<'_>) -> Result<Report, Failure> {
-        if self.tables.is_empty() {
+        if self.comparison.tables.is_empty() {
             return Err(no_table());
         }
         let horizon = request.horizon;
         let mut tables = Vec::new();
-        for table in self.tables.clone() {
+        for table in self.comparison.tables.clone() {
             let since = request
                 .since_ms
-                .and_then(|ms| self.rows_since(&table, ms, horizon));
+                .and_then(|ms| self.comparison.rows_since(&table, ms, horizon));
             let conditions = since.unwrap_or(vec![Condition::All]);
-            let mut rules = self
-                .table_rules(&table, horizon, request.pending_from)
-                .await?;
+            let mut rules = TableRules::for_verification(
+                self.comparison,
+                &table,
+                horizon,
+                request.pending_from,
+            )
+            .await?;
             let newest = horizon.samples.last().filter(|_| request.has_gap);
             rules.gap.from_xid = newest.map(|sample| sample.xmin);
             let table = Arc::new(table);
             tables.push((Selection { table, conditions }, rules));
         }
-        let verified = horizon.verified.as_ref();
         let mut rules = Rules {
-            known_missing: known_missing(verified),
-            lost_topics: verified
-                .and_then(|it| Some(it.missing.as_ref()?.lost_topics.clone()))
-                .unwrap_or_default(),
-            compacted_until_ms: verified
-                .map(|it| it.compacted_until_ms.clone())
-                .unwrap_or_default(),
-            scope: request.horizon.scope,
-            checkpoints: request.horizon.checkpoints.clone(),
             publishes: request.repairs,
-            ..Rules::default()
+            ..Rules::for_verification(horizon)
         };
-        let mut report = self.run(tables.clone(), &rules).await?;
+        let mut report = compare(self.comparison, tables.clone(), &rules).await?;
         let may_predate = report.unknown.contains_key(&Reason::BeforeConnector);
         if let Some(since_ms) = request.since_ms.filter(|_| may_predate) {
             if self.has_published_before(since_ms).await? {
                 rules.scope = Scope::All;
             }
-            report = self.run(tables.clone(), &rules).await?;
+            report = compare(self.comparison, tables.clone(), &rules).await?;
         }
         if report.has_new_missing {
             self.run_from_start(tables, rules).await
@@ -104,51 +107,24 @@ impl Comparison {
         mut rules: Rules,
     ) -> Result<Report, Failure> {
         rules.reads_from_start = true;
-        self.run(tables, &rules).await
+        compare(self.comparison, tables, &rules).await
     }
 
     /// Whether one of the last rows before a time is in Kafka, so that later ones do not predate the connector.
     async fn has_published_before(&mut self, since_ms: i64) -> Result<bool, Failure> {
-        let selections =
-            self.in_every_table(&Condition::LastBefore(since_ms.saturating_mul(1_000)));
+        let selections = self
+            .comparison
+            .in_every_table(&Condition::LastBefore(since_ms.saturating_mul(1_000)));
         let with_rules = |selection: Selection| {
             let rules = TableRules::of(&selection.table);
             (selection, rules)
         };
-        let report = self
-            .run(
-                selections.into_iter().map(with_rules).collect(),
-                &Rules::default(),
-            )
-            .await?;
+        let report = compare(
+            self.comparison,
+            selections.into_iter().map(with_rules).collect(),
+            &Rules::default(),
+        )
+        .await?;
         Ok(report.count(State::Published) > 0)
-    }
-
-    /// Selects at least the rows since a time. `None` if nothing dates the table's rows.
-    pub(super) fn rows_since(
-        &self,
-        table: &ComparedTable,
-        since_ms: i64,
-        horizon: &Horizon,
-    ) -> Option<Vec<Condition>> {
-        if table.columns.time.is_some() {
-            let zone_ms = if table.columns.time_is_local {
-                MAX_ZONE_OFFSET_MS
-            } else {
-                0
-            };
-            let since_us = since_ms.saturating_sub(zone_ms).saturating_mul(1_000);
-            return Some(vec![Condition::TimeFrom(since_us), Condition::NoTime]);
-        }
-        if self.router.reader.has_commit_times {
-            let condition = Condition::CommitTimeFrom(since_ms.saturating_mul(1_000));
-            return Some(vec![condition]);
-        }
-        let sample = horizon
-            .samples
-            .iter()
-            .rfind(|sample| sample.time_ms <= since_ms)?;
-        let is_usable = self.router.reader.is_recent_xid(sample.xmin);
-        is_usable.then(|| vec![Condition::XidFrom(sample.xmin)])
     }
 }

@@ -9,7 +9,7 @@ use super::queue::BATCH_ROWS;
 use super::session::{LEFT_UNSENT, MarkSession};
 use super::{Ids, MAX_BYTES};
 use crate::common::error::Failure;
-use crate::comparison::Comparison;
+use crate::comparison::PublishedRows;
 use crate::config::internal::SourceConnector;
 use crate::offset::Horizon;
 use crate::postgres::Session;
@@ -37,11 +37,10 @@ pub(super) async fn sweep(
     range: RowRange,
     progress: &Arc<AtomicU64>,
 ) -> Result<Swept, Failure> {
-    let mut comparison = Comparison::open(session, connector, None).await?;
-    comparison.count_progress_in(progress);
+    let mut published = PublishedRows::open(session, connector, progress).await?;
     // Read afterwards, so that it fails if the server has restarted since the session began.
     let server_start_ms = Server::new(session).start_ms().await?;
-    let below = range.below.unwrap_or(comparison.next_xid());
+    let below = range.below.unwrap_or(published.next_xid());
     let is_comparable = |from: &u64| below.checked_sub(*from).is_some_and(|age| age < 1 << 30);
     let condition = match (
         &connector.recovery.unsent_condition,
@@ -53,7 +52,7 @@ pub(super) async fn sweep(
     };
     let mut ids = Ids::default();
     let mut unfinished = None;
-    let finding = comparison.for_each_published(&condition, horizon, |id| match ids.bytes() {
+    let finding = published.for_each(&condition, horizon, |id| match ids.bytes() {
         ..MAX_BYTES => ids.push(Ids::VISIBLE, id),
         _ => unfinished = Some(below),
     });

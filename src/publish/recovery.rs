@@ -13,7 +13,7 @@ use super::{publication, snapshot};
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::comparison::recovery::horizon::LateTables;
-use crate::comparison::recovery::{History, Recovery};
+use crate::comparison::recovery::{GapSearch, History, Recovery};
 use crate::comparison::{Comparison, Reason, Report, State};
 use crate::offset::{Horizon, SlotFate, Witness};
 use crate::postgres::Session;
@@ -53,8 +53,9 @@ impl<'c> Attempt<'c> {
             exporter.close().await;
             let mut comparison = comparison?;
             let _progress = comparison.log_progress();
-            comparison.keep_published_tables();
-            let (report, witnesses) = comparison.find_gap(&recovery.request).await?;
+            let mut search = GapSearch::new(&mut comparison);
+            search.keep_published_tables();
+            let (report, witnesses) = search.find_gap(&recovery.request).await?;
             Ok((comparison, report, witnesses))
         };
         let (comparison, report, witnesses) = match comparing.await {
@@ -164,7 +165,9 @@ impl Recovery {
             let connector = &late_tables.connector;
             let mut comparison = Comparison::open(session, connector, None).await?;
             let _progress = comparison.log_progress();
-            let (report, _) = comparison.find_gap(&self.request).await?;
+            let (report, _) = GapSearch::new(&mut comparison)
+                .find_gap(&self.request)
+                .await?;
             Ok(self.result(report, comparison.summary()))
         };
         comparing.await.map_err(|failure| self.explain(failure))

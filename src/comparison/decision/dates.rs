@@ -18,6 +18,9 @@ pub(super) const OVERLAP_US: i64 = 3_600_000_000;
 /// How far the clocks of the writers may differ.
 const CLOCK_SKEW_US: i64 = 60_000_000;
 
+/// How far the clock of a record's timestamp may be behind the time column, beyond what is known.
+const RECORD_SKEW_MS: i64 = 1_000;
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TableRules {
     /// The connector has yet to read the rows of this transaction and later ones.
@@ -109,6 +112,16 @@ impl TableRules {
             (true, Some(us)) => Some(us.div_euclid(1_000)),
             (true, None) => inserted_ms.max(self.open_until_ms(row.xid)),
         }
+    }
+
+    /// Whether a record with the row's id and other content may be the row's. `record_ms` is when it was written,
+    /// if that is known. Only another converter explains such a record of an unchanged row, so there a doubt
+    /// counts against the record.
+    pub(crate) fn may_have_record_from(&self, row: &Order, record_ms: Option<i64>) -> bool {
+        let is_older = record_ms.is_some_and(|ms| {
+            self.committed_from_ms(row) > Some(ms.saturating_add(RECORD_SKEW_MS))
+        });
+        !is_older && (!self.has_original_xid(row) || record_ms >= self.open_until_ms(row.xid))
     }
 
     /// The row was not committed after this time.

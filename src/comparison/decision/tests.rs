@@ -48,6 +48,7 @@ impl Case {
             topic: 0,
             key: Some(7),
             partition: Some(7),
+            id_and_key: None,
             size: 100,
             column_timestamp_ms: None,
             is_tombstone: false,

@@ -8,8 +8,10 @@ use rdkafka::Message as _;
 use rdkafka::message::{Headers as _, OwnedMessage};
 use tracing::warn;
 
+use super::absent::find_absent;
 use super::decision::{Rules, TableRules};
 use super::fingerprints::{Fingerprint, Fingerprints, is_uuid};
+use super::judge::Judge;
 use super::letters::LetteredEvent;
 use super::rows::Row;
 use super::{Comparison, SCAN_MARGIN_MS, State, letters};
@@ -95,7 +97,16 @@ impl LocatedEvent {
 /// The records of each event, in offset order.
 type Records = HashMap<Fingerprint, Vec<FoundRecord>>;
 
-impl Comparison {
+/// Searches the rows, topics and dead letters of one connector.
+pub(crate) struct Locator<'a> {
+    comparison: &'a mut Comparison,
+}
+
+impl<'a> Locator<'a> {
+    pub(crate) fn new(comparison: &'a mut Comparison) -> Self {
+        Self { comparison }
+    }
+
     /// The events of the target: first those without a row, then the rows in their order. An id
     /// always has at least one.
     pub(crate) async fn locate(
@@ -105,7 +116,7 @@ impl Comparison {
         let target = request.target;
         let rows = self.read_rows(target).await?;
         let needs_no_search = matches!(target, Target::Id(_)) && !rows.is_empty();
-        let mut topics = self.router.topic_names().to_vec();
+        let mut topics = self.comparison.router.topic_names().to_vec();
         if !needs_no_search {
             topics = self.possible_topics(&request.subscriptions).await?;
         }
@@ -126,7 +137,7 @@ impl Comparison {
                 fingerprint: row.record().map(|one| one.fingerprint),
                 topic: row
                     .record()
-                    .map(|one| self.router.topic_names()[one.topic].clone()),
+                    .map(|one| self.comparison.router.topic_names()[one.topic].clone()),
                 records: found
                     .into_iter()
                     .flatten()
@@ -153,12 +164,14 @@ impl Comparison {
     }
 
     async fn read_rows(&mut self, target: &Target) -> Result<Vec<(Row, String)>, Failure> {
-        self.selections = self.in_every_table(&match target {
+        let selections = self.comparison.in_every_table(&match target {
             Target::Id(_) => Condition::IdIn(target.spellings()),
             Target::Key(_) => Condition::KeyIn(target.spellings()),
         });
+        self.comparison.select(selections);
         let mut rows = Vec::new();
-        self.for_each_row(|row, id| rows.push((row.clone(), id.to_owned())))
+        self.comparison
+            .for_each_row(|row, id| rows.push((row.clone(), id.to_owned())))
             .await?;
         rows.sort_by_key(|(Row { order, .. }, _)| {
             let written = (order.commit_us, order.sequence, order.time_us, order.xid);
@@ -171,10 +184,12 @@ impl Comparison {
     /// does without them if they cannot be read.
     async fn event_types(&self, rows: &[(Row, String)]) -> Vec<HashMap<String, String>> {
         let mut types = Vec::new();
-        for (index, table) in self.tables.iter().enumerate() {
+        for (index, table) in self.comparison.tables.iter().enumerate() {
             let own = rows.iter().filter(|(row, _)| row.table == index);
             let ids: Vec<&str> = own.map(|(_, id)| id.as_str()).collect();
-            let read = table.event_types(&self.router.session, &ids).await;
+            let read = table
+                .event_types(&self.comparison.router.session, &ids)
+                .await;
             types.push(read.unwrap_or_default());
         }
         types
@@ -185,21 +200,27 @@ impl Comparison {
         &mut self,
         subscriptions: &[&Subscription],
     ) -> Result<Vec<String>, Failure> {
-        self.find_all_topics().await?;
-        let mut topics = self.router.topic_names().to_vec();
-        let mut others = self.topics.list().await?;
+        self.comparison.find_all_topics().await?;
+        let mut topics = self.comparison.router.topic_names().to_vec();
+        let mut others = self.comparison.topics.list().await?;
         others.retain(|topic| {
             let is_read = subscriptions.iter().any(|topics| topics.includes(topic));
-            !topics.contains(topic) && (is_read || may_publish_to(&self.connector, topic))
+            !topics.contains(topic)
+                && (is_read || may_publish_to(&self.comparison.connector, topic))
         });
-        let denial = match self.topics.check_access(others.clone()).await {
+        let denial = match self.comparison.topics.check_access(others.clone()).await {
             Ok(()) => return Ok([topics, others].concat()),
             Err(failure) if failure.class() == Class::Config => failure,
             Err(failure) => return Err(failure),
         };
         // A broad template also matches the topics of other applications.
         for topic in others {
-            match self.topics.check_access(vec![topic.clone()]).await {
+            match self
+                .comparison
+                .topics
+                .check_access(vec![topic.clone()])
+                .await
+            {
                 Ok(()) => topics.push(topic),
                 Err(failure) if failure.class() == Class::Config => {
                     warn!(topic, error = %failure, "a topic was not searched");
@@ -224,16 +245,19 @@ impl Comparison {
         tails_first: bool,
     ) -> Result<(Vec<State>, Records), Failure> {
         let rules = Rules {
-            scope: request.horizon.scope,
-            checkpoints: request.horizon.checkpoints.clone(),
             reads_from_start: true,
-            ..Rules::default()
+            ..Rules::for_verification(request.horizon)
         };
         let mut tables = Vec::new();
-        for table in self.tables.clone() {
+        for table in self.comparison.tables.clone() {
             tables.push(
-                self.table_rules(&table, request.horizon, request.pending_from)
-                    .await?,
+                TableRules::for_verification(
+                    self.comparison,
+                    &table,
+                    request.horizon,
+                    request.pending_from,
+                )
+                .await?,
             );
         }
         let earliest = rows
@@ -264,9 +288,9 @@ impl Comparison {
             }
         };
         // Other rows show what compaction has removed, and what predates the connector.
-        self.selections = self.in_every_table(&Condition::All);
-        self.cache = None;
-        let (_, absent) = self.find_absent(&tables, &rules).await?;
+        let all_rows = self.comparison.in_every_table(&Condition::All);
+        self.comparison.select(all_rows);
+        let (_, absent) = find_absent(self.comparison, &tables, &rules).await?;
         Ok((self.states(rows, &absent, &tables, &rules).await?, records))
     }
 
@@ -279,8 +303,9 @@ impl Comparison {
     ) -> Result<Records, Failure> {
         let of_rows = rows.iter().filter_map(|(row, _)| row.record());
         let expected = of_rows.map(|record| record.fingerprint).collect();
-        let search = RecordSearch::new(&self.connector, target, expected);
+        let search = RecordSearch::new(&self.comparison.connector, target, expected);
         let search = self
+            .comparison
             .topics
             .read(topics, from_ms, search, RecordSearch::visit);
         let mut records = Records::new();
@@ -300,15 +325,18 @@ impl Comparison {
         if rows.iter().all(|(row, _)| row.is_published(absent)) {
             return Ok(vec![State::Published; rows.len()]);
         }
-        let evidence = self.gather_evidence(absent, tables, rules).await?;
-        let state = |(row, _): &(Row, String)| {
-            if row.is_published(absent) {
-                State::Published
-            } else {
-                evidence.decide(row, tables, rules).state
+        let ids: HashSet<_> = rows.iter().map(|(row, _)| row.id).collect();
+        let is_wanted = |row: &Row| ids.contains(&row.id);
+        let mut judge = Judge::new(self.comparison, absent, tables, rules, is_wanted).await?;
+        let mut states = vec![State::Unknown; rows.len()];
+        while judge.next_round(self.comparison).await? {
+            for ((row, _), state) in rows.iter().zip(&mut states) {
+                if let Some(decision) = judge.decide(row) {
+                    *state = decision.state;
+                }
             }
-        };
-        Ok(rows.iter().map(state).collect())
+        }
+        Ok(states)
     }
 
     /// The target's events in the dead-letter queue that are not among the `known` ones.
@@ -317,7 +345,7 @@ impl Comparison {
         target: &Target,
         known: [&Vec<LocatedEvent>; 2],
     ) -> Result<Vec<LocatedEvent>, Failure> {
-        let mut letters = letters::read(&self.connector, &[]).await?;
+        let mut letters = letters::read(&self.comparison.connector, &[]).await?;
         letters.retain(|letter| match target {
             Target::Id(_) => target.matches(&letter.id),
             Target::Key(_) => letter

@@ -9,5 +9,5 @@ pub(crate) mod horizon;
 mod plan;
 
 pub(crate) use facts::{Facts, server_facts, slot_facts};
-pub(crate) use gap::{GapRequest, History};
+pub(crate) use gap::{GapRequest, GapSearch, History};
 pub(crate) use plan::{RecoverOptions, Recovery};

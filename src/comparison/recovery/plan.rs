@@ -3,6 +3,7 @@
 use crate::common::error::{Class, Failure};
 use crate::common::lsn::ResumePoint;
 use crate::comparison::Comparison;
+use crate::comparison::recovery::gap::lacks_transactions;
 use crate::comparison::recovery::horizon::{LateTables, postpone_recovery};
 use crate::comparison::recovery::{Facts, GapRequest, History};
 use crate::config::SnapshotMode;
@@ -194,7 +195,7 @@ impl Recovery {
     }
 }
 
-/// See [`Comparison::was_restored`]. A slot that is exactly at the offset is no older copy.
+/// See [`lacks_transactions`]. A slot that is exactly at the offset is no older copy.
 async fn was_restored(
     session: &Session,
     facts: &Facts,
@@ -216,9 +217,7 @@ async fn was_restored(
     }
     match Comparison::open(session, &late_tables.connector, None).await {
         Ok(mut comparison) => {
-            comparison
-                .was_restored(&facts.horizon, started_ms, has_slot)
-                .await
+            lacks_transactions(&mut comparison, &facts.horizon, started_ms, has_slot).await
         }
         // Streaming needs none of what a comparison needs.
         Err(failure) if failure.class() == Class::Config => Ok(false),

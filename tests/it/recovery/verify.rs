@@ -197,6 +197,32 @@ fn a_reused_sequence_id_is_published_only_with_the_same_content() {
 }
 
 #[test]
+fn a_delivered_row_with_a_sequence_id_is_not_repaired_after_an_edit() {
+    const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
+    let mut outbox = Outbox::new("verify");
+    (outbox.scene).sql("alter table outbox drop id, add id bigserial primary key");
+    outbox.deliver(1..=3);
+    let original = outbox.connector.clone();
+    for property in ["key.converter", "value.converter"] {
+        outbox.connector = (original.clone())
+            .set(property, JSON)
+            .set(&format!("{property}.schemas.enable"), "true");
+        let result = outbox.json(&["verify", "--all", "--repair"], 0);
+        assert_eq!(counts(&result), "unknown 3", "{property}");
+    }
+    outbox.connector = original;
+    outbox.lose(4..=4);
+    (outbox.scene).sql("update outbox set payload = '{}' where version = 2");
+    // Until the connector has passed them, both rows are pending.
+    outbox.start().stop();
+    let repaired = outbox.run(&["verify", "--all", "--repair"]).expect(0);
+    repaired.says(&["may_be_edited", "repaired 1 event"]);
+    let located = outbox.run(&["locate", "--id", "2"]);
+    located.says(&["source: unknown"]);
+    outbox.assert_exactly(1..=4);
+}
+
+#[test]
 fn background_verification_reports_a_loss() {
     let mut outbox = Outbox::new("verify")
         .set("verify.interval.ms", "200")

@@ -8,98 +8,104 @@ use crate::comparison::decision::{Gap, TableRules};
 use crate::offset::{LateJoin, Scope};
 use crate::source::{ComparedTable, Condition};
 
-impl Comparison {
-    /// The rows that may belong to the table's gap, and the rules for them.
-    pub(super) async fn select_gap(
-        &mut self,
-        table: &ComparedTable,
-        request: &GapRequest,
-    ) -> Result<(Vec<Condition>, TableRules), Failure> {
-        let horizon = &request.horizon;
-        let late = request.late_table(table);
-        let members = request.late_members(table);
-        let mut gap = Gap {
-            has_horizon: !horizon.samples.is_empty() || late.is_some(),
-            offset_time_ms: request
-                .offset_time_ms
-                .filter(|_| horizon.samples.is_empty()),
-            last_delivered_ms: request.last_delivered_ms(&table.label, late.is_some()),
-            is_late: late.is_some() || !members.is_empty(),
-            is_unsent: table.unsent_condition.is_some(),
-            ..Gap::default()
-        };
-        gap.is_empty = request.has_offset
-            && !gap.has_horizon
-            && !self.router.reader.has_row(table, &Condition::All).await?;
-        let stored = late.map_or(horizon.witnesses_of(&table.label), |late| {
-            late.witness.as_slice()
-        });
-        let is_shared = |lsn: Lsn| !matches!(request.history, History::Forked(fork) if lsn > fork);
-        for witness in stored.iter().rev().filter(|witness| is_shared(witness.lsn)) {
-            let row = self.router.reader.find_row(table, &witness.id).await?;
-            if request.history != History::Restored || is_same_row(witness, row) {
-                gap.witness = Some(witness.clone());
-                gap.row = row;
-                break;
-            }
+/// The rows that may belong to the table's gap, and the rules for them.
+pub(super) async fn select_gap(
+    comparison: &mut Comparison,
+    table: &ComparedTable,
+    request: &GapRequest,
+) -> Result<(Vec<Condition>, TableRules), Failure> {
+    let horizon = &request.horizon;
+    let late = request.late_table(table);
+    let members = request.late_members(table);
+    let mut gap = Gap {
+        has_horizon: !horizon.samples.is_empty() || late.is_some(),
+        offset_time_ms: request
+            .offset_time_ms
+            .filter(|_| horizon.samples.is_empty()),
+        last_delivered_ms: request.last_delivered_ms(&table.label, late.is_some()),
+        is_late: late.is_some() || !members.is_empty(),
+        is_unsent: table.unsent_condition.is_some(),
+        ..Gap::default()
+    };
+    gap.is_empty = request.has_offset
+        && !gap.has_horizon
+        && !comparison
+            .router
+            .reader
+            .has_row(table, &Condition::All)
+            .await?;
+    let stored = late.map_or(horizon.witnesses_of(&table.label), |late| {
+        late.witness.as_slice()
+    });
+    let is_shared = |lsn: Lsn| !matches!(request.history, History::Forked(fork) if lsn > fork);
+    for witness in stored.iter().rev().filter(|witness| is_shared(witness.lsn)) {
+        let row = comparison
+            .router
+            .reader
+            .find_row(table, &witness.id)
+            .await?;
+        if request.history != History::Restored || is_same_row(witness, row) {
+            gap.witness = Some(witness.clone());
+            gap.row = row;
+            break;
         }
-        let before_witness = gap
-            .witness
-            .as_ref()
-            .and_then(|one| horizon.sample_at(one.lsn));
-        let held = horizon
-            .held
-            .get(&table.label)
-            .filter(|sample| is_shared(sample.lsn));
-        gap.sample = match request.history {
-            History::Restored => before_witness,
-            _ if late.is_some() => held.copied().or(before_witness),
-            _ => horizon
-                .samples
-                .iter()
-                .copied()
-                .rfind(|sample| is_shared(sample.lsn)),
-        };
-        let is_comparable = |xid: &u64| {
-            request.history != History::OtherCluster && self.router.reader.is_recent_xid(*xid)
-        };
-        let newest = gap.sample.map(|sample| sample.xmin);
-        gap.from_xid = newest.filter(is_comparable);
-        // A sample from lost WAL says nothing about the transactions that now have its ids.
-        let samples = Vec::from_iter(horizon.samples.iter().copied().filter(|sample| {
-            is_comparable(&sample.xmin)
-                && (request.history == History::Same || Some(sample.xmin) <= newest)
-        }));
-        let first_xid = match horizon.scope {
-            Scope::From(xid, _) => Some(xid).filter(is_comparable),
-            Scope::All | Scope::Unknown => None,
-        };
-        let dates = (samples, request.checkpoints(), request.scope());
-        let mut rules = self.rules_with(table, gap, dates).await?;
-        rules.scans_once = true;
-        let since = request
-            .since_ms
-            .and_then(|ms| self.rows_since(table, ms, horizon));
-        let mut conditions = match rules.select() {
-            _ if late.is_some() && rules.gap.witness.is_none() => {
-                vec![first_xid.map_or(Condition::All, Condition::XidFrom)]
-            }
-            Some(conditions) => conditions,
-            None if since.is_some() => Vec::new(),
-            None => vec![Condition::All],
-        };
-        if !members.is_empty() {
-            rules.gap.from_xid = None;
-            conditions.push(Condition::InTables(members, first_xid));
-        }
-        if rules.gap.is_unsent {
-            conditions = vec![Condition::Unsent];
-        } else if let Some(more) = since {
-            conditions.extend(more);
-            rules.gap.since_ms = request.since_ms;
-        }
-        Ok((conditions, rules))
     }
+    let before_witness = gap
+        .witness
+        .as_ref()
+        .and_then(|one| horizon.sample_at(one.lsn));
+    let held = horizon
+        .held
+        .get(&table.label)
+        .filter(|sample| is_shared(sample.lsn));
+    gap.sample = match request.history {
+        History::Restored => before_witness,
+        _ if late.is_some() => held.copied().or(before_witness),
+        _ => horizon
+            .samples
+            .iter()
+            .copied()
+            .rfind(|sample| is_shared(sample.lsn)),
+    };
+    let is_comparable = |xid: &u64| {
+        request.history != History::OtherCluster && comparison.router.reader.is_recent_xid(*xid)
+    };
+    let newest = gap.sample.map(|sample| sample.xmin);
+    gap.from_xid = newest.filter(is_comparable);
+    // A sample from lost WAL says nothing about the transactions that now have its ids.
+    let samples = Vec::from_iter(horizon.samples.iter().copied().filter(|sample| {
+        is_comparable(&sample.xmin)
+            && (request.history == History::Same || Some(sample.xmin) <= newest)
+    }));
+    let first_xid = match horizon.scope {
+        Scope::From(xid, _) => Some(xid).filter(is_comparable),
+        Scope::All | Scope::Unknown => None,
+    };
+    let dates = (samples, request.checkpoints(), request.scope());
+    let mut rules = TableRules::with_dates(comparison, table, gap, dates).await?;
+    rules.scans_once = true;
+    let since = request
+        .since_ms
+        .and_then(|ms| comparison.rows_since(table, ms, horizon));
+    let mut conditions = match rules.select() {
+        _ if late.is_some() && rules.gap.witness.is_none() => {
+            vec![first_xid.map_or(Condition::All, Condition::XidFrom)]
+        }
+        Some(conditions) => conditions,
+        None if since.is_some() => Vec::new(),
+        None => vec![Condition::All],
+    };
+    if !members.is_empty() {
+        rules.gap.from_xid = None;
+        conditions.push(Condition::InTables(members, first_xid));
+    }
+    if rules.gap.is_unsent {
+        conditions = vec![Condition::Unsent];
+    } else if let Some(more) = since {
+        conditions.extend(more);
+        rules.gap.since_ms = request.since_ms;
+    }
+    Ok((conditions, rules))
 }
 
 impl GapRequest {

@@ -1,5 +1,6 @@
 //! Evidence that a table still has the rows of a gap.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use rdkafka::Message as _;
@@ -9,7 +10,9 @@ use super::{GapRequest, History};
 use crate::common::error::Failure;
 use crate::comparison::Comparison;
 use crate::comparison::decision::{TableRules, UNEXPLAINED_DELETES};
+use crate::comparison::fingerprints::Fingerprint;
 use crate::comparison::recovery::horizon::read_deletes;
+use crate::comparison::rows::Routed;
 use crate::offset::DeleteStatistics;
 use crate::postgres::Session;
 use crate::source::{ComparedTable, Condition};
@@ -91,54 +94,70 @@ impl CleanedTable {
     }
 }
 
-impl Comparison {
-    /// Why rows of the gap may have been deleted; `None` if there is evidence that they were not.
-    pub(super) async fn find_deletes(
-        &mut self,
-        table: &ComparedTable,
-        rules: &TableRules,
-        request: &GapRequest,
-    ) -> Result<Option<String>, Failure> {
-        let reader = &mut self.router.reader;
-        let gap = &rules.gap;
-        if let Some(reason) = rules.find_deletes(reader.cleanup_cutoff(table).await?) {
-            return Ok(Some(reason));
-        }
-        // The witness says nothing about a partition that was published late.
-        let late = request.late_members(table);
-        let mut has_deletes =
-            !late.is_empty() && reader.activity(table, Some(&late)).await?.has_deletes;
-        if gap.row.is_none() {
-            let xmin = gap.sample.map(|sample| sample.xmin);
-            // A rewrite keeps the older rows, and TRUNCATE does not.
-            if let Some(xid) = rules.activity.replaced_by.filter(|xid| Some(*xid) >= xmin) {
-                has_deletes |= !reader.has_row(table, &Condition::XidBelow(xid + 1)).await?;
-            }
-        }
-        if gap.witness.is_none() {
-            let had_events = !request.horizon.witnesses_of(&table.label).is_empty();
-            has_deletes |= had_events && !reader.has_row(table, &Condition::All).await?;
-        }
-        Ok(has_deletes.then(|| UNEXPLAINED_DELETES.to_owned()))
+/// Why rows of the gap may have been deleted; `None` if there is evidence that they were not.
+pub(super) async fn find_deletes(
+    comparison: &mut Comparison,
+    table: &ComparedTable,
+    rules: &TableRules,
+    request: &GapRequest,
+) -> Result<Option<String>, Failure> {
+    let reader = &mut comparison.router.reader;
+    let gap = &rules.gap;
+    if let Some(reason) = rules.find_deletes(reader.cleanup_cutoff(table).await?) {
+        return Ok(Some(reason));
     }
+    // The witness says nothing about a partition that was published late.
+    let late = request.late_members(table);
+    let mut has_deletes =
+        !late.is_empty() && reader.activity(table, Some(&late)).await?.has_deletes;
+    if gap.row.is_none() {
+        let xmin = gap.sample.map(|sample| sample.xmin);
+        // A rewrite keeps the older rows, and TRUNCATE does not.
+        if let Some(xid) = rules.activity.replaced_by.filter(|xid| Some(*xid) >= xmin) {
+            has_deletes |= !reader.has_row(table, &Condition::XidBelow(xid + 1)).await?;
+        }
+    }
+    if gap.witness.is_none() {
+        let had_events = !request.horizon.witnesses_of(&table.label).is_empty();
+        has_deletes |= had_events && !reader.has_row(table, &Condition::All).await?;
+    }
+    Ok(has_deletes.then(|| UNEXPLAINED_DELETES.to_owned()))
+}
 
-    /// Whether the newest record that the comparison has read is without a row. For an offset without a
-    /// witness, it stands for the last delivered event.
-    pub(super) async fn lacks_row_of_newest_record(&mut self) -> Result<bool, Failure> {
-        let names = self.router.topic_names().to_vec();
-        let from_ms = self.topics.last_start_ms;
-        let reading =
-            self.topics
-                .read(names, from_ms, (None, None), |newest, record, id, print| {
-                    let time_ms = record.timestamp().to_millis();
-                    if time_ms >= newest.0 {
-                        *newest = (time_ms, Some((print, id.to_owned())));
-                    }
-                });
-        let (_, newest) = reading.await?;
-        Ok(self
-            .count_records_without_row(newest.into_iter().collect())
-            .await?
-            > 0)
+/// Whether the newest record that the comparison has read is without a row. For an offset without a
+/// witness, it stands for the last delivered event.
+pub(super) async fn lacks_row_of_newest_record(
+    comparison: &mut Comparison,
+) -> Result<bool, Failure> {
+    let names = comparison.router.topic_names().to_vec();
+    let from_ms = comparison.topics.last_start_ms;
+    let reading =
+        comparison
+            .topics
+            .read(names, from_ms, (None, None), |newest, record, id, print| {
+                let time_ms = record.timestamp().to_millis();
+                if time_ms >= newest.0 {
+                    *newest = (time_ms, Some((print, id.to_owned())));
+                }
+            });
+    let (_, newest) = reading.await?;
+    Ok(count_records_without_row(comparison, newest.into_iter().collect()).await? > 0)
+}
+
+/// Counts those of some records, given with their event ids, that belong to no row.
+pub(super) async fn count_records_without_row(
+    comparison: &mut Comparison,
+    mut unmatched: HashMap<Fingerprint, String>,
+) -> Result<u64, Failure> {
+    if !unmatched.is_empty() {
+        let ids = Condition::IdIn(unmatched.values().cloned().collect());
+        let selections = comparison.in_every_table(&ids);
+        let reading = comparison.router.read(&selections, |row, _| {
+            if let Routed::Record(record) = &row.routed {
+                unmatched.remove(&record.fingerprint);
+            }
+        });
+        reading.await?;
     }
+    Ok(unmatched.len() as u64)
 }

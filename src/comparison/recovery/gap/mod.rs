@@ -7,17 +7,20 @@ mod restore;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use deletes::CleanedTable;
 use tokio::time::Instant;
 
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::comparison::decision::Rules;
 use crate::comparison::fingerprints::is_uuid;
+use crate::comparison::judge::compare;
 use crate::comparison::{Comparison, Reason, Report};
 use crate::offset::Checkpoint;
 use crate::offset::{Horizon, Scope, Witness};
 use crate::source::{ComparedTable, Condition, FoundRow, Selection};
+use bound::select_gap;
+use deletes::{CleanedTable, count_records_without_row, find_deletes, lacks_row_of_newest_record};
+pub(super) use restore::lacks_transactions;
 
 const FORCE: &str = "\"walpost recover --force\"";
 
@@ -52,10 +55,21 @@ pub(crate) struct GapRequest {
     pub(crate) force: bool,
 }
 
-impl Comparison {
+/// Chooses the rows of a recovery among those of a comparison.
+pub(crate) struct GapSearch<'a> {
+    comparison: &'a mut Comparison,
+}
+
+impl<'a> GapSearch<'a> {
+    pub(crate) fn new(comparison: &'a mut Comparison) -> Self {
+        Self { comparison }
+    }
+
     /// Leaves out the tables that the stream will not continue. They are recovered once they are published.
     pub(crate) fn keep_published_tables(&mut self) {
-        self.tables.retain_mut(ComparedTable::keep_published);
+        self.comparison
+            .tables
+            .retain_mut(ComparedTable::keep_published);
     }
 
     /// Chooses the rows to publish. Also returns the witnesses that exist, as the rows are now.
@@ -67,12 +81,13 @@ impl Comparison {
         request: &GapRequest,
     ) -> Result<(Report, BTreeMap<String, Witness>), Failure> {
         let has_slot = request.slot_provides_from.is_some();
-        if self.connector.wants_messages() && !has_slot {
+        if self.comparison.connector.wants_messages() && !has_slot {
             let reason = "logical messages exist only in the WAL, so those of the gap are lost";
             refuse_unless_forced(request, reason)?;
         }
         // An unsent row is still in its table, so that needs no evidence.
         let needs_evidence = self
+            .comparison
             .tables
             .iter()
             .any(|table| table.unsent_condition.is_none());
@@ -87,11 +102,11 @@ impl Comparison {
         let mut unless_published = Vec::new();
         let mut cleaned = Vec::new();
         let began = Instant::now();
-        for table in self.tables.clone() {
-            let (conditions, mut rules) = self.select_gap(&table, request).await?;
+        for table in self.comparison.tables.clone() {
+            let (conditions, mut rules) = select_gap(self.comparison, &table, request).await?;
             let has_gap = !has_slot || rules.gap.is_late;
             if has_gap && needs_evidence {
-                match self.find_deletes(&table, &rules, request).await? {
+                match find_deletes(self.comparison, &table, &rules, request).await? {
                     Some(reason) if rules.gap.has_horizon || has_slot => {
                         refuse_unless_forced(request, &may_lack_rows(&table.label, &reason))?;
                     }
@@ -115,7 +130,7 @@ impl Comparison {
         let has_lost_commits = matches!(request.history, History::Forked(_) | History::Restored)
             && self.keeps_sent_rows().await?;
         if has_lost_commits {
-            self.find_all_topics().await?;
+            self.comparison.find_all_topics().await?;
         }
         let rules = Rules {
             scope: request.scope(),
@@ -127,32 +142,40 @@ impl Comparison {
             unmatched_from_ms: has_lost_commits.then_some(from_ms),
             ..Rules::default()
         };
-        let mut report = self.run(tables, &rules).await?;
-        let session = &self.router.session;
+        let mut report = compare(self.comparison, tables, &rules).await?;
+        let session = &self.comparison.router.session;
         for (table, reason) in CleanedTable::find_other_deletes(&cleaned, session, began).await? {
             refuse_unless_forced(request, &may_lack_rows(&table.label, &reason))?;
         }
         // Without a horizon, a published row of the table serves as the witness, unless a later one is gone.
-        let lacks_last = !unless_published.is_empty() && self.lacks_row_of_newest_record().await?;
+        let lacks_last =
+            !unless_published.is_empty() && lacks_row_of_newest_record(self.comparison).await?;
         for (index, reason) in unless_published {
             if lacks_last || report.tables_with_published.get(index) != Some(&true) {
                 refuse_unless_forced(request, &reason)?;
             }
         }
         refuse_doubtful_rows(&report)?;
-        let unmatched = self.topics.take_unmatched();
-        report.removed_rows = self.count_records_without_row(unmatched).await?;
+        let unmatched = self.comparison.topics.take_unmatched();
+        report.removed_rows = count_records_without_row(self.comparison, unmatched).await?;
         Ok((report, witnesses))
     }
 
     /// If marking deletes rows, a record without a row does not show a lost commit.
     async fn keeps_sent_rows(&mut self) -> Result<bool, Failure> {
         for table in self
+            .comparison
             .tables
             .iter()
             .filter(|table| table.unsent_condition.is_some())
         {
-            if !self.router.reader.has_row(table, &Condition::Sent).await? {
+            if !self
+                .comparison
+                .router
+                .reader
+                .has_row(table, &Condition::Sent)
+                .await?
+            {
                 return Ok(false);
             }
         }

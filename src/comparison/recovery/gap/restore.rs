@@ -10,78 +10,81 @@ use crate::comparison::Comparison;
 use crate::offset::Horizon;
 use crate::source::{ComparedTable, Condition};
 
-impl Comparison {
-    /// Whether the server, which started at `started_ms` after the newest sample, lacks transactions
-    /// that it had at that sample.
-    pub(crate) async fn was_restored(
-        &mut self,
-        horizon: &Horizon,
-        started_ms: i64,
-        has_slot: bool,
-    ) -> Result<bool, Failure> {
-        let Some(sample) = horizon.samples.last() else {
-            return Ok(false);
-        };
-        if self.router.reader.is_future_xid(sample.xmin) {
+/// Whether the server, which started at `started_ms` after the newest sample, lacks transactions
+/// that it had at that sample.
+pub(in crate::comparison::recovery) async fn lacks_transactions(
+    comparison: &mut Comparison,
+    horizon: &Horizon,
+    started_ms: i64,
+    has_slot: bool,
+) -> Result<bool, Failure> {
+    let Some(sample) = horizon.samples.last() else {
+        return Ok(false);
+    };
+    if comparison.router.reader.is_future_xid(sample.xmin) {
+        return Ok(true);
+    }
+    for table in comparison.tables.clone() {
+        // Deletes can look like lost commits, and only the slot has the deleted rows.
+        if has_slot
+            && comparison
+                .router
+                .reader
+                .activity(&table, None)
+                .await?
+                .has_deletes
+        {
+            continue;
+        }
+        if lacks_only_newest_witness(comparison, &table, horizon).await?
+            || has_new_row_below(comparison, sample.xmin, &table, horizon, started_ms).await?
+        {
             return Ok(true);
         }
-        for table in self.tables.clone() {
-            // Deletes can look like lost commits, and only the slot has the deleted rows.
-            if has_slot && self.router.reader.activity(&table, None).await?.has_deletes {
-                continue;
-            }
-            if self.lacks_only_newest_witness(&table, horizon).await?
-                || self
-                    .has_new_row_below(sample.xmin, &table, horizon, started_ms)
-                    .await?
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
+    Ok(false)
+}
 
-    /// Whether a row that was written since the server's start has a transaction id below `xmin`.
-    async fn has_new_row_below(
-        &mut self,
-        xmin: u64,
-        table: &ComparedTable,
-        horizon: &Horizon,
-        started_ms: i64,
-    ) -> Result<bool, Failure> {
-        if table.columns.time.is_none() || table.columns.time_is_local {
-            return Ok(false);
-        }
-        let reader = &mut self.router.reader;
-        // The writer's clock may be ahead, and a row may be dated in the future.
-        let witness_us = horizon
-            .witnesses_of(&table.label)
-            .last()
-            .and_then(|witness| witness.row_time_us);
-        let from_us = started_ms
-            .saturating_mul(1_000)
-            .max(witness_us.unwrap_or(0).saturating_add(1));
-        let period = Condition::TimeRange(from_us, reader.time_ms.saturating_mul(1_000));
-        reader
-            .has_row(
-                table,
-                &Condition::Both(Box::new([period, Condition::XidBelow(xmin)])),
-            )
-            .await
+/// Whether a row that was written since the server's start has a transaction id below `xmin`.
+async fn has_new_row_below(
+    comparison: &mut Comparison,
+    xmin: u64,
+    table: &ComparedTable,
+    horizon: &Horizon,
+    started_ms: i64,
+) -> Result<bool, Failure> {
+    if table.columns.time.is_none() || table.columns.time_is_local {
+        return Ok(false);
     }
+    let reader = &mut comparison.router.reader;
+    // The writer's clock may be ahead, and a row may be dated in the future.
+    let witness_us = horizon
+        .witnesses_of(&table.label)
+        .last()
+        .and_then(|witness| witness.row_time_us);
+    let from_us = started_ms
+        .saturating_mul(1_000)
+        .max(witness_us.unwrap_or(0).saturating_add(1));
+    let period = Condition::TimeRange(from_us, reader.time_ms.saturating_mul(1_000));
+    reader
+        .has_row(
+            table,
+            &Condition::Both(Box::new([period, Condition::XidBelow(xmin)])),
+        )
+        .await
+}
 
-    /// No cleanup by age removes a row and keeps an earlier one.
-    async fn lacks_only_newest_witness(
-        &mut self,
-        table: &ComparedTable,
-        horizon: &Horizon,
-    ) -> Result<bool, Failure> {
-        let reader = &mut self.router.reader;
-        for (age, witness) in horizon.witnesses_of(&table.label).iter().rev().enumerate() {
-            if is_same_row(witness, reader.find_row(table, &witness.id).await?) {
-                return Ok(age > 0);
-            }
+/// No cleanup by age removes a row and keeps an earlier one.
+async fn lacks_only_newest_witness(
+    comparison: &mut Comparison,
+    table: &ComparedTable,
+    horizon: &Horizon,
+) -> Result<bool, Failure> {
+    let reader = &mut comparison.router.reader;
+    for (age, witness) in horizon.witnesses_of(&table.label).iter().rev().enumerate() {
+        if is_same_row(witness, reader.find_row(table, &witness.id).await?) {
+            return Ok(age > 0);
         }
-        Ok(false)
     }
+    Ok(false)
 }

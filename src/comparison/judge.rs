@@ -1,0 +1,171 @@
+//! Gives each selected row a state, and chooses the rows to publish.
+
+use std::collections::{HashMap, HashSet};
+
+use super::Comparison;
+use super::absent::{find_absent, has_missed_topic};
+use super::bounded::HashRange;
+use super::decision::{Evidence, LastEvents, Rules, TableRules};
+use super::edited::EditedRows;
+use super::evidence::{KeySearch, gather_evidence};
+use super::fingerprints::Fingerprints;
+use super::report::Report;
+use super::rows::Row;
+use super::state::{RowDecision, State};
+use crate::common::error::Failure;
+use crate::source::Selection;
+
+/// Compares the rows of `tables`, which are selections with their rules.
+pub(super) async fn compare(
+    comparison: &mut Comparison,
+    tables: Vec<(Selection, TableRules)>,
+    rules: &Rules,
+) -> Result<Report, Failure> {
+    let (selections, tables): (_, Vec<_>) = tables.into_iter().unzip();
+    comparison.select(selections);
+    let mut report = Report::default();
+    let (rows, absent) = loop {
+        let (rows, absent) = find_absent(comparison, &tables, rules).await?;
+        if !has_missed_topic(comparison, &absent, &tables).await? {
+            break (rows, absent);
+        }
+    };
+    if rows.unrouted == 0 && absent.is_empty() {
+        report.add_count(State::Published, rows.total - rows.dropped);
+        report.add_count(State::Dropped, rows.dropped);
+        report.tables_with_published = rows.tables_with_records;
+        return Ok(report);
+    }
+    let mut judge = Judge::new(comparison, &absent, &tables, rules, |_| true).await?;
+    report.tables_with_published = judge
+        .evidence
+        .published
+        .iter()
+        .map(Option::is_some)
+        .collect();
+    while judge.next_round(comparison).await? {
+        judge.report_round(comparison, &mut report).await?;
+    }
+    #[cfg(feature = "sabotage")]
+    crate::common::sabotage::omit_one(&mut comparison.to_publish);
+    Ok(report)
+}
+
+/// Explains why rows are absent. If their keys have too many records for memory, it does so in several rounds,
+/// each for a range of keys.
+pub(super) struct Judge<'a> {
+    absent: &'a Fingerprints,
+    tables: &'a [TableRules],
+    rules: &'a Rules,
+    edited: EditedRows,
+    evidence: Evidence,
+    keys: KeySearch,
+    round: HashRange,
+}
+
+impl<'a> Judge<'a> {
+    /// It can decide only about the selected rows that are wanted.
+    pub(super) async fn new(
+        comparison: &mut Comparison,
+        absent: &'a Fingerprints,
+        tables: &'a [TableRules],
+        rules: &'a Rules,
+        is_wanted: impl Fn(&Row) -> bool,
+    ) -> Result<Self, Failure> {
+        let edited = EditedRows::find(comparison, absent, tables, rules, &is_wanted).await?;
+        let (evidence, keys) =
+            gather_evidence(comparison, absent, tables, rules, is_wanted).await?;
+        Ok(Self {
+            absent,
+            tables,
+            rules,
+            edited,
+            evidence,
+            keys,
+            round: HashRange::ALL,
+        })
+    }
+
+    /// Returns `false` once every row has had its round.
+    pub(super) async fn next_round(
+        &mut self,
+        comparison: &mut Comparison,
+    ) -> Result<bool, Failure> {
+        let round = self.keys.read_next(comparison, &mut self.evidence).await?;
+        self.round = round.unwrap_or(self.round);
+        Ok(round.is_some())
+    }
+
+    /// `None` for a row of another round.
+    pub(super) fn decide(&self, row: &Row) -> Option<RowDecision> {
+        let key = row.record().and_then(|record| record.key);
+        if !self.round.contains(key.unwrap_or(0)) {
+            return None;
+        }
+        if row.is_published(self.absent) {
+            return Some(State::Published.into());
+        }
+        let decision = self.evidence.decide(row, self.tables, self.rules);
+        let is_open = decision.state == State::Missing || decision.needs_force;
+        let edited = self.edited.decision(row).filter(|_| is_open);
+        Some(edited.unwrap_or(decision))
+    }
+
+    async fn report_round(
+        &self,
+        comparison: &mut Comparison,
+        report: &mut Report,
+    ) -> Result<(), Failure> {
+        let last_events = self.find_last_events(comparison).await?;
+        let mut to_publish = HashSet::new();
+        let mut key_tables = HashMap::new();
+        let reading = comparison.for_each_row(|row, id| {
+            let Some(decision) = self.decide(row) else {
+                return;
+            };
+            let decision = last_events.judge(row, decision, self.rules);
+            report.add(id, decision);
+            report.has_new_missing |=
+                decision.state == State::Missing && !self.rules.is_known_missing(row);
+            if self.rules.publishes && decision.is_to_be_published() {
+                to_publish.insert(row.id);
+                let key = row.record().and_then(|record| record.key);
+                if let Some(key) = key.filter(|_| self.tables.len() > 1) {
+                    report.has_key_in_several_tables |=
+                        *key_tables.entry(key).or_insert(row.table) != row.table;
+                }
+            }
+        });
+        reading.await?;
+        // A comparison that publishes has only one round.
+        comparison.to_publish = to_publish;
+        comparison.deferred = last_events.deferred();
+        Ok(())
+    }
+
+    /// Finds each key's last event among the rows that would be published to a compacted topic.
+    async fn find_last_events(&self, comparison: &mut Comparison) -> Result<LastEvents, Failure> {
+        let mut last = LastEvents::default();
+        let key_of = |row: &Row| {
+            let key = self.evidence.compacted_key(row)?;
+            self.decide(row)?.is_to_be_published().then_some(key)
+        };
+        if self.rules.publishes && self.evidence.has_compacted_topic() {
+            let reading = comparison.for_each_row(|row, _| {
+                if let Some(key) = key_of(row) {
+                    last.propose(key, row, self.tables);
+                }
+            });
+            reading.await?;
+        }
+        if last.has_key_with_several_rows() {
+            let reading = comparison.for_each_row(|row, _| {
+                if let Some(key) = key_of(row) {
+                    last.confirm(key, row, self.tables);
+                }
+            });
+            reading.await?;
+        }
+        Ok(last)
+    }
+}
