@@ -7,11 +7,12 @@ use crate::common::error::Failure;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{ChangeTransform, SnapshotMode};
 use crate::postgres::Session;
-use crate::postgres::row::Column;
 use crate::records::{ChangeColumns, fixed_change_topic, route_table};
-use crate::source::catalog::{Key, Publication, Storage, Table, TableName};
-use crate::source::row::Relation;
-use crate::source::{Catalog, ReplicationSlot, TableRouting, with_planned_identities};
+use crate::source::catalog::{Key, Publication, Storage, Table};
+use crate::source::{
+    Catalog, ReplicationSlot, ResolvedTable, RuleNames, TableRouting, expected_relation,
+    with_planned_identities,
+};
 
 const MEGABYTE: u64 = 1024 * 1024;
 
@@ -35,20 +36,22 @@ pub(super) async fn check_change_events(
     let mut topics = BTreeSet::new();
     let mut found = BTreeMap::<Surprise, Vec<String>>::new();
     for table in &tables {
-        let names = sent_names(connector, table, &publication);
-        let Some(name) = names.first() else { continue };
-        topics.extend(
-            names
-                .iter()
-                .filter_map(|it| fixed_change_topic(connector, &it.0, &it.1)),
-        );
-        let relation = relation(table, name, &publication);
+        let filter = &connector.tables;
+        let senders = senders(connector, table, &publication);
+        let Some(first) = senders.first() else {
+            continue;
+        };
+        let names = senders.iter().map(|it| it.configured_name(filter));
+        topics.extend(names.filter_map(|it| fixed_change_topic(connector, &it.0, &it.1)));
+        let relation = expected_relation(table, &first.configured_name(filter), &publication);
         let facts = catalog.facts_for(&relation, true).await?;
-        let Some(columns) = ChangeColumns::of(connector, &relation, &facts) else {
+        let rule_names = RuleNames::of(first, filter);
+        let resolved = ResolvedTable::new(connector, &relation, facts, &rule_names);
+        let Some(columns) = ChangeColumns::of(connector, &relation, &resolved) else {
             continue;
         };
         let mut surprises = surprises(connector, table, &columns, &storage);
-        let generated = unsent_generated(connector, table, name, &publication);
+        let generated = unsent_generated(connector, table, &rule_names, &publication);
         surprises.extend((!generated.is_empty()).then_some((Surprise::Generated, generated)));
         for (surprise, names) in surprises {
             let mut entry = if names.is_empty() {
@@ -75,57 +78,36 @@ pub(super) async fn check_change_events(
     Ok(topics)
 }
 
-/// The names under which rows of the table become change events.
-fn sent_names(
+/// The tables under whose names rows of the table become change events.
+fn senders<'t>(
     connector: &SourceConnector,
-    table: &Table,
+    table: &'t Table,
     publication: &Publication,
-) -> Vec<TableName> {
-    let filter = &connector.tables;
-    let mut names = vec![table.configured_name(filter)];
-    if table.partitioned && !publication.via_root {
-        names = table.leaves().map(|leaf| leaf.name.clone()).collect();
-        names.retain(|(schema, leaf)| filter.takes_leaf(schema, leaf));
-    }
-    names.retain(|it| {
+) -> Vec<&'t Table> {
+    let mut senders = table.selected_senders(&connector.tables, publication.via_root);
+    senders.retain(|sender| {
+        let (schema, name) = sender.configured_name(&connector.tables);
         matches!(
-            route_table(connector, &it.0, &it.1),
+            route_table(connector, &schema, &name),
             TableRouting::ChangeEvents
         )
     });
-    names
-}
-
-/// The table as the stream would describe it, without type modifiers.
-fn relation(table: &Table, name: &TableName, publication: &Publication) -> Relation {
-    let columns = publication.columns(table).into_iter().map(|column| Column {
-        name: column.name.clone(),
-        key: table.is_in_identity(table.identity, &column.name),
-        type_oid: column.type_oid,
-        type_modifier: -1,
-    });
-    Relation {
-        oid: table.oid,
-        schema: name.0.clone(),
-        table: name.1.clone(),
-        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
-        columns: columns.collect(),
-    }
+    senders
 }
 
 /// The selected generated columns that a snapshot has, but the stream does not.
 fn unsent_generated<'t>(
     connector: &SourceConnector,
     table: &'t Table,
-    (schema, name): &TableName,
+    names: &RuleNames,
     publication: &Publication,
 ) -> Vec<&'t str> {
     let sent = publication.columns(table);
-    let filter = &connector.routing.columns.filter;
+    let rules = &connector.routing.columns;
     let read = publication.columns_with(table, true).into_iter();
     read.map(|column| column.name.as_str())
         .filter(|column| !sent.iter().any(|it| it.name == *column))
-        .filter(|column| filter.takes(&format!("{schema}.{name}.{column}")))
+        .filter(|column| names.rule(rules, column).is_shown)
         .collect()
 }
 

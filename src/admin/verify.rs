@@ -25,7 +25,7 @@ use crate::publish::produce::{self, flush, send};
 use crate::records::{Item, Outcome, RecordBuilder};
 use crate::registry::Resolver;
 use crate::source::row::Event;
-use crate::source::{Catalog, OutboxReader, ReplicationSlot, SetupLock, TableSummary};
+use crate::source::{OutboxReader, ReplicationSlot, ResolvedTable, SetupLock, TableSummary};
 
 const RESEND_HEADER: &str = "resend";
 
@@ -180,7 +180,8 @@ async fn repair(
         let item = match rows.next_event()? {
             Some(Event::Change(change)) => Item::Change(change),
             Some(Event::Relation(relation)) => {
-                record_builder.bind(&relation, &Catalog::new(session).facts(&relation).await?)?;
+                let table = ResolvedTable::read(session, connector, &relation, None).await?;
+                record_builder.bind_resolved(&relation, &table)?;
                 continue;
             }
             _ => {

@@ -34,7 +34,7 @@ use crate::config::internal::SourceConnector;
 use crate::postgres::Session;
 use crate::records::{Conversion, Dropped, Item, Outcome, Poison, RecordBuilder};
 use crate::registry::Resolver;
-use crate::source::Catalog;
+use crate::source::ResolvedTable;
 use crate::source::row::{Boundary, Details, Event, Operation};
 use fingerprint::Time;
 use omitted::{OmittedRow, OmittedTables};
@@ -111,11 +111,11 @@ impl Router {
                 if self.omitted.recognize(&self.session, &relation).await? {
                     return Ok(None);
                 }
-                let change_events = self.record_builder.has_change_events();
-                let facts = Catalog::new(&self.session)
-                    .facts_for(&relation, change_events)
-                    .await?;
-                self.record_builder.bind(&relation, &facts).map(|()| None)
+                let connector = self.record_builder.connector();
+                let table = ResolvedTable::read(&self.session, connector, &relation, None).await?;
+                self.record_builder
+                    .bind_resolved(&relation, &table)
+                    .map(|()| None)
             }
             Event::Boundary(boundary) => self.boundary(boundary).map(|()| None),
             Event::Commit(_) | Event::Idle(_) | Event::Skipped(_) => Ok(None),

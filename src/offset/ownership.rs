@@ -29,6 +29,9 @@ const PARTITIONS_MAX: usize = 1_000;
 /// them, then the newest.
 const TABLES_MAX: usize = 250;
 
+/// Ends the search for a root, in case entries of different times form a cycle.
+const DEPTH_MAX: usize = 32;
+
 /// The known outbox tables, shared by the stream, the catalog checks and the offset store. Cheap to
 /// clone.
 #[derive(Debug, Clone, Default)]
@@ -42,6 +45,8 @@ struct State {
     until: Option<Lsn>,
     /// Outbox tables that are not partitioned. [`Own::PartitionOf`] such a table means inheritance.
     unpartitioned: BTreeSet<u32>,
+    /// The roots that each table has had. Their column rules apply to the changes that wait in the slot.
+    earlier_roots: BTreeMap<u32, BTreeSet<(String, String)>>,
     /// There are changes that are not stored yet.
     dirty: bool,
     /// Renamed tables that were warned about.
@@ -55,8 +60,10 @@ impl Ownership {
     pub fn recall(&self, stored: OwnTables) {
         let mut state = self.state();
         let renamed = std::mem::take(&mut state.renamed);
+        let earlier_roots = std::mem::take(&mut state.earlier_roots);
         *state = State {
             own: stored,
+            earlier_roots,
             renamed,
             ..State::default()
         };
@@ -75,6 +82,8 @@ impl Ownership {
         if (&state.own, &state.former) != (&own, &former) {
             state.encoded = None;
         }
+        let tables = own.keys().chain(former.keys());
+        state.earlier_roots = tables.map(|oid| (*oid, state.roots(*oid))).collect();
         state.own = own;
         state.former = former;
         state.until = Some(until);
@@ -125,6 +134,11 @@ impl Ownership {
         }
     }
 
+    /// The names of the tables that `oid` is or was a partition of.
+    pub(crate) fn roots(&self, oid: u32) -> Vec<(String, String)> {
+        Vec::from_iter(self.state().roots(oid))
+    }
+
     /// The current outbox tables, and the former ones whose rows may still arrive.
     pub fn all(&self) -> OwnTables {
         self.state().all()
@@ -170,6 +184,19 @@ impl Ownership {
 impl State {
     fn find(&self, oid: u32) -> Option<&Own> {
         self.own.get(&oid).or_else(|| self.former.get(&oid))
+    }
+
+    fn roots(&self, oid: u32) -> BTreeSet<(String, String)> {
+        let mut roots = self.earlier_roots.get(&oid).cloned().unwrap_or_default();
+        let parent = |own: &Own| match own {
+            Own::PartitionOf(parent) => self.find(*parent),
+            Own::Table(..) => None,
+        };
+        let ancestors = std::iter::successors(self.find(oid).and_then(parent), |own| parent(own));
+        if let Some(Own::Table(schema, table)) = ancestors.take(DEPTH_MAX).last() {
+            roots.insert((schema.clone(), table.clone()));
+        }
+        roots
     }
 
     fn all(&self) -> OwnTables {

@@ -17,7 +17,8 @@ use crate::common::lsn::Lsn;
 use crate::config::InvalidOp;
 use crate::config::internal::{SourceConnector, Transform};
 use crate::postgres::row::{Cell, Tuple};
-use crate::source::row::{Operation, Relation, TableFacts};
+use crate::source::ResolvedTable;
+use crate::source::row::{Operation, Relation};
 
 /// A table as the stream last described it.
 #[derive(Debug)]
@@ -53,14 +54,19 @@ pub(super) type Run<'a> = (Routed<'a>, Vec<(super::Replaced, Arc<str>)>);
 
 impl BoundTable {
     /// Looks up, once, what every row will need.
-    pub(super) fn new(relation: &Relation, facts: &TableFacts, builder: &RecordBuilder) -> Self {
+    pub(super) fn new(
+        relation: &Relation,
+        resolved: &ResolvedTable,
+        builder: &RecordBuilder,
+    ) -> Self {
+        let ResolvedTable { facts, rules } = resolved;
         let connector = &builder.connector;
         let chain = &connector.routing.transforms;
         let keyed = connector
             .change_events
             .as_ref()
             .map(|it| with_record_key(relation, facts, it));
-        let table = Table::new(relation, keyed.as_ref().unwrap_or(facts), connector);
+        let table = Table::new(relation, keyed.as_ref().unwrap_or(facts), rules, connector);
         let roles: Vec<Roles> = transform::routers(chain)
             .map(|options| Roles::resolve(options, |name| table.position(name)))
             .collect();

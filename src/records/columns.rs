@@ -14,6 +14,7 @@ use super::{Replaced, defaults, java, names, types};
 use crate::config::internal::SourceConnector;
 use crate::config::{FailureMode, Pattern, ValueOptions};
 use crate::postgres::row::{Cell, Tuple};
+use crate::source::ColumnRule;
 use crate::source::row::{ColumnFacts, PgTypeKind, Relation, TableFacts};
 
 /// A table.
@@ -87,6 +88,7 @@ impl Table {
     pub(super) fn new(
         relation: &Relation,
         facts: &TableFacts,
+        rules: &[ColumnRule],
         connector: &SourceConnector,
     ) -> Self {
         let prefix = names::table_prefix(
@@ -99,8 +101,8 @@ impl Table {
         let mut columns = Vec::new();
         let mut key = Vec::new();
         let mut shown = Vec::new();
-        for (index, (described, facts)) in relation.columns.iter().zip(&facts.columns).enumerate() {
-            let path = format!("{name}.{}", described.name);
+        let columns_of_rows = relation.columns.iter().zip(&facts.columns).zip(rules);
+        for (index, ((described, facts), rule)) in columns_of_rows.enumerate() {
             let source = Candidate {
                 index,
                 table: &name,
@@ -111,10 +113,9 @@ impl Table {
             if let Some(place) = facts.key {
                 key.extend(source.column(connector, None).map(|column| (place, column)));
             }
-            let takes = connector.routing.columns.filter.takes(&path);
-            shown.push(takes);
-            if takes {
-                columns.extend(source.column(connector, Some(&path)));
+            shown.push(rule.is_shown);
+            if rule.is_shown {
+                columns.extend(source.column(connector, Some(rule)));
             }
         }
         key.sort_by_key(|(place, _)| *place);
@@ -205,14 +206,18 @@ struct Candidate<'s> {
 }
 
 impl Candidate<'_> {
-    /// The column; rules of the connector apply where a `path` is given to match them.
-    fn column(&self, connector: &SourceConnector, path: Option<&str>) -> Option<BoundColumn> {
+    /// The column; a key has no `rule`.
+    fn column(
+        &self,
+        connector: &SourceConnector,
+        rule: Option<&ColumnRule>,
+    ) -> Option<BoundColumn> {
         let options: &ValueOptions = &connector.routing.values;
         let pg_type = &*self.facts.pg_type;
         let measure = Measure::of(pg_type, self.modifier);
         let (mut schema, codec) = types::describe(pg_type, measure, options)?;
-        let mapping = match path {
-            Some(path) => self.map(&mut schema, measure, connector, path),
+        let mapping = match rule {
+            Some(rule) => self.map(&mut schema, measure, connector, rule),
             None => Mapping::None,
         };
         schema.optional = !self.facts.not_null;
@@ -242,25 +247,27 @@ impl Candidate<'_> {
         schema: &mut Schema,
         measure: Measure,
         connector: &SourceConnector,
-        path: &str,
+        rule: &ColumnRule,
     ) -> Mapping {
+        let path = &format!("{}.{}", self.table, self.name);
         let rules = &connector.routing.columns;
         let matches = |patterns: &[Pattern]| patterns.iter().any(|pattern| pattern.matches(path));
         let mut parameter = |name: &'static str, value: String| {
             schema.parameters.push((Cow::Borrowed(name), value));
         };
-        if let Some((length, _)) = rules.truncate.iter().find(|(_, columns)| matches(columns)) {
+        let is_masked = rule.mask.is_some() && self.is_character_type();
+        if let Some(length) = rule.truncate.filter(|_| !is_masked) {
             let column_length = usize::try_from(measure.length);
-            if column_length.is_ok_and(|column_length| column_length <= *length) {
+            if column_length.is_ok_and(|column_length| column_length <= length) {
                 return Mapping::None;
             }
             parameter("truncateLength", length.to_string());
-            return Mapping::Truncate(*length);
+            return Mapping::Truncate(length);
         }
-        if let Some((length, _)) = rules.mask.iter().find(|(_, columns)| matches(columns)) {
+        if let Some(length) = rule.mask {
             parameter("masked", "true".to_owned());
-            return if self.is_character_type() {
-                Mapping::Mask("*".repeat(*length))
+            return if is_masked {
+                Mapping::Mask("*".repeat(length))
             } else {
                 Mapping::None
             };

@@ -69,6 +69,7 @@ use crate::common::record::{FastMap, Record};
 use crate::config::internal::SourceConnector;
 use crate::config::{InvalidOp, RecordTime};
 use crate::source::row::{Change, LogicalMessage, Operation, Relation, TableFacts};
+use crate::source::{ResolvedTable, RuleNames};
 
 /// Notices kept until they are taken; later ones are only counted.
 const NOTICES_MAX: usize = 100;
@@ -251,10 +252,27 @@ impl RecordBuilder {
     }
 
     /// Takes a description of a table, before its rows. Wanted columns are looked up here, once.
+    /// The `column.*` rules match only the relation's own name.
     ///
     /// # Errors
     /// `facts` do not describe the columns of `relation`.
     pub fn bind(&mut self, relation: &Arc<Relation>, facts: &TableFacts) -> Result<(), Failure> {
+        let names = RuleNames::own(relation);
+        let table = ResolvedTable::new(&self.connector, relation, facts.clone(), &names);
+        self.bind_resolved(relation, &table)
+    }
+
+    pub(crate) fn connector(&self) -> &SourceConnector {
+        &self.connector
+    }
+
+    /// [`RecordBuilder::bind`], with the rules of a partition's roots.
+    pub(crate) fn bind_resolved(
+        &mut self,
+        relation: &Relation,
+        table: &ResolvedTable,
+    ) -> Result<(), Failure> {
+        let facts = &table.facts;
         if facts.columns.len() != relation.columns.len() {
             return Err(Failure::internal(format!(
                 "bind table {}.{}: {} columns in the stream, catalog facts of {}",
@@ -264,7 +282,7 @@ impl RecordBuilder {
                 facts.columns.len()
             )));
         }
-        let bound = BoundTable::new(relation, facts, self);
+        let bound = BoundTable::new(relation, table, self);
         match self.by_oid.get(&relation.oid) {
             Some(&at) => {
                 if let Some(slot) = self.tables.get_mut(at) {

@@ -9,8 +9,8 @@ use super::columns::{BoundColumn, Table};
 use super::schema::{Kind, Schema};
 use super::{Dropped, context_header, context_headers, names, transform};
 use crate::config::internal::SourceConnector;
-use crate::source::row::{Relation, TableFacts};
-use crate::source::{TableRouter, TableRouting};
+use crate::source::row::Relation;
+use crate::source::{ResolvedTable, TableRouter, TableRouting};
 
 /// The router that takes a table's inserts, or why they are dropped before any.
 pub(crate) fn router_of<'c>(
@@ -81,10 +81,11 @@ impl ChangeColumns {
     pub(crate) fn of(
         connector: &SourceConnector,
         relation: &Relation,
-        facts: &TableFacts,
+        resolved: &ResolvedTable,
     ) -> Option<Self> {
+        let ResolvedTable { facts, rules } = resolved;
         let facts = with_record_key(relation, facts, connector.change_events.as_ref()?);
-        let table = Table::new(relation, &facts, connector);
+        let table = Table::new(relation, &facts, rules, connector);
         let names = |columns: &[BoundColumn]| -> Vec<String> {
             let columns = columns
                 .iter()
@@ -93,12 +94,12 @@ impl ChangeColumns {
         };
         let key = names(&table.key);
         let value = names(&table.columns);
-        let filter = &connector.routing.columns.filter;
         let unknown = relation
             .columns
             .iter()
-            .map(|column| column.name.clone())
-            .filter(|name| filter.takes(&format!("{}.{name}", table.name)) && !value.contains(name))
+            .zip(rules)
+            .filter(|(column, rule)| rule.is_shown && !value.contains(&column.name))
+            .map(|(column, _)| column.name.clone())
             .collect();
         Some(Self {
             key,

@@ -105,13 +105,7 @@ async fn ancestors(
     if found.len() > 1 {
         return Ok(found);
     }
-    let wanted: Vec<&str> = relation.columns.iter().map(|c| c.name.as_str()).collect();
-    let mut roots = catalog.parents_with(&wanted).await?;
-    roots.retain(|root| {
-        root.columns
-            .iter()
-            .all(|it| it.generated != wanted.contains(&it.name.as_str()))
-    });
+    let roots = parents_like(catalog, relation).await?;
     if roots.is_empty() {
         return Ok(found);
     }
@@ -129,9 +123,24 @@ async fn ancestors(
     Ok(found)
 }
 
+/// The parent tables that have exactly the relation's columns.
+pub(super) async fn parents_like(
+    catalog: Catalog<'_>,
+    relation: &Relation,
+) -> Result<Vec<Table>, Failure> {
+    let wanted: Vec<&str> = relation.columns.iter().map(|c| c.name.as_str()).collect();
+    let mut roots = catalog.parents_with(&wanted).await?;
+    roots.retain(|root| {
+        root.columns
+            .iter()
+            .all(|it| it.generated != wanted.contains(&it.name.as_str()))
+    });
+    Ok(roots)
+}
+
 /// Of several possible roots those after which the partition is named, if there is one: others may
 /// have an outbox with the same columns.
-fn namesakes(relation: &Relation, mut roots: Vec<Table>) -> Vec<Table> {
+pub(super) fn namesakes(relation: &Relation, mut roots: Vec<Table>) -> Vec<Table> {
     let is_named_after =
         |root: &Table| relation.schema == root.name.0 && relation.table.starts_with(&root.name.1);
     let named_after = roots.iter().filter(|root| is_named_after(root));

@@ -56,7 +56,11 @@ impl Relations {
     ) -> Described {
         let oid = relation.oid;
         let named = self.filter.names(&relation.schema, &relation.table);
-        let is_allowed = |own: &Own| named || !self.borrows_change_topic(&relation, own);
+        let is_excluded = self.filter.excludes(&relation.schema, &relation.table);
+        let is_allowed = |own: &Own| match own {
+            Own::PartitionOf(_) if is_excluded => false,
+            _ => named || !self.borrows_change_topic(&relation, own),
+        };
         let own = match self.ownership.find(oid).filter(is_allowed) {
             Some(own) => Some(own),
             None if named => Some(Own::Table(relation.schema.clone(), relation.table.clone())),

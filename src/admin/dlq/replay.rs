@@ -24,7 +24,7 @@ use crate::publish::produce::{flush, send};
 use crate::records::{Item, Outcome, RecordBuilder};
 use crate::registry::Resolver;
 use crate::source::row::{Change, LogicalMessage, Operation, Relation};
-use crate::source::{Catalog, ReplicationSlot};
+use crate::source::{ReplicationSlot, ResolvedTable};
 
 /// Letters published before it is noted that they are: what a crash repeats.
 const CHUNK: usize = 500;
@@ -271,8 +271,9 @@ impl<'c> Replay<'c> {
             return Ok(());
         }
         let relation = Arc::new(relation.clone());
-        let facts = Catalog::new(&self.session).facts(&relation).await?;
-        self.record_builder.bind(&relation, &facts)?;
+        let connector = self.record_builder.connector();
+        let table = ResolvedTable::read(&self.session, connector, &relation, None).await?;
+        self.record_builder.bind_resolved(&relation, &table)?;
         self.bound.insert(relation.oid, relation);
         Ok(())
     }

@@ -110,9 +110,10 @@ impl TableFilter {
         self.renamed.iter().find(is)
     }
 
-    /// Whether a partition of a table that is ours is ours as well.
+    /// Whether a partition of a table that is ours is ours as well, which it is not if a list
+    /// excludes it by its own name.
     pub fn takes_leaf(&self, schema: &str, partition: &str) -> bool {
-        self.partitions || self.takes(schema, partition)
+        self.takes_child(schema, partition) || self.takes(schema, partition)
     }
 
     /// Whether a table that inherits from an outbox table is one as well.
@@ -139,4 +140,12 @@ pub struct ColumnRules {
     pub truncate: Vec<(usize, Vec<Pattern>)>,
     /// `column.propagate.source.type`: columns whose schema carries `__debezium.source.column.*`.
     pub propagate_source_type: Vec<Pattern>,
+}
+
+impl ColumnRules {
+    /// Whether any rule leaves out, masks or truncates columns.
+    pub(crate) fn can_hide(&self) -> bool {
+        let has_list = !self.filter.include.is_empty() || !self.filter.exclude.is_empty();
+        has_list || !self.mask.is_empty() || !self.truncate.is_empty()
+    }
 }

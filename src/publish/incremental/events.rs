@@ -117,7 +117,7 @@ impl IncrementalSnapshots {
         {
             job.obstacle = None;
             if !std::mem::replace(&mut active.is_bound, true) {
-                pipeline.bind_chunks(&active.plan.relation, &active.plan.facts)?;
+                pipeline.bind_chunks(&active.plan.relation, &active.plan.resolved)?;
             }
             self.outgoing = Some(Outgoing {
                 plan: Arc::clone(&active.plan),

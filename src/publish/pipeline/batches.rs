@@ -2,7 +2,6 @@
 //! offsets.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 
 use tokio::time::Instant;
 
@@ -14,8 +13,8 @@ use crate::postgres::{ReadHints, Session};
 use crate::publish::commit::Position;
 use crate::publish::dead_letters::next_audit;
 use crate::publish::forced_commits::Aborted;
-use crate::source::row::{Relation, TableFacts};
-use crate::source::{Catalog, Unfinished};
+use crate::source::row::Relation;
+use crate::source::{ResolvedTable, Unfinished};
 
 /// An advance of the delivered or stored offset.
 pub(in crate::publish) enum OffsetProgress {
@@ -60,10 +59,10 @@ impl Pipeline {
     /// Prepares for the rows of an incremental snapshot.
     pub(in crate::publish) fn bind_chunks(
         &mut self,
-        relation: &Arc<Relation>,
-        facts: &TableFacts,
+        relation: &Relation,
+        table: &ResolvedTable,
     ) -> Result<(), Failure> {
-        self.record_builder.bind(relation, facts)
+        self.record_builder.bind_resolved(relation, table)
     }
 
     /// Ends a chunk of an incremental snapshot like a transaction, at the unchanged resume point. With
@@ -155,10 +154,11 @@ impl Pipeline {
         while let Some(needed) = self.process_buffered(events, to_commit)? {
             match needed {
                 Lookup::Binding(relation) => {
-                    let change_events = self.record_builder.has_change_events();
-                    let facts = Catalog::new(session).facts_for(&relation, change_events);
-                    let facts = events.with_keepalive(facts).await?;
-                    self.bind(&relation, &facts)?;
+                    let connector = self.record_builder.connector();
+                    let ownership = Some(&self.ownership);
+                    let table = ResolvedTable::read(session, connector, &relation, ownership);
+                    let table = events.with_keepalive(table).await?;
+                    self.bind(&relation, &table)?;
                     let is_streaming = self.position.is_streaming();
                     let observed = self.observer.on_relation(&relation, session, is_streaming);
                     events.with_keepalive(observed).await?;

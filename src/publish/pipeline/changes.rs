@@ -1,8 +1,6 @@
 //! Change events. A row can have several records, and an offset counts rows. So all records of a row are
 //! enqueued without yielding, after everything that could reject one of them.
 
-use std::sync::Arc;
-
 use smallvec::SmallVec;
 use tracing::warn;
 
@@ -13,7 +11,8 @@ use super::{Pipeline, resume_point_after};
 use crate::common::error::Failure;
 use crate::common::record::{Now, Origin};
 use crate::records::{Item, Op};
-use crate::source::row::{Details, Relation, TableFacts};
+use crate::source::ResolvedTable;
+use crate::source::row::{Details, Relation};
 
 enum RowOutcome {
     Dropped,
@@ -28,11 +27,11 @@ impl Pipeline {
     /// Binds a table's new layout, and warns if its change events get another key.
     pub(super) fn bind(
         &mut self,
-        relation: &Arc<Relation>,
-        facts: &TableFacts,
+        relation: &Relation,
+        table: &ResolvedTable,
     ) -> Result<(), Failure> {
         let before = self.record_builder.change_key(relation.oid);
-        self.record_builder.bind(relation, facts)?;
+        self.record_builder.bind_resolved(relation, table)?;
         if let Some((before, now)) = before.zip(self.record_builder.change_key(relation.oid))
             && before != now
         {

@@ -33,7 +33,7 @@ use super::timer::Timer;
 use crate::common::error::Failure;
 use crate::common::lsn::ResumePoint;
 use crate::common::record::{Now, Origin, Record, wall_clock_ms};
-use crate::offset::OffsetStore;
+use crate::offset::{OffsetStore, Ownership};
 use crate::producer::Producer;
 use crate::records::{Conversion, Item, Pending, RecordBuilder};
 use crate::registry::Resolver;
@@ -101,6 +101,7 @@ pub(super) struct Pipeline {
     publishes_changes: bool,
     resolver: Resolver,
     tables: TableNames,
+    ownership: Ownership,
     drop_reporter: DropReporter,
     poison: PoisonHandler,
     held: Option<HeldRecord>,
@@ -150,6 +151,7 @@ impl Pipeline {
             publishes_changes,
             resolver: Resolver::new(&context.connector.routing.converters),
             tables: TableNames::default(),
+            ownership: context.ownership.clone(),
             drop_reporter: DropReporter::new(context),
             poison: PoisonHandler::new(context, &learned.plan),
             held: None,

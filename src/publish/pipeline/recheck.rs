@@ -11,7 +11,7 @@ use crate::common::record::{Origin, Record, wall_clock_us};
 use crate::postgres::Session;
 use crate::records::{Item, Outcome};
 use crate::source::row::Event;
-use crate::source::{Catalog, Source};
+use crate::source::{ResolvedTable, Source};
 
 /// The next event of the stream, as far as it matters to the check.
 enum NextEvent {
@@ -63,11 +63,11 @@ impl Pipeline {
                 Event::Commit(_) => return Ok(NextEvent::Harmless),
                 Event::Idle(_) | Event::Boundary(_) | Event::Skipped(_) => {}
                 Event::Relation(relation) => {
-                    let change_events = self.record_builder.has_change_events();
-                    let facts = Catalog::new(session)
-                        .facts_for(&relation, change_events)
-                        .await?;
-                    self.record_builder.bind(&relation, &facts)?;
+                    let connector = self.record_builder.connector();
+                    let ownership = Some(&self.ownership);
+                    let table =
+                        ResolvedTable::read(session, connector, &relation, ownership).await?;
+                    self.record_builder.bind_resolved(&relation, &table)?;
                 }
                 Event::Change(change) => break (Item::Change(change), details),
                 Event::Message(message) => break (Item::Message(message), details),

@@ -263,11 +263,6 @@ fn key_part<'a>(table: &'a Table, row: Option<&Row<'a>>) -> Result<Part<'a>, Row
 }
 
 impl RecordBuilder {
-    /// Whether `change.events` is true.
-    pub(crate) fn has_change_events(&self) -> bool {
-        self.connector.change_events.is_some()
-    }
-
     /// The names of the key columns in the change events of a table that has been bound.
     pub(crate) fn change_key(&self, oid: u32) -> Option<Vec<Arc<str>>> {
         let bound = described(&self.tables, &self.by_oid, oid).filter(|it| it.changes.is_some())?;

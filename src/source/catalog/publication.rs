@@ -64,8 +64,8 @@ impl Publication {
     }
 
     fn covers_ancestor(&self, table: &Table) -> bool {
-        let mut ancestors = table.ancestors.iter().zip(&table.ancestor_schemas);
-        ancestors.any(|(oid, schema)| {
+        let mut ancestors = table.ancestors.iter().zip(&table.ancestor_names);
+        ancestors.any(|(oid, (schema, _))| {
             (self.all_tables && self.via_root)
                 || self.tables.contains_key(oid)
                 || self.schemas.contains_key(schema)

@@ -48,9 +48,7 @@ impl Selection {
             let parent = table.parents.iter().find(|oid| listed.contains_key(oid));
             let parent = parent.filter(|_| filter.takes_child(schema, name));
             if table.is_unpublishable {
-                let outbox = root
-                    .filter(|_| filter.partitions || takes(table))
-                    .or(parent);
+                let outbox = root.filter(|_| filter.takes_leaf(schema, name)).or(parent);
                 if takes(table) || outbox.is_some() {
                     selection.unpublishable.insert(table.oid, outbox.copied());
                 }

@@ -34,7 +34,7 @@ pub(crate) struct Table {
     pub(crate) inherits: Vec<(u32, bool)>,
     /// Tables that it is a partition of, nearest first.
     pub(crate) ancestors: Vec<u32>,
-    pub(crate) ancestor_schemas: Vec<String>,
+    pub(crate) ancestor_names: Vec<TableName>,
     /// Tables that it inherits from by `INHERITS`, at any depth, highest OID first.
     pub(crate) parents: Vec<u32>,
     pub(crate) is_described: bool,
@@ -158,6 +158,15 @@ impl Table {
         }
     }
 
+    /// For a selected table, the tables under whose names the connector takes its rows.
+    pub(crate) fn selected_senders(&self, filter: &TableFilter, via_root: bool) -> Vec<&Table> {
+        if via_root || !self.partitioned {
+            return vec![self];
+        }
+        let is_taken = |leaf: &&Table| filter.takes_leaf(&leaf.name.0, &leaf.name.1);
+        self.leaves().filter(is_taken).collect()
+    }
+
     /// The index that a replica identity setting chooses.
     pub(crate) fn identity_key(&self, setting: char) -> Option<&Key> {
         let is_chosen =
@@ -270,7 +279,7 @@ pub(super) fn link(mut tables: Vec<Table>) -> Vec<Table> {
             let parent = &tables[position];
             if parent.partitioned {
                 above.ancestors.push(oid);
-                above.ancestor_schemas.push(parent.name.0.clone());
+                above.ancestor_names.push(parent.name.clone());
                 above.ancestor_keys.extend_from_slice(&parent.partition_key);
             } else if !parents.insert(oid) {
                 continue;
@@ -279,7 +288,7 @@ pub(super) fn link(mut tables: Vec<Table>) -> Vec<Table> {
         }
         let table = &mut tables[index];
         table.ancestors = above.ancestors;
-        table.ancestor_schemas = above.ancestor_schemas;
+        table.ancestor_names = above.ancestor_names;
         table.ancestor_keys = above.ancestor_keys;
         table.parents = parents.into_iter().rev().collect();
     }

@@ -9,7 +9,8 @@ use crate::config::internal::{Database, SourceConnector};
 use crate::postgres::row::Column;
 use crate::postgres::{Session, identifier, literal};
 use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
-use crate::source::row::{Relation, TableFacts};
+use crate::source::resolved::ResolvedTable;
+use crate::source::row::Relation;
 use crate::source::snapshot::reject_row_security;
 
 /// No lock outlasts these, also if this process freezes. Row estimates may call for JIT, which takes longer
@@ -22,7 +23,7 @@ pub(crate) struct Plan {
     /// The columns of the stream. Its OID is 0, so that it has a binding of its own: the stream may still
     /// be at an older definition of the table.
     pub(crate) relation: Arc<Relation>,
-    pub(crate) facts: TableFacts,
+    pub(crate) resolved: ResolvedTable,
     pub(crate) key: Vec<String>,
     pub(crate) key_positions: Vec<usize>,
     /// Changes with the table's OID and files, and with the types and collations of the key.
@@ -98,7 +99,7 @@ impl Plan {
             .iter()
             .filter(|it| sent.iter().any(|column| column.name == it.0));
         let mut relation = relation(table, captured, sent);
-        let facts = catalog.facts(&relation).await?;
+        let resolved = ResolvedTable::read(session, connector, &relation, None).await?;
         relation.oid = 0;
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let of_key = attributes.iter().filter(|it| key.contains(&it.0));
@@ -124,7 +125,7 @@ impl Plan {
         let search_path = search_path(session, oid, &index.name).await?;
         Ok(Self {
             oid,
-            facts,
+            resolved,
             key_positions: key.iter().filter_map(position).collect(),
             order: of_key.fold(format!("{oid} {files}"), |all, it| {
                 format!("{all} {}/{}/{}", it.1, it.2, it.3)

@@ -156,8 +156,8 @@ const NEWEST_OID: &str =
     "SELECT max(oid)::bigint FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't'";
 
 fn oldest_member<'p>(publication: &'p Publication, table: &'p Table) -> Option<&'p Member> {
-    let schemas = table.ancestor_schemas.iter().chain([&table.name.0]);
-    let by_schema = schemas.filter_map(|schema| publication.schemas.get(schema));
+    let names = table.ancestor_names.iter().chain([&table.name]);
+    let by_schema = names.filter_map(|(schema, _)| publication.schemas.get(schema));
     publication
         .members_of(table)
         .chain(by_schema)

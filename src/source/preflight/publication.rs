@@ -207,6 +207,7 @@ impl Check<'_> {
         }
         let missing: Vec<String> = senders
             .iter()
+            .filter(|sender| sender.oid == table.oid || !self.excludes(sender))
             .filter(|sender| !state.has(sender) && !sender.is_unpublishable)
             .map(|sender| sender.label())
             .collect();
@@ -235,6 +236,33 @@ impl Check<'_> {
         self.table_notes(table, entry, existing);
         if table.partitioned && !state.via_root {
             self.by_name_only(table, &senders);
+        }
+        self.excluded_partitions(table, state.via_root);
+    }
+
+    fn excludes(&self, table: &Table) -> bool {
+        self.connector.tables.excludes(&table.name.0, &table.name.1)
+    }
+
+    /// Warns where an exclusion has no effect, or skips outbox events.
+    fn excluded_partitions(&mut self, table: &Table, via_root: bool) {
+        let Some(leaf) = table.leaves().find(|leaf| self.excludes(leaf)) else {
+            return;
+        };
+        let subject = format!(
+            "a list excludes partition {} of {}",
+            leaf.label(),
+            table.label()
+        );
+        if via_root {
+            self.warnings.push(format!(
+                "{subject}, but its rows are published, because the publication sends them under the \
+                 root's name; set publish_via_partition_root = false, or use a row filter"
+            ));
+        } else if self.connector.change_events.is_none() && self.connector.tables.partitions {
+            self.warnings.push(format!(
+                "{subject}, so the events of each excluded partition are skipped"
+            ));
         }
     }
 
@@ -413,7 +441,7 @@ impl Check<'_> {
     fn by_name_only(&mut self, table: &Table, leaves: &[&Table]) {
         let takes = |leaf: &Table| self.connector.tables.takes_leaf(&leaf.name.0, &leaf.name.1);
         let passed_over = leaves.iter().filter(|leaf| !takes(leaf)).count();
-        if passed_over > 0 {
+        if passed_over > 0 && !self.connector.tables.partitions {
             self.notes.push(format!(
                 "rows of {} of {} are skipped, since the publication sends them under \
                  names that table.include.list does not match and include.partitions is false",

@@ -2,6 +2,7 @@
 
 mod delivery;
 mod dry_run;
+mod hidden;
 mod incremental;
 mod init;
 mod publication;

@@ -1,0 +1,207 @@
+//! A table with everything that decides on its records. The stream, both snapshots and the commands take
+//! its key and the `column.*` rules from here, so that they cannot differ in what they hide.
+
+use super::catalog::{Catalog, Publication, Table, TableName};
+use super::partitions::{namesakes, parents_like};
+use super::row::{Relation, TableFacts};
+use crate::common::error::Failure;
+use crate::config::internal::SourceConnector;
+use crate::config::{ColumnRules, Pattern, TableFilter};
+use crate::offset::Ownership;
+use crate::postgres::Session;
+use crate::postgres::row::Column;
+
+pub(crate) struct ResolvedTable {
+    pub(crate) facts: TableFacts,
+    /// For each column of the relation.
+    pub(crate) rules: Vec<ColumnRule>,
+}
+
+/// What the `column.*` properties say of one column.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct ColumnRule {
+    /// The lists let it into the value.
+    pub(crate) is_shown: bool,
+    pub(crate) mask: Option<usize>,
+    pub(crate) truncate: Option<usize>,
+}
+
+/// The `schema.table` names under which rules match a table's columns: its own, and then those of the
+/// tables that it is a partition of.
+pub(crate) struct RuleNames {
+    names: Vec<String>,
+    /// Possible roots of a dropped table. Their rules can hide a column, but not include one.
+    guessed: Vec<String>,
+}
+
+impl ResolvedTable {
+    /// `ownership` knows the roots of partitions that were dropped or detached since their changes.
+    pub(crate) async fn read(
+        session: &Session,
+        connector: &SourceConnector,
+        relation: &Relation,
+        ownership: Option<&Ownership>,
+    ) -> Result<Self, Failure> {
+        let catalog = Catalog::new(session);
+        let has_change_events = connector.change_events.is_some();
+        let facts = catalog.facts_for(relation, has_change_events).await?;
+        let mut names = RuleNames::own(relation);
+        if connector.routing.columns.can_hide() {
+            let recorded = ownership.map_or_else(Vec::new, |it| it.roots(relation.oid));
+            let lineage = catalog.lineage(relation.oid).await?;
+            if lineage.is_empty() && recorded.is_empty() {
+                let mut roots = parents_like(catalog, relation).await?;
+                roots.retain(|root| root.partitioned);
+                let roots = namesakes(relation, roots);
+                names.guessed = roots.iter().map(Table::label).collect();
+            }
+            let roots = lineage.iter().skip(1).filter(|table| table.partitioned);
+            let roots = roots.map(|table| &table.name).chain(&recorded);
+            names.add_roots(&connector.tables, roots);
+        }
+        Ok(Self::new(connector, relation, facts, &names))
+    }
+
+    pub(crate) fn new(
+        connector: &SourceConnector,
+        relation: &Relation,
+        facts: TableFacts,
+        names: &RuleNames,
+    ) -> Self {
+        let rules = names.rules(connector, relation);
+        Self { facts, rules }
+    }
+}
+
+impl RuleNames {
+    /// For a table that is no partition.
+    pub(crate) fn own(relation: &Relation) -> Self {
+        Self {
+            names: vec![format!("{}.{}", relation.schema, relation.table)],
+            guessed: Vec::new(),
+        }
+    }
+
+    /// For a table under whose name the publication sends rows.
+    pub(crate) fn of(sender: &Table, filter: &TableFilter) -> Self {
+        let (schema, table) = sender.configured_name(filter);
+        let mut names = Self {
+            names: vec![format!("{schema}.{table}")],
+            guessed: Vec::new(),
+        };
+        names.add_roots(filter, sender.ancestor_names.iter());
+        names
+    }
+
+    fn add_roots<'t>(&mut self, filter: &TableFilter, roots: impl Iterator<Item = &'t TableName>) {
+        for (schema, table) in roots {
+            let (schema, table) = filter.known_as(schema, table);
+            let name = format!("{schema}.{table}");
+            if !self.names.contains(&name) {
+                self.names.push(name);
+            }
+        }
+    }
+
+    pub(crate) fn rules(
+        &self,
+        connector: &SourceConnector,
+        relation: &Relation,
+    ) -> Vec<ColumnRule> {
+        let rules = &connector.routing.columns;
+        let columns = relation.columns.iter();
+        columns.map(|it| self.rule(rules, &it.name)).collect()
+    }
+
+    pub(crate) fn rule(&self, rules: &ColumnRules, column: &str) -> ColumnRule {
+        let path = |table: &String| format!("{table}.{column}");
+        let mut rule = ColumnRule {
+            is_shown: self.names.iter().any(|it| rules.filter.takes(&path(it))),
+            mask: None,
+            truncate: None,
+        };
+        for path in self.names.iter().chain(&self.guessed).map(path) {
+            if rules.filter.excludes(&path) {
+                rule.is_shown = false;
+            }
+            let mask = first_length(&rules.mask, &path);
+            // As in Debezium, a truncation takes precedence over a mask of the same name.
+            match first_length(&rules.truncate, &path) {
+                Some(length) => rule.truncate = Some(length.min(rule.truncate.unwrap_or(length))),
+                None => rule.mask = rule.mask.or(mask),
+            }
+        }
+        rule
+    }
+}
+
+fn first_length(rules: &[(usize, Vec<Pattern>)], path: &str) -> Option<usize> {
+    let mut rules = rules.iter();
+    let found = rules.find(|(_, patterns)| patterns.iter().any(|it| it.matches(path)));
+    found.map(|(length, _)| *length)
+}
+
+/// The table as the stream would describe it, without type modifiers.
+pub(crate) fn expected_relation(
+    table: &Table,
+    name: &TableName,
+    publication: &Publication,
+) -> Relation {
+    let columns = publication.columns(table).into_iter().map(|column| Column {
+        name: column.name.clone(),
+        key: table.is_in_identity(table.identity, &column.name),
+        type_oid: column.type_oid,
+        type_modifier: -1,
+    });
+    Relation {
+        oid: table.oid,
+        schema: name.0.clone(),
+        table: name.1.clone(),
+        replica_identity: u8::try_from(table.identity).unwrap_or(b'd'),
+        columns: columns.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn patterns(text: &str) -> Vec<Pattern> {
+        vec![Pattern::new(text).unwrap()]
+    }
+
+    fn partition() -> RuleNames {
+        RuleNames {
+            names: vec!["s.leaf".to_owned(), "s.root".to_owned()],
+            guessed: vec!["s.guess".to_owned()],
+        }
+    }
+
+    #[test]
+    fn any_name_hides_a_column_and_only_a_certain_name_includes_one() {
+        for (table, is_included) in [("leaf", true), ("root", true), ("guess", false)] {
+            let column = patterns(&format!("s.{table}.a"));
+            let mut rules = ColumnRules::default();
+            rules.filter.exclude.clone_from(&column);
+            assert!(!partition().rule(&rules, "a").is_shown, "{table}");
+            assert!(partition().rule(&rules, "b").is_shown, "{table}");
+
+            let mut rules = ColumnRules::default();
+            rules.filter.include = column;
+            assert_eq!(partition().rule(&rules, "a").is_shown, is_included);
+            assert!(!partition().rule(&rules, "b").is_shown, "{table}");
+        }
+    }
+
+    #[test]
+    fn a_truncation_replaces_only_a_mask_of_the_same_name() {
+        let rules = ColumnRules {
+            mask: vec![(3, patterns("s.root.a|s.leaf.b"))],
+            truncate: vec![(9, patterns("s.leaf.[ab]")), (5, patterns("s.root.b"))],
+            ..ColumnRules::default()
+        };
+        assert_eq!(partition().rule(&rules, "a").mask, Some(3));
+        let rule = partition().rule(&rules, "b");
+        assert_eq!((rule.mask, rule.truncate), (None, Some(5)));
+    }
+}

@@ -1,0 +1,135 @@
+//! What the file or the publication hides stays hidden.
+
+use serde_json::{Value, json};
+
+use super::{connector, json, scene, summary, tail, topic};
+use crate::support::command::{run, run_files};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost};
+
+const ITEM: &str = "
+    create table item (id int primary key, ssn text, card text) partition by list (id);
+    create table item_a partition of item for values in (1, 2, 3);
+    create table item_b partition of item for values in (4, 5, 6)";
+
+fn start(scene: &Scene, connector: &Connector) -> Walpost {
+    let mut walpost = Walpost::start(&scene.worker(), &[connector]).allowing_any_warning();
+    walpost.wait_streaming();
+    walpost
+}
+
+fn create_topics(scene: &Scene, tables: &[&str]) {
+    let topics = Vec::from_iter(tables.iter().map(|table| (topic(scene, table), 1)));
+    scene.kafka.create_topics(&topics, &[]);
+}
+
+/// Selects every table, and hides two columns of `item`.
+fn hiding(scene: &Scene) -> Connector {
+    connector(scene)
+        .without("table.include.list")
+        .set("column.exclude.list", "public.item.ssn")
+        .set("column.mask.with.3.chars", "public.item.card")
+}
+
+fn publish_all(scene: &mut Scene) {
+    let name = scene.name.clone();
+    scene.sql(&format!("create publication {name} for all tables"));
+}
+
+fn snapshot(scene: &Scene, walpost: &mut Walpost, table: &str) {
+    let url = format!("127.0.0.1:{}", walpost.port());
+    run(&[
+        "snapshot",
+        &scene.name,
+        "--url",
+        &url,
+        "--table",
+        table,
+        "--wait",
+    ])
+    .expect(0);
+}
+
+/// The new rows of all records of a table.
+fn rows(scene: &Scene, table: &str) -> Vec<Value> {
+    let mut tail = tail(scene, table);
+    let records = tail.complete().iter();
+    records.map(|it| json(&it.value)["after"].take()).collect()
+}
+
+fn masked(id: i32) -> Value {
+    json!({ "id": id, "card": "***" })
+}
+
+#[test]
+fn partitions_obey_the_rules_of_their_root_and_their_own_exclusion() {
+    let mut scene = scene("partitions");
+    scene.sql(ITEM);
+    scene.sql(
+        "create table item_c partition of item for values in (7, 8);
+         insert into item select id, 'marker', 'marker' from unnest(array[1, 7]) id",
+    );
+    publish_all(&mut scene);
+    create_topics(&scene, &["item_a", "item_b", "item_c", "item_d"]);
+    let connector = hiding(&scene)
+        .set("publication.autocreate.mode", "disabled")
+        .set("table.exclude.list", "public.item_c");
+    let preview = run_files(&["preview"], &scene.worker(), &[&connector]);
+    let preview = preview.expect(0).says(&["***"]);
+    assert!(!preview.stdout.contains("marker"), "{preview:?}");
+    let mut walpost = start(&scene, &connector);
+    scene.sql("insert into item select id, 'marker', 'marker' from unnest(array[2, 8]) id");
+    snapshot(&scene, &mut walpost, "public.item_a");
+    assert_eq!(rows(&scene, "item_a"), [1, 2, 1, 2].map(masked));
+    walpost.stop();
+
+    // The catalog no longer shows these as partitions when their changes are read.
+    scene.sql(
+        "create table item_d partition of item for values in (9);
+         insert into item select id, 'marker', 'marker' from unnest(array[4, 9]) id;
+         alter table item detach partition item_b; drop table item_d",
+    );
+    let mut walpost = start(&scene, &connector);
+    assert_eq!(rows(&scene, "item_b"), [masked(4)]);
+    assert_eq!(rows(&scene, "item_d"), [masked(9)]);
+    assert_eq!(summary(tail(&scene, "item_c").complete()), "");
+    walpost.stop();
+}
+
+#[test]
+fn partitions_of_an_outbox_obey_the_mask_of_their_root() {
+    let mut scene = Scene::bare("masked_outbox", Postgres::shared(), Kafka::shared());
+    scene.sql(
+        "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload text)
+           partition by list (id);
+         create table leaf partition of outbox default;
+         insert into outbox values (1, 'order', 'k', 'marker')",
+    );
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
+    let connector = scene
+        .connector()
+        .set("column.mask.with.3.chars", "public.outbox.payload");
+    let mut walpost = start(&scene, &connector);
+    scene.sql("insert into outbox values (2, 'order', 'k', 'marker')");
+    for record in scene.tail("order").exactly(2) {
+        assert_eq!(record.value_text(), "***");
+    }
+    walpost.stop();
+}
+
+#[test]
+fn an_incremental_snapshot_has_the_key_of_the_stream() {
+    let mut scene = scene("same_key");
+    scene.sql(
+        "create table pairs (x int not null, y int not null); alter table pairs replica identity full;
+         create unique index older on pairs (x); create unique index newer on pairs (y);
+         insert into pairs values (1, 2)",
+    );
+    create_topics(&scene, &["pairs"]);
+    let connector = connector(&scene).set("table.include.list", "public.pairs");
+    let mut walpost = start(&scene, &connector);
+    snapshot(&scene, &mut walpost, "public.pairs");
+    for record in tail(&scene, "pairs").exactly(2) {
+        assert_eq!(json(&record.key), json!({ "y": 2 }));
+    }
+    walpost.stop();
+}
