@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::clock::{Now, Wait, micros, seconds};
+use super::concerns::Concerns;
 use super::delivery_progress::DeliveryProgress;
 use super::history::{Behind, History};
 use super::reports::{
@@ -133,6 +134,7 @@ pub(super) struct Board {
     pub(super) missing_topics: Option<String>,
     /// Why a sink's read model may be wrong although its events apply.
     pub(super) warnings: Vec<String>,
+    pub(super) concerns: Concerns,
     troubles: BTreeMap<Trouble, String>,
     /// A record has waited unusually long for a schema id.
     pub(super) waits_for_registry: bool,
@@ -193,6 +195,7 @@ impl Board {
             awaited_topic: None,
             missing_topics: None,
             warnings: Vec::new(),
+            concerns: Concerns::default(),
             troubles: BTreeMap::new(),
             waits_for_registry: false,
             blocked: None,

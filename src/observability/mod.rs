@@ -8,6 +8,7 @@
 mod board;
 mod clock;
 mod comparisons;
+mod concerns;
 mod delays;
 mod delivery_progress;
 mod exposition;
@@ -35,6 +36,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 pub use board::Stage;
+pub(crate) use concerns::{Concern, ConcernKind};
 pub(crate) use exposition::Format;
 pub(crate) use familiar::Standing;
 pub(crate) use health::{Health, summary};

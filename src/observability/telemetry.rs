@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use super::board::{Board, Reconciled};
 use super::clock::{Now, seconds};
 use super::comparisons::Comparisons;
+use super::concerns::ConcernKind;
 use super::delays::Delays;
 use super::incremental::Snapshots;
 use super::proof::{LossCause, Proof};
@@ -132,6 +133,11 @@ impl Telemetry {
     /// Why a sink's read model may be wrong although its events apply.
     pub(crate) fn warnings(&self, warnings: Vec<String>) {
         self.reporter.board().warnings = warnings;
+    }
+
+    /// Asks for attention, and warns the first time.
+    pub(crate) fn add_concern(&self, kind: ConcernKind, cause: String) {
+        self.reporter.board().concerns.add(kind, cause);
     }
 
     pub(crate) fn missing_topics(&self, cause: Option<String>) {

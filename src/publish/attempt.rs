@@ -327,6 +327,7 @@ impl<'c> Attempt<'c> {
         let options = self.start_options(ResumePoint::slot_start(from), None, ready.foreign);
         let mut source = replication.start(options).await?;
         source.set_routing(self.context.connector.clone(), route_table);
+        source.report_to(self.context.telemetry.clone());
         catch_up::publish(self.context, ready, source, end).await
     }
 
@@ -464,6 +465,7 @@ impl<'c> Attempt<'c> {
             replication.start(options).await?
         };
         source.set_routing(self.context.connector.clone(), route_table);
+        source.report_to(self.context.telemetry.clone());
         let name = &connector.slot.name;
         let slot = ReplicationSlot::new(&ready.session, name)
             .verify_has_not_moved(expected)

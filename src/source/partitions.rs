@@ -115,8 +115,8 @@ async fn ancestors(
         tracing::info!(
             schema = relation.schema,
             table = relation.table,
-            "rows of a dropped or detached table are attributed to the parent table with the same \
-             columns"
+            "outbox rows of a dropped or detached table are attributed to the parent table with the \
+             same columns"
         );
         found.extend(namesakes(relation, roots));
     }

@@ -16,6 +16,8 @@ pub(super) struct Relations {
     filter: TableFilter,
     ownership: Ownership,
     known: FastMap<u32, Known>,
+    /// Skipped tables that only their columns suggest to have been partitions, with the warning for each.
+    doubts: FastMap<u32, String>,
     /// Tells the tables of change events from outbox tables.
     pub(super) routing: Option<(Arc<SourceConnector>, RouteTable)>,
 }
@@ -43,6 +45,7 @@ impl Relations {
             filter,
             ownership,
             known: FastMap::default(),
+            doubts: FastMap::default(),
             routing: None,
         }
     }
@@ -66,7 +69,13 @@ impl Relations {
             None if named => Some(Own::Table(relation.schema.clone(), relation.table.clone())),
             None if !self.filter.partitions => None,
             None => match ancestors {
-                Some(ancestors) => self.inherited(&relation, ancestors).filter(is_allowed),
+                Some(ancestors) => match self.doubtful_root(&relation, ancestors) {
+                    Some(root) if !is_excluded => {
+                        self.doubts.insert(oid, doubt(&relation, root));
+                        None
+                    }
+                    _ => self.inherited(&relation, ancestors).filter(is_allowed),
+                },
                 None => return Described::AskCatalog(relation),
             },
         };
@@ -81,6 +90,26 @@ impl Relations {
         let relation = Arc::new(relation);
         self.known.insert(oid, Known::Ours(Arc::clone(&relation)));
         Described::Ours(relation)
+    }
+
+    /// The warning for the first skipped change of a table that may have been a partition. A description
+    /// alone needs none: Postgres also describes the partitions whose rows it sends under their root's name.
+    pub(super) fn take_doubt(&mut self, oid: u32) -> Option<String> {
+        self.doubts.remove(&oid)
+    }
+
+    /// The selected root that is only a guess, if the relation's rows would be change events. It may as
+    /// well be a staging table.
+    fn doubtful_root<'t>(&self, relation: &Relation, ancestors: &'t [Table]) -> Option<&'t Table> {
+        let (connector, routing) = self.routing.as_ref()?;
+        let name = (relation.schema.clone(), relation.table.clone());
+        let is_attached = |table: &Table| table.oid == relation.oid && !table.inherits.is_empty();
+        if ancestors.iter().any(is_attached) || !is_change_table(connector, *routing, &name) {
+            return None;
+        }
+        let is_root = |table: &&Table| table.partitioned && table.oid != relation.oid;
+        let mut roots = ancestors.iter().filter(is_root);
+        roots.find(|root| self.is_outbox(root))
     }
 
     /// The name by which the rest of the file knows a table. A partition keeps its own, because
@@ -172,6 +201,16 @@ impl Relations {
             ))),
         }
     }
+}
+
+fn doubt(relation: &Relation, root: &Table) -> String {
+    format!(
+        "the changes of {}.{} are skipped: it has the columns of {}, but was dropped or detached before \
+         walpost could record it as a partition; if it was one, write its rows again",
+        relation.schema,
+        relation.table,
+        root.label()
+    )
 }
 
 #[cfg(test)]

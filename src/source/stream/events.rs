@@ -8,6 +8,7 @@ use super::Source;
 use super::parts::{ChangeParts, EventParts};
 use crate::common::error::Failure;
 use crate::common::lsn::{CommitInfo, Lsn, ResumePoint};
+use crate::observability::ConcernKind;
 use crate::postgres::protocol::{ReplicationFrame, parse_frame, unix_time_us};
 use crate::postgres::{Doing, Frame, to_utf8, unexpected_tag};
 use crate::source::MARKER_PREFIX;
@@ -348,6 +349,11 @@ impl Source {
     ) -> Result<Handled, Failure> {
         if self.relations.ours(relation)?.is_none() {
             self.foreign_changes += 1;
+            if let Some(cause) = self.relations.take_doubt(relation)
+                && let Some(telemetry) = &self.telemetry
+            {
+                telemetry.add_concern(ConcernKind::UnknownTable, cause);
+            }
             return Ok(Handled::Nothing);
         }
         let lsn = self.change_lsn(start)?;

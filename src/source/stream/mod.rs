@@ -28,6 +28,7 @@ use super::transaction::{TransactionState, Unfinished};
 use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::internal::{Database, SourceConnector};
+use crate::observability::Telemetry;
 use crate::offset::Stored;
 use crate::postgres::protocol::status_update;
 use crate::postgres::row::Span;
@@ -54,6 +55,8 @@ pub struct Source {
     publication: String,
     relations: Relations,
     foreign: Foreign,
+    /// See [`Source::report_to`].
+    telemetry: Option<Telemetry>,
     /// Changes of other tables since [`Source::take_foreign_changes`].
     foreign_changes: u64,
     transactions: TransactionState,
@@ -123,6 +126,7 @@ impl Source {
             attempt: format!("stream from slot \"{}\"", options.slot),
             relations: Relations::new(options.tables, options.ownership),
             foreign: options.foreign,
+            telemetry: None,
             foreign_changes: 0,
             transactions: TransactionState::new(options.skip),
             partitions: Partitions::new(database, options.publication.clone()),
@@ -183,6 +187,11 @@ impl Source {
     /// event.
     pub(crate) fn set_routing(&mut self, connector: Arc<SourceConnector>, routing: RouteTable) {
         self.relations.routing = Some((connector, routing));
+    }
+
+    /// Asks for attention when the changes of a possible partition are skipped.
+    pub(crate) fn report_to(&mut self, telemetry: Telemetry) {
+        self.telemetry = Some(telemetry);
     }
 
     /// Skips the changes of these outbox tables that were committed before the given LSNs.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::observability::{Activity, Direction, Observability, Status, TableSnapshot};
+use crate::observability::{Activity, Concern, Direction, Observability, Status, TableSnapshot};
 
 #[derive(Debug, Deserialize)]
 struct Answer {
@@ -46,6 +46,8 @@ pub(crate) struct Figures {
     pub(crate) operations: BTreeMap<String, u64>,
     #[serde(default)]
     pub(crate) incremental_snapshots: Vec<TableSnapshot>,
+    #[serde(default)]
+    pub(crate) concerns: Vec<Concern>,
     #[serde(default)]
     pub(crate) recent: Vec<Activity>,
     #[serde(default)]

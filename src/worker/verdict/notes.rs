@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::Seen;
 use super::figures::{DeadLetters, Figures, LossCause, Marking, Obstacle};
 use super::words::{lasting, many, sentence, some_of};
-use crate::observability::{Direction, SnapshotPhase, TableSnapshot};
+use crate::observability::{Concern, ConcernKind, Direction, SnapshotPhase, TableSnapshot};
 use crate::sink::REPLAY_CAVEAT;
 use crate::worker::herder::{Kind, State};
 
@@ -109,6 +109,7 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
         notes.extend(failure(seen).or_else(|| not_ready(figures)));
     }
     notes.extend(losses(figures));
+    notes.extend(figures.concerns.iter().map(concern));
     notes.extend(pending_dead_letters(&figures.dead_letters));
     notes.extend(figures.warnings.iter().map(read_model_at_risk));
     notes.extend(verification(figures));
@@ -120,6 +121,17 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
     notes.extend(delays(figures));
     notes.extend(paused);
     notes
+}
+
+fn concern(concern: &Concern) -> Note {
+    let (title, remedy) = match concern.kind {
+        ConcernKind::UnknownTable => (
+            "Changes of an unknown table were skipped",
+            "If it was a partition, its changes are missing. A restart of the connector clears this.",
+        ),
+    };
+    Note::new(title, remedy, "change-events.md#hidden-columns-and-rows")
+        .caused_by(Some(&concern.cause))
 }
 
 fn snapshot(snapshot: &TableSnapshot) -> Option<Note> {

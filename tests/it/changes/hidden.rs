@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{connector, json, scene, summary, tail, topic};
 use crate::support::command::{run, run_files};
-use crate::support::{Connector, Kafka, Postgres, Scene, Walpost};
+use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 const ITEM: &str = "
     create table item (id int primary key, ssn text, card text) partition by list (id);
@@ -54,6 +54,20 @@ fn rows(scene: &Scene, table: &str) -> Vec<Value> {
     let mut tail = tail(scene, table);
     let records = tail.complete().iter();
     records.map(|it| json(&it.value)["after"].take()).collect()
+}
+
+fn verdict(walpost: &mut Walpost) -> Value {
+    walpost.get("/status").json()["verdict"].take()
+}
+
+/// Waits until the log and the verdict have this text.
+#[track_caller]
+fn wait_attention(walpost: &mut Walpost, text: &str) {
+    walpost.wait_complaint(&[text]);
+    wait::until("the verdict asks for attention", wait::SOON, || {
+        let verdict = verdict(walpost);
+        verdict["level"] == "attention" && verdict.to_string().contains(text)
+    });
 }
 
 fn masked(id: i32) -> Value {
@@ -131,5 +145,26 @@ fn an_incremental_snapshot_has_the_key_of_the_stream() {
     for record in tail(&scene, "pairs").exactly(2) {
         assert_eq!(json(&record.key), json!({ "y": 2 }));
     }
+    walpost.stop();
+}
+
+#[test]
+fn a_dropped_table_is_a_partition_only_if_it_was_recorded_as_one() {
+    let mut scene = scene("staging");
+    scene.sql(ITEM);
+    publish_all(&mut scene);
+    create_topics(&scene, &["item_a", "staging"]);
+    let connector = hiding(&scene)
+        .set("publication.autocreate.mode", "disabled")
+        .set("table.include.list", "public.item");
+    start(&scene, &connector).stop();
+    scene.sql(
+        "create table staging (like item); insert into staging values (1, 'marker', 'marker');
+         insert into item table staging; drop table staging, item_a",
+    );
+    let mut walpost = start(&scene, &connector);
+    assert_eq!(summary(tail(&scene, "staging").complete()), "");
+    assert_eq!(rows(&scene, "item_a"), [masked(1)]);
+    wait_attention(&mut walpost, "the changes of public.staging are skipped");
     walpost.stop();
 }

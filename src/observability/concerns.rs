@@ -1,0 +1,58 @@
+//! What a source needs a person for, although it is ready: values that may not stay hidden, and what it
+//! withholds to keep them hidden.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use crate::common::redact::redact;
+
+/// How many concerns are kept. Further ones are only logged.
+const KEPT: usize = 1_000;
+
+/// How many concerns of each kind the status lists.
+const LISTED: usize = 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ConcernKind {
+    /// The changes of a table were skipped, although it may have been a partition.
+    UnknownTable,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Concern {
+    pub(crate) kind: ConcernKind,
+    /// With its remedy, as in the log.
+    pub(crate) cause: String,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Concerns(BTreeSet<Concern>);
+
+impl Concerns {
+    /// Logs the concern unless it is known.
+    pub(super) fn add(&mut self, kind: ConcernKind, cause: String) {
+        let concern = Concern { kind, cause };
+        if !self.0.contains(&concern) {
+            warn!("{}", concern.cause);
+        }
+        if self.0.len() < KEPT {
+            self.0.insert(concern);
+        }
+    }
+
+    pub(super) fn listed(&self) -> Vec<Concern> {
+        let mut listed: Vec<Concern> = Vec::new();
+        for Concern { kind, cause } in &self.0 {
+            if listed.iter().filter(|it| it.kind == *kind).count() < LISTED {
+                listed.push(Concern {
+                    kind: *kind,
+                    cause: redact(cause).into_owned(),
+                });
+            }
+        }
+        listed
+    }
+}
