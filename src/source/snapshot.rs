@@ -90,7 +90,8 @@ impl SnapshotReader {
     ) -> Result<SnapshotReader, Failure> {
         let mut reader = Self::begin(db, snapshot_name, at).await?;
         let session = Session::open(db, "snapshot catalog").await?;
-        let tables = tables_to_read(&session, connector).await?;
+        let (tables, publication) = tables_to_read(&session, connector).await?;
+        let tables = with_statements(&session, connector, tables, &publication).await?;
         let estimated_rows = estimate(&tables);
         if connector.change_events.is_some() {
             let overridden = tables
@@ -416,11 +417,10 @@ pub(super) fn reject_row_security(tables: &[Table], user: &str) -> Result<(), Fa
 async fn tables_to_read(
     session: &Session,
     connector: &SourceConnector,
-) -> Result<Vec<(Table, String)>, Failure> {
+) -> Result<(Vec<Table>, Publication), Failure> {
     let catalog = Catalog::new(session);
     let publication = catalog.publication_of(connector).await?;
     let (_, mut tables) = catalog.own_tables(&connector.tables).await?;
-    let is_for_changes = connector.change_events.is_some();
     if let Some(options) = &connector.change_events {
         let position = |patterns: &[Pattern], table: &Table| {
             let (schema, name) = table.configured_name(&connector.tables);
@@ -458,12 +458,32 @@ async fn tables_to_read(
         }
     }
     reject_row_security(&found, &connector.database.user)?;
-    Ok(found
+    Ok((found, publication))
+}
+
+/// Each table under its configured name, with the statement that reads what the publication sends of it.
+async fn with_statements(
+    session: &Session,
+    connector: &SourceConnector,
+    tables: Vec<Table>,
+    publication: &Publication,
+) -> Result<Vec<(Table, String)>, Failure> {
+    let is_for_changes = connector.change_events.is_some();
+    let filters = Catalog::new(session)
+        .row_filters(publication, &tables)
+        .await?;
+    Ok(tables
         .into_iter()
         .map(|mut state| {
             let sql = match select_override(connector, &state) {
                 Some(sql) => sql.trim().trim_end_matches(';').to_owned(),
-                None => select(&state, &publication, is_for_changes),
+                None => {
+                    let all_rows = select(&state, publication, is_for_changes);
+                    match filters.get(&state.oid) {
+                        Some(filter) => format!("{all_rows} WHERE {filter}"),
+                        None => all_rows,
+                    }
+                }
             };
             state.name = state.configured_name(&connector.tables);
             (state, sql)

@@ -168,3 +168,24 @@ fn a_dropped_table_is_a_partition_only_if_it_was_recorded_as_one() {
     wait_attention(&mut walpost, "the changes of public.staging are skipped");
     walpost.stop();
 }
+
+#[test]
+fn the_initial_snapshot_obeys_the_row_filters() {
+    let mut scene = Scene::bare("row_filters", Postgres::at_least(15, &[]), Kafka::shared());
+    let name = scene.name.clone();
+    scene.sql(ITEM);
+    scene.sql(&format!(
+        "create table orders (id int primary key); insert into orders values (1), (2);
+         insert into item select generate_series(1, 5);
+         create publication {name} for table orders where (id > 1), item_a where (id = 1 or id = 3), item_b"
+    ));
+    create_topics(&scene, &["orders", "item_a", "item_b"]);
+    let connector = connector(&scene)
+        .set("table.include.list", "public.orders,public.item")
+        .set("publication.autocreate.mode", "disabled");
+    let mut walpost = start(&scene, &connector);
+    for (table, expected) in [("orders", "r2"), ("item_a", "r1 r3"), ("item_b", "r4 r5")] {
+        assert_eq!(summary(tail(&scene, table).complete()), expected);
+    }
+    walpost.stop();
+}
