@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 
 use crate::common::redact::redact;
 
@@ -17,6 +16,8 @@ const LISTED: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ConcernKind {
+    /// A column is published although a rule means to hide it.
+    ExposedColumn,
     /// The changes of a table were skipped, although it may have been a partition.
     UnknownTable,
 }
@@ -32,15 +33,21 @@ pub(crate) struct Concern {
 pub(super) struct Concerns(BTreeSet<Concern>);
 
 impl Concerns {
-    /// Logs the concern unless it is known.
-    pub(super) fn add(&mut self, kind: ConcernKind, cause: String) {
+    /// Returns whether the concern is new.
+    pub(super) fn add(&mut self, kind: ConcernKind, cause: &str) -> bool {
+        let cause = cause.to_owned();
         let concern = Concern { kind, cause };
-        if !self.0.contains(&concern) {
-            warn!("{}", concern.cause);
-        }
+        let is_new = !self.0.contains(&concern);
         if self.0.len() < KEPT {
             self.0.insert(concern);
         }
+        is_new
+    }
+
+    /// Removes the concerns of one kind that are not among `causes`.
+    pub(super) fn retain(&mut self, kind: ConcernKind, causes: &BTreeSet<String>) {
+        self.0
+            .retain(|it| it.kind != kind || causes.contains(&it.cause));
     }
 
     pub(super) fn listed(&self) -> Vec<Concern> {

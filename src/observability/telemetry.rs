@@ -1,6 +1,6 @@
 //! The writing side: one cheap handle per connector, through which a connector reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -137,7 +137,18 @@ impl Telemetry {
 
     /// Asks for attention, and warns the first time.
     pub(crate) fn add_concern(&self, kind: ConcernKind, cause: String) {
-        self.reporter.board().concerns.add(kind, cause);
+        let is_new = self.reporter.board().concerns.add(kind, &cause);
+        if is_new {
+            tracing::warn!("{cause}");
+        }
+    }
+
+    /// Replaces the concerns of one kind, and warns of the new ones.
+    pub(crate) fn set_concerns(&self, kind: ConcernKind, causes: BTreeSet<String>) {
+        for cause in &causes {
+            self.add_concern(kind, cause.clone());
+        }
+        self.reporter.board().concerns.retain(kind, &causes);
     }
 
     pub(crate) fn missing_topics(&self, cause: Option<String>) {

@@ -12,6 +12,7 @@ mod commit;
 mod context;
 mod counters;
 mod dead_letters;
+mod exposed;
 mod forced_commits;
 mod heartbeat;
 mod incremental;
@@ -35,6 +36,7 @@ mod timer;
 
 pub(crate) use attempt::producer_options;
 pub(crate) use counters::announce_change_events;
+pub(crate) use exposed::find_exposed_columns;
 pub(crate) use recovery::Recovered;
 pub(crate) use startup::{combine_failures, identity};
 pub(crate) use supervisor::{about, recover, run};

@@ -10,13 +10,14 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::context::Context;
+use super::exposed::find_exposed_columns;
 use super::heartbeat::LastWarning;
 use super::observers::LossCauses;
 use super::ownership::{report_deselected, track_renames};
 use crate::common::error::Failure;
 use crate::comparison::recovery::horizon::postpone_recovery;
 use crate::config::internal::SourceConnector;
-use crate::observability::{Telemetry, Trouble};
+use crate::observability::{ConcernKind, Telemetry, Trouble};
 use crate::offset::{HorizonTracker, Ownership};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
@@ -198,6 +199,8 @@ pub(super) async fn prepare(
     log.report(&coverage, telemetry);
     log.report_late(session, &context.connector, &context.ownership, telemetry)
         .await?;
+    let exposed = find_exposed_columns(session, connector).await?;
+    telemetry.set_concerns(ConcernKind::ExposedColumn, exposed);
     Ok(report)
 }
 
@@ -274,6 +277,8 @@ impl PublicationCheck {
         self.log
             .report_late(session, &connector, ownership, telemetry)
             .await?;
+        let exposed = find_exposed_columns(session, &connector).await?;
+        telemetry.set_concerns(ConcernKind::ExposedColumn, exposed);
         Ok(coverage.problems().is_empty())
     }
 

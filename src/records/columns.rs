@@ -46,7 +46,7 @@ pub(super) struct BoundColumn {
     pub(super) name: Arc<str>,
     pub(super) schema: Arc<Schema>,
     pub(super) codec: Codec,
-    type_name: String,
+    pub(super) type_name: String,
     mapping: Mapping,
 }
 
@@ -292,6 +292,8 @@ impl Candidate<'_> {
         let pg_type = types::root(&self.facts.pg_type);
         match &pg_type.kind {
             PgTypeKind::Enum(_) => true,
+            // An extension's type can be in any schema.
+            PgTypeKind::Base if pg_type.name == "citext" => true,
             PgTypeKind::Base => {
                 pg_type.schema == "pg_catalog"
                     && matches!(
@@ -308,6 +310,10 @@ impl BoundColumn {
     /// Whether a StringConverter writes the bytes of the cell unchanged.
     pub(super) fn is_plain(&self) -> bool {
         self.codec.is_plain() && self.mapping == Mapping::None
+    }
+
+    pub(super) fn is_masked(&self) -> bool {
+        matches!(self.mapping, Mapping::Mask(_))
     }
 
     /// The moment in a `timestamptz` or `date` column, in milliseconds; inside, `None` for NULL.
@@ -340,9 +346,8 @@ impl BoundColumn {
     /// The value in a change event. As in Debezium, an unchanged TOAST value is NULL if its type has no
     /// placeholder: the update is an ordinary one, and must not stop the connector.
     pub(super) fn read_change<'a>(&'a self, row: &Row<'a>) -> Result<Value<'a>, RowProblem> {
-        let lacks_placeholder = row.lacks(self.index)
-            && !matches!(self.mapping, Mapping::Mask(_))
-            && self.convert(row, row.origin).is_err();
+        let lacks_placeholder =
+            row.lacks(self.index) && !self.is_masked() && self.convert(row, row.origin).is_err();
         if !lacks_placeholder {
             return self.read(row);
         }

@@ -17,6 +17,7 @@ mod draft;
 mod emitted;
 mod event_router;
 mod expand;
+mod exposed;
 mod guess;
 mod heartbeat;
 mod java;
@@ -44,6 +45,7 @@ use std::sync::Arc;
 
 pub(crate) use changes::{ChangeRecords, Op, SOURCE_VERSION};
 pub(crate) use convert::avro::Pending;
+pub(crate) use exposed::exposed_columns;
 pub(crate) use names::is_topic;
 pub use poison::Poison;
 pub(crate) use table_router::{

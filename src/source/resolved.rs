@@ -24,6 +24,9 @@ pub(crate) struct ColumnRule {
     pub(crate) is_shown: bool,
     pub(crate) mask: Option<usize>,
     pub(crate) truncate: Option<usize>,
+    /// The `schema.table.column` by which a list or a mask means to hide it. A root's name is preferred, so
+    /// that its partitions share one message.
+    pub(crate) hidden_as: Option<String>,
 }
 
 /// The `schema.table` names under which rules match a table's columns: its own, and then those of the
@@ -115,20 +118,24 @@ impl RuleNames {
 
     pub(crate) fn rule(&self, rules: &ColumnRules, column: &str) -> ColumnRule {
         let path = |table: &String| format!("{table}.{column}");
+        let is_included = self.names.iter().any(|it| rules.filter.takes(&path(it)));
         let mut rule = ColumnRule {
-            is_shown: self.names.iter().any(|it| rules.filter.takes(&path(it))),
+            is_shown: is_included,
+            hidden_as: self.names.last().filter(|_| !is_included).map(path),
             mask: None,
             truncate: None,
         };
         for path in self.names.iter().chain(&self.guessed).map(path) {
-            if rules.filter.excludes(&path) {
-                rule.is_shown = false;
-            }
+            let is_excluded = rules.filter.excludes(&path);
+            rule.is_shown &= !is_excluded;
             let mask = first_length(&rules.mask, &path);
             // As in Debezium, a truncation takes precedence over a mask of the same name.
             match first_length(&rules.truncate, &path) {
                 Some(length) => rule.truncate = Some(length.min(rule.truncate.unwrap_or(length))),
                 None => rule.mask = rule.mask.or(mask),
+            }
+            if is_excluded || mask.is_some() {
+                rule.hidden_as = Some(path);
             }
         }
         rule

@@ -18,7 +18,12 @@ pub(in crate::source) struct Selection {
 }
 
 impl Catalog<'_> {
-    /// Describes the tables that `filter` selects, in the order of the selection.
+    /// Describes the tables that `filter` selects.
+    pub(crate) async fn selected_tables(self, filter: &TableFilter) -> Result<Vec<Table>, Failure> {
+        Ok(self.own_tables(filter).await?.1)
+    }
+
+    /// The same with the selection, in whose order they are.
     pub(in crate::source) async fn own_tables(
         self,
         filter: &TableFilter,

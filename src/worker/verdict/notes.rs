@@ -125,6 +125,10 @@ pub(super) fn notes(seen: &Seen) -> Vec<Note> {
 
 fn concern(concern: &Concern) -> Note {
     let (title, remedy) = match concern.kind {
+        ConcernKind::ExposedColumn => (
+            "A hidden column is published",
+            "Apply the remedy that the warning names. Records that were published keep the values.",
+        ),
         ConcernKind::UnknownTable => (
             "Changes of an unknown table were skipped",
             "If it was a partition, its changes are missing. A restart of the connector clears this.",

@@ -189,3 +189,37 @@ fn the_initial_snapshot_obeys_the_row_filters() {
     }
     walpost.stop();
 }
+
+#[test]
+fn citext_is_masked_and_a_rule_without_effect_is_named() {
+    let mut scene = scene("exposed");
+    scene.sql(
+        "create extension citext;
+         create table item (id int, ssn text primary key, card citext, extra jsonb, note text);
+         insert into item values (1, 'a', 'marker', '{}', 'abc')",
+    );
+    create_topics(&scene, &["item"]);
+    let connector = hiding(&scene)
+        .set("column.mask.with.3.chars", "public.item.(card|extra|note)")
+        .set("column.truncate.to.2.chars", "public.item.note");
+    let mut walpost = start(&scene, &connector);
+    assert_eq!(rows(&scene, "item")[0]["card"], "***");
+    let warnings = [
+        "public.item.ssn is hidden in the value, but is published in the key",
+        "public.item.extra is not masked, because a mask does not apply to type jsonb",
+        "public.item.note is not masked, because column.truncate",
+    ];
+    for text in warnings {
+        wait_attention(&mut walpost, text);
+    }
+    walpost.stop();
+    let check = |connector: &Connector| run_files(&["check"], &scene.worker(), &[connector]);
+    check(&connector).expect(0).warns(&warnings);
+
+    let remedied = connector
+        .without("column.truncate.to.2.chars")
+        .set("column.exclude.list", "public.item.(ssn|extra)")
+        .set("message.key.columns", "public.item:id");
+    let warnings = check(&remedied).expect(0).warnings();
+    assert!(!warnings.contains("column public.item."), "{warnings}");
+}
