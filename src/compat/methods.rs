@@ -302,7 +302,8 @@ mod session {
             &self,
             connector: &SourceConnector,
         ) -> Result<PublicationReport, Failure> {
-            let (report, _) = prepare_publication(self, &connector.convert(), route_table).await?;
+            let (report, _) =
+                prepare_publication(self, &connector.convert(), route_table, &[]).await?;
             Ok(report)
         }
 

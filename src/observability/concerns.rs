@@ -20,6 +20,10 @@ pub(crate) enum ConcernKind {
     ExposedColumn,
     /// The changes of a table were skipped, although it may have been a partition.
     UnknownTable,
+    /// A table has lost a rule, column list or row filter, so it is not added to the publication.
+    WithheldTable,
+    /// The same for a published table, which gets no snapshot.
+    WithheldSnapshot,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -200,7 +200,7 @@ impl<'c> Attempt<'c> {
     ) -> Result<Started<'c>, Failure> {
         let connector = &self.context.connector;
         adopt_tables(&ready, false).await?;
-        let report = publication::prepare(self.context, &ready.session, false).await?;
+        let report = publication::prepare(self.context, &ready, false).await?;
         if resumes && report.created {
             let remedy = match Mode::of(connector) {
                 Mode::Outbox => "insert them again if they are needed",
@@ -251,7 +251,7 @@ impl<'c> Attempt<'c> {
                 .drop()
                 .await?;
         }
-        publication::prepare(self.context, &ready.session, with_snapshot).await?;
+        publication::prepare(self.context, &ready, with_snapshot).await?;
         adopt_tables(&ready, true).await?;
         let is_complete = with_snapshot
             && connector.snapshot.select_overrides.is_empty()

@@ -20,6 +20,7 @@ use crate::common::record::{Record, wall_clock_ms};
 use crate::config::Worker;
 use crate::config::internal::SourceConnector;
 use crate::observability::Telemetry;
+use crate::offset::OffsetStore;
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
 use crate::producer::Producer;
@@ -40,7 +41,7 @@ pub(super) struct HeartbeatTask {
 }
 
 impl HeartbeatTask {
-    pub(super) fn start(context: &Context, session: &Session) -> Self {
+    pub(super) fn start(context: &Context, session: &Session, store: &Arc<OffsetStore>) -> Self {
         let (sender, requests) = mpsc::channel(1);
         let publisher = Publisher {
             worker: Arc::clone(&context.worker),
@@ -48,7 +49,7 @@ impl HeartbeatTask {
             credentials: Arc::clone(&context.credential_source),
             telemetry: context.telemetry.clone(),
         };
-        let check = PublicationCheck::new(context, session);
+        let check = PublicationCheck::new(context, session, store);
         let task = async move {
             // Each may wait for a lock or for Kafka, which must not hold up the others.
             tokio::join!(

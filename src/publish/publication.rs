@@ -12,13 +12,15 @@ use tracing::{info, warn};
 use super::context::Context;
 use super::exposed::find_exposed_columns;
 use super::heartbeat::LastWarning;
+use super::incremental::stored_restrictions;
 use super::observers::LossCauses;
 use super::ownership::{report_deselected, track_renames};
+use super::startup::Prepared;
 use crate::common::error::Failure;
 use crate::comparison::recovery::horizon::postpone_recovery;
 use crate::config::internal::SourceConnector;
 use crate::observability::{ConcernKind, Telemetry, Trouble};
-use crate::offset::{HorizonTracker, Ownership};
+use crate::offset::{HorizonTracker, OffsetStore, Ownership};
 use crate::outbound::credentials::CredentialSource;
 use crate::postgres::Session;
 use crate::records::route_table;
@@ -82,6 +84,7 @@ impl TableLog {
         for text in coverage.warnings() {
             self.warn_once(text);
         }
+        telemetry.set_concerns(ConcernKind::WithheldTable, coverage.withheld().clone());
         for table in coverage.added_late() {
             // An incremental snapshot follows, or a warning that none does.
             if self.has_change_events {
@@ -178,15 +181,18 @@ impl TableLog {
 /// Creates or updates the publication before an attempt reads from it.
 pub(super) async fn prepare(
     context: &Context,
-    session: &Session,
+    ready: &Prepared,
     with_snapshot: bool,
 ) -> Result<PublicationReport, Failure> {
+    let session = &ready.session;
     let connector = &context.connector;
     let horizon = &context.observers.horizon;
     // First, because the next step may remove these tables from the publication.
     let deselected =
         report_deselected(session, connector, &context.ownership, &context.table_log).await?;
-    let (report, mut coverage) = prepare_publication(session, connector, route_table).await?;
+    let earlier = stored_restrictions(&ready.store);
+    let (report, mut coverage) =
+        prepare_publication(session, connector, route_table, &earlier).await?;
     coverage.add_problems(postpone_recovery(session, connector, horizon).await?);
     let log = &context.table_log;
     let telemetry = &context.telemetry;
@@ -209,6 +215,7 @@ pub(super) struct PublicationCheck {
     connector: Arc<SourceConnector>,
     credentials: Arc<CredentialSource>,
     ownership: Ownership,
+    store: Arc<OffsetStore>,
     horizon: HorizonTracker,
     log: TableLog,
     telemetry: Telemetry,
@@ -220,11 +227,12 @@ pub(super) struct PublicationCheck {
 }
 
 impl PublicationCheck {
-    pub(super) fn new(context: &Context, session: &Session) -> Self {
+    pub(super) fn new(context: &Context, session: &Session, store: &Arc<OffsetStore>) -> Self {
         Self {
             connector: context.connector.clone(),
             credentials: context.credential_source.clone(),
             ownership: context.ownership.clone(),
+            store: Arc::clone(store),
             horizon: context.observers.horizon.clone(),
             log: context.table_log.clone(),
             telemetry: context.telemetry.clone(),
@@ -270,6 +278,10 @@ impl PublicationCheck {
         coverage.add_problems(report_deselected(session, &connector, ownership, &self.log).await?);
         coverage.add_problems(identity_problems);
         coverage.add_problems(postpone_recovery(session, &connector, &self.horizon).await?);
+        let earlier = stored_restrictions(&self.store);
+        coverage
+            .withhold_unrestricted(session, &connector, route_table, &earlier)
+            .await?;
         let altered = coverage.alter_publication(session).await;
         self.log.report(&coverage, telemetry);
         self.catalog_change.notify_one();

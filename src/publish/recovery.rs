@@ -104,7 +104,7 @@ impl<'c> Attempt<'c> {
         recovery: &mut Recovery,
     ) -> Result<(CreatedSlot, Replication), Failure> {
         let context = &*self.context;
-        publication::prepare(context, &ready.session, false).await?;
+        publication::prepare(context, ready, false).await?;
         ready.sampler.sample(&ready.session).await?;
         recovery.add_late_tables(&context.observers.horizon);
         ready

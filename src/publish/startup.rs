@@ -165,7 +165,7 @@ pub(super) async fn prepare(
     let following = Arc::new(following);
     let late_tables = context.late_tables(&following, observed.server.version);
     let ready = Prepared {
-        heartbeat: HeartbeatTask::start(context, &session),
+        heartbeat: HeartbeatTask::start(context, &session, &store),
         session,
         connector: following,
         pipeline: Pipeline::new(

@@ -5,6 +5,7 @@ use super::change_publication::{Operations, comment_statement, is_left_out};
 use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
 use super::preflight::{RouteTable, coverage_at_start};
 use super::replica_identity::set_identities;
+use super::restrictions::Restriction;
 use crate::common::error::Failure;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{Autocreate, InvalidOp};
@@ -22,7 +23,8 @@ pub struct PublicationReport {
 /// Creates the publication if the connector's mode says so, for the outbox tables only. Adds
 /// tables that it lacks where mode and role allow; in mode `filtered`, also removes others. Call
 /// it before the slot is created: a slot cannot decode rows older than its publication.
-/// Also returns what is still wrong with individual tables.
+/// Also returns what is still wrong with individual tables. A table that has lost one of the `earlier`
+/// restrictions is not added.
 ///
 /// # Errors
 /// It is missing and may not be created, no table matches, or a right is missing; the text
@@ -31,6 +33,7 @@ pub(crate) async fn prepare_publication(
     session: &Session,
     connector: &SourceConnector,
     routing: RouteTable,
+    earlier: &[Restriction],
 ) -> Result<(PublicationReport, Coverage), Failure> {
     // First, because an identity may be what lets a table into the publication.
     let identity_problems = set_identities(session, connector).await?;
@@ -43,6 +46,9 @@ pub(crate) async fn prepare_publication(
     };
     let mut coverage = coverage_at_start(session, connector, routing).await?;
     coverage.add_problems(identity_problems);
+    coverage
+        .withhold_unrestricted(session, connector, routing, earlier)
+        .await?;
     let changes = coverage.alter_publication(session).await?;
     let report = PublicationReport {
         created: creation.is_some(),

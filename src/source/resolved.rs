@@ -79,21 +79,26 @@ impl ResolvedTable {
 impl RuleNames {
     /// For a table that is no partition.
     pub(crate) fn own(relation: &Relation) -> Self {
-        Self {
-            names: vec![format!("{}.{}", relation.schema, relation.table)],
-            guessed: Vec::new(),
-        }
+        Self::from_names(vec![format!("{}.{}", relation.schema, relation.table)])
     }
 
     /// For a table under whose name the publication sends rows.
     pub(crate) fn of(sender: &Table, filter: &TableFilter) -> Self {
         let (schema, table) = sender.configured_name(filter);
-        let mut names = Self {
-            names: vec![format!("{schema}.{table}")],
-            guessed: Vec::new(),
-        };
+        let mut names = Self::from_names(vec![format!("{schema}.{table}")]);
         names.add_roots(filter, sender.ancestor_names.iter());
         names
+    }
+
+    pub(super) fn from_names(names: Vec<String>) -> Self {
+        Self {
+            names,
+            guessed: Vec::new(),
+        }
+    }
+
+    pub(super) fn into_names(self) -> Vec<String> {
+        self.names
     }
 
     fn add_roots<'t>(&mut self, filter: &TableFilter, roots: impl Iterator<Item = &'t TableName>) {

@@ -7,9 +7,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::queue::wholly_requested;
 use super::{Active, Asked, IncrementalSnapshots};
 use crate::common::error::Failure;
-use crate::observability::SnapshotPhase;
+use crate::observability::{ConcernKind, SnapshotPhase};
 use crate::source::incremental::{
     Answer, CapturedTables, Command, Plan, Scan, Window, is_transient,
 };
@@ -126,7 +127,12 @@ impl IncrementalSnapshots {
         (signals, calls): (usize, usize),
     ) {
         let tables = &captured.tables;
-        let discovery = self.queue.discover(&self.connector, captured);
+        let requests = self.calls[..calls].iter().map(|(request, _)| request);
+        let requests = requests.chain(&self.queue.work.signals[..signals]);
+        let requested = wholly_requested(requests, tables);
+        let discovery = self.queue.discover(&self.connector, captured, &requested);
+        self.telemetry
+            .set_concerns(ConcernKind::WithheldSnapshot, discovery.withheld);
         if discovery.has_other_tables || !self.has_listed {
             self.streamed.distrust_before(next_xid);
         }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed, Wanted};
+use crate::source::{Loss, Restriction};
 
 /// The tables whose rows are in Kafka, will be, or are not wanted.
 #[derive(Serialize, Deserialize)]
@@ -17,17 +18,28 @@ pub(super) struct Known {
     tables: BTreeMap<u32, (u32, Renamed)>,
     /// A table up to this OID existed, so it was left out if it is not listed.
     newest_oid: u32,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) restrictions: Vec<Restriction>,
 }
 
 impl Known {
-    pub(super) fn new(connector: &SourceConnector, captured: &CapturedTables) -> Self {
+    /// A table with one of the `losses` is left out, so that it gets its snapshot once the loss is remedied.
+    pub(super) fn new(
+        connector: &SourceConnector,
+        captured: &CapturedTables,
+        earlier: &[Restriction],
+        losses: &[Loss],
+    ) -> Self {
+        let rules = &connector.routing.columns;
         let filter = &connector.tables;
         let lists = [&filter.schemas, &filter.tables].map(|names| {
             [&names.include, &names.exclude]
                 .map(|list| Vec::from_iter(list.iter().map(|it| it.as_str())))
         });
         let text = serde_json::json!([lists, filter.partitions]).to_string();
-        let fingerprints = captured.tables.iter().flat_map(|table| {
+        let tables = captured.tables.iter();
+        let tables = tables.filter(|table| loss_of(table, losses).is_none());
+        let fingerprints = tables.flat_map(|table| {
             let name = format!("{}.{}", table.name.0, table.name.1);
             let entry = |it: &Origin, renamed| (it.oid, (hash(it.entry, &name), renamed));
             let partitions = table.partitions.iter().map(|it| entry(it, (0, 0)));
@@ -37,7 +49,12 @@ impl Known {
             lists: hash(0, &text),
             tables: fingerprints.collect(),
             newest_oid: captured.newest_oid,
+            restrictions: captured.restrictions.to_remember(rules, earlier, losses),
         }
+    }
+
+    pub(super) fn has(&self, table: &CapturedTable) -> bool {
+        self.tables.contains_key(&table.origin.oid)
     }
 
     pub(super) fn has_same_tables(&self, other: &Self) -> bool {
@@ -62,6 +79,10 @@ impl Known {
         let attached = table.partitions.iter().filter(|it| !is_streamed(it));
         attached.map(|it| Wanted::Partition(it.oid)).collect()
     }
+}
+
+pub(super) fn loss_of<'l>(table: &CapturedTable, losses: &'l [Loss]) -> Option<&'l Loss> {
+    losses.iter().find(|loss| loss.sender == table.origin.oid)
 }
 
 fn hash(seed: u32, text: &str) -> u32 {

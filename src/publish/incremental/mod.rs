@@ -29,12 +29,13 @@ use crate::config::internal::SourceConnector;
 use crate::observability::{SnapshotCall, SnapshotReceipt, Telemetry};
 use crate::offset::OffsetStore;
 use crate::records::route_table;
+use crate::source::Restriction;
 use crate::source::incremental::{
     Answer, ChunkReader, Command, LatestKeys, Plan, Scan, StreamedXids, Window, captured_tables,
 };
 use events::Outgoing;
 use known::Known;
-use queue::{Queue, encode};
+use queue::{Queue, decode, encode};
 
 /// How many requests of clients may wait for the list of tables.
 const MAX_CALLS: usize = 16;
@@ -47,10 +48,20 @@ pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<(),
     if connector.change_events.is_some() && (replaces || log.current().known.is_none()) {
         let tables = captured_tables(&ready.session, connector, route_table).await?;
         if replaces || !tables.tables.is_empty() {
-            log.set_known(encode(&Known::new(connector, &tables)));
+            let earlier = stored_restrictions(&ready.store);
+            let losses = tables
+                .restrictions
+                .losses(&connector.routing.columns, &earlier);
+            log.set_known(encode(&Known::new(connector, &tables, &earlier, &losses)));
         }
     }
     Ok(())
+}
+
+/// What was hidden of each table, as of the last offset.
+pub(super) fn stored_restrictions(store: &OffsetStore) -> Vec<Restriction> {
+    let known = decode::<Known>(store.snapshots().current().known.as_deref());
+    known.map_or_else(Vec::new, |it| it.restrictions)
 }
 
 /// What [`IncrementalSnapshots::next_input`] has waited for.

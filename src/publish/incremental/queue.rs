@@ -1,6 +1,6 @@
 //! Which tables are to be read, in which order, and what has become of the others.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::known::{Known, exclusion};
+use super::known::{Known, exclusion, loss_of};
 use super::outcome::{Outcome, Refusal};
 use crate::common::redact::redact;
 use crate::config::SnapshotRequest;
@@ -66,7 +66,7 @@ pub(super) fn encode(value: &impl Serialize) -> Arc<str> {
     serde_json::to_string(value).unwrap_or_default().into()
 }
 
-fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
+pub(super) fn decode<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
     let decoded = serde_json::from_str(text?).ok();
     if decoded.is_none() {
         warn!(
@@ -84,6 +84,8 @@ pub(super) struct Discovery {
     pub(super) has_other_tables: bool,
     /// How many tables have rows that the stream has not sent.
     pub(super) late_tables: usize,
+    /// Why tables get no snapshot unless one is requested.
+    pub(super) withheld: BTreeSet<String>,
 }
 
 pub(super) struct Queue {
@@ -132,28 +134,45 @@ impl Queue {
         number
     }
 
-    /// Queues the tables whose earlier changes were not streamed.
+    /// Queues the tables whose earlier changes were not streamed, unless they have lost a restriction.
+    /// A request for all rows of a table accepts that loss: those tables are `requested`.
     pub(super) fn discover(
         &mut self,
         connector: &SourceConnector,
         captured: &CapturedTables,
+        requested: &HashSet<u32>,
     ) -> Discovery {
-        let now = Known::new(connector, captured);
+        let before = decode::<Known>(self.known.as_deref());
+        let earlier = before.as_ref().map_or(&[][..], |it| &it.restrictions[..]);
+        let mut losses = captured
+            .restrictions
+            .losses(&connector.routing.columns, earlier);
+        let accepted = Vec::from_iter(losses.extract_if(.., |it| requested.contains(&it.sender)));
+        let now = Known::new(connector, captured, earlier, &losses);
         let stored = self.known.replace(encode(&now));
-        if stored == self.known {
-            return Discovery::default();
-        }
-        let before = decode::<Known>(stored.as_deref());
         let mut discovery = Discovery {
-            must_be_stored: true,
+            must_be_stored: stored != self.known,
             has_other_tables: before.as_ref().is_none_or(|it| !it.has_same_tables(&now)),
-            late_tables: 0,
+            ..Discovery::default()
         };
         // Debezium's offset names no tables.
         let Some(before) = before else {
             return discovery;
         };
         for table in &captured.tables {
+            if let Some(loss) = loss_of(table, &losses) {
+                let cause = loss.without_snapshot();
+                if before.has(table) {
+                    self.fail_jobs(table, &cause);
+                }
+                // `Known` omits the table, and so cannot show that it was published again.
+                discovery.has_other_tables = true;
+                discovery.withheld.insert(cause);
+                continue;
+            }
+            if !discovery.must_be_stored || loss_of(table, &accepted).is_some() {
+                continue;
+            }
             let unsent = before.unsent(&now, table);
             if unsent.is_empty() {
                 continue;
@@ -173,6 +192,18 @@ impl Queue {
             }
         }
         discovery
+    }
+
+    /// Ends the snapshots that were queued while the table still had its restriction.
+    fn fail_jobs(&mut self, table: &CapturedTable, cause: &str) {
+        while let Some(index) = self
+            .work
+            .jobs
+            .iter()
+            .position(|it| it.oid == table.origin.oid)
+        {
+            self.end(index, SnapshotPhase::Failed, Some(cause));
+        }
     }
 
     pub(super) fn apply(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
@@ -363,6 +394,24 @@ impl Queue {
     }
 }
 
+/// The tables of which the requests want all rows.
+pub(super) fn wholly_requested<'r>(
+    requests: impl Iterator<Item = &'r SnapshotRequest>,
+    tables: &[CapturedTable],
+) -> HashSet<u32> {
+    let mut requested = HashSet::new();
+    for request in requests.filter(|it| !it.is_stop) {
+        let matcher = request.matcher();
+        for table in tables {
+            let names = [table.label.as_str(), table.selected_as.as_str()];
+            if matcher.selects(&names) && matcher.condition(&names).is_none() {
+                requested.insert(table.origin.oid);
+            }
+        }
+    }
+    requested
+}
+
 impl Job {
     fn view(&self, state: SnapshotPhase, cause: Option<&str>) -> TableSnapshot {
         TableSnapshot {
@@ -390,10 +439,10 @@ mod tests {
         let mut queue = Queue::new(SnapshotMembers::default(), Vec::new());
         let found = [100, 100, 101].map(|newest_oid| {
             let captured = CapturedTables {
-                tables: Vec::new(),
                 newest_oid,
+                ..CapturedTables::default()
             };
-            let discovery = queue.discover(&connector, &captured);
+            let discovery = queue.discover(&connector, &captured, &HashSet::new());
             (discovery.must_be_stored, discovery.has_other_tables)
         });
         assert_eq!(found, [(true, true), (false, false), (true, false)]);

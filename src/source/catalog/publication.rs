@@ -116,6 +116,11 @@ impl Publication {
             .is_some_and(|member| member.has_row_filter)
     }
 
+    pub(crate) fn has_column_list(&self, sender: &Table) -> bool {
+        self.restriction(sender)
+            .is_some_and(|member| member.column_list.is_some())
+    }
+
     /// The columns that the stream has, or would have if the table were added. Partitions are taken to
     /// share one column list.
     pub(crate) fn columns<'t>(&self, table: &'t Table) -> Vec<&'t Column> {

@@ -1,6 +1,6 @@
 //! Which tables of the database a connector's lists select.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::{Catalog, Table, TableName};
 use crate::common::error::Failure;
@@ -15,6 +15,8 @@ pub(in crate::source) struct Selection {
     pub(in crate::source) parents: HashMap<u32, TableName>,
     /// Selected tables whose rows no publication can send. A partition or child has its outbox table.
     pub(in crate::source) unpublishable: BTreeMap<u32, Option<u32>>,
+    /// All tables of the database.
+    pub(in crate::source) existing: HashSet<u32>,
 }
 
 impl Catalog<'_> {
@@ -48,6 +50,7 @@ impl Selection {
         let mut selection = Self::default();
         let mut children = Vec::new();
         for table in catalog {
+            selection.existing.insert(table.oid);
             let (schema, name) = &table.name;
             let root = table.ancestors.iter().rfind(|oid| listed.contains_key(oid));
             let parent = table.parents.iter().find(|oid| listed.contains_key(oid));

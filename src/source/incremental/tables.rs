@@ -8,6 +8,7 @@ use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::postgres::{Session, literal};
 use crate::source::catalog::{Catalog, Key, Member, Publication, Table, TableName, oid_array};
+use crate::source::restrictions::Restrictions;
 use crate::source::{RouteTable, is_change_table};
 
 /// A selected table, or a partition of one, under whose name the publication sends rows.
@@ -48,6 +49,7 @@ pub(crate) struct CapturedTables {
     pub(crate) tables: Vec<CapturedTable>,
     /// The highest OID of all tables, also of those that are not captured.
     pub(crate) newest_oid: u32,
+    pub(crate) restrictions: Restrictions,
 }
 
 /// Lists them without the signal table, whose rows are no data.
@@ -62,7 +64,9 @@ pub(crate) async fn captured_tables(
     let publication = catalog.publication_of(connector).await?;
     let mut tables = Vec::new();
     let mut roots = HashMap::new();
-    for table in catalog.own_tables(filter).await?.1 {
+    let (selection, selected) = catalog.own_tables(filter).await?;
+    let restrictions = Restrictions::new(connector, routing, selection, &selected, &publication);
+    for table in selected {
         if !table.partitioned || publication.via_root {
             tables.push(table);
             continue;
@@ -122,6 +126,7 @@ pub(crate) async fn captured_tables(
     Ok(CapturedTables {
         tables: captured.collect(),
         newest_oid,
+        restrictions,
     })
 }
 

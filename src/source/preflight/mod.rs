@@ -6,7 +6,7 @@ mod columns;
 mod publication;
 mod unpublishable;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::catalog::{Catalog, Table};
 use super::coverage::{Coverage, PublicationChange};
@@ -248,6 +248,7 @@ impl<'a> Check<'a> {
         }
         Coverage {
             added_late: Vec::new(),
+            withheld: BTreeSet::new(),
             problems: self.isolated,
             warnings: self.warnings,
             changes: self.changes,

@@ -35,11 +35,11 @@ async fn a_fit_server_passes_and_stays_as_it_is() {
     let again = Preflight::run(&sql, &connector, route_table).await.unwrap();
     assert_eq!(again.notes, found.notes);
 
-    let (report, _) = prepare_publication(&sql, &connector, route_table)
+    let (report, _) = prepare_publication(&sql, &connector, route_table, &[])
         .await
         .unwrap();
     assert!(report.created);
-    let (report, _) = prepare_publication(&sql, &connector, route_table)
+    let (report, _) = prepare_publication(&sql, &connector, route_table, &[])
         .await
         .unwrap();
     assert!(!report.created && report.statements.is_empty());
@@ -129,7 +129,7 @@ async fn filtered_mode_keeps_the_tables_in_step() {
     let mut connector = connector(server.database(), "public.outbox");
     connector.publication.autocreate = Autocreate::Filtered;
     Preflight::run(&sql, &connector, route_table).await.unwrap();
-    let (report, _) = prepare_publication(&sql, &connector, route_table)
+    let (report, _) = prepare_publication(&sql, &connector, route_table, &[])
         .await
         .unwrap();
     assert_eq!(
@@ -178,7 +178,7 @@ async fn what_a_start_would_mend_is_trouble_while_streaming() {
     let mut connector = connector(server.database(), "public.outbox");
     for mode in [Autocreate::Filtered, Autocreate::AllTables] {
         connector.publication.autocreate = mode;
-        prepare_publication(&sql, &connector, route_table)
+        prepare_publication(&sql, &connector, route_table, &[])
             .await
             .unwrap();
         assert_eq!(

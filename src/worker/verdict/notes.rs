@@ -129,6 +129,15 @@ fn concern(concern: &Concern) -> Note {
             "A hidden column is published",
             "Apply the remedy that the warning names. Records that were published keep the values.",
         ),
+        ConcernKind::WithheldTable => (
+            "A table is not published, because hidden values would be exposed",
+            "Hide the values again, or leave the table out. To publish them, add the table to the \
+             publication, and run “walpost snapshot”.",
+        ),
+        ConcernKind::WithheldSnapshot => (
+            "A table gets no snapshot, because hidden values would be exposed",
+            "Hide the values again, or leave the table out. To publish them, run “walpost snapshot”.",
+        ),
         ConcernKind::UnknownTable => (
             "Changes of an unknown table were skipped",
             "If it was a partition, its changes are missing. A restart of the connector clears this.",

@@ -223,3 +223,75 @@ fn citext_is_masked_and_a_rule_without_effect_is_named() {
     let warnings = check(&remedied).expect(0).warnings();
     assert!(!warnings.contains("column public.item."), "{warnings}");
 }
+
+#[test]
+fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
+    let mut scene = scene("lost_rule");
+    scene.sql(ITEM);
+    scene.sql(
+        "alter table orders add ssn text; insert into orders values (1, 'a', 'marker');
+         insert into item values (4, 'marker', 'marker')",
+    );
+    create_topics(&scene, &["item_b", "old"]);
+    let connector = hiding(&scene).set("column.exclude.list", "public.(item|orders).ssn");
+    start(&scene, &connector).stop();
+    scene.sql("alter table orders rename to old; alter table item detach partition item_b");
+    // The second start has only the offset of the first.
+    for _ in 0..2 {
+        let mut walpost = start(&scene, &connector);
+        wait_attention(&mut walpost, "public.old has lost the rule for column ssn");
+        wait_attention(
+            &mut walpost,
+            "item_b of public.item, so walpost does not add it",
+        );
+        assert_eq!(summary(tail(&scene, "old").complete()), "");
+        assert_eq!(rows(&scene, "item_b"), [masked(4)]);
+        walpost.stop();
+    }
+
+    let connector = connector
+        .set("column.exclude.list", "public.(item|item_b|orders).ssn")
+        .set("column.mask.with.3.chars", "public.(item|item_b).card");
+    let mut walpost = start(&scene, &connector);
+    tail(&scene, "item_b").at_least(2);
+    assert_eq!(rows(&scene, "item_b"), [4, 4].map(masked));
+    snapshot(&scene, &mut walpost, "public.old");
+    assert_eq!(summary(tail(&scene, "old").complete()), "r1");
+    assert_eq!(verdict(&mut walpost)["level"], "well");
+    walpost.stop();
+}
+
+#[test]
+fn a_successor_is_not_published_without_the_column_list_or_the_row_filter() {
+    let mut scene = Scene::bare("successor", Postgres::at_least(15, &[]), Kafka::shared());
+    let name = scene.name.clone();
+    scene.sql(&format!(
+        "create table listed (id int primary key, ssn text); create table filtered (id int primary key);
+         create publication {name} for table listed (id), filtered where (id > 1)"
+    ));
+    create_topics(&scene, &["listed", "filtered"]);
+    let connector = connector(&scene).without("table.include.list");
+    start(&scene, &connector).stop();
+    scene.sql(
+        "drop table listed, filtered;
+         create table listed (id int primary key, ssn text); insert into listed values (1, 'marker');
+         create table filtered (id int primary key); insert into filtered values (1), (2)",
+    );
+    let mut walpost = start(&scene, &connector);
+    wait_attention(&mut walpost, "public.listed has lost the column list");
+    wait_attention(&mut walpost, "public.filtered has lost the row filter");
+    assert_eq!(
+        scene.number("select count(*) from pg_publication_rel"),
+        Some(0)
+    );
+    walpost.stop();
+
+    scene.sql(&format!(
+        "alter publication {name} add table listed, filtered where (id > 1)"
+    ));
+    let mut walpost = start(&scene, &connector);
+    assert_eq!(summary(tail(&scene, "filtered").exactly(1)), "r2");
+    wait_attention(&mut walpost, "public.listed, so walpost takes no snapshot");
+    assert_eq!(summary(tail(&scene, "listed").complete()), "");
+    walpost.stop();
+}

@@ -1,0 +1,340 @@
+//! Remembers what was hidden of each table with change events, and finds the tables that have lost it.
+//!
+//! Rules match names, and column lists and row filters belong to an OID, so a rename, a detach or a
+//! replacement can shed them. The names are remembered, not the hidden columns: a rule that an operator
+//! removes from the file no longer matches the earlier name either, and so is no loss.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{Catalog, Publication, Selection, Table};
+use super::resolved::{ColumnRule, RuleNames};
+use super::{RouteTable, is_change_table};
+use crate::common::error::Failure;
+use crate::config::ColumnRules;
+use crate::config::internal::SourceConnector;
+use crate::postgres::Session;
+
+/// What hides values of one table or partition. It is stored with the offset.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Restriction {
+    /// 0 if it only waits for another table of this name.
+    oid: u32,
+    name: String,
+    /// The first is the name under which its rows were sent.
+    rule_names: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    column_list: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    row_filter: bool,
+}
+
+/// A selected table or partition, whether or not it is published.
+#[derive(Debug, Clone)]
+struct Part {
+    restriction: Restriction,
+    columns: Arc<[String]>,
+    /// The OID and the name under which its rows are sent.
+    sender: (u32, String),
+    /// The selected table that it is or belongs to.
+    selected: String,
+}
+
+/// A restriction that a table or its predecessor had, and that it lacks now.
+#[derive(Debug)]
+pub(crate) struct Loss {
+    /// The table under whose name its rows are sent.
+    pub(crate) sender: u32,
+    /// The table that would be added to the publication.
+    pub(super) selected: String,
+    /// The earlier restriction, with the present OID and name.
+    restriction: Restriction,
+    /// What is lost, and how to restore it.
+    cause: String,
+    remedy: &'static str,
+}
+
+/// The present restrictions of the selected tables. Outbox tables are left out: their events must arrive.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Restrictions {
+    parts: Vec<Part>,
+    /// All tables of the database.
+    existing: HashSet<u32>,
+}
+
+impl Restrictions {
+    pub(super) async fn read(
+        session: &Session,
+        connector: &SourceConnector,
+        routing: RouteTable,
+    ) -> Result<Self, Failure> {
+        let catalog = Catalog::new(session);
+        let publication = catalog.publication_of(connector).await?;
+        let (selection, tables) = catalog.own_tables(&connector.tables).await?;
+        Ok(Self::new(
+            connector,
+            routing,
+            selection,
+            &tables,
+            &publication,
+        ))
+    }
+
+    pub(super) fn new(
+        connector: &SourceConnector,
+        routing: RouteTable,
+        selection: Selection,
+        tables: &[Table],
+        publication: &Publication,
+    ) -> Self {
+        let filter = &connector.tables;
+        let mut parts = Vec::new();
+        for table in tables.iter().filter(|it| it.listed_parent.is_none()) {
+            let columns: Arc<[String]> = table.columns.iter().map(|it| it.name.clone()).collect();
+            for sender in table.selected_senders(filter, publication.via_root) {
+                if !is_change_table(connector, routing, &sender.configured_name(filter)) {
+                    continue;
+                }
+                let rule_names = RuleNames::of(sender, filter).into_names();
+                parts.extend(sender.with_partitions().map(|part| Part {
+                    restriction: Restriction {
+                        oid: part.oid,
+                        name: part.label(),
+                        rule_names: rule_names.clone(),
+                        column_list: publication.has_column_list(sender),
+                        row_filter: publication.has_row_filter(sender),
+                    },
+                    columns: Arc::clone(&columns),
+                    sender: (sender.oid, sender.label()),
+                    selected: table.label(),
+                }));
+            }
+        }
+        Self {
+            parts,
+            existing: selection.existing,
+        }
+    }
+
+    pub(crate) fn losses(&self, rules: &ColumnRules, earlier: &[Restriction]) -> Vec<Loss> {
+        let mut by_oid: HashMap<u32, Vec<&Restriction>> = HashMap::new();
+        let mut by_name: HashMap<&String, Vec<&Restriction>> = HashMap::new();
+        for restriction in earlier {
+            by_oid.entry(restriction.oid).or_default().push(restriction);
+            by_name
+                .entry(&restriction.name)
+                .or_default()
+                .push(restriction);
+        }
+        let mut losses = Vec::new();
+        for part in &self.parts {
+            let now = &part.restriction;
+            let found = [
+                by_oid.get(&now.oid),
+                by_name.get(&now.name),
+                by_name.get(&part.selected),
+            ];
+            let found: BTreeSet<&Restriction> =
+                found.into_iter().flatten().flatten().copied().collect();
+            losses.extend(found.into_iter().filter_map(|it| part.loss(rules, it)));
+        }
+        losses
+    }
+
+    /// What to remember instead of `earlier`. A loss that is not among `losses` is forgotten.
+    pub(crate) fn to_remember(
+        &self,
+        rules: &ColumnRules,
+        earlier: &[Restriction],
+        losses: &[Loss],
+    ) -> Vec<Restriction> {
+        let hiding = self.parts.iter().filter(|part| part.hides(rules));
+        let mut kept: BTreeSet<_> = hiding.map(|part| part.restriction.clone()).collect();
+        kept.extend(losses.iter().map(|loss| loss.restriction.clone()));
+        let selected: HashSet<u32> = self.parts.iter().map(|it| it.restriction.oid).collect();
+        let names = self
+            .parts
+            .iter()
+            .flat_map(|it| [&it.restriction.name, &it.selected]);
+        let names: HashSet<&String> = names.collect();
+        for before in earlier.iter().filter(|it| !names.contains(&it.name)) {
+            let was_sender = before.rule_names.first() == Some(&before.name);
+            if self.existing.contains(&before.oid) && !selected.contains(&before.oid) {
+                kept.insert(before.clone());
+            } else if was_sender && (before.column_list || before.row_filter) {
+                kept.insert(Restriction {
+                    oid: 0,
+                    ..before.clone()
+                });
+            }
+        }
+        Vec::from_iter(kept)
+    }
+}
+
+/// How well a rule hides its column.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Hiding {
+    Nothing,
+    Part,
+    All,
+}
+
+impl Hiding {
+    fn of(rule: &ColumnRule) -> Self {
+        if !rule.is_shown || rule.mask.is_some() {
+            Self::All
+        } else if rule.truncate.is_some() {
+            Self::Part
+        } else {
+            Self::Nothing
+        }
+    }
+}
+
+impl Part {
+    fn hides(&self, rules: &ColumnRules) -> bool {
+        let now = &self.restriction;
+        let names = RuleNames::from_names(now.rule_names.clone());
+        let is_hidden = |column: &String| Hiding::of(&names.rule(rules, column)) > Hiding::Nothing;
+        now.column_list
+            || now.row_filter
+            || (rules.can_hide() && self.columns.iter().any(is_hidden))
+    }
+
+    fn loss(&self, rules: &ColumnRules, before: &Restriction) -> Option<Loss> {
+        const RESTORE: &str = "give it one with ALTER PUBLICATION";
+        let now = &self.restriction;
+        let (what, remedy) = if before.row_filter && !now.row_filter {
+            ("the row filter".to_owned(), RESTORE)
+        } else if before.column_list && !now.column_list {
+            ("the column list".to_owned(), RESTORE)
+        } else {
+            let column = self.unhidden_column(rules, before)?;
+            (
+                format!("the rule for column {column}"),
+                "extend the column rules to its present name",
+            )
+        };
+        let (sender, label) = &self.sender;
+        Some(Loss {
+            sender: *sender,
+            selected: self.selected.clone(),
+            restriction: Restriction {
+                oid: now.oid,
+                name: now.name.clone(),
+                ..before.clone()
+            },
+            cause: format!(
+                "{label} has lost {what} that it or its predecessor had as {}",
+                before.rule_names.join(" of ")
+            ),
+            remedy,
+        })
+    }
+
+    fn unhidden_column(&self, rules: &ColumnRules, before: &Restriction) -> Option<&String> {
+        if before.rule_names == self.restriction.rule_names {
+            return None;
+        }
+        let earlier = RuleNames::from_names(before.rule_names.clone());
+        let present = RuleNames::from_names(self.restriction.rule_names.clone());
+        self.columns.iter().find(|column| {
+            Hiding::of(&present.rule(rules, column)) < Hiding::of(&earlier.rule(rules, column))
+        })
+    }
+}
+
+impl Loss {
+    /// The warning for a table that the publication lacks.
+    pub(super) fn without_publication(&self) -> String {
+        format!(
+            "{}, so walpost does not add it to the publication; {}, or leave it out of the table lists, or \
+             add it to the publication yourself",
+            self.cause, self.remedy
+        )
+    }
+
+    /// The warning for a published table.
+    pub(crate) fn without_snapshot(&self) -> String {
+        format!(
+            "{}, so walpost takes no snapshot of it, although its new changes are published; {}, or leave it \
+             out of the table lists, or publish all its rows with \"walpost snapshot\"",
+            self.cause, self.remedy
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Pattern;
+
+    fn part(oid: u32, name: &str, row_filter: bool) -> Part {
+        Part {
+            restriction: Restriction {
+                oid,
+                name: name.to_owned(),
+                rule_names: vec![name.to_owned()],
+                column_list: false,
+                row_filter,
+            },
+            columns: Arc::from(["id".to_owned(), "ssn".to_owned()]),
+            sender: (oid, name.to_owned()),
+            selected: name.to_owned(),
+        }
+    }
+
+    /// Lists the tables with these columns excluded, and returns those with a loss.
+    fn list(memory: &mut Vec<Restriction>, excluded: &str, parts: &[Part]) -> Vec<u32> {
+        let mut rules = ColumnRules::default();
+        rules.filter.exclude = vec![Pattern::new(excluded).unwrap()];
+        let now = Restrictions {
+            parts: parts.to_vec(),
+            existing: parts.iter().map(|it| it.restriction.oid).collect(),
+        };
+        let losses = now.losses(&rules, memory);
+        *memory = now.to_remember(&rules, memory, &losses);
+        losses.iter().map(|loss| loss.sender).collect()
+    }
+
+    #[test]
+    fn a_rename_loses_a_rule_until_the_file_has_both_names_or_neither() {
+        for excluded in ["s.(a|b).ssn", "s.b.ssn", "none"] {
+            let memory = &mut Vec::new();
+            assert!(list(memory, "s.a.ssn", &[part(1, "s.a", false)]).is_empty());
+            let renamed = [part(1, "s.b", false), part(2, "s.a", false)];
+            for _ in 0..2 {
+                assert_eq!(list(memory, "s.a.ssn", &renamed), [1]);
+            }
+            assert!(list(memory, excluded, &renamed).is_empty(), "{excluded}");
+        }
+    }
+
+    #[test]
+    fn a_row_filter_waits_for_the_next_table_of_its_name() {
+        for between in [Vec::new(), vec![part(1, "s.old", true)]] {
+            let memory = &mut Vec::new();
+            assert!(list(memory, "none", &[part(1, "s.a", true)]).is_empty());
+            assert!(list(memory, "none", &between).is_empty());
+            assert_eq!(list(memory, "none", &[part(2, "s.a", false)]), [2]);
+            assert_eq!(list(memory, "none", &[part(3, "s.a", false)]), [3]);
+            assert!(list(memory, "none", &[part(3, "s.a", true)]).is_empty());
+        }
+    }
+
+    #[test]
+    fn a_dropped_table_with_only_rules_is_forgotten() {
+        let memory = &mut Vec::new();
+        list(
+            memory,
+            "s.a.ssn",
+            &[part(1, "s.a", false), part(2, "s.b", false)],
+        );
+        assert_eq!(memory.len(), 1);
+        list(memory, "s.a.ssn", &[]);
+        assert!(memory.is_empty());
+    }
+}
