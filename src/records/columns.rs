@@ -381,10 +381,10 @@ impl BoundColumn {
             Err(Unconvertible) => self.lose(row, Value::Null)?,
         };
         Ok(match (&self.mapping, value) {
+            (Mapping::Truncate(_), placeholder) if row.lacks(self.index) => placeholder,
             (Mapping::Truncate(length), Value::String(text)) => {
                 Value::String(java::truncate_utf16(text, *length))
             }
-            (_, placeholder @ Value::Buffer(_)) if row.lacks(self.index) => placeholder,
             (Mapping::Truncate(length), Value::Buffer(bytes)) => Value::Buffer(match bytes {
                 Cow::Borrowed(bytes) => Cow::Borrowed(&bytes[..bytes.len().min(*length)]),
                 Cow::Owned(mut bytes) => {
