@@ -11,7 +11,7 @@ use crate::records::{ChangeColumns, fixed_change_topic, route_table};
 use crate::source::catalog::{Key, Publication, Storage, Table};
 use crate::source::{
     Catalog, ReplicationSlot, ResolvedTable, RuleNames, TableRouting, expected_relation,
-    with_planned_identities,
+    full_identity_conflict, with_planned_identities,
 };
 
 const MEGABYTE: u64 = 1024 * 1024;
@@ -27,6 +27,8 @@ pub(super) async fn check_change_events(
 ) -> Result<BTreeSet<String>, Failure> {
     let catalog = Catalog::new(session);
     let publication = catalog.publication_of(connector).await?;
+    let mut others = catalog.publications(None).await?;
+    others.retain(|it| it.needs_identity);
     let tables = with_planned_identities(session, connector).await?;
     let oids = tables
         .iter()
@@ -34,7 +36,7 @@ pub(super) async fn check_change_events(
         .map(|table| table.oid);
     let storage = catalog.storage(oids.collect::<Vec<_>>()).await?;
     let mut topics = BTreeSet::new();
-    let mut found = BTreeMap::<Surprise, Vec<String>>::new();
+    let mut found = BTreeMap::<(Surprise, Option<&str>), Vec<String>>::new();
     for table in &tables {
         let filter = &connector.tables;
         let senders = senders(connector, table, &publication);
@@ -59,17 +61,22 @@ pub(super) async fn check_change_events(
             } else {
                 format!("{} ({})", table.label(), names.join(", "))
             };
+            let mut conflict = None;
             if matches!(
                 surprise,
                 Surprise::Placeholder | Surprise::KeyOutsideIdentity
             ) {
-                entry += &partitions_to_alter(table);
+                let mut publications = others.iter().chain([&publication]);
+                conflict = publications.find_map(|it| full_identity_conflict(table, it));
+                if conflict.is_none() {
+                    entry += &partitions_to_alter(table);
+                }
             }
-            found.entry(surprise).or_default().push(entry);
+            found.entry((surprise, conflict)).or_default().push(entry);
         }
     }
-    for (surprise, tables) in found {
-        checks.add(Subject::Records, surprise.outcome(tables));
+    for ((surprise, conflict), tables) in found {
+        checks.add(Subject::Records, surprise.outcome(tables, conflict));
     }
     let bytes = storage.values().map(|it| it.bytes + it.toast_bytes).sum();
     if let Some(outcome) = snapshot_size(session, connector, bytes).await? {
@@ -210,8 +217,15 @@ fn replaces_keys(connector: &SourceConnector) -> bool {
 }
 
 impl Surprise {
-    fn outcome(self, tables: Vec<String>) -> Outcome {
-        const FULL: &str = "use REPLICA IDENTITY FULL, which writes more WAL";
+    /// `conflict` is why the tables cannot have `REPLICA IDENTITY FULL`.
+    fn outcome(self, tables: Vec<String>, conflict: Option<&str>) -> Outcome {
+        let or_full = match conflict {
+            None => ", or use REPLICA IDENTITY FULL, which writes more WAL".to_owned(),
+            Some(conflict) => format!(
+                "; with a full replica identity, Postgres would reject updates under a publication, \
+                 because {conflict}"
+            ),
+        };
         let tables = list(tables);
         Outcome::Warning(match self {
             Self::NoKey => format!(
@@ -220,7 +234,7 @@ impl Surprise {
             ),
             Self::KeyOutsideIdentity => format!(
                 "key columns are outside the replica identity in {tables}, so deletes and tombstones get \
-                 an invented key, such as 0 or \"\"; choose a key within the identity, or {FULL}"
+                 an invented key, such as 0 or \"\"; choose a key within the identity{or_full}"
             ),
             Self::DeferrableKey => format!(
                 "the key of {tables} is deferrable, so a row can take a key before another has left it, \
@@ -240,7 +254,7 @@ impl Surprise {
             Self::Placeholder => format!(
                 "an update that leaves a TOAST value (above about 2 kB) unchanged has \
                  unavailable.value.placeholder instead of it in {tables}, and compaction then discards \
-                 the real value; let consumers keep the previous value, or {FULL}"
+                 the real value; let consumers keep the previous value{or_full}"
             ),
             Self::FuturePlaceholder => {
                 return Outcome::Passed(format!(

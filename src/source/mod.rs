@@ -59,7 +59,9 @@ pub(crate) use preflight::{
 pub use publication::PublicationReport;
 pub(crate) use publication::prepare_publication;
 pub(crate) use publication_probe::slot_lacks_publication;
-pub(crate) use replica_identity::{set_identities, with_planned_identities};
+pub(crate) use replica_identity::{
+    full_identity_conflict, set_identities, with_planned_identities,
+};
 pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames, expected_relation};
 pub(crate) use restrictions::{Loss, Restriction};

@@ -98,6 +98,16 @@ pub(super) fn may_reject_writes(table: &Table, publication: &Publication) -> boo
     lacks_identity(table, publication) || table.with_partitions().any(conflicts)
 }
 
+/// Why Postgres would reject the table's updates and deletes under `REPLICA IDENTITY FULL` and this
+/// publication.
+pub(crate) fn full_identity_conflict(
+    table: &Table,
+    publication: &Publication,
+) -> Option<&'static str> {
+    let mut parts = table.with_partitions();
+    parts.find_map(|part| Identity::new(part, 'f').conflict(table, publication))
+}
+
 pub(super) fn lacks_identity(table: &Table, publication: &Publication) -> bool {
     let mut parts = table.parts_without_identity(publication.generated_columns);
     parts.next().is_some()
@@ -110,9 +120,11 @@ pub(super) fn remedy(table: &Table, publication: &Publication) -> String {
             .keys
             .iter()
             .filter_map(|key| Identity::of_index(table, part, key));
+        let full =
+            Some(Identity::new(part, 'f')).filter(|it| it.conflict(table, publication).is_none());
         let mut identities = std::iter::once(Identity::new(part, 'd'))
             .chain(indexes)
-            .chain([Identity::new(part, 'f')]);
+            .chain(full);
         let found = identities.find(|it| !part.partitioned && it.is_usable(table, publication))?;
         Some((found.setting, found.statement()))
     };

@@ -295,3 +295,15 @@ fn a_successor_is_not_published_without_the_column_list_or_the_row_filter() {
     assert_eq!(summary(tail(&scene, "listed").complete()), "");
     walpost.stop();
 }
+
+#[test]
+fn check_advises_no_full_identity_beside_a_column_list() {
+    let mut scene = Scene::bare("no_full", Postgres::at_least(15, &[]), Kafka::shared());
+    scene.sql("create table orders (id int primary key, note text, ssn text)");
+    let connector = connector(&scene);
+    let check = |scene: &Scene| run_files(&["check"], &scene.worker(), &[&connector]).expect(0);
+    check(&scene).warns(&["REPLICA IDENTITY FULL"]);
+    scene.sql("create publication others for table orders (id, note)");
+    let checked = check(&scene).warns(&["its column list would not cover the identity"]);
+    assert!(!checked.stdout.contains("IDENTITY FULL"), "{checked:?}");
+}
