@@ -59,18 +59,59 @@ pub(super) struct KeyRecord {
     pub(super) follows_hole: bool,
 }
 
+impl LogFacts {
+    /// What either of two topics may have lost.
+    pub(super) fn or(self, other: Self) -> Self {
+        Self {
+            complete_from: self.complete_from.max(other.complete_from),
+            deleted_until_ms: self.deleted_until_ms.max(other.deleted_until_ms),
+            compacted_until_ms: self.compacted_until_ms.max(other.compacted_until_ms),
+            ..self
+        }
+    }
+}
+
 impl Judge<'_> {
     pub(super) fn absence(&self, row: &RowFacts, log: &LogFacts, related: &Related) -> Outcome {
         let is_of_other_relay = row.is_sent == Some(true) && log.has_records_without_id;
         match self.standing(row) {
-            Standing::Skipped | Standing::Old => Outcome::Unchanged,
+            Standing::Skipped => Outcome::Unchanged,
             Standing::Earlier => Outcome::Unverified(Reason::BeforeConnector),
+            Standing::Old | Standing::Undated
+                if !is_of_other_relay && self.cannot_be_renewed(row, log, related) =>
+            {
+                Outcome::Missing
+            }
+            Standing::Old => Outcome::Unchanged,
             Standing::Undated => Outcome::Unverified(Reason::Undated),
             Standing::Missing => Self::absence_of_missing(row, log, related),
             _ if is_of_other_relay => Outcome::Unverified(Reason::OtherRelay),
             Standing::New | Standing::NewByStatistics => self.absence_of_new(row, log, related),
             Standing::Questioned => self.absence_of_questioned(row, log, related),
         }
+    }
+
+    /// Whether a row of the window has had a record if it is a renewed one.
+    pub(super) fn is_in_proof(&self, row: &RowFacts) -> bool {
+        let previous = &self.start.previous;
+        let from_ms = previous
+            .beginning
+            .1
+            .max(previous.rerouted.map_or(0, |(_, ms)| ms));
+        let has_only_verified_rows = from_ms == 0 && previous.unproven.is_empty();
+        previous.baseline.is_some()
+            && (has_only_verified_rows || self.inserted_from_ms(row) > Some(from_ms))
+    }
+
+    /// A renewed row would still have a record with its id, so a row without one is new. An update may have changed
+    /// its topic, so `log` must cover all topics.
+    fn cannot_be_renewed(&self, row: &RowFacts, log: &LogFacts, related: &Related) -> bool {
+        let written_from_ms = self.inserted_from_ms(row).unwrap_or(0);
+        let written_from_ms = written_from_ms.max(self.start.previous.started_ms);
+        let is_retained = log.complete_from == 0
+            || (row.column_timestamp_ms.is_none() && written_from_ms > log.deleted_until_ms);
+        let may_be_compacted = log.compacted_until_ms >= Some(written_from_ms);
+        self.is_in_proof(row) && is_retained && !may_be_compacted && related.same_id_ms.is_none()
     }
 
     /// No repair publishes an event that would overwrite a later one, so it must not stay missing.

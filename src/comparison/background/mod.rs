@@ -50,7 +50,8 @@ use window::Moment;
 /// Work that grows with the history may take one part in so many of the time.
 const DUTY_CYCLE: u32 = 100;
 
-/// The same for runs with too many missing events to remember, which search for all of them again.
+/// The same where only a search shows that an event is no longer missing: a later event of its key may have replaced
+/// it on a compacted topic, or there are too many to remember.
 const DUTY_CYCLE_OF_SEARCHES: u32 = 3;
 
 /// The missing events that an offset remembers.
@@ -202,7 +203,12 @@ impl Verification {
         self.warn_about_topics(&run.follower, &searched);
         let missing = searched.tally.missing;
         if rechecks_missing {
-            self.recheck_at = Some(Instant::now() + began.elapsed().saturating_mul(DUTY_CYCLE));
+            let duty_cycle = if position.compacted_until_ms.is_empty() {
+                DUTY_CYCLE
+            } else {
+                DUTY_CYCLE_OF_SEARCHES
+            };
+            self.recheck_at = Some(Instant::now() + began.elapsed().saturating_mul(duty_cycle));
         }
         if missing.count > missing.fingerprints.len() as u64 {
             self.pause = self

@@ -148,7 +148,7 @@ impl Batch {
         let previous_ms = previous.through_ms.max(previous.started_ms);
         let from_ms = match judge.standing(facts) {
             Standing::Questioned => None,
-            Standing::Undated => Some(
+            Standing::Undated | Standing::Old => Some(
                 judge
                     .inserted_ms(facts)
                     .map_or(previous_ms, |ms| ms.min(previous_ms)),
@@ -187,7 +187,7 @@ impl Filter<'_> {
         match self.judge.standing(facts) {
             Standing::Skipped => Step::Skip,
             _ if is_verified => Step::Done(Outcome::Verified),
-            Standing::Old => Step::Done(Outcome::Unchanged),
+            Standing::Old if !self.judge.is_in_proof(facts) => Step::Done(Outcome::Unchanged),
             Standing::Earlier if !has_unnamed_events && !self.judge.table(facts).is_new => {
                 Step::Done(Outcome::Unchanged)
             }

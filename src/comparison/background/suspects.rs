@@ -156,10 +156,18 @@ impl Suspects {
                 .facts(name, search.topics, judge.start.now.time_ms)
         };
         let logs: Vec<Option<LogFacts>> = names.iter().map(log_facts).collect();
+        let all_logs = search.follower.existing().filter_map(log_facts);
+        let all_logs = all_logs.fold(LogFacts::default(), LogFacts::or);
         let outcome = |row: &Suspect, related: &Related| {
-            let log = row
+            let mut log = row
                 .topic
                 .map_or(Some(LogFacts::default()), |topic| logs[topic]);
+            if matches!(
+                judge.standing(&row.facts),
+                Standing::Old | Standing::Undated
+            ) {
+                log = log.map(|own| own.or(all_logs));
+            }
             match log.filter(|_| !disposals.is_queue_unreadable) {
                 Some(log) => judge.absence(&row.facts, &log, related),
                 None if judge.standing(&row.facts) == Standing::Missing => Outcome::Missing,
@@ -213,11 +221,13 @@ fn existing_topics<'r>(
     existing.cloned().collect()
 }
 
-/// What a record must share with the row to stand for it. An update may have changed anything but the id of a new
-/// row. Among all earlier records, a sequence id alone would also match those of other tables.
+/// What a record must share with the row to stand for it. An update may have changed anything but the id of a row
+/// of the window. Among all earlier records, a sequence id alone would also match those of other tables.
 fn identity(standing: Standing, names: &[String], row: &Suspect) -> Option<u64> {
     match standing {
-        Standing::New | Standing::NewByStatistics => Some(hash_identity("", &row.id, None)),
+        Standing::New | Standing::NewByStatistics | Standing::Old | Standing::Undated => {
+            Some(hash_identity("", &row.id, None))
+        }
         Standing::Questioned if !is_uuid(&row.id) => {
             Some(hash_identity(&names[row.topic?], &row.id, row.key))
         }
@@ -240,13 +250,13 @@ async fn find_same_ids(
     let mut from_ms = Some(i64::MAX);
     for row in rows {
         let standing = judge.standing(&row.facts);
-        let is_questioned = standing == Standing::Questioned;
+        let is_new = matches!(standing, Standing::New | Standing::NewByStatistics);
         if let Some(identity) = identity(standing, names, row)
-            && (is_questioned || judge.may_be_delivered(&row.facts))
+            && (!is_new || judge.may_be_delivered(&row.facts))
         {
             newest_ms.insert(identity, None);
             let (_, committed_from_ms) = judge.inserted_from(&row.facts);
-            from_ms = from_ms.min((!is_questioned).then_some(committed_from_ms - SCAN_MARGIN_MS));
+            from_ms = from_ms.min(is_new.then_some(committed_from_ms - SCAN_MARGIN_MS));
         }
     }
     if newest_ms.is_empty() {

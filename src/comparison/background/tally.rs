@@ -165,6 +165,7 @@ impl Tally {
             Standing::New | Standing::NewByStatistics | Standing::Missing => {
                 self.add_uncounted(row, outcome);
             }
+            Standing::Undated | Standing::Old if outcome == Outcome::Missing => {}
             Standing::Undated | Standing::Old | Standing::Earlier => {
                 self.add_renewable(judge, row, standing, outcome);
             }
@@ -494,6 +495,12 @@ impl Tally {
             position.events = position.events.saturating_sub(rows);
         }
         if has_doubt {
+            let deleted = judge
+                .start
+                .previous
+                .events
+                .saturating_sub(judge.census.kept_in_proof);
+            position.events = position.events.saturating_sub(deleted);
             let period = Unverified {
                 rows: (rows > 0).then_some(rows),
                 from_ms: position.from_ms,

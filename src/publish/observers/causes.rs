@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use tracing::warn;
+use tracing::info;
 
 use crate::common::error::{Class, Failure};
 use crate::comparison::{Finished, TableDoubts};
@@ -184,7 +184,7 @@ impl LossCauses {
         let mut state = self.state();
         let text = lost_log(topic);
         if state.causes.iter().all(|cause| cause.text != text) {
-            warn!(
+            info!(
                 topic,
                 "the topic has lost records, or was replaced; comparing its rows again"
             );

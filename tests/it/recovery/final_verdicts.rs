@@ -75,6 +75,22 @@ fn a_delete_that_is_rolled_back_and_a_rewrite_leave_every_row_verified() {
 }
 
 #[test]
+fn a_lost_row_with_an_old_time_does_not_pass_for_an_updated_one() {
+    let mut outbox = verifying();
+    let mut walpost = outbox.start();
+    outbox.insert(1..=5);
+    assert_eq!(proven(&mut walpost), "verified 5");
+    walpost.stop();
+    lose(&mut outbox, [6]);
+    outbox.scene.sql(
+        "update outbox set created_at = created_at - interval '5 minutes' where version >= 5;
+         delete from outbox where version <= 3",
+    );
+    let mut walpost = outbox.start();
+    assert_eq!(proven(&mut walpost), "verified 5, missing 1");
+}
+
+#[test]
 fn the_proof_begins_with_the_backlog_of_the_first_stream_that_verifies() {
     let mut outbox = Outbox::new("final");
     let mut walpost = outbox.start();

@@ -75,7 +75,7 @@ fn a_complete_copy_raises_no_alarm_and_an_incomplete_one_stays_a_cause_until_a_r
         .kafka
         .replace_topic(&outbox.topic(), 1, &records[..1]);
     let mut walpost = outbox.start();
-    assert_eq!(proven(&mut walpost), "verified 2, missing 1, log_lost");
+    assert_eq!(proven(&mut walpost), "verified 1, missing 1, log_lost");
     let status = wait_for(&mut walpost, |it| {
         it["loss_causes"][0]["clearable"] == false
     });
@@ -87,7 +87,7 @@ fn a_complete_copy_raises_no_alarm_and_an_incomplete_one_stays_a_cause_until_a_r
     walpost.stop();
 
     let mut walpost = outbox.start();
-    assert_eq!(proven(&mut walpost), "verified 2, missing 1");
+    assert_eq!(proven(&mut walpost), "verified 1, missing 1");
     let status = connector(&mut walpost);
     assert!(has_no_cause(&status));
     assert!(status["verification"]["verified_from_timestamp_seconds"].as_f64() > first_beginning);

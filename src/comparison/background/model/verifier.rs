@@ -168,7 +168,7 @@ impl Verifier {
             let outcome = match judge.standing(&facts) {
                 Standing::Skipped => continue,
                 Standing::Earlier if row.xid < start.window.below => continue,
-                Standing::Old => Outcome::Unchanged,
+                Standing::Old if !judge.is_in_proof(&facts) => Outcome::Unchanged,
                 _ if is_in_log(facts.fingerprint) => Outcome::Verified,
                 _ => judge.absence(&facts, &log, &related(world, row)),
             };
