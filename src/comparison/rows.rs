@@ -20,7 +20,7 @@ use crate::postgres::Session;
 use crate::records::{Conversion, Item, RecordBuilder, timestamp_micros};
 use crate::registry::{NOT_REGISTERED_YET, Resolver};
 use crate::source::row::{Change, Operation};
-use crate::source::{Catalog, OutboxReader, RowDetails, RowEvent, RowId, Selection};
+use crate::source::{OutboxReader, ResolvedTable, RowDetails, RowEvent, RowId, Selection};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Row {
@@ -158,6 +158,7 @@ pub(crate) fn id_header(connector: &SourceConnector) -> Result<String, Failure> 
 pub(super) struct RowRouter {
     pub(super) reader: OutboxReader,
     pub(super) session: Session,
+    connector: Arc<SourceConnector>,
     record_builder: RecordBuilder,
     resolver: Resolver,
     publishes_inserts: bool,
@@ -181,7 +182,7 @@ struct RecordDigester {
 impl RowRouter {
     pub(super) fn new(
         session: &Session,
-        connector: &SourceConnector,
+        connector: &Arc<SourceConnector>,
         id_header: String,
         reader: OutboxReader,
     ) -> Self {
@@ -190,6 +191,7 @@ impl RowRouter {
         Self {
             reader,
             session: session.clone(),
+            connector: Arc::clone(connector),
             record_builder,
             resolver: Resolver::read_only(&connector.routing.converters, Duration::ZERO),
             publishes_inserts: connector.routing.insert_events,
@@ -275,9 +277,12 @@ impl RowRouter {
             let (change, details) = match self.reader.next_row()? {
                 Some(RowEvent::Row(change, details)) => (change, details),
                 Some(RowEvent::Relation(relation)) => {
-                    let mut facts = Catalog::new(&self.session).facts(&relation).await?;
-                    self.reader.allow_omitted_columns(&relation, &mut facts);
-                    self.record_builder.bind(&relation, &facts)?;
+                    let table =
+                        ResolvedTable::read(&self.session, &self.connector, &relation, None);
+                    let mut table = table.await?;
+                    self.reader
+                        .allow_omitted_columns(&relation, &mut table.facts);
+                    self.record_builder.bind_resolved(&relation, &table)?;
                     continue;
                 }
                 None => {

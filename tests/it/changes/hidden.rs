@@ -127,6 +127,9 @@ fn partitions_of_an_outbox_obey_the_mask_of_their_root() {
     for record in scene.tail("order").exactly(2) {
         assert_eq!(record.value_text(), "***");
     }
+    // With sequence ids, a comparison must expect the masked value.
+    let verified = run_files(&["verify", "--all"], &scene.worker(), &[&connector]);
+    verified.expect(0).says(&["verdict: no event is missing"]);
     walpost.stop();
 }
 
