@@ -98,6 +98,12 @@ pub(super) enum Standing {
     Questioned,
 }
 
+impl Standing {
+    pub(super) fn is_new(self) -> bool {
+        matches!(self, Self::New | Self::NewByStatistics)
+    }
+}
+
 /// The facts of one run, and what follows from them for a row.
 pub(super) struct Judge<'a> {
     pub(super) start: &'a Start,

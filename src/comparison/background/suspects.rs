@@ -250,7 +250,7 @@ async fn find_same_ids(
     let mut from_ms = Some(i64::MAX);
     for row in rows {
         let standing = judge.standing(&row.facts);
-        let is_new = matches!(standing, Standing::New | Standing::NewByStatistics);
+        let is_new = standing.is_new();
         if let Some(identity) = identity(standing, names, row)
             && (!is_new || judge.may_be_delivered(&row.facts))
         {

@@ -1,0 +1,109 @@
+//! Compares the events that the stream has delivered with the rows. An event without a row was deleted before the run.
+
+use std::collections::HashSet;
+
+use super::Closing;
+use crate::comparison::background::absence::Outcome;
+use crate::comparison::background::standing::{Judge, RowFacts, Standing};
+use crate::offset::ComparedEvents;
+
+#[derive(Debug, Default)]
+pub(super) struct EventRows {
+    /// The named events that have a row.
+    settled: HashSet<u64>,
+    unsettled: HashSet<u64>,
+    /// New settled rows with a record that are not among the named events.
+    unnamed: u64,
+    /// The same without a record. The stream may never have had these.
+    unnamed_absent: u64,
+    /// The unsettled rows that the run has seen, and those of them that are new.
+    seen_unsettled: u64,
+    new_unsettled: u64,
+    /// One of them is neither old, nor verified, nor missing.
+    has_undecided: bool,
+}
+
+impl EventRows {
+    pub(super) fn add(
+        &mut self,
+        judge: &Judge<'_>,
+        row: &RowFacts,
+        standing: Standing,
+        outcome: Outcome,
+    ) {
+        let is_named = judge.start.delivered.contains(row.event);
+        if !judge.is_settled(row) {
+            self.unsettled.extend(is_named.then_some(row.event));
+            self.seen_unsettled += 1;
+            self.new_unsettled += u64::from(standing.is_new());
+            self.has_undecided |= standing != Standing::Old
+                && !matches!(outcome, Outcome::Verified | Outcome::Missing);
+        } else if is_named {
+            self.settled.insert(row.event);
+        } else if standing.is_new() && outcome == Outcome::Verified {
+            self.unnamed += 1;
+        } else if standing.is_new() {
+            self.unnamed_absent += 1;
+        }
+    }
+
+    /// The unnamed events that no provably new row stands for.
+    pub(super) fn unnamed_without_new_row(&self, judge: &Judge<'_>) -> u64 {
+        let unnamed = judge.start.delivered.unnamed().unwrap_or(0);
+        let unsettled = self
+            .new_unsettled
+            .saturating_sub(self.unsettled.len() as u64);
+        unnamed.saturating_sub(self.unnamed + unsettled)
+    }
+
+    /// The unsettled rows that are not provably new.
+    pub(super) fn renewable_unsettled(&self, judge: &Judge<'_>) -> u64 {
+        judge.census.unsettled.saturating_sub(self.new_unsettled)
+    }
+
+    /// Whether the run has seen every unsettled row, and none of them is in doubt.
+    pub(super) fn has_judged_all(&self, judge: &Judge<'_>) -> bool {
+        judge.census.unsettled == self.seen_unsettled && !self.has_undecided
+    }
+
+    /// The events that the run is done with, and whether some of them have no row. Further rows stand for unnamed
+    /// events: `found` ones for certain, and `absent` ones once no unsettled row can.
+    pub(super) fn close(
+        &self,
+        judge: &Judge<'_>,
+        closing: &Closing<'_>,
+        found: u64,
+        absent: u64,
+    ) -> (ComparedEvents, bool) {
+        let start = judge.start;
+        let unsettled_rows = judge.census.unsettled;
+        let is_first = !start.previous.has_run();
+
+        let has_no_row = |key: &u64| !self.settled.contains(key) && !self.unsettled.contains(key);
+        let is_due = |(key, xid): &(u64, u64)| *xid < start.window.settled && has_no_row(key);
+        let without_row = Vec::from_iter(start.delivered.named(start.now.xmax).filter(is_due));
+        // A recovery or an incremental snapshot also reads rows that earlier runs have settled.
+        let is_expected =
+            |(_, xid): &&(u64, u64)| *xid > 0 || (is_first && !closing.has_other_tables);
+        // The row of an event may be among those that a later run settles.
+        let unseen = unsettled_rows.saturating_sub(self.seen_unsettled);
+        let lacks_named = without_row.iter().filter(is_expected).count() as u64 > unseen;
+        let mut named = Vec::from_iter(self.settled.iter().copied());
+        if unseen == 0 {
+            named.extend(without_row.iter().map(|(key, _)| key));
+        }
+
+        let with_row = self.unnamed + found;
+        let may_be_unsettled = unsettled_rows.saturating_sub(self.unsettled.len() as u64);
+        let left = closing
+            .unnamed_before
+            .saturating_sub(with_row + may_be_unsettled);
+        let lacks_unnamed =
+            left > self.unnamed_absent + absent && !(is_first && closing.has_other_tables);
+        let unnamed = with_row.min(start.delivered.unnamed().unwrap_or(0)) + left;
+        (
+            ComparedEvents { named, unnamed },
+            lacks_named || lacks_unnamed,
+        )
+    }
+}

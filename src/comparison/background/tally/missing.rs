@@ -1,0 +1,103 @@
+//! The events that a run finds missing, and what has become of those that were missing before.
+
+use std::collections::HashSet;
+
+use crate::comparison::background::absence::Outcome;
+use crate::comparison::background::standing::{Judge, RowFacts, Standing};
+use crate::comparison::fingerprints::Fingerprint;
+use crate::comparison::report::LISTED_IDS;
+use crate::offset::{MissingEvents, XidRanges};
+
+/// The most missing events whose fingerprints a process remembers: 5 MB. An offset has the first few.
+const FINGERPRINTS_KEPT: usize = 450_000;
+const FINGERPRINTS_STORED: usize = 64;
+
+#[derive(Debug, Default)]
+pub(in crate::comparison::background) struct MissingRows {
+    pub(in crate::comparison::background) count: u64,
+    pub(in crate::comparison::background) ids: Vec<String>,
+    pub(in crate::comparison::background) fingerprints: HashSet<Fingerprint>,
+    /// One of them was not missing before.
+    pub(in crate::comparison::background) has_new: bool,
+    /// The same, and only the statistics show that it is a new row.
+    pub(super) rests_on_statistics: bool,
+    xids: XidRanges,
+    /// The earlier missing events whose rows exist.
+    seen: HashSet<Fingerprint>,
+    unidentified: Unidentified,
+}
+
+/// The rows that may be missing events without a remembered fingerprint, by their outcome.
+#[derive(Debug, Default)]
+struct Unidentified {
+    missing: u64,
+    found: u64,
+    absent: u64,
+}
+
+impl MissingRows {
+    pub(super) fn add(
+        &mut self,
+        judge: &Judge<'_>,
+        row: &RowFacts,
+        id: &str,
+        standing: Standing,
+        outcome: Outcome,
+    ) {
+        if standing == Standing::Missing {
+            self.seen.insert(row.fingerprint);
+        } else if judge.may_be_missing(row) {
+            match (standing, outcome) {
+                (Standing::Questioned, Outcome::Verified) => self.unidentified.found += 1,
+                (_, Outcome::Verified) => {}
+                (_, Outcome::Missing) => self.unidentified.missing += 1,
+                _ => self.unidentified.absent += 1,
+            }
+        }
+        if outcome != Outcome::Missing {
+            return;
+        }
+        self.has_new |= standing != Standing::Missing && !judge.may_be_missing(row);
+        self.rests_on_statistics |= standing == Standing::NewByStatistics;
+        let has_room = self.fingerprints.len() < FINGERPRINTS_KEPT;
+        if has_room && !self.fingerprints.insert(row.fingerprint) {
+            return;
+        }
+        self.count += 1;
+        self.xids.add(row.xid);
+        if self.ids.len() < LISTED_IDS {
+            self.ids.push(id.to_owned());
+        }
+    }
+
+    /// At least so many rows of earlier missing events are no longer missing.
+    pub(super) fn resolved_rows(&self) -> u64 {
+        (self.seen.len() as u64).saturating_sub(self.count)
+    }
+
+    /// How many of the unidentified missing events were repaired, and how many missing events have lost their rows.
+    pub(super) fn repaired_and_gone(
+        &self,
+        judge: &Judge<'_>,
+        is_recent: impl Fn(Fingerprint) -> bool,
+    ) -> (u64, u64) {
+        let is_gone = |record: &&Fingerprint| !self.seen.contains(*record) && !is_recent(**record);
+        let identified_gone = judge.known_missing.iter().filter(is_gone).count() as u64;
+        // Only numbers tell what has become of the others.
+        let rows = &self.unidentified;
+        let resolved = judge.unidentified_missing().saturating_sub(rows.missing);
+        let may_be_gone = rows.absent + judge.vanished().unwrap_or(resolved);
+        let repaired = resolved.saturating_sub(may_be_gone).min(rows.found);
+        (repaired, identified_gone + resolved - repaired)
+    }
+
+    pub(super) fn to_store(&self, earlier: Option<&MissingEvents>) -> Option<MissingEvents> {
+        let fingerprints = self.fingerprints.iter().take(FINGERPRINTS_STORED);
+        (self.count > 0).then(|| MissingEvents {
+            count: self.count,
+            xids: self.xids.clone(),
+            fingerprints: fingerprints.map(|record| record.to_stored()).collect(),
+            lost_topics: earlier.map(|it| it.lost_topics.clone()).unwrap_or_default(),
+        })
+    }
+}

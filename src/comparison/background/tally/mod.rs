@@ -1,0 +1,262 @@
+//! Adds up the outcomes of a run, and derives the next position from them. No I/O, no clock.
+
+mod events;
+mod missing;
+mod renewable;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::absence::Outcome;
+use super::reasons::{LOG_LOST, NOT_FOUND_AGAIN, ROWS_DELETED, TOPIC_UNREADABLE};
+use super::standing::{Judge, RowFacts, Standing};
+use crate::comparison::Reason;
+use crate::comparison::fingerprints::Fingerprint;
+use crate::offset::{ComparedEvents, Unverified, Verified, XidRanges};
+use events::EventRows;
+use missing::MissingRows;
+use renewable::RenewableRows;
+
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) missing: MissingRows,
+    /// The rows whose logs have lost records, and that are neither found nor missing.
+    in_lost_logs: Doubtful,
+    /// By table: the transaction of the newest unverified row that a consumer may lack.
+    pub(super) newest_unverified: BTreeMap<usize, u64>,
+    verified: u64,
+    /// Missing rows that an earlier run has counted as verified.
+    revoked: u64,
+    /// The rows that are new and not verified, by the label of their reason.
+    unverified: BTreeMap<&'static str, u64>,
+    /// The reasons of rows that may have been counted before, and so are listed without a number.
+    doubts: BTreeSet<&'static str>,
+    unproven: XidRanges,
+    renewed_below: u64,
+    events: EventRows,
+    renewable: RenewableRows,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Doubtful {
+    rows: u64,
+    newest_xid: u64,
+}
+
+/// What the caller knows of a run besides its rows.
+pub(super) struct Closing<'a> {
+    /// The updates and deletes in the statistics, as of before the snapshot.
+    pub(super) counted: Option<(u64, u64)>,
+    /// The snapshot sees no transaction from this one on.
+    pub(super) xmax: u64,
+    /// The unnamed events that were delivered before the snapshot.
+    pub(super) unnamed_before: u64,
+    /// An initial snapshot may have delivered the rows of tables that no run compares.
+    pub(super) has_other_tables: bool,
+    /// Whether the run has read this record.
+    pub(super) is_recent: &'a dyn Fn(Fingerprint) -> bool,
+}
+
+impl Doubtful {
+    fn add(&mut self, xid: u64) {
+        self.rows += 1;
+        self.newest_xid = self.newest_xid.max(xid);
+    }
+}
+
+impl Tally {
+    pub(super) fn add(&mut self, judge: &Judge<'_>, row: &RowFacts, id: &str, outcome: Outcome) {
+        let standing = judge.standing(row);
+        self.events.add(judge, row, standing, outcome);
+        self.missing.add(judge, row, id, standing, outcome);
+        // A later run judges an unsettled row for good.
+        if !judge.is_settled(row) {
+            return;
+        }
+        let streamed_xid = judge.start.delivered.xid(row.event, judge.start.now.xmax);
+        let is_original =
+            standing.is_new() && (streamed_xid == Some(row.xid) || judge.is_original(row));
+        if !is_original && judge.window(row).selects(row.xid) {
+            self.renewed_below = self.renewed_below.max(row.xid + 1);
+        }
+        if outcome == Outcome::Missing {
+            let was_counted = standing == Standing::Questioned && !judge.may_be_missing(row);
+            self.revoked += u64::from(was_counted && row.is_log_lost);
+            return;
+        }
+        let is_verified = outcome == Outcome::Verified;
+        match standing {
+            Standing::Skipped => {}
+            Standing::New | Standing::NewByStatistics | Standing::Missing => {
+                self.add_uncounted(row, outcome);
+            }
+            // No run could have listed the rows of a new member.
+            Standing::Earlier if judge.table(row).is_new && !is_verified => {
+                self.add_uncounted(row, outcome);
+            }
+            Standing::Earlier => self.renewable.add(row, standing, outcome),
+            Standing::Undated | Standing::Old => {
+                self.renewable.add(row, standing, outcome);
+                if !is_verified {
+                    self.unproven.add(row.xid);
+                }
+            }
+            Standing::Questioned if is_verified => {}
+            Standing::Questioned if judge.may_be_missing(row) && !row.is_log_lost => {}
+            Standing::Questioned => self.add_questioned(row, outcome),
+        }
+    }
+
+    fn add_uncounted(&mut self, row: &RowFacts, outcome: Outcome) {
+        self.verified += u64::from(outcome == Outcome::Verified);
+        let Some(label) = reason_label(outcome) else {
+            return;
+        };
+        *self.unverified.entry(label).or_default() += 1;
+        self.unproven.add(row.xid);
+        if outcome != Outcome::Unverified(Reason::Compacted) {
+            self.note_unverified(row.table, row.xid);
+        }
+    }
+
+    /// For a row without a record.
+    fn add_questioned(&mut self, row: &RowFacts, outcome: Outcome) {
+        self.unproven.add(row.xid);
+        if row.is_log_lost {
+            self.in_lost_logs.add(row.xid);
+        } else {
+            self.doubts.extend(reason_label(outcome));
+        }
+    }
+
+    fn note_unverified(&mut self, table: usize, xid: u64) {
+        let newest = self.newest_unverified.entry(table).or_default();
+        *newest = xid.max(*newest);
+    }
+
+    /// Whether an outcome may change in a few seconds, when the statistics have counted the latest statements.
+    pub(super) fn awaits_statistics(&self, judge: &Judge<'_>) -> bool {
+        let start = judge.start;
+        let are_incomplete =
+            judge.shows_no_update() && start.deletes < judge.vanished() && !judge.shows_renewal();
+        self.missing.rests_on_statistics || (are_incomplete && !self.renewable.undated.is_empty())
+    }
+
+    /// How many of the vanished rows cannot have been renewed, and so were deleted.
+    pub(super) fn deleted_rows(&self, judge: &Judge<'_>) -> u64 {
+        let vanished = judge.vanished().unwrap_or(0);
+        vanished.saturating_sub(self.renewable.count)
+    }
+
+    /// The next position, without its logs, and the delivered events that the run is done with.
+    pub(super) fn close(
+        &mut self,
+        judge: &Judge<'_>,
+        closing: &Closing<'_>,
+    ) -> (Verified, ComparedEvents) {
+        let start = judge.start;
+        let mut position = Verified {
+            below: start.window.settled,
+            through_ms: start.window.through_ms,
+            server_start_ms: start.server_start_ms,
+            renewed_below: start.previous.renewed_below.max(self.renewed_below),
+            ..start.previous.clone()
+        };
+        position.unproven.extend(&self.unproven);
+        self.renewable
+            .set_baseline(judge, &self.events, closing, &mut position);
+        position.missing = self.missing.to_store(start.previous.missing.as_ref());
+
+        let new_rows = self.renewable.new_rows(judge, &self.events);
+        let absent = self.renewable.absent() + self.missing.resolved_rows();
+        let (compared, has_deletes) = self.events.close(judge, closing, new_rows, absent);
+        if has_deletes {
+            self.doubts.insert(ROWS_DELETED);
+        }
+        if self.renewable.may_hide_loss(judge, &self.events) {
+            self.doubts.insert(Reason::Undated.label());
+            for (table, rows) in std::mem::take(&mut self.renewable.undated) {
+                self.note_unverified(table, rows.newest_xid);
+            }
+        }
+        let (repaired, gone) = self.missing.repaired_and_gone(judge, closing.is_recent);
+        if gone > 0 {
+            self.unverified.insert(NOT_FOUND_AGAIN, gone);
+        }
+
+        self.verified += new_rows + repaired;
+        position.events = (position.events + self.verified).saturating_sub(self.revoked);
+        for (label, rows) in &self.unverified {
+            position.add_unverified(label, period(judge, Some(*rows)));
+        }
+        for label in &self.doubts {
+            position.add_unverified(label, period(judge, None));
+        }
+        (position, compared)
+    }
+
+    /// Why the comparison cannot clear the cause of a lost log, unless that log is a complete copy.
+    pub(super) fn doubt_about_lost_logs(&self, judge: &Judge<'_>) -> Option<&'static str> {
+        // The count of events does not tell the topics of the deleted rows.
+        if judge.start.previous.events > judge.census.kept_in_proof {
+            Some("rows of verified events have been deleted or updated")
+        } else if self.in_lost_logs.rows > 0 {
+            Some("rows that Kafka lacks are unknown; \"walpost verify --all\" lists them")
+        } else {
+            None
+        }
+    }
+
+    /// Moves the proof's beginning past the rows of lost logs that are not verified any more. With a doubt, they are
+    /// listed until its cause is cleared.
+    pub(super) fn close_lost_logs(
+        &self,
+        judge: &Judge<'_>,
+        has_doubt: bool,
+        position: &mut Verified,
+    ) {
+        let Doubtful { rows, newest_xid } = self.in_lost_logs;
+        let now_ms = judge.start.now.time_ms;
+        let mut samples = judge.start.horizon.samples.iter();
+        let later = samples.find(|sample| sample.xmin > newest_xid);
+        let until_ms = later.map_or(now_ms, |sample| sample.time_ms);
+        if rows > 0 {
+            let (xid, ms) = position.beginning;
+            position.beginning = (xid.max(newest_xid + 1), ms.max(until_ms));
+            position.events = position.events.saturating_sub(rows);
+        }
+        if has_doubt {
+            let deleted = judge
+                .start
+                .previous
+                .events
+                .saturating_sub(judge.census.kept_in_proof);
+            position.events = position.events.saturating_sub(deleted);
+            let period = Unverified {
+                rows: (rows > 0).then_some(rows),
+                from_ms: position.from_ms,
+                until_ms: now_ms,
+            };
+            position.add_unverified(LOG_LOST, period);
+        } else if rows > 0 {
+            position.from_ms = position.from_ms.max(until_ms);
+        }
+    }
+}
+
+fn reason_label(outcome: Outcome) -> Option<&'static str> {
+    match outcome {
+        Outcome::Unverified(reason) => Some(reason.label()),
+        Outcome::Unreadable => Some(TOPIC_UNREADABLE),
+        Outcome::Verified | Outcome::Unchanged | Outcome::Missing => None,
+    }
+}
+
+/// The period that a run covers.
+pub(super) fn period(judge: &Judge<'_>, rows: Option<u64>) -> Unverified {
+    let start = judge.start;
+    Unverified {
+        rows,
+        from_ms: start.window.previous_ms.max(start.previous.beginning.1),
+        until_ms: start.window.through_ms.max(start.now.time_ms),
+    }
+}

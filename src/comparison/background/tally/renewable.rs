@@ -1,0 +1,128 @@
+//! The rows of the window that are not provably new, and the baseline with which the next run tells such rows.
+
+use std::collections::BTreeMap;
+
+use super::events::EventRows;
+use super::{Closing, Doubtful};
+use crate::comparison::background::absence::Outcome;
+use crate::comparison::background::standing::{Judge, RowFacts, Standing};
+use crate::offset::{Baseline, Verified};
+
+/// Only settled rows.
+#[derive(Debug, Default)]
+pub(super) struct RenewableRows {
+    pub(super) count: u64,
+    /// Those that have their record, and those that may precede the proof and have it.
+    found: u64,
+    found_recently: u64,
+    /// By table, those that lack it and are not dated.
+    pub(super) undated: BTreeMap<usize, Doubtful>,
+    /// Those that may precede the proof and lack it.
+    absent_earlier: u64,
+    has_old: bool,
+}
+
+impl RenewableRows {
+    pub(super) fn add(&mut self, row: &RowFacts, standing: Standing, outcome: Outcome) {
+        self.count += u64::from(standing != Standing::Earlier);
+        match standing {
+            _ if outcome == Outcome::Verified => {
+                self.found += 1;
+                self.found_recently += u64::from(row.has_recent_record);
+            }
+            Standing::Undated => self.undated.entry(row.table).or_default().add(row.xid),
+            Standing::Old => self.has_old = true,
+            _ => self.absent_earlier += u64::from(outcome != Outcome::Unchanged),
+        }
+    }
+
+    /// How many of those with a record are new after all. Only as many can be as there are events for them.
+    pub(super) fn new_rows(&self, judge: &Judge<'_>, events: &EventRows) -> u64 {
+        let previous = &judge.start.previous;
+        // A renewed row must not stand for an event whose row was deleted.
+        let has_no_deletes = judge.shows_no_delete() && !previous.has_unsettled_changes;
+        let may_hide_deletes =
+            !has_no_deletes && previous.has_run() && judge.may_have_renewed_rows();
+        let found = if may_hide_deletes {
+            self.found_recently
+        } else {
+            self.found
+        };
+        found.min(events.unnamed_without_new_row(judge))
+    }
+
+    /// Those without a record that may be new.
+    pub(super) fn absent(&self) -> u64 {
+        self.absent_earlier + self.undated.values().map(|rows| rows.rows).sum::<u64>()
+    }
+
+    /// Without a delete, each vanished row is still in the table, and so is one of these.
+    fn are_all_renewed(&self, judge: &Judge<'_>, events: &EventRows) -> bool {
+        judge.shows_renewal()
+            && judge.shows_no_delete()
+            && judge.start.delivered.unnamed().is_some()
+            && events.unnamed_without_new_row(judge) == 0
+            && Some(self.count + events.renewable_unsettled(judge)) <= judge.vanished()
+    }
+
+    /// Whether a new row without a record may be among them.
+    pub(super) fn may_hide_loss(&self, judge: &Judge<'_>, events: &EventRows) -> bool {
+        let unexplained = self
+            .count
+            .saturating_sub(events.unnamed_without_new_row(judge));
+        let has_backdated_row = self.has_old
+            && !judge.start.previous.has_unsettled_changes
+            && judge.vanished().is_some_and(|rows| unexplained > rows);
+        has_backdated_row || !(self.undated.is_empty() || self.are_all_renewed(judge, events))
+    }
+
+    pub(super) fn set_baseline(
+        &self,
+        judge: &Judge<'_>,
+        events: &EventRows,
+        closing: &Closing<'_>,
+        position: &mut Verified,
+    ) {
+        let census = judge.census;
+        let previous = judge.start.previous.baseline;
+        let unsettled = events.renewable_unsettled(judge);
+        position.has_unsettled_changes = judge.may_have_renewed_rows() && unsettled > 0;
+        let mut rows = census.settled;
+        if self.are_all_renewed(judge, events) {
+            rows += unsettled;
+        }
+
+        let has_new_column = census.tables.iter().any(|table| table.has_new_time_column);
+        let mut newest_us = census.newest_us.or(Some(i64::MIN));
+        if position.has_unsettled_changes {
+            // The next run meets these rows again, and must not take them for new ones.
+            let earlier_us = previous
+                .and_then(|it| it.newest_us)
+                .filter(|_| !has_new_column);
+            newest_us = earlier_us.and(newest_us.max(earlier_us));
+        }
+        if has_new_column || previous.is_some_and(|it| it.newest_us.is_none()) {
+            position.undated_until_us = position.undated_until_us.max(census.newest_us);
+        }
+
+        let updated_below = match previous.filter(|_| judge.shows_no_update()) {
+            Some(previous) => previous.updated_below,
+            None => closing.xmax,
+        };
+        // An update can keep a row of a settled transaction from being judged. It must not pass for an old one then.
+        let may_be_updated = !judge.shows_no_update() || judge.shows_renewal();
+        let judged_until_ms = if events.has_judged_all(judge) || !may_be_updated {
+            judge.began_after_ms(position.below)
+        } else {
+            judge.judged_until_ms()
+        };
+        position.baseline = Some(Baseline {
+            rows,
+            updates: closing.counted.map(|(updates, _)| updates),
+            deletes: closing.counted.map(|(_, deletes)| deletes),
+            updated_below,
+            judged_until_ms,
+            newest_us: newest_us.filter(|_| !census.has_null_time),
+        });
+    }
+}
