@@ -1,7 +1,7 @@
 //! `walpost preview` and `walpost shadow`: the records that a connector would produce.
 //!
-//! Both use [`crate::source`] and [`crate::records`] as `run` does. `shadow` also applies the
-//! checks of the producer and of startup. Neither writes to Kafka or fences the live connector.
+//! Both read and route as `run` does, through [`crate::source`] and the record builder. `shadow` also applies
+//! the checks of the producer and of startup. Neither writes to Kafka or fences the live connector.
 
 pub(crate) mod backlog;
 mod causes;
