@@ -83,7 +83,7 @@ spec:
         app.kubernetes.io/instance: walpost
       annotations:
         # Connector and worker files are read at the start.
-        checksum/config: b4b661f88186aa0400673e047b0ff8f30ec048f3f6c613abe9352f5e8a53da63
+        checksum/config: 7865c40e504b17340256077b9ad09284c406936abacfc21adddaedbfd3924fb4
     spec:
       automountServiceAccountToken: false
       # Else a Service called "connect" would set CONNECT_… variables, which are worker properties.
