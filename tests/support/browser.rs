@@ -107,21 +107,33 @@ impl Browser {
         )
     }
 
-    #[track_caller]
-    fn act(&self, element: &Value, action: &str, body: &Value) {
+    fn try_act(&self, element: &Value, action: &str, body: &Value) -> Result<Value, String> {
         let id = element
             .as_object()
-            .and_then(|it| it.values().next()?.as_str());
-        self.command(
-            &format!("element/{}/{action}", id.expect("an element")),
-            body,
-        );
+            .and_then(|it| it.values().next()?.as_str())
+            .expect("an element");
+        let url = format!("{}/element/{id}/{action}", self.session);
+        send("POST", &url, body)
+    }
+
+    #[track_caller]
+    fn act(&self, element: &Value, action: &str, body: &Value) {
+        if let Err(error) = self.try_act(element, action, body) {
+            panic!("{action} {body}: {error}");
+        }
     }
 
     /// Clicks as a mouse would, so the element must be visible.
     #[track_caller]
     pub(crate) fn click(&self, selector: &str) {
-        self.click_element(&self.find(selector));
+        // A refresh of the page can replace the element between the search and the click.
+        wait::until(&format!("a click on {selector}"), wait::SOON, || {
+            let clicked = self.try_act(&self.find(selector), "click", &json!({}));
+            if let Err(error) = &clicked {
+                assert!(error.contains("stale element"), "{selector}: {error}");
+            }
+            clicked.is_ok()
+        });
     }
 
     /// Clicks an element that [`Browser::run`] has returned.
