@@ -262,8 +262,9 @@ mod session {
     use crate::records::route_table;
     use crate::source::row::{Relation, TableFacts};
     use crate::source::{
-        Catalog, Holder, Inventory, OutboxTable, Preflight, PublicationReport, ReplicationSlot,
-        ServerSample, SetupLock, SlotState, prepare_publication, publication_problems,
+        Catalog, Holder, Inventory, LastListing, OutboxTable, Preflight, PublicationReport,
+        ReplicationSlot, ServerSample, SetupLock, SlotState, prepare_publication,
+        publication_problems,
     };
 
     impl Session {
@@ -294,7 +295,13 @@ mod session {
             &self,
             connector: &SourceConnector,
         ) -> Result<Option<String>, Failure> {
-            publication_problems(self, &connector.convert(), route_table, &[]).await
+            publication_problems(
+                self,
+                &connector.convert(),
+                route_table,
+                &LastListing::default(),
+            )
+            .await
         }
 
         /// Creates or alters the publication as the connector allows. Call it before creating the slot.
@@ -302,8 +309,13 @@ mod session {
             &self,
             connector: &SourceConnector,
         ) -> Result<PublicationReport, Failure> {
-            let (report, _) =
-                prepare_publication(self, &connector.convert(), route_table, &[]).await?;
+            let (report, _) = prepare_publication(
+                self,
+                &connector.convert(),
+                route_table,
+                &LastListing::default(),
+            )
+            .await?;
             Ok(report)
         }
 

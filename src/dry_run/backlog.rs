@@ -16,8 +16,8 @@ use crate::config::internal::SourceConnector;
 use crate::kafka::{Inspector, Leaders, missing_key_advice};
 use crate::offset::{Decision, Policy};
 use crate::producer::{BatchSize, RecordLimits};
+use crate::publish::listing_in;
 use crate::publish::producer_options;
-use crate::publish::restrictions_in;
 use crate::records::route_table;
 use crate::registry::NOT_REGISTERED_YET;
 use crate::source::row::{Details, Event};
@@ -213,16 +213,10 @@ impl Scan {
         let delivered = (at, partial, facts.horizon.recovered.clone());
         let session = &self.router.session;
         let tables = facts.stored_tables();
-        let restrictions = restrictions_in(facts.known_tables());
-        let mut stream = TemporaryStream::copy(
-            session,
-            connector,
-            route_table,
-            delivered,
-            tables,
-            &restrictions,
-        )
-        .await?;
+        let listing = listing_in(facts.known_tables());
+        let mut stream =
+            TemporaryStream::copy(session, connector, route_table, delivered, tables, &listing)
+                .await?;
         while stream.position() < end && !self.has_stopped() {
             match stream.next_with_details() {
                 Ok(Some((event, details))) => self.route(event, &details).await?,

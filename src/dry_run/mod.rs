@@ -10,6 +10,7 @@ mod checks;
 mod display;
 mod driver;
 mod fingerprint;
+mod listing;
 mod live;
 mod omitted;
 mod outbox_events;

@@ -16,8 +16,8 @@ use super::{Prediction, live, setup};
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::records::route_table;
-use crate::source::TemporaryStream;
 use crate::source::row::{Details, Event};
+use crate::source::{LastListing, TemporaryStream};
 
 pub(super) async fn compare(run: Run<'_>) -> Result<Compared, Failure> {
     let stop = run.stop;
@@ -150,7 +150,8 @@ impl Mode for OutboxEvents {
         let also = Some(omitted.streamed());
         let following = run.connector.following(omitted.renamed.clone());
         run.router.omitted = omitted;
-        TemporaryStream::open(session, &following, route_table, "shadow", also).await
+        let listing = LastListing::default();
+        TemporaryStream::open(session, &following, route_table, "shadow", also, &listing).await
     }
 
     async fn take_event(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::display::{self, text};
+use super::listing::stored_listing;
 use super::rows::Rows;
 use super::{Prediction, Router, poison_reason};
 use crate::common::error::Failure;
@@ -12,7 +13,7 @@ use crate::common::lsn::{Lsn, ResumePoint};
 use crate::common::text::line;
 use crate::config::internal::{Config, SourceConnector};
 use crate::records::route_table;
-use crate::source::{Server, SnapshotReader, TemporaryStream};
+use crate::source::{LastListing, Server, SnapshotReader, TemporaryStream};
 
 const DEFAULT_ROWS: u64 = 10;
 
@@ -49,15 +50,17 @@ pub(crate) async fn preview(
         json: request.json,
         output: &output,
     };
+    let listing = stored_listing(&router.session, &config.worker, &connector).await;
     if request.follow {
-        follow(&connector, &mut router, &mut printer).await
+        follow(&connector, &listing, &mut router, &mut printer).await
     } else {
-        read_tables(&connector, &mut router, &mut printer).await
+        read_tables(&connector, &listing, &mut router, &mut printer).await
     }
 }
 
 async fn read_tables(
     connector: &SourceConnector,
+    listing: &LastListing,
     router: &mut Router,
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
@@ -67,14 +70,21 @@ async fn read_tables(
         None => None,
     };
     let at = ResumePoint::slot_start(lsn.unwrap_or(Lsn::MIN));
-    let reader = SnapshotReader::start(&connector.database, connector, None, at).await?;
-    let mut reader = Rows::new(reader, connector).await?;
+    let mut reader = SnapshotReader::start(&connector.database, connector, None, at).await?;
     if reader.progress().tables_total == 0 {
         return Err(Failure::config(format!(
             "no table of database {:?} matches table.include.list; for logical messages use --follow",
             connector.database.dbname
         )));
     }
+    let losses = listing.losses(&router.session, connector, route_table);
+    let withheld = Vec::from_iter(losses.await?.iter().map(|loss| loss.sender));
+    for table in reader.leave_out(&withheld) {
+        tracing::warn!(
+            "{table} is left out, because it has lost what hid its values; see walpost check"
+        );
+    }
+    let mut reader = Rows::new(reader, connector).await?;
     while printer.remaining > 0 && reader.ask().await? {
         match reader.next_event()? {
             Some((event, details)) => printer.print(router.route(event, &details).await?)?,
@@ -90,11 +100,13 @@ async fn read_tables(
 
 async fn follow(
     connector: &SourceConnector,
+    listing: &LastListing,
     router: &mut Router,
     printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
+    let session = &router.session;
     let mut stream =
-        TemporaryStream::open(&router.session, connector, route_table, "preview", None).await?;
+        TemporaryStream::open(session, connector, route_table, "preview", None, listing).await?;
     while printer.remaining > 0 {
         match stream.next_with_details()? {
             Some((event, details)) => printer.print(router.route(event, &details).await?)?,

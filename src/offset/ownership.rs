@@ -46,6 +46,8 @@ struct State {
     /// Tables that were dropped, detached or unpublished. They can only have rows before `until`.
     former: OwnTables,
     until: Option<Lsn>,
+    /// The former tables whose last rows this process has delivered.
+    departed: BTreeSet<u32>,
     /// Outbox tables that are not partitioned. [`Own::PartitionOf`] such a table means inheritance.
     unpartitioned: BTreeSet<u32>,
     /// The roots that tables have lost, by a detach or a rename. Their column rules still apply.
@@ -66,8 +68,10 @@ impl Ownership {
         let mut state = self.state();
         let renamed = std::mem::take(&mut state.renamed);
         let lost_roots = std::mem::take(&mut state.lost_roots);
+        let departed = std::mem::take(&mut state.departed);
         *state = State {
             own: stored,
+            departed,
             lost_roots,
             renamed,
             ..State::default()
@@ -143,6 +147,11 @@ impl Ownership {
         self.state().find(oid).cloned()
     }
 
+    /// Whether it was an outbox table, and the offset has passed its rows from that time.
+    pub(crate) fn has_departed(&self, oid: u32) -> bool {
+        self.state().departed.contains(&oid)
+    }
+
     /// The configured `schema.table` of the outbox table that `oid` is or belongs to.
     pub(crate) fn label(&self, oid: u32) -> Option<String> {
         let state = self.state();
@@ -191,7 +200,8 @@ impl Ownership {
     pub(super) fn encode_for_offset(&self, at: Option<Lsn>) -> Option<String> {
         let mut state = self.state();
         if at >= state.until && !state.former.is_empty() {
-            state.former.clear();
+            let former = std::mem::take(&mut state.former);
+            state.departed.extend(former.into_keys());
             state.encoded = None;
         }
         state.dirty = false;
@@ -472,5 +482,6 @@ mod tests {
         assert_eq!(ownership.find(2), Some(Own::PartitionOf(1)));
         assert_eq!(stored(&ownership, 100), own);
         assert_eq!(ownership.find(2), None);
+        assert!(ownership.has_departed(2) && !ownership.has_departed(1));
     }
 }

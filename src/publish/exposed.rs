@@ -20,10 +20,8 @@ pub(crate) async fn find_exposed_columns(
     let catalog = Catalog::new(session);
     let filter = &connector.tables;
     let publication = catalog.publication_of(connector).await?;
-    let options = connector.change_events.as_ref();
-    let signals = options.and_then(|it| it.signals.as_ref());
     let mut tables = catalog.selected_tables(filter).await?;
-    tables.retain(|table| !signals.is_some_and(|it| it.hides(&table.name.0, &table.name.1)));
+    tables.retain(|table| !connector.reads_only_signals(&table.name.0, &table.name.1));
     for table in tables {
         // Partitions usually have the same rules.
         let mut seen = HashSet::new();

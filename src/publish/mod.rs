@@ -39,7 +39,7 @@ mod timer;
 pub(crate) use attempt::producer_options;
 pub(crate) use counters::announce_change_events;
 pub(crate) use exposed::find_exposed_columns;
-pub(crate) use incremental::restrictions_in;
+pub(crate) use incremental::listing_in;
 pub(crate) use recovery::Recovered;
 pub(crate) use startup::{combine_failures, identity};
 pub(crate) use supervisor::{about, recover, run};

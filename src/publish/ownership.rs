@@ -2,7 +2,7 @@
 
 use tracing::{info, warn};
 
-use super::incremental::stored_restrictions;
+use super::incremental::stored_listing;
 use super::publication::TableLog;
 use super::startup::identity;
 use crate::common::error::Failure;
@@ -14,7 +14,7 @@ use crate::offset::{ModeMismatch, OffsetStore, Own, OwnTables, Ownership};
 use crate::postgres::Session;
 use crate::records::route_table;
 use crate::source::{
-    Deselected, Inventory, Preflight, Restriction, Server, follow_outboxes, is_change_table,
+    Deselected, Inventory, LastListing, Preflight, Server, follow_outboxes, is_change_table,
 };
 
 /// Updates `ownership` from the catalog and logs renamed tables. Returns the connector with the
@@ -102,15 +102,15 @@ pub(crate) async fn resolve_stored_renames(
     Ok(recall_tables(session, worker, connector, end).await?.0)
 }
 
-/// The same, with the restrictions in the stored offset.
-async fn recall_tables(
+/// The same, with the listing in the stored offset.
+pub(crate) async fn recall_tables(
     session: &Session,
     worker: &Worker,
     connector: &SourceConnector,
     end: ReadEnd,
-) -> Result<(SourceConnector, Vec<Restriction>), Failure> {
+) -> Result<(SourceConnector, LastListing), Failure> {
     let Some(mut store) = OffsetStore::open_if_exists(worker, connector).await? else {
-        return Ok((connector.clone(), Vec::new()));
+        return Ok((connector.clone(), LastListing::default()));
     };
     store.read_to(end);
     let stored = store.load().await?;
@@ -122,7 +122,7 @@ async fn recall_tables(
     store.recall(ownership.clone(), stored.as_ref());
     let (found, _) = Inventory::read(session, connector, &ownership.all()).await?;
     let following = follow_outboxes(connector, route_table, found.renamed);
-    Ok((following, stored_restrictions(&store)))
+    Ok((following, stored_listing(&store)))
 }
 
 /// Runs the preflight check. If it finds problems, repeats it with the current names of renamed
@@ -132,7 +132,8 @@ pub(super) async fn preflight(
     worker: &Worker,
     connector: &SourceConnector,
 ) -> Result<Preflight, Vec<Failure>> {
-    let mut found = Preflight::for_run(session, connector, route_table, &[]).await;
+    let unlisted = LastListing::default();
+    let mut found = Preflight::for_run(session, connector, route_table, &unlisted).await;
     // A killed predecessor is not fenced yet, and its open transaction would block the full read.
     for end in [ReadEnd::LastStableOffset, ReadEnd::HighWatermark] {
         if matches!(&found, Ok(preflight) if preflight.outdated.is_empty()) {
@@ -145,7 +146,7 @@ pub(super) async fn preflight(
             Err(failure) if failure.is_caused_by::<ModeMismatch>() => return Err(vec![failure]),
             Err(_) => break,
         };
-        if !following.tables.renamed.is_empty() || !earlier.is_empty() {
+        if !following.tables.renamed.is_empty() || !earlier.restrictions.is_empty() {
             found = Preflight::for_run(session, &following, route_table, &earlier).await;
         }
     }

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::context::Context;
 use super::exposed::find_exposed_columns;
 use super::heartbeat::LastWarning;
-use super::incremental::stored_restrictions;
+use super::incremental::stored_listing;
 use super::observers::LossCauses;
 use super::ownership::{report_deselected, track_renames};
 use super::shared_topics::find_shared_topics;
@@ -202,7 +202,7 @@ pub(super) async fn prepare(
     // First, because the next step may remove these tables from the publication.
     let deselected =
         report_deselected(session, connector, &context.ownership, &context.table_log).await?;
-    let earlier = stored_restrictions(&ready.store);
+    let earlier = stored_listing(&ready.store);
     let (report, mut coverage) =
         prepare_publication(session, connector, route_table, &earlier).await?;
     coverage.add_problems(postpone_recovery(session, connector, horizon).await?);
@@ -287,7 +287,7 @@ impl PublicationCheck {
         let telemetry = &self.telemetry;
         let connector = track_renames(session, &self.connector, ownership, telemetry).await?;
         let identity_problems = set_identities(session, &connector).await?;
-        let earlier = stored_restrictions(&self.store);
+        let earlier = stored_listing(&self.store);
         let mut coverage = read_coverage(session, &connector, route_table, &earlier).await?;
         coverage.add_problems(report_deselected(session, &connector, ownership, &self.log).await?);
         coverage.add_problems(identity_problems);

@@ -8,7 +8,7 @@ use tokio::time::{Instant, interval};
 use tracing::{info, warn};
 
 use super::context::{Context, Learned};
-use super::incremental::{automatic_tables, forget_tables, stored_restrictions};
+use super::incremental::{automatic_tables, forget_tables, stored_listing};
 use super::pipeline::{EventSource, OffsetProgress};
 use super::startup::Prepared;
 use crate::common::error::Failure;
@@ -218,7 +218,7 @@ impl ChangeRows {
             connector.clone(),
             route_table,
             automatic_tables(ready).await?,
-            stored_restrictions(&store),
+            stored_listing(&store),
         ));
         Ok(Self { snapshot, store })
     }

@@ -33,8 +33,8 @@ pub(super) fn key_problem(
     let options = options.filter(|_| has_change_events(connector, relation))?;
     if let Some(column) = resolved.unsent.iter().find(|column| column.is_key) {
         let reason = format!(
-            "{SHARED}: it is generated, and Postgres does not publish it; name a key without generated \
-             columns in message.key.columns"
+            "{SHARED}: it is generated, and Postgres does not publish it; name other columns of the \
+             replica identity in message.key.columns"
         );
         return Some(RowProblem::column(&column.name, reason));
     }
@@ -49,7 +49,7 @@ pub(super) fn key_problem(
         columns.find(|(index, (_, it))| it.key.is_some() && !is_read(*index))?;
     let reason = format!(
         "{SHARED}: its type {} is not supported; set include.unknown.datatypes=true, or name other \
-         columns in message.key.columns",
+         columns of the replica identity in message.key.columns",
         lost.pg_type.name
     );
     Some(RowProblem::column(&column.name, reason))
@@ -104,10 +104,8 @@ pub(crate) fn omission_warnings(
 
 fn has_change_events(connector: &SourceConnector, relation: &Relation) -> bool {
     let Relation { schema, table, .. } = relation;
-    let options = connector.change_events.as_ref();
-    let signals = options.and_then(|it| it.signals.as_ref());
     matches!(
         route_table(connector, schema, table),
         TableRouting::ChangeEvents
-    ) && !signals.is_some_and(|it| it.hides(schema, table))
+    ) && !connector.reads_only_signals(schema, table)
 }

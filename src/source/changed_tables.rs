@@ -11,9 +11,8 @@ use tracing::{info, warn};
 
 use super::RouteTable;
 use super::catalog::{Catalog, Table};
-use super::incremental::captured_tables;
 use super::replication::first;
-use super::restrictions::Restriction;
+use super::restrictions::LastListing;
 use super::snapshot::{LockFailure, SnapshotReader, select_override, statements};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
@@ -28,7 +27,7 @@ pub(crate) struct ChangedTables {
     /// The tables that can have an incremental snapshot.
     incremental: HashSet<u32>,
     /// What was hidden when the snapshot began.
-    restrictions: Vec<Restriction>,
+    listing: LastListing,
     /// The table whose lock was requested.
     locking: Option<Table>,
     /// The tables that have changed.
@@ -44,13 +43,13 @@ impl ChangedTables {
         connector: SourceConnector,
         routing: RouteTable,
         incremental: HashSet<u32>,
-        restrictions: Vec<Restriction>,
+        listing: LastListing,
     ) -> Self {
         Self {
             connector,
             routing,
             incremental,
-            restrictions,
+            listing,
             locking: None,
             postponed: Vec::new(),
             reads_latest: false,
@@ -122,9 +121,8 @@ impl ChangedTables {
         table: &Table,
     ) -> Result<bool, Failure> {
         let attempt = reader.attempt();
-        let sql = format!("SELECT to_regclass({})::oid", literal(&table.sql));
-        let named = reader.query(&attempt, &sql).await?;
-        if first(&named, 0) != Some(table.oid.to_string().as_str()) {
+        let named = reader.query(&attempt, &has_same_names(table)).await?;
+        if first(&named, 0) != Some("t") {
             return Ok(false);
         }
         if table.row_security {
@@ -175,9 +173,8 @@ impl ChangedTables {
         }
         let mut described = statements(&session, &self.connector).await?;
         // Read last, so that no statement is from after a loss that this does not show.
-        let captured = captured_tables(&session, &self.connector, self.routing).await?;
-        let rules = &self.connector.routing.columns;
-        let losses = captured.restrictions.losses(rules, &self.restrictions);
+        let losses = self.listing.losses(&session, &self.connector, self.routing);
+        let losses = losses.await?;
         for table in tables {
             let label = table.label();
             // Under another name, its rules and its overridden statement would not apply.
@@ -212,4 +209,20 @@ impl ChangedTables {
     async fn session(&self) -> Result<Session, Failure> {
         Session::open(&self.connector.database, "snapshot catalog").await
     }
+}
+
+/// A query for whether the names of the table and its columns still mean the same, because rules go by name.
+/// Unlike `pg_attribute` in an older snapshot, these functions show the latest catalog.
+fn has_same_names(table: &Table) -> String {
+    let oid = table.oid;
+    let numbers = table.columns.iter().map(|it| it.number.to_string());
+    let names = table.columns.iter().map(|it| literal(&it.name));
+    format!(
+        "SELECT to_regclass({})::oid = {oid} AND NOT EXISTS (\
+         SELECT FROM unnest(ARRAY[{}]::int[], ARRAY[{}]::text[]) described (number, name) \
+         WHERE name IS DISTINCT FROM (pg_identify_object_as_address('pg_class'::regclass, {oid}, number)).object_names[3])",
+        literal(&table.sql),
+        Vec::from_iter(numbers).join(", "),
+        Vec::from_iter(names).join(", ")
+    )
 }

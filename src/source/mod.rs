@@ -19,6 +19,7 @@ mod outboxes;
 mod ownership;
 mod partitions;
 pub mod pgoutput;
+mod possible_roots;
 mod preflight;
 mod projection;
 mod publication;
@@ -71,7 +72,7 @@ pub(crate) use replica_identity::{
 };
 pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
 pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames, expected_relation};
-pub(crate) use restrictions::{Loss, Restriction};
+pub(crate) use restrictions::{LastListing, Loss, Restriction};
 pub(crate) use server::Server;
 pub(crate) use server::synchronous::SYNCHRONOUS_STANDBY;
 pub(crate) use session_factory::SessionFactory;

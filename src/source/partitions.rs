@@ -2,24 +2,42 @@
 
 use std::pin::Pin;
 
-use super::Catalog;
 use super::catalog::Table;
 use super::row::Relation;
 use super::stream_facts::StreamFacts;
+use super::{Catalog, StartOptions};
 use crate::common::error::Failure;
 use crate::config::internal::Database;
+use crate::offset::Ownership;
 use crate::postgres::Session;
 
-type Lookup = Pin<Box<dyn Future<Output = Result<(Session, Vec<Table>), Failure>> + Send>>;
+type Lookup = Pin<Box<dyn Future<Output = Result<(Session, Ancestors), Failure>> + Send>>;
+
+/// The tables that a relation of the stream belongs to.
+#[derive(Debug, Default)]
+pub(super) struct Ancestors {
+    /// Its table under the present name, and those that it is a partition or child of.
+    pub(super) lineage: Vec<Table>,
+    /// The parent tables that it may have left.
+    pub(super) guessed: Vec<Table>,
+}
+
+/// The stream whose relations are looked up.
+#[derive(Clone)]
+struct Scope {
+    publication: String,
+    slot: String,
+    ownership: Ownership,
+}
 
 /// Asks the catalog which table a relation is a partition of, over a session of its own that is
 /// opened when it is first needed.
 pub(super) struct Partitions {
     database: Database,
-    publication: String,
+    scope: Scope,
     session: Option<Session>,
     asking: Option<Asking>,
-    answer: Option<(u32, Vec<Table>)>,
+    answer: Option<(u32, Ancestors)>,
 }
 
 struct Asking {
@@ -29,10 +47,14 @@ struct Asking {
 }
 
 impl Partitions {
-    pub(super) fn new(database: Database, publication: String) -> Self {
+    pub(super) fn new(database: Database, options: &StartOptions) -> Self {
         Self {
             database,
-            publication,
+            scope: Scope {
+                publication: options.publication.clone(),
+                slot: options.slot.clone(),
+                ownership: options.ownership.clone(),
+            },
             session: None,
             asking: None,
             answer: None,
@@ -56,7 +78,7 @@ impl Partitions {
     fn start_lookup(&mut self, relation: Relation, committed: Option<StreamFacts>) {
         let session = self.session.take().filter(|session| !session.is_closed());
         let database = self.database.clone();
-        let publication = self.publication.clone();
+        let scope = self.scope.clone();
         let oid = relation.oid;
         let lookup = Box::pin(async move {
             let session = match session {
@@ -65,10 +87,13 @@ impl Partitions {
             };
             let ancestors = match committed {
                 Some(stream) => {
-                    stream.wait_for_catalog(&session, &relation).await?;
-                    ancestors(&session, &relation, &publication).await?
+                    let is_visible = stream.wait_for_catalog(&session, &relation).await?;
+                    scope.ancestors(&session, &relation, is_visible).await?
                 }
-                None => Catalog::new(&session).lineage(oid).await?,
+                None => Ancestors {
+                    lineage: Catalog::new(&session).lineage(oid).await?,
+                    guessed: Vec::new(),
+                },
             };
             Ok((session, ancestors))
         });
@@ -88,7 +113,7 @@ impl Partitions {
         Ok(())
     }
 
-    pub(super) fn take(&mut self, oid: u32) -> Option<Vec<Table>> {
+    pub(super) fn take(&mut self, oid: u32) -> Option<Ancestors> {
         match self.answer.take() {
             Some((answered, ancestors)) if answered == oid => Some(ancestors),
             _ => None,
@@ -96,49 +121,46 @@ impl Partitions {
     }
 }
 
-/// The tables that a relation of the stream is a partition or child of, and the relation itself under
-/// its present name, which may be another than when its rows were written.
-///
-/// A partition that was dropped or detached while its rows still wait cannot be asked; then
-/// every parent table with exactly its columns counts, since losing rows is worse.
-async fn ancestors(
-    session: &Session,
-    relation: &Relation,
-    publication: &str,
-) -> Result<Vec<Table>, Failure> {
-    let catalog = Catalog::new(session);
-    let mut found = catalog.lineage(relation.oid).await?;
-    if found.len() > 1 {
-        return Ok(found);
+impl Scope {
+    /// A partition that was dropped or detached while its rows still wait cannot be asked for its root, so
+    /// every parent table with its columns is a candidate. `is_visible`: the catalog shows the transaction.
+    async fn ancestors(
+        &self,
+        session: &Session,
+        relation: &Relation,
+        is_visible: bool,
+    ) -> Result<Ancestors, Failure> {
+        let catalog = Catalog::new(session);
+        let lineage = catalog.lineage(relation.oid).await?;
+        let oids = Vec::from_iter(lineage.iter().map(|table| table.oid));
+        let mut found = Ancestors {
+            lineage,
+            guessed: Vec::new(),
+        };
+        // The stream has passed all changes from the time when a former partition was attached.
+        let is_detached = !self.ownership.has_departed(relation.oid) && {
+            let detached = catalog.possibly_detached(oids.clone(), Some(&self.slot));
+            !detached.await?.is_empty()
+        };
+        if oids.len() > 1 && !is_detached {
+            return Ok(found);
+        }
+        let columns = Vec::from_iter(relation.columns.iter().map(|it| it.name.as_str()));
+        let mut roots = catalog
+            .parents_like(&columns, &self.slot, !is_visible)
+            .await?;
+        roots.retain(|root| !oids.contains(&root.oid));
+        if roots.is_empty() {
+            return Ok(found);
+        }
+        // It is sent, so it was published; if it no longer is, it was so as a partition.
+        let publication = catalog.publication(&self.publication).await?;
+        let publication = publication.unwrap_or_default();
+        if is_detached || !found.lineage.iter().any(|it| publication.sends(it)) {
+            found.guessed = namesakes(relation, roots);
+        }
+        Ok(found)
     }
-    let roots = parents_like(catalog, relation).await?;
-    if roots.is_empty() {
-        return Ok(found);
-    }
-    // It is sent, so it was published; if it no longer is, it was so as a partition.
-    let publication = catalog.publication(publication).await?.unwrap_or_default();
-    if !found.iter().any(|itself| publication.sends(itself)) {
-        tracing::info!(
-            schema = relation.schema,
-            table = relation.table,
-            "outbox rows of a dropped or detached table are attributed to the parent table with the \
-             same columns"
-        );
-        found.extend(namesakes(relation, roots));
-    }
-    Ok(found)
-}
-
-/// The parent tables that have exactly the relation's columns.
-async fn parents_like(catalog: Catalog<'_>, relation: &Relation) -> Result<Vec<Table>, Failure> {
-    let wanted: Vec<&str> = relation.columns.iter().map(|c| c.name.as_str()).collect();
-    let mut roots = catalog.parents_with(&wanted).await?;
-    roots.retain(|root| {
-        root.columns
-            .iter()
-            .all(|it| it.generated != wanted.contains(&it.name.as_str()))
-    });
-    Ok(roots)
 }
 
 /// Of several possible roots those after which the partition is named, if there is one: others may

@@ -5,7 +5,7 @@ use super::change_publication::{Operations, comment_statement, is_left_out};
 use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
 use super::preflight::{RouteTable, coverage_at_start};
 use super::replica_identity::set_identities;
-use super::restrictions::{Loss, Restriction, Restrictions};
+use super::restrictions::{LastListing, Loss};
 use crate::common::error::Failure;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{Autocreate, InvalidOp};
@@ -33,7 +33,7 @@ pub(crate) async fn prepare_publication(
     session: &Session,
     connector: &SourceConnector,
     routing: RouteTable,
-    earlier: &[Restriction],
+    earlier: &LastListing,
 ) -> Result<(PublicationReport, Coverage), Failure> {
     // First, because an identity may be what lets a table into the publication.
     let identity_problems = set_identities(session, connector).await?;
@@ -43,8 +43,7 @@ pub(crate) async fn prepare_publication(
     {
         Some(state) => verify_mode(connector, &state).map(|()| None)?,
         None => {
-            let now = Restrictions::read(session, connector, routing).await?;
-            let losses = now.losses(&connector.routing.columns, earlier);
+            let losses = earlier.losses(session, connector, routing).await?;
             create_publication(session, connector, &losses).await?
         }
     };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::catalog::{Table, TableName};
+use super::partitions::Ancestors;
 use super::row::Relation;
 use super::{RouteTable, is_change_table};
 use crate::common::error::Failure;
@@ -50,12 +51,11 @@ impl Relations {
         }
     }
 
-    /// Takes a description. `ancestors` are the tables that this one is a partition of, and its
-    /// own present name, once the catalog was asked.
+    /// Takes a description, with its `ancestors` once the catalog was asked.
     pub(super) fn describe(
         &mut self,
         mut relation: Relation,
-        ancestors: Option<&[Table]>,
+        ancestors: Option<&Ancestors>,
     ) -> Described {
         let oid = relation.oid;
         let named = self.filter.names(&relation.schema, &relation.table);
@@ -68,16 +68,21 @@ impl Relations {
             Some(own) => Some(own),
             None if named => Some(Own::Table(relation.schema.clone(), relation.table.clone())),
             None if !self.filter.partitions => None,
-            None => match ancestors {
-                Some(ancestors) => match self.doubtful_root(&relation, ancestors) {
-                    Some(root) if !is_excluded => {
-                        self.doubts.insert(oid, doubt(&relation, root));
-                        None
-                    }
-                    _ => self.inherited(&relation, ancestors).filter(is_allowed),
-                },
-                None => return Described::AskCatalog(relation),
-            },
+            None => {
+                let Some(Ancestors { lineage, guessed }) = ancestors else {
+                    return Described::AskCatalog(relation);
+                };
+                if let Some(own) = self.inherited(&relation, lineage) {
+                    Some(own).filter(is_allowed)
+                } else if let Some(root) = self.doubtful_root(&relation, guessed) {
+                    let warning = (!is_excluded).then(|| (oid, doubt(&relation, root)));
+                    self.doubts.extend(warning);
+                    None
+                } else {
+                    let own = self.inherited(&relation, guessed).filter(is_allowed);
+                    own.inspect(|_| log_attribution(&relation))
+                }
+            }
         };
         let Some(own) = own else {
             self.known.insert(oid, Known::Foreign);
@@ -100,15 +105,13 @@ impl Relations {
 
     /// The selected root that is only a guess, if the relation's rows would be change events. It may as
     /// well be a staging table.
-    fn doubtful_root<'t>(&self, relation: &Relation, ancestors: &'t [Table]) -> Option<&'t Table> {
+    fn doubtful_root<'t>(&self, relation: &Relation, guessed: &'t [Table]) -> Option<&'t Table> {
         let (connector, routing) = self.routing.as_ref()?;
         let name = (relation.schema.clone(), relation.table.clone());
-        let is_attached = |table: &Table| table.oid == relation.oid && !table.inherits.is_empty();
-        if ancestors.iter().any(is_attached) || !is_change_table(connector, *routing, &name) {
+        if !is_change_table(connector, *routing, &name) {
             return None;
         }
-        let is_root = |table: &&Table| table.partitioned && table.oid != relation.oid;
-        let mut roots = ancestors.iter().filter(is_root);
+        let mut roots = guessed.iter().filter(|table| table.partitioned);
         roots.find(|root| self.is_outbox(root))
     }
 
@@ -137,7 +140,7 @@ impl Relations {
     pub(super) fn may_be_ours(
         &self,
         relation: &Relation,
-        ancestors: Option<&[Table]>,
+        ancestors: Option<&Ancestors>,
     ) -> Option<bool> {
         if self.ownership.find(relation.oid).is_some()
             || self.filter.names(&relation.schema, &relation.table)
@@ -147,7 +150,8 @@ impl Relations {
         if !self.filter.partitions {
             return Some(false);
         }
-        Some(ancestors?.iter().any(|ancestor| self.is_outbox(ancestor)))
+        let mut lineage = ancestors?.lineage.iter();
+        Some(lineage.any(|ancestor| self.is_outbox(ancestor)))
     }
 
     fn is_outbox(&self, ancestor: &Table) -> bool {
@@ -203,6 +207,14 @@ impl Relations {
     }
 }
 
+fn log_attribution(relation: &Relation) {
+    tracing::info!(
+        schema = relation.schema,
+        table = relation.table,
+        "outbox rows of a dropped or detached table are attributed to the parent table with the same columns"
+    );
+}
+
 fn doubt(relation: &Relation, root: &Table) -> String {
     format!(
         "the changes of {}.{} are skipped: it has the columns of {}, but was dropped or detached before \
@@ -228,6 +240,13 @@ mod tests {
             name: ("public".to_owned(), table.to_owned()),
             partitioned: true,
             ..Table::default()
+        }
+    }
+
+    fn lineage(lineage: Vec<Table>) -> Ancestors {
+        Ancestors {
+            lineage,
+            guessed: Vec::new(),
         }
     }
 
@@ -259,7 +278,7 @@ mod tests {
         assert_eq!(relations.only(), None);
         relations.describe(relation(1, "outbox"), None);
         assert_eq!(relations.only().map(|only| only.oid), Some(1));
-        relations.describe(relation(2, "orders"), Some(&[]));
+        relations.describe(relation(2, "orders"), Some(&lineage(Vec::new())));
         assert_eq!(relations.only(), None, "it may be of either");
     }
 
@@ -282,10 +301,10 @@ mod tests {
             panic!("the catalog was not asked")
         };
         assert!(matches!(
-            relations.describe(leaf, Some(&[ancestor(9, "outbox")])),
+            relations.describe(leaf, Some(&lineage(vec![ancestor(9, "outbox")]))),
             Described::Ours(_)
         ));
-        let other = relations.describe(relation(2, "orders"), Some(&[]));
+        let other = relations.describe(relation(2, "orders"), Some(&lineage(Vec::new())));
         assert!(matches!(other, Described::Foreign));
         assert!(relations.ours(2).unwrap().is_none());
     }
@@ -322,7 +341,7 @@ mod tests {
     fn a_partition_made_after_its_root_was_renamed_is_ours() {
         let mut relations = relations("public.outbox");
         relations.describe(relation(9, "outbox"), None);
-        let ancestors = [ancestor(1, "leaf"), ancestor(9, "outbox_v2")];
+        let ancestors = lineage(vec![ancestor(1, "leaf"), ancestor(9, "outbox_v2")]);
         assert!(matches!(
             relations.describe(relation(1, "leaf"), Some(&ancestors)),
             Described::Ours(_)

@@ -45,7 +45,7 @@ pub(crate) struct ColumnRule {
 /// tables that it is a partition of.
 pub(crate) struct RuleNames {
     names: Vec<String>,
-    /// Possible roots of a dropped table. Their rules can hide a column, but not include one.
+    /// Possible roots of a dropped or detached table. Their rules can hide a column, but not include one.
     guessed: Vec<String>,
 }
 
@@ -90,11 +90,8 @@ impl ResolvedTable {
                 // The recorded root may itself be a partition of a table that is not selected.
                 lineage = catalog.lineage(root).await?;
             }
-            if lineage.is_empty() && recorded.is_empty() {
-                let parents = catalog.parents_with(&[]).await?;
-                let roots = parents.iter().filter(|it| may_be_root_of(it, relation));
-                names.guessed = roots.map(Table::label).collect();
-            }
+            let slot = stream.map(|_| connector.slot.name.as_str());
+            names.guessed = guess_roots(catalog, relation, &lineage, recorded, slot).await?;
             let roots = lineage.iter().skip(1).filter(|table| table.partitioned);
             let roots = roots.map(|table| &table.name).chain(recorded);
             names.add_roots(&connector.tables, roots);
@@ -102,7 +99,7 @@ impl ResolvedTable {
         Ok(Self::described(connector, relation, description, &names))
     }
 
-    /// For an [`expected_relation`], whose `names` are known.
+    /// For a relation whose `names` are known, such as an [`expected_relation`].
     pub(crate) async fn read_as(
         session: &Session,
         connector: &SourceConnector,
@@ -231,13 +228,32 @@ impl RuleNames {
     }
 }
 
-/// The root may have gained or lost columns since the relation was described.
-fn may_be_root_of(root: &Table, relation: &Relation) -> bool {
-    let is_in_root = |column: &Column| root.column(&column.name).is_some();
-    let is_sent = |name: &String| relation.columns.iter().any(|it| it.name == *name);
-    let mut of_root = root.columns.iter().filter(|it| !it.generated);
-    root.partitioned
-        && (relation.columns.iter().all(is_in_root) || of_root.all(|it| is_sent(&it.name)))
+/// The names of the tables that the relation may have been a partition of, unless the `recorded` roots tell.
+/// `lineage` is empty if its table is gone. A table that was detached only counts for its waiting changes.
+async fn guess_roots(
+    catalog: Catalog<'_>,
+    relation: &Relation,
+    lineage: &[Table],
+    recorded: &[TableName],
+    slot: Option<&str>,
+) -> Result<Vec<String>, Failure> {
+    let is_former = |name: &TableName| lineage.iter().all(|table| table.name != *name);
+    let oids = Vec::from_iter(lineage.iter().map(|table| table.oid));
+    let is_unknown = if recorded.iter().any(is_former) {
+        false
+    } else if lineage.is_empty() {
+        true
+    } else {
+        slot.is_some() && !catalog.possibly_detached(oids, slot).await?.is_empty()
+    };
+    if !is_unknown {
+        return Ok(Vec::new());
+    }
+    let columns = relation.columns.iter();
+    let columns = Vec::from_iter(columns.map(|it| (it.name.as_str(), it.type_oid)));
+    let mut roots = catalog.partitioned_tables().await?;
+    roots.retain(|root| root.may_be_root_of(&columns));
+    Ok(roots.iter().map(Table::label).collect())
 }
 
 fn first_length(rules: &[(usize, Vec<Pattern>)], path: &str) -> Option<usize> {

@@ -11,12 +11,45 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Publication, Selection, Table};
 use super::exclusions::Exclusions;
+use super::possible_roots::{PossibleRoot, possible_roots};
 use super::resolved::{ColumnRule, RuleNames};
 use super::{RouteTable, is_change_table};
 use crate::common::error::Failure;
 use crate::config::internal::SourceConnector;
 use crate::config::{ColumnRules, TableFilter};
 use crate::postgres::Session;
+
+/// What an offset says of the tables as they were last listed.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LastListing {
+    pub(crate) restrictions: Vec<Restriction>,
+    /// The published tables and partitions; `None` before the first listing.
+    pub(crate) tables: Option<BTreeSet<u32>>,
+}
+
+impl LastListing {
+    pub(crate) fn exists(&self) -> bool {
+        self.tables.is_some()
+    }
+
+    /// The restrictions that tables have lost since.
+    pub(crate) async fn losses(
+        &self,
+        session: &Session,
+        connector: &SourceConnector,
+        routing: RouteTable,
+    ) -> Result<Vec<Loss>, Failure> {
+        if !self.exists() {
+            return Ok(Vec::new());
+        }
+        let catalog = Catalog::new(session);
+        let publication = catalog.publication_of(connector).await?;
+        let (selection, tables) = catalog.own_tables(&connector.tables).await?;
+        let selected = (&selection, &tables[..]);
+        let now = Restrictions::of(catalog, connector, routing, selected, &publication).await?;
+        Ok(now.losses(&connector.routing.columns, self))
+    }
+}
 
 /// What hides values. It is stored with the offset.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -40,6 +73,9 @@ pub(crate) struct TableRestriction {
     row_filter: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     named_columns: Option<NamedColumns>,
+    /// The table was never seen under the roots in `rule_names`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_guess: bool,
 }
 
 /// The columns that a rule hides by their names, so that a rename would show them.
@@ -87,33 +123,18 @@ pub(crate) struct Restrictions {
     existing: HashSet<u32>,
     filter: TableFilter,
     exclusions: Exclusions,
+    /// By the OID of a selected table.
+    possible_roots: HashMap<u32, Vec<PossibleRoot>>,
 }
 
 impl Restrictions {
-    pub(super) async fn read(
-        session: &Session,
+    pub(super) async fn of(
+        catalog: Catalog<'_>,
         connector: &SourceConnector,
         routing: RouteTable,
-    ) -> Result<Self, Failure> {
-        let catalog = Catalog::new(session);
-        let publication = catalog.publication_of(connector).await?;
-        let (selection, tables) = catalog.own_tables(&connector.tables).await?;
-        Ok(Self::new(
-            connector,
-            routing,
-            selection,
-            &tables,
-            &publication,
-        ))
-    }
-
-    pub(super) fn new(
-        connector: &SourceConnector,
-        routing: RouteTable,
-        selection: Selection,
-        tables: &[Table],
+        (selection, tables): (&Selection, &[Table]),
         publication: &Publication,
-    ) -> Self {
+    ) -> Result<Self, Failure> {
         let filter = &connector.tables;
         let mut parts = Vec::new();
         for table in tables.iter().filter(|it| it.listed_parent.is_none()) {
@@ -135,6 +156,7 @@ impl Restrictions {
                         column_list: publication.has_column_list(sender),
                         row_filter: publication.has_row_filter(sender),
                         named_columns: named_columns.clone(),
+                        is_guess: false,
                     },
                     selected_oid: table.oid,
                     columns: Arc::clone(&columns),
@@ -144,19 +166,21 @@ impl Restrictions {
             }
         }
         let selected = parts.iter().map(|part| part.selected.as_str());
-        Self {
-            exclusions: Exclusions::new(selection.excluded, selected),
+        let exclusions = Exclusions::new(selection.excluded.clone(), selected);
+        Ok(Self {
+            exclusions,
             filter: filter.clone(),
             parts,
-            existing: selection.existing,
-        }
+            existing: selection.existing.clone(),
+            possible_roots: possible_roots(catalog, connector, publication, tables).await?,
+        })
     }
 
-    pub(crate) fn losses(&self, rules: &ColumnRules, earlier: &[Restriction]) -> Vec<Loss> {
+    pub(crate) fn losses(&self, rules: &ColumnRules, earlier: &LastListing) -> Vec<Loss> {
         let mut by_oid: HashMap<u32, Vec<&TableRestriction>> = HashMap::new();
         let mut by_name: HashMap<&String, Vec<&TableRestriction>> = HashMap::new();
         let mut exclusions = Vec::new();
-        for restriction in earlier {
+        for restriction in &earlier.restrictions {
             let restriction = match restriction {
                 Restriction::Table(restriction) => restriction,
                 Restriction::Exclusions(earlier) => {
@@ -170,6 +194,7 @@ impl Restrictions {
                 .or_default()
                 .push(restriction);
         }
+        let unlisted = self.unlisted_roots(earlier);
         let mut losses = Vec::new();
         for part in &self.parts {
             let now = &part.restriction;
@@ -180,18 +205,42 @@ impl Restrictions {
             ];
             let found: BTreeSet<&TableRestriction> =
                 found.into_iter().flatten().flatten().copied().collect();
+            let known = losses.len();
             losses.extend(found.into_iter().filter_map(|it| part.loss(rules, it)));
+            if losses.len() == known && !by_oid.contains_key(&now.oid) {
+                let mut roots = unlisted
+                    .get(&part.selected_oid)
+                    .copied()
+                    .into_iter()
+                    .flatten();
+                losses.extend(roots.find_map(|root| part.loss(rules, &part.under(root))));
+            }
             let lost = |earlier: &&Exclusions| part.lost_exclusion(&self.filter, earlier);
             losses.extend(exclusions.iter().filter_map(lost));
         }
         losses
     }
 
+    /// The possible roots of the selected tables of which the `earlier` listing has no part.
+    fn unlisted_roots(&self, earlier: &LastListing) -> HashMap<u32, &[PossibleRoot]> {
+        let Some(listed) = &earlier.tables else {
+            return HashMap::new();
+        };
+        let roots = self.possible_roots.iter();
+        let mut roots: HashMap<_, _> = roots.map(|(oid, roots)| (*oid, &roots[..])).collect();
+        for part in &self.parts {
+            if listed.contains(&part.restriction.oid) {
+                roots.remove(&part.selected_oid);
+            }
+        }
+        roots
+    }
+
     /// What to remember instead of `earlier`. A loss that is not among `losses` is forgotten.
     pub(crate) fn to_remember(
         &self,
         rules: &ColumnRules,
-        earlier: &[Restriction],
+        earlier: &LastListing,
         losses: &[Loss],
     ) -> Vec<Restriction> {
         let hiding = self.parts.iter().filter(|part| part.hides(rules));
@@ -207,10 +256,13 @@ impl Restrictions {
             .iter()
             .flat_map(|it| [&it.restriction.name, &it.selected]);
         let names: HashSet<&String> = names.collect();
-        let of_tables = earlier.iter().filter_map(|restriction| match restriction {
-            Restriction::Table(restriction) => Some(restriction),
-            Restriction::Exclusions(_) => None,
-        });
+        let of_tables = earlier
+            .restrictions
+            .iter()
+            .filter_map(|restriction| match restriction {
+                Restriction::Table(restriction) => Some(restriction),
+                Restriction::Exclusions(_) => None,
+            });
         for before in of_tables.filter(|it| !names.contains(&it.name)) {
             let was_sender = before.rule_names.first() == Some(&before.name);
             if self.existing.contains(&before.oid) && !selected.contains(&before.oid) {
@@ -278,6 +330,16 @@ impl Part {
             || (rules.can_hide() && self.columns.iter().any(is_hidden))
     }
 
+    /// What hid its values if it was a partition of `root`.
+    fn under(&self, root: &PossibleRoot) -> TableRestriction {
+        let mut before = self.restriction.clone();
+        before.rule_names.extend_from_slice(&root.rule_names);
+        before.column_list = root.column_list;
+        before.row_filter = root.row_filter;
+        before.is_guess = true;
+        before
+    }
+
     fn loss(&self, rules: &ColumnRules, before: &TableRestriction) -> Option<Loss> {
         const RESTORE: &str = "give it one with ALTER PUBLICATION";
         let now = &self.restriction;
@@ -293,6 +355,14 @@ impl Part {
             )
         };
         let (sender, label) = &self.sender;
+        let names = before.rule_names.join(" of ");
+        let cause = if before.is_guess {
+            format!(
+                "{label} may be a detached partition, and then has lost {what} that it had as {names}"
+            )
+        } else {
+            format!("{label} has lost {what} that it or its predecessor had as {names}")
+        };
         Some(Loss {
             sender: *sender,
             selected: self.selected.clone(),
@@ -301,10 +371,7 @@ impl Part {
                 name: now.name.clone(),
                 ..before.clone()
             }),
-            cause: format!(
-                "{label} has lost {what} that it or its predecessor had as {}",
-                before.rule_names.join(" of ")
-            ),
+            cause,
             remedy,
         })
     }
@@ -384,6 +451,7 @@ mod tests {
                 column_list: false,
                 row_filter,
                 named_columns: None,
+                is_guess: false,
             },
             selected_oid: oid,
             columns: Arc::from([(1, "id".to_owned()), (2, "ssn".to_owned())]),
@@ -406,8 +474,12 @@ mod tests {
             part.restriction.named_columns =
                 NamedColumns::find(&rules, &names, part.selected_oid, &part.columns);
         }
-        let losses = now.losses(&rules, memory);
-        *memory = now.to_remember(&rules, memory, &losses);
+        let earlier = LastListing {
+            restrictions: std::mem::take(memory),
+            tables: Some(BTreeSet::new()),
+        };
+        let losses = now.losses(&rules, &earlier);
+        *memory = now.to_remember(&rules, &earlier, &losses);
         losses.iter().map(|loss| loss.sender).collect()
     }
 
@@ -456,6 +528,40 @@ mod tests {
             assert_eq!(list(memory, "none", &[part(2, "s.a", false)]), [2]);
             assert_eq!(list(memory, "none", &[part(3, "s.a", false)]), [3]);
             assert!(list(memory, "none", &[part(3, "s.a", true)]).is_empty());
+        }
+    }
+
+    #[test]
+    fn a_possible_root_counts_only_for_a_table_that_is_new_since_a_listing() {
+        let mut rules = ColumnRules::default();
+        rules.filter.exclude = vec![Pattern::new("s.root.ssn").unwrap()];
+        let root = |name: &str, column_list| PossibleRoot {
+            rule_names: vec![name.to_owned()],
+            column_list,
+            row_filter: false,
+        };
+        for (root, listed, is_lost) in [
+            (root("s.root", false), Some(vec![]), true),
+            (root("s.other", true), Some(vec![]), true),
+            (root("s.other", false), Some(vec![]), false),
+            (root("s.root", false), Some(vec![1]), false),
+            (root("s.root", false), None, false),
+        ] {
+            let mut now = Restrictions {
+                parts: vec![part(1, "s.a", false)],
+                possible_roots: HashMap::from([(1, vec![root])]),
+                ..Restrictions::default()
+            };
+            let mut earlier = LastListing {
+                restrictions: Vec::new(),
+                tables: listed.map(BTreeSet::from_iter),
+            };
+            let losses = now.losses(&rules, &earlier);
+            assert_eq!(losses.len(), usize::from(is_lost), "{earlier:?}");
+            // The loss outlasts its root.
+            earlier.restrictions = now.to_remember(&rules, &earlier, &losses);
+            now.possible_roots.clear();
+            assert_eq!(now.losses(&rules, &earlier).len(), losses.len());
         }
     }
 

@@ -520,8 +520,7 @@ async fn tables_to_read(
                 .position(|pattern| pattern.matches(&format!("{schema}.{name}")))
         };
         let wanted = &options.snapshot_tables;
-        let signals = options.signals.as_ref();
-        tables.retain(|table| !signals.is_some_and(|it| it.hides(&table.name.0, &table.name.1)));
+        tables.retain(|table| !connector.reads_only_signals(&table.name.0, &table.name.1));
         tables.retain(|table| wanted.is_empty() || position(wanted, table).is_some());
         // Consumers may rely on Debezium's order, for example to see parents before their children.
         tables.sort_by_cached_key(|table| position(&connector.tables.tables.include, table));

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 
 use super::row::{Details, Event};
 use super::{
-    Catalog, Foreign, Replication, ReplicationSlot, Restriction, RouteTable, SYNCHRONOUS_STANDBY,
+    Catalog, Foreign, LastListing, Replication, ReplicationSlot, RouteTable, SYNCHRONOUS_STANDBY,
     Server, Source, StartOptions, publication_problems,
 };
 use crate::common::error::Failure;
@@ -68,15 +68,17 @@ impl SpillWatch {
 
 impl TemporaryStream {
     /// Creates the slot on the server of `session`. The publication must exist. With `also`, the stream includes
-    /// what the connector does not read: the rows of these tables, and all logical messages.
+    /// what the connector does not read: the rows of these tables, and all logical messages. `listing` is that of
+    /// the offset.
     pub(crate) async fn open(
         session: &Session,
         connector: &SourceConnector,
         routing: RouteTable,
         purpose: &str,
         also: Option<OwnTables>,
+        listing: &LastListing,
     ) -> Result<Self, Failure> {
-        require_stream(session, connector, routing, &[]).await?;
+        require_stream(session, connector, routing, listing).await?;
         let slot = Slot {
             name: format!("walpost_{purpose}_{}", uuid::Uuid::new_v4().simple()),
             ..connector.slot.clone()
@@ -109,16 +111,16 @@ impl TemporaryStream {
 
     /// Reads what the connector has yet to deliver, from a copy of its slot, so that the slot itself stays
     /// free. Delivered are all commits up to `at`, the `partial` part of a transaction, and the
-    /// commits of the `recovered` tables. `tables` and `restrictions` are those of the offset.
+    /// commits of the `recovered` tables. `tables` and `listing` are those of the offset.
     pub(crate) async fn copy(
         session: &Session,
         connector: &SourceConnector,
         routing: RouteTable,
         (at, partial, recovered): (Lsn, Option<Partial>, Vec<(String, u64)>),
         tables: Ownership,
-        restrictions: &[Restriction],
+        listing: &LastListing,
     ) -> Result<Self, Failure> {
-        require_stream(session, connector, routing, restrictions).await?;
+        require_stream(session, connector, routing, listing).await?;
         let name = format!("walpost_copy_{}", uuid::Uuid::new_v4().simple());
         let mut replication = Replication::open(&connector.at(session.host()).database).await?;
         let attempt = format!("make a temporary copy of slot {:?}", connector.slot.name);
@@ -208,7 +210,7 @@ async fn require_stream(
     session: &Session,
     connector: &SourceConnector,
     routing: RouteTable,
-    restrictions: &[Restriction],
+    listing: &LastListing,
 ) -> Result<(), Failure> {
     let name = &connector.publication.name;
     if Catalog::new(session).publication(name).await?.is_none() {
@@ -221,7 +223,7 @@ async fn require_stream(
              publication.name, or create it for {tables}"
         )));
     }
-    if let Some(problem) = publication_problems(session, connector, routing, restrictions).await? {
+    if let Some(problem) = publication_problems(session, connector, routing, listing).await? {
         return Err(Failure::config(problem));
     }
     // Our confirmations would release commits that no replica has.

@@ -76,6 +76,13 @@ impl SourceConnector {
         pinned
     }
 
+    /// Whether this is the signal table, and its rows are no change events.
+    pub(crate) fn reads_only_signals(&self, schema: &str, table: &str) -> bool {
+        let options = self.change_events.as_ref();
+        let signals = options.and_then(|it| it.signals.as_ref());
+        signals.is_some_and(|it| it.hides(schema, table))
+    }
+
     /// The same connector, with tables that were renamed since the file was written.
     #[must_use]
     pub(crate) fn following(&self, renamed: Vec<Renamed>) -> Self {

@@ -14,6 +14,7 @@ use tracing::info;
 
 use super::causes::{self, Cause};
 use super::driver::{BURST, Compared, Driver, Mode, Run};
+use super::listing::stored_listing;
 use super::omitted::OmittedTables;
 use super::report::{Report, sample};
 use super::topics::Topics;
@@ -183,7 +184,8 @@ impl Mode for ChangeEvents {
         omitted.tables.clear();
         let following = follow_outboxes(run.connector, route_table, omitted.renamed.clone());
         let also = Some(omitted.streamed());
-        TemporaryStream::open(session, &following, route_table, "shadow", also).await
+        let listing = stored_listing(session, run.worker, run.connector).await;
+        TemporaryStream::open(session, &following, route_table, "shadow", also, &listing).await
     }
 
     async fn take_event(

@@ -4,7 +4,7 @@ pub(crate) mod broker;
 
 use std::sync::Arc;
 
-use super::incremental::restrictions_in;
+use super::incremental::listing_in;
 use super::keys::verify_keys;
 use super::producer_options;
 use super::shared_topics::find_shared_topics;
@@ -23,7 +23,7 @@ use crate::postgres::{NEWEST_TESTED_MAJOR, ServerIdentity, Session};
 use crate::producer::{BatchSize, RecordLimits};
 use crate::records::route_table;
 use crate::source::{
-    Deselected, Inventory, Preflight, Replication, ReplicationSlot, Restriction,
+    Deselected, Inventory, LastListing, Preflight, Replication, ReplicationSlot,
     SYNCHRONOUS_STANDBY, Server, SlotHolder, UNIDENTIFIED_HOLDER, check_snapshot, follow_outboxes,
 };
 use broker::{check_transaction_timeout, topic_creation_warning};
@@ -64,9 +64,9 @@ pub(crate) async fn check_startup(
     } else {
         None
     };
-    let mut earlier = Vec::new();
+    let mut earlier = LastListing::default();
     if let Some(Ok(facts)) = &facts {
-        earlier = restrictions_in(facts.known_tables());
+        earlier = listing_in(facts.known_tables());
         let known = facts.stored_tables().all();
         if let Ok((found, _)) = Inventory::read(&session, &connector, &known).await {
             let deselected = Deselected::find(&connector, route_table, &found);
@@ -160,7 +160,7 @@ async fn check_objects(
     worker: &Worker,
     session: &Session,
     connector: &SourceConnector,
-    earlier: &[Restriction],
+    earlier: &LastListing,
     checks: &mut Checks,
 ) {
     let kafka_answers = !checks.has_failed(Subject::Kafka);

@@ -9,7 +9,7 @@ use crate::common::lsn::Lsn;
 use crate::config::SnapshotMode;
 use crate::config::internal::SourceConnector;
 use crate::source::incremental::{CapturedTable, CapturedTables, Origin, Renamed, Wanted};
-use crate::source::{ColumnMark, Loss, Restriction};
+use crate::source::{ColumnMark, LastListing, Loss, Restriction};
 
 /// The tables whose rows are in Kafka, will be, or are not wanted.
 #[derive(Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub(super) struct Known {
     /// A table up to this OID existed, so it was left out if it is not listed.
     newest_oid: u32,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) restrictions: Vec<Restriction>,
+    restrictions: Vec<Restriction>,
     /// By OID, for the tables with change events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     columns: BTreeMap<u32, ColumnMark>,
@@ -35,7 +35,7 @@ impl Known {
     pub(super) fn new(
         connector: &SourceConnector,
         captured: &CapturedTables,
-        earlier: &[Restriction],
+        earlier: &LastListing,
         losses: &[Loss],
     ) -> Self {
         let rules = &connector.routing.columns;
@@ -62,6 +62,13 @@ impl Known {
             columns: columns.collect(),
             restrictions: captured.restrictions.to_remember(rules, earlier, losses),
             attached: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn listing(&self) -> LastListing {
+        LastListing {
+            restrictions: self.restrictions.clone(),
+            tables: Some(self.tables.keys().copied().collect()),
         }
     }
 

@@ -31,7 +31,7 @@ use crate::config::{SnapshotMode, SnapshotRequest};
 use crate::observability::{SnapshotCall, SnapshotReceipt, Telemetry};
 use crate::offset::OffsetStore;
 use crate::records::route_table;
-use crate::source::Restriction;
+use crate::source::LastListing;
 use crate::source::incremental::{
     Answer, ChunkReader, Command, LatestKeys, Plan, Scan, StreamedXids, Window, captured_tables,
 };
@@ -53,7 +53,7 @@ pub(super) async fn adopt_tables(ready: &Prepared, replaces: bool) -> Result<Vec
         return Ok(Vec::new());
     }
     let tables = captured_tables(&ready.session, connector, route_table).await?;
-    let earlier = stored_restrictions(&ready.store);
+    let earlier = stored_listing(&ready.store);
     let rules = &connector.routing.columns;
     let losses = tables.restrictions.losses(rules, &earlier);
     if replaces || !tables.tables.is_empty() {
@@ -86,14 +86,14 @@ pub(super) fn forget_tables(store: &OffsetStore, unread: &BTreeSet<u32>) {
     }
 }
 
-/// What was hidden of each table, as of the last offset.
-pub(super) fn stored_restrictions(store: &OffsetStore) -> Vec<Restriction> {
-    restrictions_in(store.snapshots().current().known.as_deref())
+/// The tables, and what was hidden of each, as of the last offset.
+pub(super) fn stored_listing(store: &OffsetStore) -> LastListing {
+    listing_in(store.snapshots().current().known.as_deref())
 }
 
 /// The same from an offset's list of known tables.
-pub(crate) fn restrictions_in(known: Option<&str>) -> Vec<Restriction> {
-    decode::<Known>(known).map_or_else(Vec::new, |it| it.restrictions)
+pub(crate) fn listing_in(known: Option<&str>) -> LastListing {
+    decode::<Known>(known).map_or_else(LastListing::default, |it| it.listing())
 }
 
 /// What [`IncrementalSnapshots::next_input`] has waited for.

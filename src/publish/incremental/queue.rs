@@ -149,7 +149,7 @@ impl Queue {
         requested: &HashSet<u32>,
     ) -> Discovery {
         let mut before = decode::<Known>(self.known.as_deref());
-        let earlier = before.as_ref().map_or(&[][..], |it| &it.restrictions[..]);
+        let earlier = &before.as_ref().map(Known::listing).unwrap_or_default();
         let mut losses = captured
             .restrictions
             .losses(&connector.routing.columns, earlier);

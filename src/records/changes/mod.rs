@@ -126,11 +126,10 @@ impl ChangeTable {
         builder: &RecordBuilder,
     ) -> Self {
         let schemas = TableSchemas::new(table, &builder.connector, &builder.blocks);
-        let options = builder.connector.change_events.as_ref();
-        let signals = options.and_then(|it| it.signals.as_ref());
+        let connector = &builder.connector;
         Self {
-            is_hidden: signals.is_some_and(|it| it.hides(&relation.schema, &relation.table)),
-            key_problem: key_problem(&builder.connector, relation, resolved),
+            is_hidden: connector.reads_only_signals(&relation.schema, &relation.table),
+            key_problem: key_problem(connector, relation, resolved),
             template: Template::new(relation, table, &schemas, builder),
             schemas,
         }

@@ -8,6 +8,7 @@
 pub(super) mod changes;
 mod deleted_rows;
 mod facts;
+mod former_roots;
 mod late_tables;
 pub(crate) mod locked;
 mod publication;
@@ -149,18 +150,6 @@ impl<'a> Catalog<'a> {
             literal(column)
         );
         self.describe(&condition).await
-    }
-
-    /// The parent tables that have all of these columns, each with only its columns described.
-    pub(crate) async fn parents_with(self, columns: &[&str]) -> Result<Vec<Table>, Failure> {
-        let names: Vec<String> = columns.iter().map(|name| literal(name)).collect();
-        let condition = format!(
-            "(c.relkind = 'p' OR c.relkind = 'r' AND c.relhassubclass) AND ARRAY[{}]::name[] <@ \
-             ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid)",
-            names.join(", ")
-        );
-        let fields = format!("{LISTED}, {COLUMNS}");
-        self.read_tables(&select(&fields, &condition)).await
     }
 
     /// The tables that meet a condition on `c` and `n`, by name, each with its partitions.

@@ -57,6 +57,14 @@ pub(crate) struct Member {
 }
 
 impl Publication {
+    /// The connector's publication before it is created.
+    pub(crate) fn planned(connector: &SourceConnector) -> Self {
+        Self {
+            via_root: connector.publication.via_partition_root,
+            ..Self::default()
+        }
+    }
+
     fn covers(&self, table: &Table) -> bool {
         self.all_tables
             || self.tables.contains_key(&table.oid)
@@ -191,10 +199,7 @@ impl Catalog<'_> {
         connector: &SourceConnector,
     ) -> Result<Publication, Failure> {
         let publication = self.publication(&connector.publication.name).await?;
-        Ok(publication.unwrap_or_else(|| Publication {
-            via_root: connector.publication.via_partition_root,
-            ..Publication::default()
-        }))
+        Ok(publication.unwrap_or_else(|| Publication::planned(connector)))
     }
 
     /// The row filters for the rows of these tables, as SQL, by the OID of the sender. Printing a filter

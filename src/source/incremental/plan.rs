@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::order::ColumnOrder;
-use super::tables::{CapturedTable, usable_key};
+use super::tables::{CapturedTable, Exposure, usable_key};
 use super::{Key, Range, Wanted};
 use crate::common::error::Failure;
 use crate::config::internal::{Database, SourceConnector};
@@ -11,7 +11,7 @@ use crate::postgres::row::Column;
 use crate::postgres::{Session, identifier, literal};
 use crate::source::catalog::changes::shows_all_rows;
 use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
-use crate::source::resolved::ResolvedTable;
+use crate::source::resolved::{ResolvedTable, RuleNames};
 use crate::source::row::Relation;
 use crate::source::snapshot::reject_row_security;
 
@@ -74,12 +74,13 @@ pub(super) fn gone() -> Failure {
 }
 
 impl Plan {
+    /// `None` if the table must be listed again.
     pub(super) async fn new(
         session: &Session,
         connector: &SourceConnector,
         captured: &CapturedTable,
         wanted: &Wanted,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Option<Self>, Failure> {
         const ATTEMPT: &str = "read the table's definition";
         let catalog = Catalog::new(session);
         let oid = captured.origin.oid;
@@ -94,6 +95,9 @@ impl Plan {
         let mut tables = catalog.tables(&[oid]).await?;
         tables.retain(|table| publication.sends(table) && table.label() == captured.label);
         let table = tables.first().ok_or_else(gone)?;
+        if Exposure::of(table, &publication) != captured.exposure {
+            return Ok(None);
+        }
         let index = usable_key(table, &publication).map_err(Failure::config)?;
         verify_access(table, &connector.database.user)?;
 
@@ -103,7 +107,8 @@ impl Plan {
             .iter()
             .filter(|it| sent.iter().any(|column| column.name == it.0));
         let mut relation = relation(table, captured, sent);
-        let resolved = ResolvedTable::read(session, connector, &relation, None).await?;
+        let names = RuleNames::of(table, &connector.tables);
+        let resolved = ResolvedTable::read_as(session, connector, &relation, &names).await?;
         relation.oid = 0;
         let position = |name: &String| relation.columns.iter().position(|it| it.name == *name);
         let of_key = attributes.iter().filter(|it| key.contains(&it.0));
@@ -135,7 +140,7 @@ impl Plan {
             format!("{all} {}/{}/{}", it.1, it.2, it.3)
         });
         let policy_check = format!("SELECT {}", shows_all_rows(oid));
-        Ok(Self {
+        Ok(Some(Self {
             oid,
             resolved,
             key_positions: key.iter().filter_map(position).collect(),
@@ -165,7 +170,7 @@ impl Plan {
             suffixes: orders.iter().map(ColumnOrder::suffix).collect(),
             relation: Arc::new(relation),
             key,
-        })
+        }))
     }
 
     /// Whether the stream's rows of `relation` have the same cells as a chunk's.

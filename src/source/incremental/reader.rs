@@ -176,7 +176,7 @@ impl ChunkReader {
                 let (session, connector) = self.session().await?;
                 let plan = Plan::new(&session, &connector, table, &wanted).await?;
                 self.limit = FIRST_ROWS.min(self.max_rows);
-                Ok(Answer::Plan(Arc::new(plan)))
+                Ok(plan.map_or(Answer::Outdated, |plan| Answer::Plan(Arc::new(plan))))
             }
             Command::Read {
                 plan,

@@ -30,6 +30,28 @@ pub(crate) struct CapturedTable {
     pub(crate) estimated_rows: Option<u64>,
     /// Why it has no usable key.
     pub(crate) refusal: Option<String>,
+    pub(super) exposure: Exposure,
+}
+
+/// What decides which values of a table are hidden. Only a listing finds out whether a change is a loss.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Exposure {
+    columns: Vec<(i16, String)>,
+    roots: Vec<TableName>,
+    has_column_list: bool,
+    has_row_filter: bool,
+}
+
+impl Exposure {
+    pub(super) fn of(table: &Table, publication: &Publication) -> Self {
+        let columns = table.columns.iter();
+        Self {
+            columns: columns.map(|it| (it.number, it.name.clone())).collect(),
+            roots: table.ancestor_names.clone(),
+            has_column_list: publication.has_column_list(table),
+            has_row_filter: publication.has_row_filter(table),
+        }
+    }
 }
 
 /// How a table or a partition has entered the publication.
@@ -68,7 +90,8 @@ pub(crate) async fn captured_tables(
     let mut tables = Vec::new();
     let mut roots = HashMap::new();
     let (selection, selected) = catalog.own_tables(filter).await?;
-    let restrictions = Restrictions::new(connector, routing, selection, &selected, &publication);
+    let listed = (&selection, &selected[..]);
+    let restrictions = Restrictions::of(catalog, connector, routing, listed, &publication).await?;
     for table in selected {
         if !table.partitioned || publication.via_root {
             tables.push(table);
@@ -125,6 +148,7 @@ pub(crate) async fn captured_tables(
             columns: columns.get(&table.oid).cloned().unwrap_or_default(),
             estimated_rows: rows.map(|it| (it >= 0.0).then_some(it as u64)).sum(),
             refusal: usable_key(table, &publication).err(),
+            exposure: Exposure::of(table, &publication),
             name,
         }
     });

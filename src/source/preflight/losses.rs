@@ -3,15 +3,24 @@
 
 use super::Check;
 use crate::common::error::Failure;
-use crate::source::catalog::{Publication, Table};
+use crate::source::catalog::{Catalog, Publication, Selection, Table};
 use crate::source::restrictions::{Loss, Restrictions};
 
 impl Check<'_> {
-    /// Call this after reading the tables, so that it covers each of them.
-    pub(super) async fn find_losses(&mut self) -> Result<(), Failure> {
-        if !self.earlier.is_empty() {
-            let now = Restrictions::read(self.session, self.connector, self.routing).await?;
-            self.losses = now.losses(&self.connector.routing.columns, self.earlier);
+    pub(super) async fn find_losses(
+        &mut self,
+        selection: &Selection,
+        tables: &[Table],
+        publication: Option<&Publication>,
+    ) -> Result<(), Failure> {
+        if self.earlier.exists() {
+            let connector = self.connector;
+            let planned = Publication::planned(connector);
+            let publication = publication.unwrap_or(&planned);
+            let catalog = Catalog::new(self.session);
+            let selected = (selection, tables);
+            let now = Restrictions::of(catalog, connector, self.routing, selected, publication);
+            self.losses = now.await?.losses(&connector.routing.columns, self.earlier);
         }
         Ok(())
     }

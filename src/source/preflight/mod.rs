@@ -14,7 +14,7 @@ use super::coverage::{Coverage, PublicationChange};
 use super::outboxes::OutboxTable;
 use super::publication::may_be_empty;
 use super::replication::{Foreign, Replication};
-use super::restrictions::{Loss, Restriction};
+use super::restrictions::{LastListing, Loss};
 use super::server::{Server, UNMANAGED};
 use super::slot::{ReplicationSlot, SlotState};
 use super::snapshot::is_read_with_parent;
@@ -51,7 +51,8 @@ impl Preflight {
         connector: &SourceConnector,
         routing: RouteTable,
     ) -> Result<Self, Vec<Failure>> {
-        let mut check = Check::new(session, connector, routing, &[]);
+        let earlier = LastListing::default();
+        let mut check = Check::new(session, connector, routing, &earlier);
         let found = check.run_strictly().await;
         check.finish(found)
     }
@@ -62,7 +63,7 @@ impl Preflight {
         session: &Session,
         connector: &SourceConnector,
         routing: RouteTable,
-        earlier: &[Restriction],
+        earlier: &LastListing,
     ) -> Vec<Outcome> {
         let mut check = Check::new(session, connector, routing, earlier);
         let found = check.run_strictly().await;
@@ -91,7 +92,7 @@ impl Preflight {
         session: &Session,
         connector: &SourceConnector,
         routing: RouteTable,
-        earlier: &[Restriction],
+        earlier: &LastListing,
     ) -> Result<Self, Vec<Failure>> {
         let mut check = Check::new(session, connector, routing, earlier);
         let found = check.run().await;
@@ -124,7 +125,7 @@ pub(crate) async fn publication_problems(
     session: &Session,
     connector: &SourceConnector,
     routing: RouteTable,
-    earlier: &[Restriction],
+    earlier: &LastListing,
 ) -> Result<Option<String>, Failure> {
     if connector.publication.tolerate_mismatch {
         return Ok(None);
@@ -141,7 +142,7 @@ pub(crate) async fn read_coverage(
     session: &Session,
     connector: &SourceConnector,
     routing: RouteTable,
-    earlier: &[Restriction],
+    earlier: &LastListing,
 ) -> Result<Coverage, Failure> {
     let mut check = Check {
         streaming: true,
@@ -159,7 +160,7 @@ pub(super) async fn coverage_at_start(
     session: &Session,
     connector: &SourceConnector,
     routing: RouteTable,
-    earlier: &[Restriction],
+    earlier: &LastListing,
 ) -> Result<Coverage, Failure> {
     let mut check = Check::new(session, connector, routing, earlier);
     check.has_backlog = ReplicationSlot::of(session, connector)
@@ -175,7 +176,7 @@ struct Check<'a> {
     connector: &'a SourceConnector,
     routing: RouteTable,
     /// The restrictions in the offset, and those of them that tables have lost.
-    earlier: &'a [Restriction],
+    earlier: &'a LastListing,
     losses: Vec<Loss>,
     /// With change events, all publications of the database.
     publications: Vec<Publication>,
@@ -224,7 +225,7 @@ impl<'a> Check<'a> {
         session: &'a Session,
         connector: &'a SourceConnector,
         routing: RouteTable,
-        earlier: &'a [Restriction],
+        earlier: &'a LastListing,
     ) -> Self {
         Self {
             session,
@@ -302,7 +303,8 @@ impl<'a> Check<'a> {
         if self.connector.change_events.is_some() {
             self.publications = catalog.publications(None).await?;
         }
-        self.find_losses().await?;
+        self.find_losses(&selection, &tables, publication.as_ref())
+            .await?;
         let unpublishable = self
             .unpublishable(&selection, &tables, publication.as_ref())
             .await?;

@@ -358,7 +358,7 @@ impl Source {
             let xid = self.transactions.current().map(|commit| commit.xid);
             self.facts.on_relation(oid, xid);
         }
-        let described = self.relations.describe(relation, ancestors.as_deref());
+        let described = self.relations.describe(relation, ancestors.as_ref());
         if !matches!(described, Described::AskCatalog(_)) {
             self.premature.remove(&oid);
         }

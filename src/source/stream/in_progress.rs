@@ -18,7 +18,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::Lsn;
 use crate::postgres::Connection;
 use crate::source::MARKER_PREFIX;
-use crate::source::partitions::Partitions;
+use crate::source::partitions::{Ancestors, Partitions};
 use crate::source::pgoutput::streamed::{self, StreamMessage, Streamed};
 use crate::source::pgoutput::{self, Message};
 use crate::source::relation::Relations;
@@ -244,11 +244,11 @@ fn buffer_relation(
     // The catalog is asked once per transaction and table.
     let ancestors = partitions
         .take(relation.oid)
-        .or(is_buffered.map(|_| Vec::new()));
+        .or(is_buffered.map(|_| Ancestors::default()));
     let must_buffer = is_buffered == Some(true) || foreign == Foreign::Stop;
     match must_buffer
         .then_some(true)
-        .or_else(|| relations.may_be_ours(&relation, ancestors.as_deref()))
+        .or_else(|| relations.may_be_ours(&relation, ancestors.as_ref()))
     {
         Some(true) => buffer.add_outbox_table(relation.oid, message)?,
         Some(false) => buffer.add_other_table(relation.oid, message)?,

@@ -35,11 +35,11 @@ async fn a_fit_server_passes_and_stays_as_it_is() {
     let again = Preflight::run(&sql, &connector, route_table).await.unwrap();
     assert_eq!(again.notes, found.notes);
 
-    let (report, _) = prepare_publication(&sql, &connector, route_table, &[])
+    let (report, _) = prepare_publication(&sql, &connector, route_table, &Default::default())
         .await
         .unwrap();
     assert!(report.created);
-    let (report, _) = prepare_publication(&sql, &connector, route_table, &[])
+    let (report, _) = prepare_publication(&sql, &connector, route_table, &Default::default())
         .await
         .unwrap();
     assert!(!report.created && report.statements.is_empty());
@@ -93,7 +93,7 @@ async fn a_publication_that_delivers_nothing_is_only_noted_where_that_is_wanted(
         assert!(notes.contains("run: ALTER PUBLICATION"), "{notes}");
     }
     assert_eq!(
-        publication_problems(&sql, &connector, route_table, &[])
+        publication_problems(&sql, &connector, route_table, &Default::default())
             .await
             .unwrap(),
         None
@@ -129,7 +129,7 @@ async fn filtered_mode_keeps_the_tables_in_step() {
     let mut connector = connector(server.database(), "public.outbox");
     connector.publication.autocreate = Autocreate::Filtered;
     Preflight::run(&sql, &connector, route_table).await.unwrap();
-    let (report, _) = prepare_publication(&sql, &connector, route_table, &[])
+    let (report, _) = prepare_publication(&sql, &connector, route_table, &Default::default())
         .await
         .unwrap();
     assert_eq!(
@@ -178,24 +178,24 @@ async fn what_a_start_would_mend_is_trouble_while_streaming() {
     let mut connector = connector(server.database(), "public.outbox");
     for mode in [Autocreate::Filtered, Autocreate::AllTables] {
         connector.publication.autocreate = mode;
-        prepare_publication(&sql, &connector, route_table, &[])
+        prepare_publication(&sql, &connector, route_table, &Default::default())
             .await
             .unwrap();
         assert_eq!(
-            publication_problems(&sql, &connector, route_table, &[])
+            publication_problems(&sql, &connector, route_table, &Default::default())
                 .await
                 .unwrap(),
             None
         );
         sql.execute("DROP TABLE outbox").await.unwrap();
         sql.execute(OUTBOX).await.unwrap();
-        let trouble = publication_problems(&sql, &connector, route_table, &[])
+        let trouble = publication_problems(&sql, &connector, route_table, &Default::default())
             .await
             .unwrap()
             .unwrap();
         assert!(trouble.contains("ADD TABLE"), "{mode:?}: {trouble}");
         sql.execute("DROP PUBLICATION p").await.unwrap();
-        let trouble = publication_problems(&sql, &connector, route_table, &[])
+        let trouble = publication_problems(&sql, &connector, route_table, &Default::default())
             .await
             .unwrap()
             .unwrap();

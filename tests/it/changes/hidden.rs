@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::{connector, json, scene, summary, tail, topic};
 use crate::support::command::{run, run_files};
+use crate::support::dry_run::DryRun;
 use crate::support::{Connector, Kafka, Postgres, Scene, Walpost, wait};
 
 const ITEM: &str = "
@@ -391,6 +392,96 @@ fn dropped_subpartitions_keep_the_rules_and_a_renamed_table_its_exclusion() {
         assert_eq!(summary(tail(&scene, "renamed").complete()), "");
         walpost.stop();
     }
+}
+
+/// Partitions of `item` that no listing has seen, and a copy that never was one.
+const UNSEEN: [&str; 8] = [
+    "create table copied (like item including all); insert into copied values (1, 'a', 'b')",
+    "create table item_c partition of item for values in (7)",
+    "create table item_d partition of item for values in (8) partition by list (id);
+     create table item_d_8 partition of item_d default",
+    "create table item_e partition of item for values in (9)",
+    "insert into item select generate_series(7, 9), 'marker', 'marker'",
+    "alter table item detach partition item_c; alter table item detach partition item_d",
+    "drop table item_e",
+    "alter table item add note text",
+];
+
+#[test]
+fn a_partition_that_came_and_went_between_two_listings_keeps_the_rules_of_its_root() {
+    let mut scene = scene("unseen");
+    scene.sql(ITEM);
+    create_topics(&scene, &["item_c", "item_d_8", "item_e", "copied"]);
+    let connector = hiding(&scene);
+    start(&scene, &connector).stop();
+    UNSEEN.iter().for_each(|statement| scene.sql(statement));
+    // The second start has only the offset of the first.
+    for _ in 0..2 {
+        let mut walpost = start(&scene, &connector);
+        for table in ["item_c", "item_d_8"] {
+            let text = format!("public.{table} may be a detached partition");
+            wait_attention(&mut walpost, &text);
+        }
+        let copied = json(&tail(&scene, "copied").at_least(1)[0].value);
+        assert_eq!(copied["after"]["ssn"], "a");
+        for (table, id) in [("item_c", 7), ("item_d_8", 8), ("item_e", 9)] {
+            assert_eq!(rows(&scene, table), [masked(id)], "{table}");
+        }
+        walpost.stop();
+    }
+    let preview = run_files(&["preview"], &scene.worker(), &[&connector]).expect(0);
+    assert!(!preview.stdout.contains("marker"), "{preview:?}");
+    preview.says(&["public.item_c is left out", "public.copied"]);
+    let follow = DryRun::start("preview --follow --rows 1", &scene.worker(), &connector);
+    scene.sql("insert into orders values (1)");
+    follow.finish().expect(0).says(&["public.orders"]);
+}
+
+#[test]
+fn the_skipped_changes_of_a_partition_that_came_and_went_need_attention() {
+    let mut scene = scene("unseen_skipped");
+    scene.sql(ITEM);
+    publish_all(&mut scene);
+    let connector = hiding(&scene)
+        .set("publication.autocreate.mode", "disabled")
+        .set("table.include.list", "public.item");
+    start(&scene, &connector).stop();
+    scene.sql("create table ids (id int); insert into ids values (1); drop table ids");
+    UNSEEN.iter().for_each(|statement| scene.sql(statement));
+    let mut walpost = start(&scene, &connector);
+    for table in ["item_c", "item_d_8", "item_e"] {
+        let text = format!("the changes of public.{table} are skipped");
+        walpost.wait_complaint(&[&text]);
+    }
+    wait_attention(&mut walpost, "are skipped");
+    assert_eq!(walpost.log().matches(" are skipped: ").count(), 3);
+    walpost.stop();
+}
+
+#[test]
+fn an_outbox_publishes_a_partition_that_came_and_went() {
+    let mut scene = Scene::bare("unseen_outbox", Postgres::shared(), Kafka::shared());
+    scene.sql(
+        "create table outbox (id int primary key, aggregatetype text, aggregateid text, payload text)
+           partition by list (id)",
+    );
+    publish_all(&mut scene);
+    scene.kafka.create_topic(&scene.topic("order"), 1, &[]);
+    let connector = scene.connector();
+    let connector = connector.set("publication.autocreate.mode", "disabled");
+    start(&scene, &connector).stop();
+    scene.sql(
+        "create table archive (like outbox); insert into archive values (0, 'order', 'k', 'copy');
+         create table detached partition of outbox for values in (1);
+         create table dropped partition of outbox for values in (2);
+         insert into outbox values (1, 'order', 'k', 'a'), (2, 'order', 'k', 'b');
+         alter table outbox detach partition detached; drop table dropped; alter table outbox add note text",
+    );
+    let mut walpost = start(&scene, &connector);
+    let mut tail = scene.tail("order");
+    let payloads = Vec::from_iter(tail.complete().iter().map(|it| it.value_text()));
+    assert_eq!(payloads, ["a", "b"]);
+    walpost.stop();
 }
 
 #[test]

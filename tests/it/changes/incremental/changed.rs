@@ -111,33 +111,41 @@ fn a_changed_table_is_not_read_again_without_what_hid_its_values() {
     let mut scene = Scene::bare("unhidden", Postgres::at_least(15, &[]), Kafka::shared());
     let name = scene.name.clone();
     scene.sql(ORDERS);
-    let keyed = ["moved", "relabeled", "kept"];
+    let keyed = ["moved", "relabeled", "swapped", "kept"];
     let keyless = ["unfiltered", "loose", "filtered"];
     create_tables(&mut scene, &keyed, &keyless);
     create_topics(&scene, &["orders", "arrived"]);
     scene.sql(&format!(
-        "create publication {name} for table orders, moved, relabeled, kept, loose,
+        "create publication {name} for table orders, moved, relabeled, swapped, kept, loose,
          unfiltered where (id = 0), filtered where (id = 2)"
     ));
     let connector = (connector(&scene).set("publication.autocreate.mode", "disabled"))
         .set("publication.mismatch.strategy", "warn")
         .set(
             "column.exclude.list",
-            "public.(moved|relabeled|kept|loose|filtered).secret",
+            "public.(moved|relabeled|swapped|kept|loose|filtered).secret",
         );
     let migration = format!(
         "alter table moved rename to arrived; alter table relabeled rename secret to open;
          alter table loose rename secret to open; alter table kept drop note; alter table filtered drop note;
          alter publication {name} drop table unfiltered; alter publication {name} add table unfiltered;
-         alter table unfiltered drop note"
+         alter table unfiltered drop note; alter table swapped rename secret to old;
+         alter table swapped rename note to secret; alter table swapped rename old to note"
     );
     let mut walpost = migrate_during_snapshot(&mut scene, connector, false, &migration);
     wait_completed(&scene, &mut walpost, "kept");
     let verdict = walpost.get("/status").json()["verdict"].to_string();
-    for table in ["arrived", "unfiltered", "relabeled", "loose"] {
+    for table in ["arrived", "unfiltered", "relabeled", "swapped", "loose"] {
         assert!(verdict.contains(&format!("{table} has lost")), "{verdict}");
     }
-    for table in ["moved", "arrived", "relabeled", "loose", "unfiltered"] {
+    for table in [
+        "moved",
+        "arrived",
+        "relabeled",
+        "swapped",
+        "loose",
+        "unfiltered",
+    ] {
         assert_eq!(records(&scene, table), "", "{table}");
     }
     for (table, count) in [("kept", 2), ("filtered", 1)] {

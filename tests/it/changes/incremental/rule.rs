@@ -135,6 +135,31 @@ fn it_resumes_after_a_kill_and_reads_rows_that_moved_behind_the_cursor() {
 }
 
 #[test]
+fn a_queued_snapshot_does_not_read_a_table_that_has_lost_a_rule_since_the_last_listing() {
+    let mut scene = scene("queued");
+    add_toasted_rows(&mut scene, 30);
+    scene.sql(
+        "create table item (id int primary key, ssn text); insert into item values (1, 'marker')",
+    );
+    super::tables::create_topics(&scene, &["item"]);
+    let connector = gated(&scene)
+        .set("table.include.list", "public.(orders|item)")
+        .set("column.exclude.list", "public.item.ssn");
+    let mut walpost = start(&scene, &connector).allowing_any_warning();
+    request_with_gate(&mut scene, &mut walpost, 25);
+    request(&scene, &mut walpost, "item");
+    scene.sql("alter table item rename ssn to tax; select pg_advisory_unlock(1)");
+    wait_cause(
+        &scene,
+        &mut walpost,
+        "item",
+        ("failed", "has lost the rule"),
+    );
+    assert!(tail(&scene, "item").complete().is_empty());
+    walpost.stop();
+}
+
+#[test]
 fn a_truncate_a_new_key_and_a_drop_give_a_correct_result_or_an_error() {
     let mut scene = scene("ddl");
     add_toasted_rows(&mut scene, 60);

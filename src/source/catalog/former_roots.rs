@@ -1,0 +1,115 @@
+//! What the catalog shows of a table that may have been a partition. Postgres keeps no record of a former
+//! root, so these queries only find the candidates.
+//!
+//! A table's system columns date its creation, because nothing rewrites their rows in `pg_attribute`. A row is
+//! *recent* if the slot's `catalog_xmin` has not passed it, so that waiting changes may be older.
+
+use super::{COLUMNS, Catalog, LISTED, Table, oid_array, select};
+use crate::common::error::Failure;
+use crate::postgres::literal;
+
+const ATTEMPT: &str = "look for detached partitions";
+
+/// The columns `a` of the table `c`, also dropped ones.
+const ATTRIBUTES: &str = "FROM pg_attribute a, pg_attribute created WHERE a.attrelid = c.oid \
+    AND a.attnum > 0 AND created.attrelid = c.oid AND created.attnum = -1";
+
+const IS_AS_CREATED: &str = "(a.xmin = created.xmin AND a.cmin = created.cmin)";
+
+fn is_recent(slot: &str) -> String {
+    format!(
+        "(age(a.xmin) BETWEEN 0 AND (SELECT age(catalog_xmin) FROM pg_replication_slots \
+         WHERE slot_name = {})) IS TRUE",
+        literal(slot)
+    )
+}
+
+impl Catalog<'_> {
+    /// Those of these tables that are no partitions, but may have been: a detach rewrites every column. With
+    /// a `slot`, only those whose changes from that time may still wait in it.
+    pub(in crate::source) async fn possibly_detached(
+        self,
+        tables: impl IntoIterator<Item = u32>,
+        slot: Option<&str>,
+    ) -> Result<Vec<u32>, Failure> {
+        let is_recent = slot.map_or_else(|| "true".to_owned(), is_recent);
+        let sql = format!(
+            "SELECT to_json(c.oid::bigint) FROM pg_class c WHERE c.oid = ANY ({}) AND NOT relispartition \
+             AND NOT EXISTS (SELECT {ATTRIBUTES} AND NOT a.attisdropped \
+             AND ({IS_AS_CREATED} OR NOT ({is_recent})))",
+            oid_array(tables)
+        );
+        self.json(ATTEMPT, &sql).await
+    }
+
+    /// All partitioned tables, each with only its columns described.
+    pub(in crate::source) async fn partitioned_tables(self) -> Result<Vec<Table>, Failure> {
+        let fields = format!("{LISTED}, {COLUMNS}");
+        self.read_tables(&select(&fields, "c.relkind = 'p'")).await
+    }
+
+    /// The parent tables that can have had exactly these columns while a change in the `slot` was written.
+    /// If the catalog `is_behind` that change, they may have gained further ones. None is described.
+    pub(in crate::source) async fn parents_like(
+        self,
+        columns: &[&str],
+        slot: &str,
+        is_behind: bool,
+    ) -> Result<Vec<Table>, Failure> {
+        let names = Vec::from_iter(columns.iter().map(|name| literal(name))).join(", ");
+        let is_named = format!("a.attname = ANY (ARRAY[{names}]::name[])");
+        let is_changed = format!("(NOT a.xmin = created.xmin AND {})", is_recent(slot));
+        // A column that was dropped or renamed stands for one of any name.
+        let condition = format!(
+            "(c.relkind = 'p' OR c.relkind = 'r' AND c.relhassubclass) AND (SELECT bool_or({is_named}) \
+             AND bool_and({is_named} OR {is_changed} OR a.attisdropped OR a.attgenerated <> '') \
+             AND ({is_behind} OR count(*) FILTER (WHERE {is_named} OR {is_changed}) >= {}) {ATTRIBUTES})",
+            columns.len()
+        );
+        self.read_tables(&select(LISTED, &condition)).await
+    }
+}
+
+impl Table {
+    /// Whether a table with these column names and types may have been its partition. Either may have gained,
+    /// lost or renamed columns since. This errs towards `true`, so it may only decide what to hide.
+    pub(in crate::source) fn may_be_root_of(&self, columns: &[(&str, u32)]) -> bool {
+        let own = Vec::from_iter(self.columns.iter().filter(|it| !it.generated));
+        let is_own = |(name, _): &(&str, u32)| self.column(name).is_some();
+        let has_all = |names: &[(&str, u32)]| {
+            let is_among = |name: &str| names.iter().any(|it| it.0 == name);
+            own.iter().all(|it| is_among(&it.name))
+        };
+        let types = own.iter().map(|it| it.type_oid);
+        let is_renamed = types.eq(columns.iter().map(|it| it.1)) && columns.iter().any(is_own);
+        columns.iter().all(is_own) || has_all(columns) || is_renamed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Column;
+    use super::*;
+
+    #[test]
+    fn a_root_may_have_gained_lost_or_renamed_columns() {
+        let column = |(name, type_oid): (&str, u32)| Column {
+            name: name.to_owned(),
+            type_oid,
+            ..Column::default()
+        };
+        let root = Table {
+            columns: [("id", 23), ("ssn", 25), ("note", 25)].map(column).into(),
+            ..Table::default()
+        };
+        for (columns, expected) in [
+            (&[("id", 23), ("ssn", 25)][..], true),
+            (&[("note", 25), ("id", 23), ("ssn", 25), ("more", 16)], true),
+            (&[("id", 23), ("tax", 25), ("note", 25)], true),
+            (&[("id", 23), ("tax", 20), ("note", 25)], false),
+            (&[("a", 23), ("b", 25), ("c", 25)], false),
+        ] {
+            assert_eq!(root.may_be_root_of(columns), expected, "{columns:?}");
+        }
+    }
+}

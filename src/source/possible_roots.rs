@@ -1,0 +1,56 @@
+//! The roots of partitions that were attached and detached between two listings, so that the offset has
+//! no record of them.
+
+use std::collections::HashMap;
+
+use super::catalog::{Catalog, Publication, Table};
+use super::resolved::RuleNames;
+use crate::common::error::Failure;
+use crate::config::internal::SourceConnector;
+
+/// A partitioned table that a selected table may have belonged to.
+#[derive(Debug, Clone)]
+pub(super) struct PossibleRoot {
+    /// Its name, and those of its own roots.
+    pub(super) rule_names: Vec<String>,
+    pub(super) column_list: bool,
+    pub(super) row_filter: bool,
+}
+
+/// By the OID of each of the `tables` that may have been detached.
+pub(super) async fn possible_roots(
+    catalog: Catalog<'_>,
+    connector: &SourceConnector,
+    publication: &Publication,
+    tables: &[Table],
+) -> Result<HashMap<u32, Vec<PossibleRoot>>, Failure> {
+    let mut members = publication.tables.values();
+    let can_hide = connector.routing.columns.can_hide()
+        || members.any(|it| it.has_row_filter || it.column_list.is_some());
+    if !can_hide {
+        return Ok(HashMap::new());
+    }
+    let roots = catalog.partitioned_tables().await?;
+    if roots.is_empty() {
+        return Ok(HashMap::new());
+    }
+    let oids = tables.iter().map(|table| table.oid);
+    let detached = catalog.possibly_detached(oids.collect::<Vec<_>>(), None);
+    let detached = detached.await?;
+    let with_roots = |table: &Table| {
+        let columns = table.columns.iter().filter(|it| !it.generated);
+        let columns = Vec::from_iter(columns.map(|it| (it.name.as_str(), it.type_oid)));
+        let roots = roots
+            .iter()
+            .filter(|root| root.oid != table.oid && !root.ancestors.contains(&table.oid))
+            .filter(|root| root.may_be_root_of(&columns))
+            .map(|root| PossibleRoot {
+                rule_names: RuleNames::of(root, &connector.tables).into_names(),
+                column_list: publication.has_column_list(root),
+                row_filter: publication.has_row_filter(root),
+            });
+        (table.oid, roots.collect())
+    };
+    let tables = tables.iter().filter(|it| detached.contains(&it.oid));
+    Ok(tables.map(with_roots).collect())
+}
