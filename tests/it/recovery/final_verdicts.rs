@@ -6,7 +6,7 @@ use crate::support::outbox::{Outbox, insert};
 use crate::support::postgres::Shutdown;
 use crate::support::tls::Authority;
 use crate::support::verification::{through_now, wait_for};
-use crate::support::{Kafka, Postgres, Scene, Walpost};
+use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
 fn restart_postgres(outbox: &mut Outbox, walpost: &mut Walpost) {
     outbox.scene.postgres.restart(Shutdown::Fast);
@@ -166,6 +166,10 @@ fn a_snapshot_of_the_unsent_rows_is_verified_without_the_sent_ones() {
         .sql("update outbox set sent = true where version <= 5");
     let mut walpost = outbox.start();
     outbox.insert([8]);
+    // Marking moves a row to a later transaction, and so to a later run.
+    wait::until("the rows are marked", wait::SOON, || {
+        outbox.scene.number("select count(sent) from outbox") == Some(8)
+    });
     assert_eq!(proven(&mut walpost), "verified 3");
 }
 
