@@ -62,6 +62,15 @@ unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
 }
 
+/// mimalloc replaces glibc's other functions, but lacks this one, which the library calls.
+#[expect(unsafe_code, reason = "it replaces a function of the C library")]
+// SAFETY: the signature is that of malloc.h, and no other part of the program defines the name.
+#[unsafe(no_mangle)]
+extern "C" fn malloc_trim(_padding: usize) -> c_int {
+    mi_collect(true);
+    1
+}
+
 fn main() -> ! {
     mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
     walpost::main()

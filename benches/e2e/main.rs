@@ -34,6 +34,7 @@ mod recovery;
 mod report;
 mod shadow;
 mod sink;
+mod tables;
 mod throughput;
 mod verify;
 mod workload;
@@ -62,6 +63,7 @@ fn main() {
         "counts",
         "verify",
         "memory",
+        "tables",
         "changes",
         "incremental",
     ]) && !cluster::has_own_brokers(&options)
@@ -103,6 +105,9 @@ fn main() {
     }
     if options.part("memory") {
         memory::measure(&stage, &options);
+    }
+    if options.part("tables") {
+        tables::measure(&stage);
     }
     if options.part("recovery") {
         recovery::compare(&stage, &options);

@@ -18,6 +18,7 @@ const PARTS: &[&str] = &[
     "marking",
     "verify",
     "memory",
+    "tables",
     "recovery",
     "read-back",
     "reconcile",
@@ -60,7 +61,7 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn from_environment() -> Self {
         let parts = text("BENCH_PARTS").unwrap_or_else(|| {
-            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory".to_owned()
+            "throughput,counts,formats,avro,latency,cluster,marking,verify,memory,tables".to_owned()
         });
         let parts: Vec<String> = parts
             .split(',')

@@ -14,7 +14,7 @@ use walpost::source::row::{
 };
 
 /// Name, type and its oid; those after the payload go into the envelope.
-const COLUMNS: [(&str, &str, u32); 22] = [
+const COLUMNS: [(&str, &str, u32); 27] = [
     ("id", "text", 25),
     ("aggregatetype", "text", 25),
     ("aggregateid", "text", 25),
@@ -37,7 +37,15 @@ const COLUMNS: [(&str, &str, u32); 22] = [
     ("c15", "money", 790),
     ("c16", "int4", 23),
     ("c17", "jsonb", 3802),
+    ("c18", "geometry", EXTENSION),
+    ("c19", "vector", EXTENSION),
+    ("c20", "halfvec", EXTENSION),
+    ("c21", "sparsevec", EXTENSION),
+    ("c22", "geography", EXTENSION),
 ];
+
+/// Stands for the OID of an extension's type.
+const EXTENSION: u32 = 16_384;
 
 /// One router for each way to write a value, bound to the table.
 struct Bench {
@@ -62,7 +70,10 @@ static BENCH: LazyLock<Mutex<Bench>> = LazyLock::new(|| {
     let facts = COLUMNS.iter().map(|(name, type_name, oid)| ColumnFacts {
         pg_type: Arc::new(PgType {
             oid: *oid,
-            schema: "pg_catalog".to_owned(),
+            schema: match *oid {
+                EXTENSION => "public".to_owned(),
+                _ => "pg_catalog".to_owned(),
+            },
             name: (*type_name).to_owned(),
             kind: PgTypeKind::Base,
         }),

@@ -19,7 +19,6 @@ use crate::kafka::sample::Samples;
 use crate::kafka::{Inspector, KeyPartitioner};
 use crate::postgres::Transactional;
 use crate::publish::check::{check_dead_letters, check_startup, probe};
-use crate::publish::find_exposed_columns;
 use crate::sink;
 
 /// One line of the report.
@@ -92,14 +91,6 @@ async fn check_for_production(worker: &Worker, source: &SourceConnector, checks:
             Subject::WalRetention,
             Outcome::NotChecked(failure.to_string()),
         );
-    }
-    match find_exposed_columns(&session, &source).await {
-        Ok(warnings) => {
-            for text in warnings {
-                checks.warn(Subject::Records, text);
-            }
-        }
-        Err(failure) => checks.add(Subject::Records, Outcome::NotChecked(failure.to_string())),
     }
     if source.change_events.is_none() {
         check_recovery_order(&session, &source, &tables, checks).await;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use super::null_defaults;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::config::internal::{SourceConnector, TransformKind};
@@ -10,8 +11,8 @@ use crate::postgres::Session;
 use crate::records::{ChangeColumns, UnchangedToast, fixed_change_topic, route_table};
 use crate::source::catalog::{Key, Publication, Storage, Table};
 use crate::source::{
-    Catalog, ReplicationSlot, ResolvedTable, RuleNames, TableRouting, expected_relation,
-    full_identity_conflict, instead_of_full_identity, with_planned_identities,
+    Catalog, ReplicationSlot, RuleNames, SelectedTables, TableRouting, full_identity_conflict,
+    instead_of_full_identity, with_planned_identities,
 };
 
 const MEGABYTE: u64 = 1024 * 1024;
@@ -26,9 +27,15 @@ pub(super) async fn check_change_events(
     checks: &mut Checks,
 ) -> Result<BTreeSet<String>, Failure> {
     let catalog = Catalog::new(session);
-    let publication = catalog.publication_of(connector).await?;
     let publications = catalog.publications(None).await?;
     let tables = with_planned_identities(session, connector).await?;
+    let selected = SelectedTables::of(session, connector, tables).await?;
+    let SelectedTables {
+        publication,
+        tables,
+        ..
+    } = &selected;
+    let null_remedies = null_defaults::remedies(connector);
     let ancestors = BTreeSet::from_iter(tables.iter().flat_map(|it| it.ancestors.clone()));
     let ancestors = catalog.tables(&Vec::from_iter(ancestors)).await?;
     let oids = tables
@@ -38,25 +45,29 @@ pub(super) async fn check_change_events(
     let storage = catalog.storage(oids.collect::<Vec<_>>()).await?;
     let mut topics = BTreeSet::new();
     let mut found = BTreeMap::<(Surprise, Option<&str>), Vec<String>>::new();
-    for table in &tables {
+    for table in tables {
         let filter = &connector.tables;
-        let senders = senders(connector, table, &publication);
+        let senders = senders(connector, table, publication);
         let Some(first) = senders.first() else {
             continue;
         };
         let names = senders.iter().map(|it| it.configured_name(filter));
         topics.extend(names.filter_map(|it| fixed_change_topic(connector, &it.0, &it.1)));
-        let relation = expected_relation(table, &first.configured_name(filter), &publication);
         let rule_names = RuleNames::of(first, filter);
-        let resolved = ResolvedTable::read_as(session, connector, &relation, &rule_names).await?;
+        let (relation, resolved) = selected.resolve(table, first)?;
         let Some(columns) = ChangeColumns::of(connector, &relation, &resolved) else {
             continue;
         };
         let mut surprises = surprises(connector, table, &columns, &storage);
-        let generated = unsent_generated(connector, table, &rule_names, &publication);
+        let generated = unsent_generated(connector, table, &rule_names, publication);
         surprises.extend((!generated.is_empty()).then_some((Surprise::Generated, generated)));
         if has_full_identity_only_above(connector, table, &senders, &ancestors) {
             surprises.push((Surprise::RootIdentity, Vec::new()));
+        }
+        if !null_remedies.is_empty() && !columns.defaulted.is_empty() {
+            let names = columns.defaulted.iter().map(String::as_str).collect();
+            let remedy = null_remedies.join(", and ");
+            surprises.push((Surprise::NullAsDefault(remedy), names));
         }
         for (surprise, names) in surprises {
             let mut entry = if names.is_empty() {
@@ -69,7 +80,7 @@ pub(super) async fn check_change_events(
                 surprise,
                 Surprise::Toast(_) | Surprise::KeyOutsideIdentity | Surprise::RootIdentity
             ) {
-                conflict = full_identity_conflict(table, &publication, &publications);
+                conflict = full_identity_conflict(table, publication, &publications);
                 if conflict.is_none() {
                     entry += &partitions_to_alter(table);
                 }
@@ -170,6 +181,8 @@ enum Surprise {
     DeferrableKey,
     Generated,
     UnknownType,
+    /// With the remedy.
+    NullAsDefault(String),
     Toast(UnchangedToast),
     /// The table has rows, but no value is stored out of line.
     FutureToast(UnchangedToast),
@@ -282,6 +295,10 @@ impl Surprise {
                 "columns of unknown types are left out of the change events of {tables}; set \
                  include.unknown.datatypes=true to publish them as bytes, or name them in \
                  column.exclude.list"
+            ),
+            Self::NullAsDefault(remedy) => format!(
+                "NULL is published as the column's default in {tables}, and as a zero or the start of 1970 \
+                 if that default calls a function; to keep NULL, {remedy}"
             ),
             Self::Toast(UnchangedToast::Placeholder) => format!(
                 "an update that leaves a TOAST value (above about 2 kB) unchanged has \

@@ -326,9 +326,13 @@ pub(super) async fn topics_of_rows(
 }
 
 fn has_partition_column(connector: &SourceConnector) -> bool {
-    connector.routing.transforms.iter().any(|transform| {
-        matches!(&transform.kind, TransformKind::EventRouter(router)
-            if router.placements.iter().any(|one| one.place == Place::Partition))
+    let mut transforms = connector.routing.transforms.iter();
+    transforms.any(|transform| match &transform.kind {
+        TransformKind::EventRouter(router) => {
+            let mut placements = router.placements.iter();
+            placements.any(|one| one.place == Place::Partition)
+        }
+        kind => matches!(kind, TransformKind::Change(ChangeTransform::Partition(_))),
     })
 }
 

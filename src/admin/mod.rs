@@ -13,6 +13,7 @@ pub(crate) mod findings;
 pub(crate) mod load;
 pub(crate) mod locate;
 mod newer_records;
+mod null_defaults;
 pub(crate) mod offsets;
 pub(crate) mod recover;
 pub(crate) mod shell;

@@ -24,6 +24,15 @@ const RENAMED_IN_2: [(&str, &str); 4] = [
     ("toasted.value.placeholder", "unavailable.value.placeholder"),
 ];
 
+/// The words of Debezium's MySQL connector for `database.ssl.mode`, with those of libpq.
+const SSL_MODES: [(&str, &str); 5] = [
+    ("disabled", "disable"),
+    ("preferred", "prefer"),
+    ("required", "require"),
+    ("verify_ca", "verify-ca"),
+    ("verify_identity", "verify-full"),
+];
+
 /// The old names of connector properties.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     TABLE_LISTS.iter().chain(&RENAMED_IN_2).map(|(old, _)| *old)
@@ -58,6 +67,7 @@ pub(super) fn upgrade(
     };
     let version_1 = ignored.is_none() && settings.get(SERVER_NAME).is_some();
     let mut file = Upgrade { settings, findings };
+    file.read_ssl_mode();
     for (old, new) in TABLE_LISTS {
         file.rename(old, new, ignored.filter(|_| selects_tables));
     }
@@ -73,6 +83,7 @@ pub(super) fn upgrade(
     if version_1 {
         file.rename("heartbeat.topics.prefix", "topic.heartbeat.prefix", None);
         file.set_default("schema.name.adjustment.mode", "avro");
+        file.drop_locking_mode();
     } else if let Some(reason) = ignored {
         file.rename("transaction.topic", "topic.transaction", Some(reason));
     }
@@ -117,6 +128,49 @@ impl Upgrade<'_> {
             } else if version_1 {
                 self.set_default(&fallback, "aggregateid");
             }
+        }
+    }
+
+    /// Debezium ignores the name that its other connectors have, but the file asks for that protection.
+    fn read_ssl_mode(&mut self) {
+        const OTHER: &str = "database.ssl.mode";
+        const OWN: &str = "database.sslmode";
+        let is_mode =
+            |it: &&Setting| !it.value.trim().is_empty() && value::flag(&it.value) != Ok(false);
+        let Some(setting) = self.settings.setting(OTHER).filter(is_mode).cloned() else {
+            return;
+        };
+        self.settings.take(|name| name == OTHER);
+        let word = setting.value.trim();
+        let synonym = SSL_MODES.iter().find(|it| it.0.eq_ignore_ascii_case(word));
+        let mode = synonym.map_or(word, |it| it.1).to_owned();
+        for name in [OWN, "driver.sslmode"] {
+            let given = self.settings.get(name).unwrap_or_default().trim();
+            if !given.is_empty() && !given.eq_ignore_ascii_case(&mode) {
+                let text = format!("contradicts {name}; remove one of them");
+                return self.findings.problem(&setting.origin, OTHER, text);
+            }
+        }
+        let text = format!("is read as {OWN}");
+        self.findings.notice(&setting.origin, OTHER, text);
+        if self.findings.is_deferred(&setting.origin, OTHER) {
+            self.findings.skip_value(&setting.origin, OWN);
+        }
+        self.settings.put(Setting {
+            name: OWN.to_owned(),
+            value: mode,
+            ..setting
+        });
+    }
+
+    /// Only the other connectors of Debezium 1.x have this property.
+    fn drop_locking_mode(&mut self) {
+        const NAME: &str = "snapshot.locking.mode";
+        let mode = self.settings.get(NAME).map(str::trim);
+        if mode.is_some_and(|mode| !mode.eq_ignore_ascii_case("none")) {
+            self.settings.take(|name| name == NAME);
+            let text = "ignored, as in Debezium 1.x; a snapshot takes no additional locks";
+            self.findings.warn(self.settings.origin(), NAME, text);
         }
     }
 

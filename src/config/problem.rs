@@ -102,6 +102,8 @@ pub(super) struct Findings {
     pub(super) notices: Vec<Notice>,
     /// Origin and name of the properties whose values are unknown.
     deferred: Vec<(String, String)>,
+    /// Origin and name of the properties that only other connectors read.
+    leftovers: Vec<(String, String)>,
 }
 
 impl Findings {
@@ -159,6 +161,28 @@ impl Findings {
     /// Records a probable mistake in `property` that does not prevent a start.
     pub(super) fn warn(&mut self, origin: &str, property: &str, text: impl fmt::Display) {
         self.add(NoticeKind::Warning, origin, property, text.to_string());
+    }
+
+    /// Records a property that only other connectors read. Those of a file share one warning.
+    pub(super) fn leftover(&mut self, origin: &str, property: &str) {
+        const NAMED: usize = 3;
+        let entry = (origin.to_owned(), property.to_owned());
+        if self.leftovers.contains(&entry) {
+            return;
+        }
+        self.leftovers.push(entry);
+        let of_file = self.leftovers.iter().filter(|it| it.0 == origin);
+        let mut names = Vec::from_iter(of_file.map(|it| it.1.clone()));
+        let first = names.remove(0);
+        let mut others = Vec::from_iter(names.iter().take(NAMED).map(|name| printable(name)));
+        others.extend((names.len() > NAMED).then(|| format!("{} more", names.len() - NAMED)));
+        let text = match others.join(", ") {
+            others if others.is_empty() => "ignored: only other connectors read it".to_owned(),
+            others => format!("ignored, as are {others}: only other connectors read them"),
+        };
+        self.notices
+            .retain(|it| it.origin != origin || it.property.as_ref() != Some(&first));
+        self.warn(origin, &first, text);
     }
 
     /// The problems. A warning about the same property is appended, since it usually names the cause.

@@ -168,6 +168,16 @@ fn refuse_half_said(settings: &Settings, findings: &mut Findings) {
             "contradicts lsn.flush.mode, its new form; remove it",
         );
     }
+    if manual || !view.flag("flush.lsn.source") {
+        let name = if manual {
+            "lsn.flush.mode"
+        } else {
+            "flush.lsn.source"
+        };
+        let text = "walpost never advances the slot, so Postgres retains all WAL until its disk is full; \
+                    remove this property, unless another program advances the slot";
+        view.warn(name, text, findings);
+    }
     let params = value::pairs(&view.text("slot.stream.params")).unwrap_or_default();
     for (param, _) in params {
         if STREAM_PARAMS_OF_OURS.contains(&param.as_str()) {

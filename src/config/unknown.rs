@@ -44,6 +44,17 @@ const REGISTRY_OPTIONS: [&str; 4] = [
     "bearer.auth.",
 ];
 
+/// Only Debezium's other connectors read the names that begin with these. Files are often copied from theirs.
+const OTHER_CONNECTORS: [&str; 7] = [
+    "schema.history.",
+    "database.history",
+    "database.server.id",
+    "database.include.list",
+    "database.whitelist",
+    "include.schema.changes",
+    "include.query",
+];
+
 /// `unknown.properties`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unknown {
@@ -104,9 +115,14 @@ impl Unknown {
             None if origin == ENVIRONMENT => {
                 findings.notice(origin, name, format!("ignored: {text}"))
             }
+            None if is_of_other_connector(name) => findings.leftover(origin, name),
             None => findings.warn(origin, name, format!("ignored: {text}")),
         }
     }
+}
+
+fn is_of_other_connector(name: &str) -> bool {
+    OTHER_CONNECTORS.iter().any(|start| name.starts_with(start))
 }
 
 fn is_lenient(setting: &Setting) -> bool {

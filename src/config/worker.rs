@@ -1,10 +1,11 @@
 //! The worker's settings.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use super::problem::Findings;
 use super::properties::WORKER;
-use super::settings::Settings;
+use super::settings::{Settings, View};
 use super::validated::{ClusterTopics, Listener, OffsetStorage, StorageTopic, Worker, Writers};
 use super::{kafka, rest, value};
 
@@ -16,7 +17,7 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Worker {
         group_id: view.text("group.id"),
         offsets: offsets(settings, findings),
         cluster: cluster(settings),
-        flush_interval: view.millis("offset.flush.interval.ms"),
+        flush_interval: flush_interval(&view, findings),
         shutdown_timeout: view.millis("task.shutdown.graceful.timeout.ms"),
         https: listeners
             .iter()
@@ -97,4 +98,15 @@ fn listeners(settings: &Settings) -> Vec<Listener> {
         }];
     }
     value::listeners(&view.text("listeners")).unwrap_or_default()
+}
+
+/// In Connect and Debezium Server, 0 asks for a commit after every batch.
+fn flush_interval(view: &View<'_>, findings: &mut Findings) -> Duration {
+    const NAME: &str = "offset.flush.interval.ms";
+    let interval = view.millis(NAME);
+    if !interval.is_zero() {
+        return interval;
+    }
+    view.warn(NAME, "0 counts as 50 ms; remove it", findings);
+    Duration::from_millis(50)
 }

@@ -41,7 +41,7 @@ impl Creation {
 }
 
 impl TopicSpec<'_> {
-    pub(super) fn to_new_topic(&self, creation: Creation) -> Result<NewTopic, NulError> {
+    pub(super) fn to_new_topic(&self) -> Result<NewTopic, NulError> {
         let pair = |(name, value): (&String, &String)| {
             Ok((CString::new(name.as_str())?, CString::new(value.as_str())?))
         };
@@ -50,7 +50,6 @@ impl TopicSpec<'_> {
             partitions: self.partitions,
             replication_factor: self.replication_factor,
             settings: self.settings.iter().map(pair).collect::<Result<_, _>>()?,
-            validate_only: creation == Creation::ValidateOnly,
         })
     }
 

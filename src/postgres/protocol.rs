@@ -120,6 +120,12 @@ pub fn parse_data_row(body: &[u8], spans: &mut Vec<Span>) -> Result<(), Malforme
 /// # Errors
 /// The body is cut short, or goes on behind its last column.
 pub fn parse_row_description(body: &[u8]) -> Result<Vec<Column>, Malformed> {
+    let columns = parse_described_columns(body)?.into_iter();
+    Ok(columns.map(|(column, _)| column).collect())
+}
+
+/// The same, each with the OID of the table that it comes from unchanged, or 0.
+pub(crate) fn parse_described_columns(body: &[u8]) -> Result<Vec<(Column, u32)>, Malformed> {
     let mut cursor = Cursor::new(body);
     let count = cursor.u16("the number of columns")? as usize;
     // A column takes at least 19 bytes: an empty name and 18 bytes of numbers.
@@ -129,17 +135,19 @@ pub fn parse_row_description(body: &[u8]) -> Result<Vec<Column>, Malformed> {
     let mut columns = Vec::with_capacity(count);
     for _ in 0..count {
         let name = cursor.text("the name of a column")?.to_owned();
-        cursor.take(6, "the table and number of a column")?;
+        let table = cursor.u32("the table of a column")?;
+        cursor.take(2, "the number of a column")?;
         let type_oid = cursor.u32("the type of a column")?;
         cursor.take(2, "the size of a column")?;
         let type_modifier = cursor.i32("the type modifier of a column")?;
         cursor.take(2, "the format of a column")?;
-        columns.push(Column {
+        let column = Column {
             name,
             key: false,
             type_oid,
             type_modifier,
-        });
+        };
+        columns.push((column, table));
     }
     cursor.end()?;
     Ok(columns)

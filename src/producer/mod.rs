@@ -12,6 +12,7 @@
 mod ack;
 mod backlog;
 mod batch_size;
+mod bulk_creation;
 mod client;
 mod committing;
 mod disconnects;

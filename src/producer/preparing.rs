@@ -1,5 +1,6 @@
 //! The producer's work before it enqueues a record: preparing the topic and validating the record.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::time::Instant;
@@ -75,6 +76,12 @@ impl Producer {
 
     pub(crate) fn has_found(&self, topic: &str) -> bool {
         self.topics.partitions(topic).is_some()
+    }
+
+    /// Creates the missing ones of topics that will soon get records. Each must still be prepared. Cancel-safe.
+    pub(crate) async fn expect_topics(&mut self, topics: BTreeSet<String>) -> Result<(), Failure> {
+        let creation = self.topics.expect(topics, &self.client);
+        self.dispatcher.keep_sending_during(creation).await
     }
 
     /// Looks up the topic, once per producer. A missing topic is created according to

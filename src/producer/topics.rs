@@ -1,12 +1,13 @@
 //! Looks up or creates each topic before its first record. Errors name the topic and a remedy.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 
+use super::bulk_creation::create_missing;
 use super::client::Client;
 use super::retention::Retention;
 use super::rules::Rules;
@@ -131,6 +132,23 @@ impl Topics {
         let counted = (leaders.len() as i32, at);
         self.partitions.insert(topic.to_owned(), counted);
         Ok((leaders, at))
+    }
+
+    /// Creates and looks up these topics together, if they are so many that this is faster.
+    pub(super) async fn expect(
+        &mut self,
+        topics: BTreeSet<String>,
+        producer: &Client,
+    ) -> Result<(), Failure> {
+        if topics.len() < LIST_AFTER.0 {
+            return Ok(());
+        }
+        let admin = self.creation.is_some().then(|| self.admin()).transpose()?;
+        let mut listed =
+            create_missing(topics, producer, self.creation.as_ref().zip(admin)).await?;
+        listed.retain(|name, _| !self.partitions.contains_key(name));
+        self.listing = Some((listed, Instant::now()));
+        Ok(())
     }
 
     /// Takes a topic's leaders from the listing of all topics, which is fetched once single lookups

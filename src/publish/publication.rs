@@ -10,13 +10,12 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::context::Context;
-use super::exposed::find_exposed_columns;
 use super::heartbeat::LastWarning;
 use super::incremental::stored_listing;
 use super::observers::LossCauses;
 use super::ownership::{report_deselected, track_renames};
-use super::shared_topics::find_shared_topics;
 use super::startup::Prepared;
+use super::table_findings::TableFindings;
 use crate::common::error::Failure;
 use crate::comparison::recovery::horizon::postpone_recovery;
 use crate::config::internal::SourceConnector;
@@ -80,14 +79,17 @@ impl TableLog {
         }
     }
 
-    async fn warn_of_shared_topics(
+    async fn report_records(
         &self,
         session: &Session,
         connector: &SourceConnector,
+        telemetry: &Telemetry,
     ) -> Result<(), Failure> {
-        for text in find_shared_topics(session, connector).await? {
-            self.warn_once(&text);
+        let findings = TableFindings::read(session, connector).await?;
+        for text in &findings.shared_topics {
+            self.warn_once(text);
         }
+        telemetry.set_concerns(ConcernKind::ExposedColumn, findings.exposed_columns);
         Ok(())
     }
 
@@ -217,9 +219,7 @@ pub(super) async fn prepare(
     log.report(&coverage, telemetry);
     log.report_late(session, &context.connector, &context.ownership, telemetry)
         .await?;
-    log.warn_of_shared_topics(session, connector).await?;
-    let exposed = find_exposed_columns(session, connector).await?;
-    telemetry.set_concerns(ConcernKind::ExposedColumn, exposed);
+    log.report_records(session, connector, telemetry).await?;
     Ok(report)
 }
 
@@ -299,9 +299,9 @@ impl PublicationCheck {
         self.log
             .report_late(session, &connector, ownership, telemetry)
             .await?;
-        self.log.warn_of_shared_topics(session, &connector).await?;
-        let exposed = find_exposed_columns(session, &connector).await?;
-        telemetry.set_concerns(ConcernKind::ExposedColumn, exposed);
+        self.log
+            .report_records(session, &connector, telemetry)
+            .await?;
         Ok(coverage.problems().is_empty())
     }
 

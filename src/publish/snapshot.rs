@@ -1,5 +1,6 @@
 //! Publishes the rows that existed before the slot, read with its exported snapshot.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,16 +13,18 @@ use super::incremental::{automatic_tables, forget_tables, stored_listing};
 use super::pipeline::{EventSource, OffsetProgress};
 use super::startup::Prepared;
 use crate::common::error::Failure;
+use crate::common::foreign::release_free_memory;
 use crate::common::lsn::ResumePoint;
 use crate::config::internal::SourceConnector;
 use crate::mark::checked_tables;
 use crate::observability::{SnapshotView, State};
 use crate::offset::{OffsetStore, Partial, Stored};
 use crate::postgres::Session;
-use crate::records::route_table;
+use crate::records::{fixed_change_topic, is_topic, route_table};
+use crate::source::catalog::{Catalog, Table};
 use crate::source::row::{Details, Event};
 use crate::source::{
-    ChangeSnapshot, ChangedTables, OutboxReader, SnapshotProgress, SnapshotReader,
+    ChangeSnapshot, ChangedTables, OutboxReader, SnapshotProgress, SnapshotReader, is_change_table,
 };
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -48,6 +51,10 @@ pub(super) async fn take(
         warn!("the snapshot leaves out {table}, which has lost a rule, column list or row filter");
     }
     let taken = if connector.change_events.is_some() {
+        let topics = topics_of_rows(&ready.session, connector, &rows).await;
+        let creation = ready.pipeline.sender.producer.expect_topics(topics);
+        let stop = &context.control.stop;
+        stop.run_until_cancelled(creation).await.transpose()?;
         let mut rows = Box::pin(ChangeRows::new(rows, connector, ready)).await?;
         Box::pin(publish(context, learned, ready, &mut rows, (at, None))).await
     } else {
@@ -57,6 +64,26 @@ pub(super) async fn take(
         context.telemetry.snapshot_completed();
     }
     taken
+}
+
+/// The topics that a snapshot of change events will probably write to. A table without a page has no rows,
+/// and gets no topic.
+async fn topics_of_rows(
+    session: &Session,
+    connector: &SourceConnector,
+    rows: &SnapshotReader,
+) -> BTreeSet<String> {
+    let parts = rows.tables().flat_map(Table::with_partitions);
+    let storage = Catalog::new(session).storage(Vec::from_iter(parts.map(|it| it.oid)));
+    // The sizes may be waiting for a migration, and each topic is prepared at its first record anyway.
+    let storage = storage.await.unwrap_or_default();
+    let has_pages = |part: &Table| storage.get(&part.oid).is_some_and(|it| it.bytes > 0);
+    rows.tables()
+        .filter(|table| table.with_partitions().any(has_pages))
+        .filter(|table| is_change_table(connector, route_table, &table.name))
+        .filter_map(|table| fixed_change_topic(connector, &table.name.0, &table.name.1))
+        .filter(|topic| is_topic(topic))
+        .collect()
 }
 
 /// The connector with snapshot statements that follow `mark.unsent.condition`, for the tables that have
@@ -106,6 +133,7 @@ pub(super) async fn publish(
     }
     context.telemetry.snapshot(None);
     ready.pipeline.sender.abort().await;
+    release_free_memory();
     taken.map_err(|failure| ready.pipeline.with_table_name(failure))
 }
 

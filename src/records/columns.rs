@@ -48,6 +48,8 @@ pub(super) struct BoundColumn {
     pub(super) codec: Codec,
     pub(super) type_name: String,
     mapping: Mapping,
+    /// Its schema may be optional nevertheless.
+    is_not_null: bool,
     /// It is read for the key of change events, which must tell all rows apart.
     is_record_key: bool,
 }
@@ -232,7 +234,7 @@ impl Candidate<'_> {
             Some(rule) => self.map(&mut schema, measure, connector, rule),
             None => Mapping::None,
         };
-        schema.optional = !self.facts.not_null;
+        schema.optional |= !self.facts.not_null;
         let schema = Arc::new(schema);
         let default = self
             .facts
@@ -250,6 +252,7 @@ impl Candidate<'_> {
             codec,
             type_name: types::root(pg_type).name.clone(),
             mapping,
+            is_not_null: self.facts.not_null,
             is_record_key: rule.is_none() && connector.change_events.is_some(),
         })
     }
@@ -285,17 +288,22 @@ impl Candidate<'_> {
                 Mapping::None
             };
         }
-        let type_path = format!("{}.{}", self.table, self.facts.pg_type.name);
+        let pg_type = &self.facts.pg_type;
+        let type_name = rule.snapshot_type.as_ref().unwrap_or(&pg_type.name);
+        let type_path = format!("{}.{type_name}", self.table);
         let mut types = connector
             .change_events
             .iter()
             .flat_map(|it| &it.propagated_types);
         if matches(&rules.propagate_source_type) || types.any(|it| it.matches(&type_path)) {
-            let type_name = self.facts.pg_type.name.to_uppercase();
-            parameter("__debezium.source.column.type", type_name);
-            let length = measure.length.to_string();
-            parameter("__debezium.source.column.length", length);
-            parameter("__debezium.source.column.scale", measure.scale.to_string());
+            parameter("__debezium.source.column.type", type_name.to_uppercase());
+            if rule.snapshot_type.as_deref() == Some("numeric") && measure.is_variable() {
+                parameter("__debezium.source.column.length", "0".to_owned());
+            } else {
+                let length = measure.length.to_string();
+                parameter("__debezium.source.column.length", length);
+                parameter("__debezium.source.column.scale", measure.scale.to_string());
+            }
             parameter("__debezium.source.column.name", self.name.to_owned());
         }
         Mapping::None
@@ -448,7 +456,7 @@ impl BoundColumn {
         match cell {
             // The column may have become NOT NULL since.
             Cell::Null if origin == ValueSource::Exact => Ok((Value::Null, false)),
-            Cell::Null | Cell::Unchanged if self.schema.optional => Ok((Value::Null, false)),
+            Cell::Null | Cell::Unchanged if !self.is_not_null => Ok((Value::Null, false)),
             Cell::Null | Cell::Unchanged => {
                 let default = self.schema.default.clone();
                 let value = default.unwrap_or_else(|| self.codec.fallback(&self.schema));
@@ -457,13 +465,7 @@ impl BoundColumn {
             Cell::Text(bytes) => {
                 let text = std::str::from_utf8(bytes).map_err(|_| Unconvertible)?;
                 let decoded = self.codec.decode(&self.schema, text, origin)?;
-                match (decoded.value, &self.codec) {
-                    // Debezium hands the empty text on for a value it cannot read.
-                    (Value::Null, Codec::Void) if !self.schema.optional => {
-                        Ok((self.codec.fallback(&self.schema), true))
-                    }
-                    (value, _) => self.checked(value, decoded.lost),
-                }
+                self.checked(decoded.value, decoded.lost)
             }
         }
     }
@@ -524,6 +526,10 @@ impl BoundColumn {
         if is_no_number {
             format!(
                 "set decimal.handling.mode=string, which publishes all decimals as text; {general}"
+            )
+        } else if self.codec == Codec::SparseVector {
+            format!(
+                "it has room for 32,767 dimensions, so name the column in column.exclude.list; {general}"
             )
         } else {
             general.to_owned()

@@ -61,10 +61,28 @@ fn built_in(
         // A struct cannot be a default.
         "numeric" if matches!(schema.kind, Kind::Struct(_)) => None,
         "uuid" => Some(Value::String(text.to_lowercase().into())),
-        "date" | "time" | "timestamp" | "timestamptz" => {
-            codec.at_javas_limit(text).unwrap_or_else(|| decoded(text))
-        }
+        "time" => codec.at_javas_limit(text).unwrap_or_else(|| decoded(text)),
+        "date" | "timestamp" | "timestamptz" => codec
+            .at_javas_limit(text)
+            .unwrap_or_else(|| decoded(&cast_to(name, text))),
         _ => decoded(text),
+    }
+}
+
+/// The literal of a date or a timestamp as one of the type `name`, which may be another. The session's time
+/// zone is UTC.
+fn cast_to(name: &str, literal: &str) -> String {
+    let without_era = literal.trim_end_matches(" BC");
+    let era = &literal[without_era.len()..];
+    let (date, clock) = without_era
+        .split_once(' ')
+        .unwrap_or((without_era, "00:00:00"));
+    let (time, zone) = clock.split_at(clock.find(['+', '-']).unwrap_or(clock.len()));
+    match (name, zone) {
+        ("date", _) => format!("{date}{era}"),
+        ("timestamp", _) => format!("{date} {time}{era}"),
+        (_, "") => format!("{date} {time}+00{era}"),
+        _ => literal.to_owned(),
     }
 }
 
@@ -135,6 +153,23 @@ mod tests {
         assert_eq!(read("timezone('utc'::text, now())"), Some("?"));
         assert_eq!(read("CURRENT_TIMESTAMP"), Some("?"));
         assert_eq!(read("(1 + 1)"), Some("(1 + 1)"));
+    }
+
+    #[test]
+    fn a_date_or_timestamp_is_cast_to_the_columns_type() {
+        for (name, literal, expected) in [
+            ("timestamp", "2020-01-01", "2020-01-01 00:00:00"),
+            ("timestamp", "2020-01-01 08:00:00+00", "2020-01-01 08:00:00"),
+            ("timestamptz", "0044-03-15 BC", "0044-03-15 00:00:00+00 BC"),
+            (
+                "timestamptz",
+                "2020-01-01 08:00:00-02",
+                "2020-01-01 08:00:00-02",
+            ),
+            ("date", "2020-01-01 10:00:00.5", "2020-01-01"),
+        ] {
+            assert_eq!(cast_to(name, literal), expected);
+        }
     }
 
     #[test]

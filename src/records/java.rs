@@ -209,8 +209,15 @@ const BUCKET_MAX: usize = 8;
 /// if they were put into it one after the other. Keys must be distinct. (Of more than eight keys
 /// that collide in a large map Java would make a tree, which is walked in yet another order.)
 pub(super) fn sort_like_hash_map<V>(entries: &mut [(String, V)]) {
-    let hashes: Vec<usize> = entries.iter().map(|(key, _)| hash(key)).collect();
-    let mut capacity = MAP_CAPACITY;
+    sort_by_bucket(entries, MAP_CAPACITY, |(key, _)| {
+        let hash = string_hash(key);
+        (hash ^ (hash >> 16)) as usize
+    });
+}
+
+/// The same for a map of this initial `capacity`, which is a power of two.
+pub(super) fn sort_by_bucket<T>(entries: &mut [T], mut capacity: usize, hash: fn(&T) -> usize) {
+    let hashes: Vec<usize> = entries.iter().map(hash).collect();
     let mut buckets = vec![0_usize; capacity];
     for (at, hash) in hashes.iter().enumerate() {
         let before = capacity;
@@ -234,15 +241,14 @@ pub(super) fn sort_like_hash_map<V>(entries: &mut [(String, V)]) {
             }
         }
     }
-    entries.sort_by_key(|(key, _)| hash(key) & (capacity - 1));
+    entries.sort_by_key(|entry| hash(entry) & (capacity - 1));
 }
 
-/// `String.hashCode`, its halves mixed as `HashMap` does.
-fn hash(key: &str) -> usize {
-    let hash = key.encode_utf16().fold(0_u32, |hash, unit| {
+/// `String.hashCode`.
+pub(super) fn string_hash(text: &str) -> u32 {
+    text.encode_utf16().fold(0_u32, |hash, unit| {
         hash.wrapping_mul(31).wrapping_add(u32::from(unit))
-    });
-    (hash ^ (hash >> 16)) as usize
+    })
 }
 
 /// The first `units` UTF-16 units of `text`, as `substring(0, units)`; half a pair is left out,

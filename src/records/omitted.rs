@@ -3,7 +3,6 @@
 use super::changes::with_record_key;
 use super::columns::Table;
 use super::problem::RowProblem;
-use super::types::Codec;
 use super::{route_table, transform};
 use crate::config::internal::SourceConnector;
 use crate::source::row::Relation;
@@ -40,10 +39,7 @@ pub(super) fn key_problem(
     }
     let facts = with_record_key(relation, &resolved.facts, options);
     let table = Table::new(relation, &facts, &resolved.rules, connector);
-    let is_read = |index: usize| {
-        let mut key = table.key.iter();
-        key.any(|column| column.index == index && column.codec != Codec::Void)
-    };
+    let is_read = |index: usize| table.key.iter().any(|column| column.index == index);
     let mut columns = relation.columns.iter().zip(&facts.columns).enumerate();
     let (_, (column, lost)) =
         columns.find(|(index, (_, it))| it.key.is_some() && !is_read(*index))?;

@@ -165,6 +165,11 @@ impl Schema {
         }
     }
 
+    /// Whether it is the map of a sparse vector, which JSON and Avro write as a list of entries.
+    pub(super) fn has_number_keys(&self) -> bool {
+        matches!(&self.kind, Kind::Map(key, _) if key.kind == Kind::Int16)
+    }
+
     /// Position of a member, of a struct.
     pub(super) fn position(&self, name: &str) -> Option<usize> {
         self.fields().iter().position(|field| *field.name == *name)

@@ -29,7 +29,8 @@ pub(super) enum Value<'a> {
     /// A `java.util.Date`: milliseconds since the epoch.
     Date(i64),
     List(Vec<Value<'a>>),
-    /// Entries in the order in which Java walks them. Keys are strings in all that we map.
+    /// Entries in the order in which Java walks them. A key is a string, or the text of a number if
+    /// the schema says so.
     Map(Vec<(String, Value<'a>)>),
     Struct(Struct<'a>),
     /// JSON for a registered Avro schema. No other converter gets one.

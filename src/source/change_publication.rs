@@ -80,6 +80,43 @@ pub(super) fn is_left_out(connector: &SourceConnector, table: &Table) -> bool {
     connector.change_events.is_some() && needs_identity(connector) && table.lacks_identity()
 }
 
+/// The tables that the publication is to name. It must not name a root without a key, because Postgres would
+/// reject the updates and deletes of each new partition. One that it has already stays.
+pub(super) fn members(
+    connector: &SourceConnector,
+    publication: Option<&Publication>,
+    tables: Vec<Table>,
+) -> Vec<Table> {
+    by_partition(connector, tables, |root| match publication {
+        Some(it) => it.needs_identity && !it.via_root && !it.selects(root),
+        None => needs_identity(connector) && !connector.publication.via_partition_root,
+    })
+}
+
+/// Replaces each root for which `applies` with its selected partitions, if only those have replica identities.
+pub(super) fn by_partition(
+    connector: &SourceConnector,
+    tables: Vec<Table>,
+    applies: impl Fn(&Table) -> bool,
+) -> Vec<Table> {
+    let split = |table: Table| {
+        let is_keyless = table.parts_without_identity(false).next();
+        let is_keyless = is_keyless.is_some_and(|it| it.partitioned && it.oid == table.oid);
+        if connector.change_events.is_none() || !is_keyless || !applies(&table) {
+            return vec![table];
+        }
+        let leaves = table.selected_senders(&connector.tables, false).into_iter();
+        let leaves = leaves.filter(|leaf| !leaf.is_unpublishable);
+        let leaves = Vec::from_iter(leaves.map(|leaf| table.described_partition(leaf)));
+        if leaves.iter().all(Table::lacks_identity) {
+            vec![table]
+        } else {
+            leaves
+        }
+    };
+    tables.into_iter().flat_map(split).collect()
+}
+
 fn selects_every_table(connector: &SourceConnector) -> bool {
     connector.change_events.is_some()
         && !connector.tables.has_lists()

@@ -30,6 +30,7 @@ mod replication;
 mod resolved;
 mod restrictions;
 pub mod row;
+mod selected;
 mod server;
 mod session_factory;
 mod slot;
@@ -71,8 +72,9 @@ pub(crate) use replica_identity::{
     with_planned_identities,
 };
 pub use replication::{CreatedSlot, Foreign, Replication, StartOptions};
-pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames, expected_relation};
+pub(crate) use resolved::{ColumnRule, ResolvedTable, RuleNames};
 pub(crate) use restrictions::{LastListing, Loss, Restriction};
+pub(crate) use selected::SelectedTables;
 pub(crate) use server::Server;
 pub(crate) use server::synchronous::SYNCHRONOUS_STANDBY;
 pub(crate) use session_factory::SessionFactory;

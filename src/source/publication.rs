@@ -1,7 +1,7 @@
 //! Creating the publication, and the statements that change it.
 
 use super::catalog::{Catalog, Publication, Table, TableName};
-use super::change_publication::{Operations, comment_statement, is_left_out};
+use super::change_publication::{Operations, comment_statement, is_left_out, members};
 use super::coverage::{Coverage, EXCLUSIVE_LOCK_TIMEOUT};
 use super::preflight::{RouteTable, coverage_at_start};
 use super::replica_identity::set_identities;
@@ -66,7 +66,7 @@ async fn create_publication(
     let name = &connector.publication.name;
     let catalog = Catalog::new(session);
     let (_, tables) = catalog.own_tables(&connector.tables).await?;
-    let statement = create_statement(connector, &tables, losses)?;
+    let statement = create_statement(connector, &members(connector, None, tables), losses)?;
     if connector.publication.autocreate == Autocreate::Disabled {
         return Err(Failure::config(format!(
             "publication \"{name}\" does not exist and publication.autocreate.mode is \
@@ -182,7 +182,7 @@ pub(super) fn create_statement(
     let members: Vec<String> = tables
         .iter()
         .filter(|table| has_tables && !is_left_out(connector, table))
-        .filter(|table| losses.iter().all(|loss| loss.selected != table.label()))
+        .filter(|table| !losses.iter().any(|loss| loss.withholds(table)))
         .map(|table| member(&table.name, table.has_children))
         .collect();
     let members = if members.is_empty() {

@@ -182,11 +182,16 @@ pub(super) fn remedy(table: &Table, publication: &Publication, all: &[Publicatio
             };
             format!("{choice}run: {}", statements.join("; "))
         }
-        None if table.partitioned => {
-            "give it a primary key that is neither deferrable nor generated, \
-            because new partitions inherit no other identity, or select only its partitions"
-                .to_owned()
-        }
+        None if table.partitioned => format!(
+            "give it a primary key that is neither deferrable nor generated, because new partitions \
+             inherit no other identity, or give each partition an identity, and publish the \
+             partitions{}",
+            if publication.via_root {
+                " without publish.via.partition.root"
+            } else {
+                ""
+            }
+        ),
         None => "give it a primary key that is neither deferrable nor generated".to_owned(),
     }
 }

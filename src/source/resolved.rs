@@ -39,6 +39,8 @@ pub(crate) struct ColumnRule {
     /// The `schema.table.column` by which a list or a mask means to hide it. A root's name is preferred, so
     /// that its partitions share one message.
     pub(crate) hidden_as: Option<String>,
+    /// In a snapshot of change events, the name under which its type is propagated.
+    pub(crate) snapshot_type: Option<String>,
 }
 
 /// The `schema.table` names under which rules match a table's columns: its own, and then those of the
@@ -96,10 +98,13 @@ impl ResolvedTable {
             let roots = roots.map(|table| &table.name).chain(recorded);
             names.add_roots(&connector.tables, roots);
         }
-        Ok(Self::described(connector, relation, description, &names))
+        Ok(match stream {
+            Some(_) => Self::described(connector, relation, description, &names),
+            None => Self::for_snapshot(connector, relation, description, &names),
+        })
     }
 
-    /// For a relation whose `names` are known, such as an [`expected_relation`].
+    /// For the relation of a snapshot, whose `names` are known.
     pub(crate) async fn read_as(
         session: &Session,
         connector: &SourceConnector,
@@ -110,7 +115,7 @@ impl ResolvedTable {
         let hints = Hints::default();
         let catalog = Catalog::new(session);
         let description = catalog.description(relation, options, &hints).await?;
-        Ok(Self::described(connector, relation, description, names))
+        Ok(Self::for_snapshot(connector, relation, description, names))
     }
 
     pub(crate) fn new(
@@ -127,7 +132,24 @@ impl ResolvedTable {
         }
     }
 
-    fn described(
+    /// An outbox keeps the type names of the stream, because a comparison must find the records of both.
+    fn for_snapshot(
+        connector: &SourceConnector,
+        relation: &Relation,
+        mut description: Description,
+        names: &RuleNames,
+    ) -> Self {
+        let types = std::mem::take(&mut description.snapshot_types);
+        let mut table = Self::described(connector, relation, description, names);
+        if connector.change_events.is_some() {
+            for (rule, name) in table.rules.iter_mut().zip(types) {
+                rule.snapshot_type = Some(name);
+            }
+        }
+        table
+    }
+
+    pub(super) fn described(
         connector: &SourceConnector,
         relation: &Relation,
         description: Description,
@@ -192,11 +214,7 @@ impl RuleNames {
         }
     }
 
-    pub(crate) fn rules(
-        &self,
-        connector: &SourceConnector,
-        relation: &Relation,
-    ) -> Vec<ColumnRule> {
+    fn rules(&self, connector: &SourceConnector, relation: &Relation) -> Vec<ColumnRule> {
         let rules = &connector.routing.columns;
         let columns = relation.columns.iter();
         columns.map(|it| self.rule(rules, &it.name)).collect()
@@ -210,6 +228,7 @@ impl RuleNames {
             hidden_as: self.names.last().filter(|_| !is_included).map(path),
             mask: None,
             truncate: None,
+            snapshot_type: None,
         };
         for path in self.names.iter().chain(&self.guessed).map(path) {
             let is_excluded = rules.filter.excludes(&path);
@@ -263,7 +282,7 @@ fn first_length(rules: &[(usize, Vec<Pattern>)], path: &str) -> Option<usize> {
 }
 
 /// The table as the stream would describe it, without type modifiers.
-pub(crate) fn expected_relation(
+pub(super) fn expected_relation(
     table: &Table,
     name: &TableName,
     publication: &Publication,

@@ -107,7 +107,7 @@ pub(crate) struct Loss {
     /// The table under whose name its rows are sent.
     pub(crate) sender: u32,
     /// The table that would be added to the publication.
-    pub(super) selected: String,
+    selected: String,
     /// What to remember while the loss lasts.
     restriction: Restriction,
     /// What is lost, and how to restore it.
@@ -418,6 +418,11 @@ impl Part {
 }
 
 impl Loss {
+    /// Whether adding this table to the publication would publish the one with the loss.
+    pub(super) fn withholds(&self, table: &Table) -> bool {
+        self.sender == table.oid || self.selected == table.label()
+    }
+
     /// The warning for a table that the publication lacks.
     pub(super) fn without_publication(&self) -> String {
         format!(

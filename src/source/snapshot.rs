@@ -18,7 +18,7 @@ use crate::common::error::Failure;
 use crate::common::lsn::{Lsn, ResumePoint};
 use crate::config::Pattern;
 use crate::config::internal::{Database, SourceConnector};
-use crate::postgres::protocol::{parse_data_row, parse_row_description};
+use crate::postgres::protocol::{parse_data_row, parse_described_columns};
 use crate::postgres::row::{Span, Tuple};
 use crate::postgres::{
     BACKEND, BlockingWatch, Connection, Doing, Purpose, Session, TextRow, identifier, number,
@@ -176,6 +176,11 @@ impl SnapshotReader {
             lock_failure: None,
             blocking_watch: BlockingWatch::start(db, first(&backend, 0).unwrap_or_default()),
         })
+    }
+
+    /// The tables that are still to be read.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Table> {
+        self.waiting.iter().map(|(table, _)| table)
     }
 
     /// Before anything is read: removes the tables with these OIDs, and returns their names.
@@ -431,7 +436,7 @@ impl SnapshotReader {
 
     fn describe(&mut self, body: Range<usize>) -> Result<Step, Failure> {
         let bytes = self.connection.buffer.bytes(body);
-        let mut columns = parse_row_description(bytes)
+        let columns = parse_described_columns(bytes)
             .map_err(|error| Failure::internal(self.attempt()).caused_by(error))?;
         let State::Asked(table) = &self.state else {
             return Err(Failure::internal(format!(
@@ -439,6 +444,15 @@ impl SnapshotReader {
                 self.attempt()
             )));
         };
+        let mut columns = Vec::from_iter(columns.into_iter().map(|(mut column, origin)| {
+            // A query describes a domain by its base type, unlike the stream.
+            let declared = table.column(&column.name).filter(|_| origin == table.oid);
+            if let Some(declared) = declared.filter(|it| it.is_domain) {
+                column.type_oid = declared.type_oid;
+                column.type_modifier = declared.type_modifier;
+            }
+            column
+        }));
         self.projection = None;
         if self.projected.contains(&table.oid) {
             let (projection, of_table) = Projection::new(table, &columns)?;

@@ -13,6 +13,8 @@
 #       kubernetes           kube-apiserver and etcd, from conda-forge; needs micromamba
 #       patroni              Patroni, and etcd from conda-forge; needs micromamba
 #       pg_upgrade           Postgres 17 with pg_upgrade from conda-forge; needs micromamba
+#       postgis              PostGIS for Debian's Postgres
+#       pgvector             Postgres 17 with pgvector from conda-forge; needs micromamba
 #       faketime             a wall clock that jumps
 #       valgrind             counts the instructions of a benchmark
 #       debian               a Debian that boots beside this one, to install packages in
@@ -275,6 +277,27 @@ pg_upgrade() {
     echo "$version" >"$folder/complete"
 }
 
+postgis() {
+    debian_postgres
+    [ -e /usr/share/postgresql/15/extension/postgis.control ] ||
+        apt_install postgresql-15-postgis-3 postgresql-15-postgis-3-scripts
+}
+
+# Maven's server with conda-forge's extension, which Debian 12 lacks.
+pgvector() {
+    local folder=$cache/pgvector version=${postgres_versions[17]}
+    [ "$(cat "$folder/complete" 2>/dev/null)" = "$version" ] && return
+    postgres 17
+    rm -rf "$folder"
+    mkdir -p "$folder"
+    cp -a "$cache"/postgres-17/{bin,lib,share} "$folder"
+    conda "$folder/package" pgvector=0.8.1 "libpq=${version%%.*}"
+    cp "$folder/package/lib/vector.so" "$folder/lib/postgresql"
+    cp "$folder"/package/share/extension/vector* "$folder/share/postgresql/extension"
+    rm -rf "$folder/package"
+    echo "$version" >"$folder/complete"
+}
+
 valgrind() {
     type -P valgrind >/dev/null || apt_install valgrind
 }
@@ -477,9 +500,9 @@ kafka
 for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
-        old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade) "$part" ;;
+        old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | pgvector) "$part" ;;
         registry | semver | watermill | torture_kafka) "$part" ;;
         [0-9]*) postgres "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
     esac
 done

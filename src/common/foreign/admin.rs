@@ -27,7 +27,6 @@ pub(crate) struct NewTopic {
     pub(crate) partitions: i32,
     pub(crate) replication_factor: i32,
     pub(crate) settings: Vec<(CString, CString)>,
-    pub(crate) validate_only: bool,
 }
 
 /// What has settings.
@@ -119,42 +118,57 @@ pub(super) fn request<C: ClientContext, T>(
     }
 }
 
-/// Returns the broker's verdict, which may be `NoError`, and its message.
+/// Creates topics in one request. Returns the broker's first objection with its message, or else `NoError`. That a
+/// topic exists is no objection.
 #[expect(unsafe_code, reason = "rdkafka does not return the message")]
-pub(crate) fn create_topic<C: ClientContext>(
+pub(crate) fn create_topics<C: ClientContext>(
     client: &Client<C>,
-    topic: &NewTopic,
+    topics: &[NewTopic],
+    validate_only: bool,
     timeout: Duration,
 ) -> Result<(Code, String), Code> {
     let broker = connect(client, Some(CONTROLLER), timeout)?;
     let mut buffer: [c_char; 256] = [0; 256];
     let size = buffer.len();
     let error = buffer.as_mut_ptr();
-    // SAFETY: see `request`. librdkafka copies the strings and the topic, and terminates what it writes
-    // to `error`. The event is the result of CreateTopics.
+    // SAFETY: see `request`. librdkafka copies the strings and the topics, and terminates what it writes
+    // to `error`. Each topic is destroyed once. The event is the result of CreateTopics.
     unsafe {
-        let name = topic.name.as_ptr();
-        let replicas = topic.replication_factor;
-        let mut new = c::rd_kafka_NewTopic_new(name, topic.partitions, replicas, error, size);
-        if new.is_null() {
-            return Ok((Code::InvalidConfig, owned(error).unwrap_or_default()));
-        }
-        for (name, value) in &topic.settings {
-            c::rd_kafka_NewTopic_set_config(new, name.as_ptr(), value.as_ptr());
+        let mut all = Vec::new();
+        for topic in topics {
+            let name = topic.name.as_ptr();
+            let replicas = topic.replication_factor;
+            let new = c::rd_kafka_NewTopic_new(name, topic.partitions, replicas, error, size);
+            if new.is_null() {
+                c::rd_kafka_NewTopic_destroy_array(all.as_mut_ptr(), all.len());
+                return Ok((Code::InvalidConfig, owned(error).unwrap_or_default()));
+            }
+            for (name, value) in &topic.settings {
+                c::rd_kafka_NewTopic_set_config(new, name.as_ptr(), value.as_ptr());
+            }
+            all.push(new);
         }
         let send = |options: *mut _, queue| {
-            let validate_only = i32::from(topic.validate_only);
+            let validate_only = i32::from(validate_only);
             c::rd_kafka_AdminOptions_set_validate_only(options, validate_only, error, size);
-            c::rd_kafka_CreateTopics(client.native_ptr(), &raw mut new, 1, options, queue);
-            c::rd_kafka_NewTopic_destroy(new);
+            let client = client.native_ptr();
+            c::rd_kafka_CreateTopics(client, all.as_mut_ptr(), all.len(), options, queue);
+            c::rd_kafka_NewTopic_destroy_array(all.as_mut_ptr(), all.len());
         };
         request(client, broker, timeout, send, |event| {
             let result = c::rd_kafka_event_CreateTopics_result(event);
-            let topics = items(|count| c::rd_kafka_CreateTopics_result_topics(result, count));
-            let topic = *topics.first().ok_or(Code::Fail)?;
-            let message = owned(c::rd_kafka_topic_result_error_string(topic));
-            let code = c::rd_kafka_topic_result_error(topic).into();
-            Ok((code, message.unwrap_or_default()))
+            let results = items(|count| c::rd_kafka_CreateTopics_result_topics(result, count));
+            if results.len() < topics.len() || results.iter().any(|it| it.is_null()) {
+                return Err(Code::Fail);
+            }
+            let mut verdicts = results.iter().map(|topic| {
+                let message = owned(c::rd_kafka_topic_result_error_string(*topic));
+                let code = Code::from(c::rd_kafka_topic_result_error(*topic));
+                (code, message.unwrap_or_default())
+            });
+            let objection =
+                verdicts.find(|it| !matches!(it.0, Code::NoError | Code::TopicAlreadyExists));
+            Ok(objection.unwrap_or((Code::NoError, String::new())))
         })
     }
 }

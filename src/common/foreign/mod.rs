@@ -26,7 +26,7 @@ use rdkafka::client::Client;
 use rdkafka::types::RDKafkaRespErr;
 
 pub(crate) use admin::{
-    ANY_TOPIC, ConfigEntries, NewTopic, Resource, create_topic, delete_group, describe_configs,
+    ANY_TOPIC, ConfigEntries, NewTopic, Resource, create_topics, delete_group, describe_configs,
 };
 pub(crate) use headers::with_utf8_header_names;
 pub(crate) use leader_epoch::leader_epoch;
@@ -45,6 +45,17 @@ pub fn share_arenas() {
         // SAFETY: sets one number in the allocator.
         let accepted = unsafe { libc::mallopt(libc::M_ARENA_MAX, 2) };
         debug_assert_eq!(accepted, 1, "glibc knows the setting");
+    }
+}
+
+/// Returns the calling thread's free memory to the system. The allocator would keep it until this thread
+/// is busy again, while other threads take more.
+pub(crate) fn release_free_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[expect(unsafe_code, reason = "a call into the C library without pointers")]
+    // SAFETY: only touches memory that is not in use.
+    unsafe {
+        libc::malloc_trim(0);
     }
 }
 

@@ -14,6 +14,7 @@ use super::standing::{Judge, RowFacts, Standing};
 use super::suspects::{Disposals, Suspect, Suspects};
 use super::tally::Tally;
 use crate::common::error::Failure;
+use crate::common::foreign::release_free_memory;
 use crate::comparison::SCAN_MARGIN_MS;
 use crate::comparison::fingerprints::{Fingerprint, Fingerprints};
 use crate::comparison::rows::{Routed, Row};
@@ -308,6 +309,8 @@ impl Search<'_> {
             .filter(|name| names.contains(*name));
         let existing = Vec::from_iter(existing.cloned());
         let mut from_ms = batch.from_ms.map(|ms| ms.saturating_sub(SCAN_MARGIN_MS));
+        // The batch has left its smaller buffers behind, and the scan has threads of its own.
+        release_free_memory();
         self.topics.earliest_column_ms = Some(batch.earliest_column_ms);
         let mut absent = self
             .topics

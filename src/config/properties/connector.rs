@@ -50,7 +50,7 @@ pub(in super::super) static DATABASE: Family = Family {
         works("database.user", Kind::Text, "", "Role. Required."),
         works("database.password", Kind::Secret, "", "Password of the role."),
         works("database.dbname", Kind::Text, "", "Database. Required."),
-        works("database.sslmode", Kind::Choice(&["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]), "prefer", "TLS mode, as in libpq."),
+        works("database.sslmode", Kind::Choice(&["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]), "prefer", "TLS mode, as in libpq. `database.ssl.mode` is read as this, also with the words of Debezium's MySQL connector."),
         works("database.sslrootcert", Kind::Path, "", "PEM file with trusted CA certificates, or `system` for those of the system, which implies `verify-full`."),
         works("database.sslcert", Kind::Path, "", "PEM file with the client certificate."),
         works("database.sslkey", Kind::Path, "", "Client key: PEM or DER, or a `.p12` or `.pfx` store that also holds the certificate."),

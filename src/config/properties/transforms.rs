@@ -28,6 +28,8 @@ pub(super) static ALL: &[&Family] = &[
     &VALUE_TO_KEY,
     &MASK_FIELD,
     &TIMESTAMP_CONVERTER,
+    &FLATTEN,
+    &PARTITION_ROUTING,
 ];
 
 #[rustfmt::skip] // one row per property
@@ -230,5 +232,30 @@ pub(in crate::config) static TIMESTAMP_CONVERTER: Family = Family {
         works("unix.precision", Kind::Choice(&["seconds", "milliseconds", "microseconds", "nanoseconds"]), "milliseconds", "Unit of a number \
                that is read or written. A `timestamp` column has microseconds by default."),
         NULL_TO_DEFAULT,
+    ],
+};
+
+#[rustfmt::skip] // one row per property
+pub(in crate::config) static FLATTEN: Family = Family {
+    title: "Flatten",
+    intro: "Options of `org.apache.kafka.connect.transforms.Flatten$Value` and `$Key`, which name the fields of nested structs by their \
+            paths. They need `change.events=true`, replace NULL with a column's default, and fail on a map.",
+    prefix: PREFIX,
+    properties: &[
+        works("delimiter", Kind::Text, ".", "Text between the names of a path."),
+    ],
+};
+
+#[rustfmt::skip] // one row per property
+pub(in crate::config) static PARTITION_ROUTING: Family = Family {
+    title: "PartitionRouting",
+    intro: "Options of `io.debezium.transforms.partitions.PartitionRouting`, which chooses the partition of a change event by fields of its \
+            envelope. It needs `change.events=true`, and must precede ExtractNewRecordState.",
+    prefix: PREFIX,
+    properties: &[
+        works("partition.payload.fields", Kind::List, "", "Paths of the fields, such as `change.customer_id` or `source.table`. `change` is \
+               `before` in a delete, and otherwise `after`. Null and missing fields do not count. Required."),
+        works("partition.topic.num", Kind::Number(1, i32::MAX as i64), "", "Number of partitions to choose from. Required."),
+        works("partition.hash.function", Kind::Choice(&["java", "murmur"]), "java", "Hash of each value."),
     ],
 };

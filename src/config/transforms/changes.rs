@@ -8,12 +8,12 @@ use crate::config::problem::Findings;
 use crate::config::properties::transforms as options;
 use crate::config::settings::{Settings, View};
 use crate::config::validated::{
-    ChangeTransform, FieldAction, LogicalTable, Mask, TimestampConversion, TimestampTarget,
-    Transform, TransformKind, ValueToKey,
+    ChangeTransform, FieldAction, Flatten, HashFunction, LogicalTable, Mask, PartitionRouting,
+    TimestampConversion, TimestampTarget, Transform, TransformKind, ValueToKey,
 };
 
 /// What `change.events=true` adds to the supported transforms, or replaces.
-pub(super) static FOR_CHANGE_EVENTS: [Offered; 5] = [
+pub(super) static FOR_CHANGE_EVENTS: [Offered; 7] = [
     Offered {
         class: "io.debezium.transforms.ExtractNewRecordState",
         for_key_and_value: false,
@@ -52,6 +52,23 @@ pub(super) static FOR_CHANGE_EVENTS: [Offered; 5] = [
         for_key_and_value: true,
         family: &options::TIMESTAMP_CONVERTER,
         read: |view, findings| timestamp(view, findings).map(TransformKind::Change),
+    },
+    Offered {
+        class: "org.apache.kafka.connect.transforms.Flatten",
+        for_key_and_value: true,
+        family: &options::FLATTEN,
+        read: |view, _| {
+            Some(TransformKind::Change(ChangeTransform::Flatten(Flatten {
+                of_key: is_of_key(view),
+                delimiter: view.text("delimiter").trim().to_owned(),
+            })))
+        },
+    },
+    Offered {
+        class: "io.debezium.transforms.partitions.PartitionRouting",
+        for_key_and_value: false,
+        family: &options::PARTITION_ROUTING,
+        read: |view, findings| partition_routing(view, findings).map(TransformKind::Change),
     },
 ];
 
@@ -146,6 +163,40 @@ fn timestamp(view: &View<'_>, findings: &mut Findings) -> Option<ChangeTransform
     }))
 }
 
+fn partition_routing(view: &View<'_>, findings: &mut Findings) -> Option<ChangeTransform> {
+    const FIELDS: &str = "partition.payload.fields";
+    let has_fields = view.required(FIELDS, findings).is_some();
+    view.required("partition.topic.num", findings)
+        .filter(|_| has_fields)?;
+    let fields = view.list(FIELDS);
+    for path in &fields {
+        match path.split('.').next().unwrap_or_default().trim() {
+            row @ ("before" | "after") => {
+                let text = format!(
+                    "{path} is poison in an event without {row}; write change instead of {row}"
+                );
+                view.warn(FIELDS, text, findings);
+            }
+            name if name == "change" || ENVELOPE_FIELDS.contains(&name) => {}
+            _ => {
+                let text = format!(
+                    "the envelope of a change event has no field {path:?}, so it is ignored; for a \
+                     column, write change.{path}"
+                );
+                view.warn(FIELDS, text, findings);
+            }
+        }
+    }
+    Some(ChangeTransform::Partition(PartitionRouting {
+        fields,
+        partitions: view.number::<i32>("partition.topic.num").max(1),
+        hash: match view.choice("partition.hash.function") {
+            "murmur" => HashFunction::Murmur,
+            _ => HashFunction::Java,
+        },
+    }))
+}
+
 const ENVELOPE_FIELDS: [&str; 8] = [
     "before",
     "after",
@@ -178,6 +229,7 @@ pub(super) fn warn_of_columns_in_envelopes(
             TransformKind::EventRouter(_) | TransformKind::Change(ChangeTransform::Unwrap(_)) => {
                 return;
             }
+            TransformKind::Change(ChangeTransform::Flatten(it)) if !it.of_key => return,
             TransformKind::Fields(fields) if !fields.of_key => match &fields.action {
                 FieldAction::ExtractField(_) => return,
                 FieldAction::ReplaceField { renames, .. } if !renames.is_empty() => return,

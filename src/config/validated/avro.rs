@@ -107,3 +107,13 @@ pub(crate) enum RegistryAuth {
         scope: Option<String>,
     },
 }
+
+impl AvroConverter {
+    /// Whether records are written with a schema from the registry, instead of one derived from them.
+    pub(crate) fn uses_registered_schema(&self) -> bool {
+        !matches!(
+            self.selection,
+            SchemaSelection::Register | SchemaSelection::Lookup
+        )
+    }
+}

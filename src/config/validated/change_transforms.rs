@@ -16,6 +16,9 @@ pub(crate) enum ChangeTransform {
     Mask(Mask),
     /// `TimestampConverter`.
     Timestamp(TimestampConversion),
+    Flatten(Flatten),
+    /// `PartitionRouting`.
+    Partition(PartitionRouting),
 }
 
 /// Options of `ExtractNewRecordState`.
@@ -114,4 +117,28 @@ pub(crate) enum TimestampTarget {
     Date,
     Time,
     Timestamp,
+}
+
+/// Options of `Flatten`.
+#[derive(Debug, Clone)]
+pub(crate) struct Flatten {
+    pub(crate) of_key: bool,
+    pub(crate) delimiter: String,
+}
+
+/// Options of `PartitionRouting`.
+#[derive(Debug, Clone)]
+pub(crate) struct PartitionRouting {
+    /// Dotted paths in the envelope.
+    pub(crate) fields: Vec<String>,
+    /// At least 1.
+    pub(crate) partitions: i32,
+    pub(crate) hash: HashFunction,
+}
+
+/// `partition.hash.function`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HashFunction {
+    Java,
+    Murmur,
 }

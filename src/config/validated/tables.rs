@@ -87,9 +87,11 @@ impl TableFilter {
         self.renamed(schema, table).is_some() || self.names(schema, table)
     }
 
-    /// Whether the file's lists take this name.
+    /// Whether the file's lists take this name. As in Debezium, they never take PostGIS's own table.
     pub fn names(&self, schema: &str, table: &str) -> bool {
-        self.schemas.takes(schema) && self.tables.takes(&format!("{schema}.{table}"))
+        !table.eq_ignore_ascii_case("spatial_ref_sys")
+            && self.schemas.takes(schema)
+            && self.tables.takes(&format!("{schema}.{table}"))
     }
 
     /// Whether a list says by this name that the table is not one of ours.

@@ -5,7 +5,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::retry::BROKER_TIMEOUT;
 use super::{Inspector, RequestError};
 use crate::common::error::Failure;
-use crate::common::foreign::{create_topic, delete_group};
+use crate::common::foreign::{create_topics, delete_group};
 use crate::kafka::{Creation, TopicSpec, code_of, failed_with};
 
 impl Inspector {
@@ -15,22 +15,39 @@ impl Inspector {
         plan: &TopicSpec<'_>,
         creation: Creation,
     ) -> Result<(), RequestError> {
-        let topic = plan.to_new_topic(creation);
-        let topic = topic.map_err(|_| Code::InvalidConfig)?;
+        self.request_creation(std::slice::from_ref(plan), creation)
+            .await
+    }
+
+    /// The same for several topics, in one request. After an error, some of them may have been created.
+    pub(crate) async fn create_all(&self, plans: &[TopicSpec<'_>]) -> Result<(), RequestError> {
+        self.request_creation(plans, Creation::Create).await
+    }
+
+    async fn request_creation(
+        &self,
+        plans: &[TopicSpec<'_>],
+        creation: Creation,
+    ) -> Result<(), RequestError> {
+        let topics: Result<Vec<_>, _> = plans.iter().map(TopicSpec::to_new_topic).collect();
+        let topics = topics.map_err(|_| Code::InvalidConfig)?;
+        let validates = creation == Creation::ValidateOnly;
         let inspector = self.within(BROKER_TIMEOUT);
         let verdict = inspector.detached(move |it| {
-            it.ask(|timeout| match create_topic(it.client(), &topic, timeout) {
-                Ok((code @ (Code::RequestTimedOut | Code::NotController), _)) => Err(code),
-                Err(Code::UnsupportedFeature) | Ok((Code::UnsupportedVersion, _))
-                    if creation == Creation::ValidateOnly =>
-                {
-                    Ok((Code::NoError, String::new()))
-                }
-                verdict => verdict,
-            })
+            it.ask(
+                |timeout| match create_topics(it.client(), &topics, validates, timeout) {
+                    Ok((code @ (Code::RequestTimedOut | Code::NotController), _)) => Err(code),
+                    Err(Code::UnsupportedFeature) | Ok((Code::UnsupportedVersion, _))
+                        if validates =>
+                    {
+                        Ok((Code::NoError, String::new()))
+                    }
+                    verdict => verdict,
+                },
+            )
         });
         match verdict.await? {
-            (Code::NoError | Code::TopicAlreadyExists, _) => Ok(()),
+            (Code::NoError, _) => Ok(()),
             (code, message) if message.is_empty() => Err(code.into()),
             // Only the message names a policy or a quota.
             (code, message) => {

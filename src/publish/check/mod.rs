@@ -5,9 +5,8 @@ pub(crate) mod broker;
 use std::sync::Arc;
 
 use super::incremental::listing_in;
-use super::keys::verify_keys;
 use super::producer_options;
-use super::shared_topics::find_shared_topics;
+use super::table_findings::TableFindings;
 use crate::common::check_result::{Checks, Outcome, Subject};
 use crate::common::error::Failure;
 use crate::common::text::counted;
@@ -80,11 +79,6 @@ pub(crate) async fn check_startup(
         }
     }
     check_objects(worker, &session, &connector, &earlier, checks).await;
-    // The preflight has reported a catalog that cannot be read.
-    let shared = find_shared_topics(&session, &connector).await;
-    for text in shared.unwrap_or_default() {
-        checks.warn(Subject::Topics, text);
-    }
     let facts = match facts {
         Some(Ok(facts)) => {
             let outcome = decision(&connector, &session, &facts, checks).await;
@@ -167,9 +161,20 @@ async fn check_objects(
     for outcome in Preflight::outcomes(session, connector, route_table, earlier).await {
         checks.add(Subject::DatabaseObjects, outcome);
     }
-    let keys = verify_keys(session, connector).await;
-    for failure in keys.err().unwrap_or_default() {
-        checks.add(Subject::DatabaseObjects, Outcome::Failed(failure));
+    match TableFindings::read(session, connector).await {
+        Ok(findings) => {
+            for text in findings.incomplete_keys {
+                let failure = Failure::config(text);
+                checks.add(Subject::DatabaseObjects, Outcome::Failed(failure));
+            }
+            for text in findings.exposed_columns {
+                checks.warn(Subject::Records, text);
+            }
+            for text in findings.shared_topics {
+                checks.warn(Subject::Topics, text);
+            }
+        }
+        Err(failure) => checks.add(Subject::DatabaseObjects, Outcome::Failed(failure)),
     }
     if kafka_answers {
         checks.add(

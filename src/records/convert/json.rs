@@ -188,6 +188,9 @@ impl Writer {
             }
             (Kind::Int32 | Kind::Int64, Value::Date(_)) => self.bare(out, value),
             (Kind::Array(item), Value::List(items)) => self.list(out, Some(item), items),
+            (Kind::Map(_, item), Value::Map(entries)) if schema.has_number_keys() => {
+                self.pairs(out, item, entries)
+            }
             (Kind::Map(_, item), Value::Map(entries)) => self.map(out, Some(item), entries),
             (Kind::Struct(_), Value::Struct(_)) => self.bare(out, value),
             (kind, _) => Err(ConversionError(match half_expanded(schema, value) {
@@ -265,6 +268,25 @@ impl Writer {
         for (at, item) in items.iter().enumerate() {
             out.push_str(if at == 0 { "" } else { "," });
             self.value(out, item_schema, item)?;
+        }
+        out.push(']');
+        Ok(())
+    }
+
+    /// A map whose keys are numbers.
+    fn pairs(
+        &self,
+        out: &mut String,
+        item_schema: &Schema,
+        entries: &[(String, Value<'_>)],
+    ) -> Result<(), ConversionError> {
+        out.push('[');
+        for (at, (key, value)) in entries.iter().enumerate() {
+            out.push_str(if at == 0 { "[" } else { ",[" });
+            out.push_str(key);
+            out.push(',');
+            self.value(out, Some(item_schema), value)?;
+            out.push(']');
         }
         out.push(']');
         Ok(())

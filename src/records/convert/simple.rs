@@ -39,16 +39,7 @@ fn write(out: &mut String, value: &Value<'_>, embedded: bool) {
             }
             out.push(']');
         }
-        Value::Map(entries) => {
-            out.push('{');
-            for (at, (key, value)) in entries.iter().enumerate() {
-                out.push_str(if at == 0 { "" } else { "," });
-                write_quoted(out, key);
-                out.push(':');
-                write(out, value, true);
-            }
-            out.push('}');
-        }
+        Value::Map(entries) => write_map(out, entries, write_quoted),
         Value::Struct(members) => {
             out.push('{');
             for (at, (name, schema, value)) in members.members().enumerate() {
@@ -57,12 +48,26 @@ fn write(out: &mut String, value: &Value<'_>, embedded: bool) {
                 out.push(':');
                 match (value, &schema.default) {
                     (Value::Null, Some(default)) => write(out, default, true),
+                    (Value::Map(entries), _) if schema.has_number_keys() => {
+                        write_map(out, entries, String::push_str);
+                    }
                     _ => write(out, value, true),
                 }
             }
             out.push('}');
         }
     }
+}
+
+fn write_map(out: &mut String, entries: &[(String, Value<'_>)], write_key: fn(&mut String, &str)) {
+    out.push('{');
+    for (at, (key, value)) in entries.iter().enumerate() {
+        out.push_str(if at == 0 { "" } else { "," });
+        write_key(out, key);
+        out.push(':');
+        write(out, value, true);
+    }
+    out.push('}');
 }
 
 /// Escapes quotes and backslashes and nothing else.

@@ -28,7 +28,7 @@ fn write(out: &mut String, value: &Value<'_>) -> Result<(), ConversionError> {
         Value::Date(millis) => out.push_str(&calendar::java_date(*millis)),
         Value::Buffer(_) | Value::Bytes(_) => {
             return Err(ConversionError(
-                "StringConverter cannot write a bit string, or bytes inside a struct or an array; \
+                "StringConverter cannot write a bit string, a geometry, or bytes inside a struct or an array; \
                  choose another converter, or set binary.handling.mode=base64 for bytea and \
                  decimal.handling.mode=string for numeric"
                     .to_owned(),

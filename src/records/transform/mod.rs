@@ -2,10 +2,13 @@
 
 mod cache;
 mod fields;
+mod flatten;
+mod hash;
 mod logical_table;
 mod lookup;
 mod mask;
 mod message;
+mod partition;
 mod record;
 mod structs;
 #[cfg(test)]
@@ -271,6 +274,20 @@ fn apply_to_change<'a>(
                 &mut draft.value
             };
             timestamp::apply(options, &mut caches.layouts, part)?;
+        }
+        ChangeTransform::Flatten(options) => {
+            let draft = built(record, "Flatten")?;
+            let part = if options.of_key {
+                &mut draft.key
+            } else {
+                &mut draft.value
+            };
+            flatten::apply(options, &mut caches.layouts, part)?;
+        }
+        ChangeTransform::Partition(options) => {
+            if !partition::apply(options, built(record, "PartitionRouting")?)? {
+                return Ok(Effect::Skipped);
+            }
         }
     }
     Ok(Effect::Applied)

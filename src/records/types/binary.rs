@@ -28,7 +28,11 @@ pub(in crate::records) fn present(mode: BinaryMode, bytes: Cow<'_, [u8]>) -> Val
 
 /// Reads Postgres' `\x0aff`.
 pub(super) fn parse_bytea(text: &str) -> Option<Vec<u8>> {
-    let digits = text.strip_prefix("\\x")?.as_bytes();
+    parse_hex(text.strip_prefix("\\x")?)
+}
+
+pub(super) fn parse_hex(text: &str) -> Option<Vec<u8>> {
+    let digits = text.as_bytes();
     let nibble = |digit: u8| match digit {
         b'0'..=b'9' => Some(digit - b'0'),
         b'a'..=b'f' => Some(digit - b'a' + 10),

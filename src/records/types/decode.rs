@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use super::calendar::Moment;
 use super::literal::Element;
-use super::{Codec, Numeric, Precision, Unconvertible, ValueSource, binary, calendar, literal};
+use super::{
+    Codec, Numeric, Precision, Unconvertible, ValueSource, binary, calendar, literal, pgvector,
+    postgis,
+};
 use crate::config::{DecimalMode, HstoreMode, IntervalMode, TimeMode};
 use crate::records::java;
 use crate::records::java::Decimal;
@@ -37,16 +40,6 @@ impl Codec {
                 return decode_array(item, schema, text, origin);
             }
             Codec::Array(item) => return decode_array(item, schema, text, ValueSource::Element),
-            // A snapshot reads it by another path, which knows the type.
-            Codec::Void if matches!(origin, ValueSource::Snapshot | ValueSource::Exact) => {
-                Value::String(Cow::Borrowed(text))
-            }
-            Codec::Void => {
-                return Ok(Decoded {
-                    value: Value::Null,
-                    lost: true,
-                });
-            }
             codec if origin == ValueSource::Exact && codec.alters(text) => {
                 return Err(Unconvertible);
             }
@@ -144,8 +137,22 @@ impl Codec {
                 let (x, y) = literal::parse_point(text)?;
                 point(schema, x, y)
             }
-            Codec::Array(_) | Codec::Void => return None,
+            Codec::Geometry => postgis::decode(schema, text)?,
+            Codec::Vector => pgvector::decode_dense(text, Value::Float64)?,
+            Codec::HalfVector => pgvector::decode_dense(text, Value::Float32)?,
+            Codec::SparseVector => pgvector::decode_sparse(schema, text)?,
+            Codec::Array(_) => return None,
         })
+    }
+
+    /// What separates the elements in the `text` of an array of this type.
+    fn delimiter(&self, text: &str) -> char {
+        match self {
+            Codec::Geometry => ':',
+            // Only `box` needs no quotes, because its commas separate nothing.
+            Codec::OpaqueShape(_) if text.contains('(') && !text.contains('"') => ';',
+            _ => ',',
+        }
     }
 }
 
@@ -160,7 +167,7 @@ fn decode_array<'a>(
         Kind::Array(item_schema) => item_schema,
         _ => return Err(Unconvertible),
     };
-    let Some(elements) = literal::parse_array(text) else {
+    let Some(elements) = literal::parse_delimited(text, item.delimiter(text)) else {
         // An int2vector is called an array and is not written as one.
         return Ok(Decoded {
             value: Value::List(Vec::new()),
@@ -334,7 +341,7 @@ pub(super) fn interval<'a>(mode: IntervalMode, interval: literal::Interval) -> V
         IntervalMode::String => {
             let mut text = String::new();
             java::write_float(&mut text, seconds);
-            let seconds = Decimal::parse(&text).map_or(text, |value| value.stripped().plain());
+            let seconds = Decimal::parse(&text).map_or(text, nanosecond_digits);
             Value::String(format!("P{years}Y{months}M{days}DT{hours}H{minutes}M{seconds}S").into())
         }
         IntervalMode::Numeric => {
@@ -343,6 +350,17 @@ pub(super) fn interval<'a>(mode: IntervalMode, interval: literal::Interval) -> V
             let minutes = (days * 24.0 + f64::from(hours)) * 60.0 + f64::from(minutes);
             Value::Int64(((minutes * 60.0 + seconds) * 1e6) as i64)
         }
+    }
+}
+
+/// Cuts off the digits beyond the ninth, as Debezium does. They are errors of floating-point arithmetic.
+fn nanosecond_digits(seconds: Decimal) -> String {
+    let text = seconds.stripped().plain();
+    match text.split_once('.') {
+        Some((whole, fraction)) if fraction.len() > 9 => {
+            format!("{whole}.{}", fraction[..9].trim_end_matches('0'))
+        }
+        _ => text,
     }
 }
 

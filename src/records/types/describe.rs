@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::measure::{Measure, root};
-use super::{Codec, Numeric, Precision, VARIABLE_SCALE_DECIMAL};
+use super::{Codec, Numeric, Precision, VARIABLE_SCALE_DECIMAL, pgvector, postgis};
 use crate::config::{BinaryMode, DecimalMode, HstoreMode, IntervalMode, TimeMode, ValueOptions};
 use crate::records::schema::{Field, Kind, Schema};
 use crate::source::row::{PgType, PgTypeKind};
 
-/// A required schema and how to read its values.
+/// A schema for a `NOT NULL` column, and how to read its values.
 pub(in crate::records) type Described = (Schema, Codec);
 
 /// Decides for a type of this measure; `None` when the router cannot see such columns.
@@ -71,13 +71,9 @@ fn built_in(name: &str, measure: Measure, options: &ValueOptions) -> Option<Desc
         "int8" | "oid" => plain(Kind::Int64, Codec::Int64),
         "float4" => plain(Kind::Float32, Codec::Float32),
         "float8" => plain(Kind::Float64, Codec::Float64),
-        "text" | "varchar" | "bpchar" | "char" | "inet" | "cidr" | "macaddr" | "macaddr8"
-        | "int4range" | "int8range" | "numrange" | "tsrange" | "tstzrange" | "daterange" => {
-            plain(Kind::String, Codec::Text)
-        }
-        // Debezium's stream has no reader for this type, though it has a schema.
-        "name" if options.include_unknown => plain(Kind::String, Codec::Text),
-        "name" => plain(Kind::String, Codec::Void),
+        "text" | "varchar" | "bpchar" | "char" | "name" | "inet" | "cidr" | "macaddr"
+        | "macaddr8" | "int4range" | "int8range" | "numrange" | "tsrange" | "tstzrange"
+        | "daterange" => plain(Kind::String, Codec::Text),
         "uuid" => text("io.debezium.data.Uuid"),
         "json" | "jsonb" => text("io.debezium.data.Json"),
         "xml" => text("io.debezium.data.Xml"),
@@ -114,6 +110,11 @@ fn extension(name: &str, options: &ValueOptions) -> Option<Described> {
             Codec::Text,
         )),
         "hstore" => Some((hstore_schema(options.hstore), Codec::Hstore(options.hstore))),
+        "geometry" => Some((postgis::geometry_schema(), Codec::Geometry)),
+        "geography" => Some((postgis::geography_schema(), Codec::Geometry)),
+        "vector" => Some((pgvector::vector_schema(), Codec::Vector)),
+        "halfvec" => Some((pgvector::half_vector_schema(), Codec::HalfVector)),
+        "sparsevec" => Some((pgvector::sparse_vector_schema(), Codec::SparseVector)),
         _ => None,
     }
 }
@@ -143,7 +144,9 @@ fn array(
                 };
                 return Some((schema, Codec::Array(Box::new(Codec::Bit))));
             }
-            "tsvector" | "isbn" => base(element, measure, options)?,
+            "tsvector" | "isbn" | "vector" | "halfvec" | "sparsevec" => {
+                base(element, measure, options)?
+            }
             _ if matches!(name, "int2vector" | "oidvector") => base(element, measure, options)?,
             _ => match base(element, measure, options) {
                 Some((item, codec)) => (item.or_null(), codec),
@@ -220,7 +223,7 @@ fn point_schema() -> Schema {
     schema
 }
 
-fn field(name: &'static str, schema: Schema) -> Field {
+pub(super) fn field(name: &'static str, schema: Schema) -> Field {
     Field {
         name: name.into(),
         schema: Arc::new(schema),

@@ -13,7 +13,7 @@ pub(super) enum Element {
 }
 
 /// Reads `{a,"b c",NULL}`, with or without bounds in front.
-pub(super) fn parse_array(text: &str) -> Option<Vec<Element>> {
+pub(super) fn parse_delimited(text: &str, delimiter: char) -> Option<Vec<Element>> {
     let text = match text.strip_prefix('[') {
         Some(bounds) => bounds.split_once('=')?.1,
         None => text,
@@ -42,7 +42,7 @@ pub(super) fn parse_array(text: &str) -> Option<Vec<Element>> {
                     nested = true;
                 }
                 '}' => depth = depth.checked_sub(1)?,
-                ',' if depth == 0 => break Some(()),
+                _ if character == delimiter && depth == 0 => break Some(()),
                 _ => item.push(character),
             }
         };
@@ -213,6 +213,10 @@ pub(super) fn parse_money(text: &str) -> Option<Decimal> {
 mod tests {
     use super::*;
 
+    fn parse_array(text: &str) -> Option<Vec<Element>> {
+        parse_delimited(text, ',')
+    }
+
     fn texts(items: &[&str]) -> Vec<Element> {
         items
             .iter()
@@ -245,6 +249,7 @@ mod tests {
             parse_array("{{1,2},{3,4}}"),
             Some(vec![Element::Nested, Element::Nested])
         );
+        assert_eq!(parse_delimited("{a,b;c}", ';'), Some(texts(&["a,b", "c"])));
         for text in ["", "{", "a", "{\"a}", "{{1}", "{1}}"] {
             assert_eq!(parse_array(text), None, "{text:?} was accepted");
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use openssl::hash::{MessageDigest, hash};
 
-use super::{Codec, Precision, Unconvertible, calendar, decode, literal};
+use super::{Codec, Precision, Unconvertible, calendar, decode, literal, pgvector, postgis};
 use crate::config::{BinaryMode, DecimalMode, IntervalMode, TimeMode};
 use crate::records::java::{Decimal, put};
 use crate::records::schema::Schema;
@@ -17,7 +17,7 @@ impl Codec {
     pub(in crate::records) fn fallback(&self, schema: &Arc<Schema>) -> Value<'static> {
         let zero = || Decimal::parse("0");
         match self {
-            Codec::Text | Codec::Void => Value::String("".into()),
+            Codec::Text => Value::String("".into()),
             Codec::Boolean | Codec::Bit => Value::Boolean(false),
             Codec::Int16 => Value::Int16(0),
             Codec::Int32 => Value::Int32(0),
@@ -48,7 +48,10 @@ impl Codec {
             Codec::Interval(mode) => decode::interval(*mode, literal::Interval::default()),
             Codec::Hstore(mode) => decode::hstore(*mode, Vec::new()),
             Codec::Point => decode::point(schema, 0.0, 0.0),
-            Codec::Array(_) => Value::List(Vec::new()),
+            Codec::Geometry => postgis::empty(schema),
+            // Debezium fails instead.
+            Codec::SparseVector => pgvector::sparse(schema, 0, Vec::new()),
+            Codec::Vector | Codec::HalfVector | Codec::Array(_) => Value::List(Vec::new()),
         }
     }
 

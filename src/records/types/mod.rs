@@ -9,6 +9,8 @@ mod describe;
 mod literal;
 mod measure;
 mod missing;
+mod pgvector;
+mod postgis;
 
 pub(super) use binary::present as present_binary;
 pub(super) use describe::{binary_schema, describe};
@@ -53,9 +55,12 @@ pub(super) enum Codec {
     Interval(IntervalMode),
     Hstore(HstoreMode),
     Point,
+    /// PostGIS's `geometry` or `geography`.
+    Geometry,
+    Vector,
+    HalfVector,
+    SparseVector,
     Array(Box<Codec>),
-    /// A type that has a schema and, in the stream, no values: whatever stands there reads as NULL.
-    Void,
 }
 
 /// A numeric column.

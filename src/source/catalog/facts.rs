@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use super::types::ColumnType;
+use super::types::{ColumnType, Types};
 use super::{COLUMNS, Catalog, Column, KEYS, Key, Table, TableName, select};
 use crate::common::error::Failure;
 use crate::config::ChangeEvents;
 use crate::postgres::literal;
 use crate::source::pgoutput::TypeName;
-use crate::source::row::{ColumnFacts, Relation, TableFacts};
+use crate::source::row::{ColumnFacts, PgType, Relation, TableFacts};
 
 /// What is known of a relation apart from the catalog.
 #[derive(Default)]
@@ -25,6 +25,8 @@ pub(in crate::source) struct Description {
     pub(in crate::source) facts: TableFacts,
     /// The positions of the columns whose types the catalog lacks.
     pub(in crate::source) substituted: Vec<usize>,
+    /// For each column, the name that Debezium's snapshots have for its type.
+    pub(in crate::source) snapshot_types: Vec<String>,
     pub(in crate::source) unsent: Vec<Generated>,
     /// The table is gone, and neither the WAL nor another table says what its key was.
     pub(in crate::source) is_key_unknown: bool,
@@ -79,17 +81,12 @@ impl Catalog<'_> {
         }
         let types = self.column_types(&attempt, relation, &hints.type_names, &origin.table);
         let types = types.await?;
-        let mut facts = origin.facts(&types, hints.is_catalog_behind);
+        let mut description = origin.description(&types, hints.is_catalog_behind);
+        description.is_key_unknown = is_key_unknown;
         if is_key_unknown && relation.replica_identity == b'i' {
-            use_identity_as_key(relation, &mut facts);
+            use_identity_as_key(relation, &mut description.facts);
         }
-        let substituted = (0..types.len()).filter(|index| types[*index].is_substitute);
-        Ok(Description {
-            facts,
-            substituted: substituted.collect(),
-            unsent: origin.unsent(),
-            is_key_unknown,
-        })
+        Ok(description)
     }
 
     /// The table that has the relation's name now, or else its root, unless the WAL contradicts their keys.
@@ -124,6 +121,29 @@ impl Catalog<'_> {
     async fn keyed_table(self, attempt: &str, condition: &str) -> Result<Option<Table>, Failure> {
         let sql = select(&format!("{KEYS}, {COLUMNS}"), condition);
         Ok(self.json(attempt, &sql).await?.pop())
+    }
+}
+
+impl Types {
+    /// [`Catalog::description`] for the relation that a described `table` has now.
+    pub(in crate::source) fn description(
+        &self,
+        relation: &Relation,
+        table: &Table,
+        change_events: Option<&ChangeEvents>,
+    ) -> Result<Description, Failure> {
+        let types = self.of_columns(relation, &HashMap::new(), table)?;
+        let origin = Origin {
+            relation,
+            table: Table {
+                keys: table.keys.clone(),
+                columns: table.columns.clone(),
+                ..Table::default()
+            },
+            is_replacement: false,
+            change_events,
+        };
+        Ok(origin.description(&types, false))
     }
 }
 
@@ -244,6 +264,19 @@ impl Origin<'_> {
             .filter(|now| now.type_oid == type_oid && !self.is_sent(&now.name))
     }
 
+    fn description(&self, types: &[ColumnType], is_catalog_behind: bool) -> Description {
+        let facts = self.facts(types, is_catalog_behind);
+        let substituted = (0..types.len()).filter(|index| types[*index].is_substitute);
+        let columns = types.iter().zip(&facts.columns);
+        Description {
+            substituted: substituted.collect(),
+            snapshot_types: Vec::from_iter(columns.map(|(it, facts)| snapshot_type(it, facts))),
+            unsent: self.unsent(),
+            is_key_unknown: false,
+            facts,
+        }
+    }
+
     fn facts(&self, types: &[ColumnType], is_catalog_behind: bool) -> TableFacts {
         let has_primary_key = self.key().is_some_and(|key| key.is_primary);
         let has_configured_key = self.has_configured_key();
@@ -297,5 +330,19 @@ fn use_identity_as_key(relation: &Relation, facts: &mut TableFacts) {
     for (index, (column, facts)) in columns.enumerate() {
         facts.not_null = column.key;
         facts.key = column.key.then_some(index);
+    }
+}
+
+/// The name that the JDBC driver reports, from which Debezium's snapshots take it.
+fn snapshot_type(column_type: &ColumnType, facts: &ColumnFacts) -> String {
+    let PgType { schema, name, .. } = &*column_type.pg_type;
+    let default = facts.default.as_deref().unwrap_or_default();
+    match name.as_str() {
+        _ if !column_type.is_in_search_path => format!("\"{schema}\".\"{name}\""),
+        _ if !default.contains("nextval(") => name.clone(),
+        "int2" => "smallserial".to_owned(),
+        "int4" => "serial".to_owned(),
+        "int8" => "bigserial".to_owned(),
+        _ => name.clone(),
     }
 }

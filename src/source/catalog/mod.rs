@@ -32,7 +32,7 @@ pub(crate) use publication::{Member, Publication, SCHEMAS_SINCE};
 pub(super) use selection::Selection;
 pub(crate) use storage::Storage;
 pub(crate) use table::{Column, Key, Table, TableName};
-pub(super) use types::text_type;
+pub(super) use types::{Types, text_type};
 
 /// The fields that every [`Table`] has. The flag for a detach came with Postgres 14, hence `to_jsonb`.
 const LISTED: &str = "c.oid::bigint, ARRAY[n.nspname, c.relname] AS name, \
@@ -65,6 +65,7 @@ const COLUMNS: &str = "ARRAY(SELECT to_json(a) FROM (SELECT attname AS name, att
     atttypid::bigint AS type_oid, \
     atttypmod AS type_modifier, attgenerated <> '' AS generated, attgenerated = 's' AS stored, \
     attnotnull OR typnotnull AS not_null, typoutput = 'oidout'::regproc AS is_oid, \
+    typtype = 'd' AS is_domain, \
     CASE WHEN atthasdef AND attgenerated = '' THEN (SELECT pg_get_expr(adbin, 0) FROM pg_attrdef \
     WHERE adrelid = attrelid AND adnum = attnum) END AS default, \
     CASE WHEN atttypid IN (1114, 1184) THEN (attmissingval::text::text[])[1] END AS missing_value \

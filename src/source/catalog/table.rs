@@ -79,6 +79,7 @@ pub(crate) struct Column {
     pub(crate) not_null: bool,
     /// Its type is `oid` or a domain over it, such as `lo`.
     pub(crate) is_oid: bool,
+    pub(crate) is_domain: bool,
     /// An SQL expression. That of a generated column is no default.
     pub(crate) default: Option<String>,
     /// For a timestamp: its value in rows that are older than the column.
@@ -154,6 +155,18 @@ impl Table {
 
     pub(crate) fn with_partitions(&self) -> impl Iterator<Item = &Table> {
         std::iter::once(self).chain(&self.partitions)
+    }
+
+    /// One of its partitions with its own keys, and otherwise described like this table.
+    pub(crate) fn described_partition(&self, partition: &Table) -> Table {
+        Table {
+            is_described: true,
+            columns: self.columns.clone(),
+            sql: partition.qualified(),
+            server_major: self.server_major,
+            may_select: self.may_select,
+            ..partition.clone()
+        }
     }
 
     /// The tables under whose names a publication sends its rows.

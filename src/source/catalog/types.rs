@@ -1,6 +1,6 @@
 //! The types of a relation's columns, also those that the catalog no longer has.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use serde::Deserialize;
@@ -26,7 +26,8 @@ const TYPES: &str = "WITH RECURSIVE wanted (oid) AS (\
     WHERE t.typtype = 'd' OR e.typarray = t.oid OR t.oid IN (22, 30)) \
     SELECT json_build_array(t.oid::bigint, n.nspname, t.typname, t.typtype, t.typbasetype::bigint, t.typtypmod, \
     CASE WHEN e.typarray = t.oid OR t.oid IN (22, 30) THEN t.typelem::bigint ELSE 0 END, \
-    ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder)) \
+    ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder), \
+    n.nspname = ANY (current_schemas(true))) \
     FROM wanted JOIN pg_type t USING (oid) JOIN pg_namespace n ON n.oid = t.typnamespace \
     LEFT JOIN pg_type e ON e.oid = t.typelem";
 
@@ -40,15 +41,17 @@ struct TypeRow {
     modifier: i32,
     element: u32,
     labels: Vec<String>,
+    is_in_search_path: bool,
 }
 
 /// Some types, with their base and element types.
-struct Types(HashMap<u32, TypeRow>);
+pub(in crate::source) struct Types(HashMap<u32, TypeRow>);
 
 pub(super) struct ColumnType {
     pub(super) pg_type: Arc<PgType>,
     /// The catalog lacks the column's type, so `pg_type` is a domain that can read its text.
     pub(super) is_substitute: bool,
+    pub(super) is_in_search_path: bool,
 }
 
 impl Catalog<'_> {
@@ -76,21 +79,15 @@ impl Catalog<'_> {
             }
             types = self.types(attempt, &wanted).await?;
         }
-        let mut found = Vec::new();
-        for column in &relation.columns {
-            let oid = column.type_oid;
-            let pg_type = types.resolve(oid, DEEPEST)?;
-            let is_substitute = pg_type.is_none();
-            let pg_type = match pg_type {
-                Some(pg_type) => pg_type,
-                None => types.substitute(oid, names.get(&oid), table.column(&column.name))?,
-            };
-            found.push(ColumnType {
-                pg_type,
-                is_substitute,
-            });
-        }
-        Ok(found)
+        types.of_columns(relation, names, table)
+    }
+
+    /// The types of all columns of these tables.
+    pub(in crate::source) async fn types_of(self, tables: &[Table]) -> Result<Types, Failure> {
+        let columns = tables.iter().flat_map(|table| &table.columns);
+        let oids = BTreeSet::from_iter(columns.map(|column| column.type_oid));
+        self.types("read the types of the columns", &oid_array(oids))
+            .await
     }
 
     /// `oids` is an SQL array.
@@ -101,6 +98,31 @@ impl Catalog<'_> {
 }
 
 impl Types {
+    /// See [`Catalog::column_types`].
+    pub(super) fn of_columns(
+        &self,
+        relation: &Relation,
+        names: &HashMap<u32, TypeName>,
+        table: &Table,
+    ) -> Result<Vec<ColumnType>, Failure> {
+        let mut found = Vec::new();
+        for column in &relation.columns {
+            let oid = column.type_oid;
+            let pg_type = self.resolve(oid, DEEPEST)?;
+            let is_substitute = pg_type.is_none();
+            let pg_type = match pg_type {
+                Some(pg_type) => pg_type,
+                None => self.substitute(oid, names.get(&oid), table.column(&column.name))?,
+            };
+            found.push(ColumnType {
+                pg_type,
+                is_substitute,
+                is_in_search_path: self.0.get(&oid).is_none_or(|it| it.is_in_search_path),
+            });
+        }
+        Ok(found)
+    }
+
     fn resolve(&self, oid: u32, depth: u32) -> Result<Option<Arc<PgType>>, Failure> {
         let Some(row) = self.0.get(&oid) else {
             return Ok(None);

@@ -86,7 +86,10 @@ impl Check<'_> {
             return;
         }
         for table in tables.iter().filter(|table| is_left_out(connector, table)) {
-            self.reject_table(table, self.not_published(table, &Publication::default()));
+            self.reject_table(
+                table,
+                self.not_published(table, &Publication::planned(connector)),
+            );
         }
     }
 

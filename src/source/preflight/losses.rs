@@ -27,8 +27,7 @@ impl Check<'_> {
 
     /// Why a selected table must not be added to the publication.
     pub(super) fn reason_to_withhold(&self, table: &Table) -> Option<String> {
-        let label = table.label();
-        let loss = self.losses.iter().find(|loss| loss.selected == label);
+        let loss = self.losses.iter().find(|loss| loss.withholds(table));
         loss.map(Loss::without_publication)
     }
 

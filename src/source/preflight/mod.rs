@@ -10,6 +10,7 @@ mod unpublishable;
 use std::collections::{BTreeSet, HashSet};
 
 use super::catalog::{Catalog, Publication, Table};
+use super::change_publication::members;
 use super::coverage::{Coverage, PublicationChange};
 use super::outboxes::OutboxTable;
 use super::publication::may_be_empty;
@@ -311,6 +312,7 @@ impl<'a> Check<'a> {
         if tables.is_empty() {
             self.no_tables(unpublishable).await?;
         }
+        let tables = members(self.connector, publication.as_ref(), tables);
         self.publication(publication, &tables).await?;
         self.classify();
         Ok(tables)

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use super::{ORDERS, summary};
+use serde_json::json;
+
+use super::{ORDERS, json, summary};
 use crate::commands::init::{file, fresh, init, start};
 
 #[test]
@@ -81,4 +83,43 @@ fn it_installs_and_writes_what_the_named_tables_need_and_nothing_else() {
     init(&scene, &[&family[..], &["--install"]].concat())
         .expect(0)
         .says(&["public.parent, public.child"]);
+}
+
+#[test]
+fn a_consumer_of_its_file_gets_each_value_as_the_table_has_it() {
+    let mut scene = fresh();
+    scene.sql(
+        "create domain label as text;
+         create table orders (id int primary key, total numeric(10,2), state text default 'new',
+           created timestamptz default now(), due timestamp, day date, wait interval, owner name,
+           label label default 'none', at pg_lsn)",
+    );
+    let insert = |id| {
+        format!(
+            "insert into orders values ({id}, 0.8, null, null, '2020-01-02 03:04:05.678901', '2020-01-02',
+               '6.669 s', 'ann', null, '0/1')"
+        )
+    };
+    scene.sql(&insert(1));
+    init(
+        &scene,
+        &["--change-events", "--table", "orders", "--install"],
+    )
+    .expect(0);
+    let mut walpost = start(&scene).allowing_any_warning();
+    scene.sql("select pg_logical_emit_message(true, 'another tool', 'x')");
+    scene.sql(&insert(2));
+    let mut tail = scene.follow(&[&format!("{}.changes.public.orders", scene.name)]);
+    let mut records = tail.at_least(2).to_vec();
+    records.sort_by(|a, b| a.key.cmp(&b.key));
+    for (record, id) in records.iter().zip(1..) {
+        let row = json!({
+            "id": id, "total": "0.80", "state": null, "created": null, "due": "2020-01-02T03:04:05.678901Z",
+            "day": "2020-01-02Z", "wait": "P0Y0M0DT0H0M6.669S", "owner": "ann", "label": null, "at": "MC8x",
+        });
+        assert_eq!(json(&record.value)["after"], row);
+    }
+    walpost.stop();
+    let message_topic = format!("{}.changes.message", scene.name);
+    assert!(!scene.kafka.topics().contains_key(&message_topic));
 }

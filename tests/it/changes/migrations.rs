@@ -323,23 +323,21 @@ fn a_key_that_lacks_a_column_is_rejected_and_later_poison() {
     let mut scene = scene("lost_key");
     scene.sql(
         "create table typed (id int, at pg_lsn, primary key (id, at));
-         create table named (id name primary key);
          create table computed (id int not null, n int, g int generated always as (n) stored, unique (id, g))",
     );
-    let tables = ["typed", "named", "computed"];
+    let tables = ["typed", "computed"];
     let topics = Vec::from_iter(tables.map(|table| (topic(&scene, table), 1)));
     scene.kafka.create_topics(&topics, &[]);
     let connector = connector(&scene)
-        .set("table.include.list", "public.(typed|named|computed)")
+        .set("table.include.list", "public.(typed|computed)")
         .set("skipped.operations", "u,d,t")
         .set("event.converting.failure.handling.mode", "skip");
-    let problems = [
-        "\"at\" of public.typed",
-        "\"id\" of public.named",
-        "\"g\" of public.computed",
-    ];
+    let problems = ["\"at\" of public.typed", "\"g\" of public.computed"];
     let check = |connector: &Connector| run_files(&["check"], &scene.worker(), &[connector]);
-    check(&connector).expect(2).says(&problems);
+    check(&connector)
+        .expect(2)
+        .says(&problems)
+        .says(&["columns of the replica identity"]);
     let mended = connector
         .clone()
         .set("include.unknown.datatypes", "true")
@@ -348,7 +346,7 @@ fn a_key_that_lacks_a_column_is_rejected_and_later_poison() {
     let spawn = |scene: &Scene, connector: &Connector| {
         Walpost::start(&scene.worker(), &[connector]).allowing_any_warning()
     };
-    spawn(&scene, &connector).expect_exit(2, &["public.typed", "public.named", "public.computed"]);
+    spawn(&scene, &connector).expect_exit(2, &["public.typed", "public.computed"]);
     assert_eq!(scene.confirmed(), None);
 
     start(&scene, &mended).stop();

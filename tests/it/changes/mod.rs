@@ -7,6 +7,7 @@ mod hidden;
 mod incremental;
 mod init;
 mod migrations;
+mod oracle;
 mod publication;
 mod records;
 mod schema_changes;

@@ -101,7 +101,7 @@ fn a_table_without_an_identity_is_rejected_before_anything_changes() {
     assert_eq!(follow_advice(&mut scene, &checked), 5, "{checked:#?}");
     checked.says(&[
         "partition of public.loose has no",
-        "select only its partitions",
+        "or give each partition an identity",
     ]);
     let connector = connector.set("table.exclude.list", "public.loose");
     let checked = check(&scene, &connector).expect(2);
@@ -116,6 +116,95 @@ fn a_table_without_an_identity_is_rejected_before_anything_changes() {
     }
     walpost.allow(NO_IDENTITY);
     walpost.stop();
+}
+
+#[test]
+fn partitions_with_their_own_keys_are_published_one_by_one() {
+    let mut scene = Scene::bare("own_keys", Postgres::shared(), Kafka::shared());
+    scene.sql(
+        "create table parts (id int not null) partition by list (id);
+         create table part_1 partition of parts (primary key (id)) for values in (1);
+         insert into parts values (1);
+         create table spatial_ref_sys (srid int)",
+    );
+    create_topics(&scene, &["part_1", "part_2"]);
+    let connector = every_table(&scene);
+    let via_root = connector.clone().set("publish.via.partition.root", "true");
+    spawn(&scene, &via_root).expect_exit(2, &[NO_IDENTITY, "without publish.via.partition.root"]);
+    let warnings = check(&scene, &connector).expect(0).warnings();
+    assert!(!warnings.contains("null key"), "{warnings}");
+    start(&scene, &connector).stop();
+
+    // The application can change the new partition, because the publication does not have it.
+    scene.sql(
+        "create table part_2 partition of parts for values in (2);
+         insert into parts values (2); update parts set id = id",
+    );
+    let mut walpost = spawn(&scene, &connector).allowing(NO_IDENTITY);
+    walpost.wait_complaint(&["public.part_2", NO_IDENTITY]);
+    assert_eq!(summary(tail(&scene, "part_1").at_least(2)), "r1 u1");
+    walpost.stop();
+    scene.sql("alter table part_2 add primary key (id)");
+    let mut walpost = start(&scene, &connector);
+    assert_eq!(summary(tail(&scene, "part_2").at_least(1)), "r2");
+    scene.sql("delete from parts where id = 2");
+    assert_eq!(summary(tail(&scene, "part_2").exactly(3)), "r2 d2 -2");
+    walpost.stop();
+    let members = scene.number("select count(*) from pg_publication_rel");
+    assert_eq!(members, Some(2));
+}
+
+#[test]
+fn the_topics_of_many_tables_are_created_together_and_an_empty_table_gets_none() {
+    let mut scene = Scene::bare("many_topics", Postgres::shared(), Kafka::shared());
+    scene.sql("create table empty (id int primary key)");
+    for number in 0..10 {
+        scene.sql(&format!(
+            "create table t{number} (id int primary key); insert into t{number} values (1)"
+        ));
+    }
+    create_topics(&scene, &["t0"]);
+    let connector = every_table(&scene)
+        .set("topic.creation.default.partitions", "1")
+        .set("topic.creation.default.replication.factor", "9");
+    // The usual path reports what the shortcut cannot do.
+    spawn(&scene, &connector).expect_exit(2, &["public.t1", "replication.factor=9"]);
+    let connector = connector
+        .set("topic.creation.default.replication.factor", "1")
+        .set("topic.creation.groups", "wide")
+        .set("topic.creation.wide.include", ".*t9")
+        .set("topic.creation.wide.partitions", "2");
+    let mut walpost = start(&scene, &connector).allowing("the last snapshot did not finish");
+    let line = walpost.wait_log("creating the missing topics");
+    assert!(line.contains(r#""count":9,"#), "{line}");
+    assert!(!walpost.log().contains("created the topic"));
+    let topics = scene.kafka.topics();
+    let partitions = ["t8", "t9", "empty"].map(|it| topics.get(&topic(&scene, it)).copied());
+    assert_eq!(partitions, [Some(1), Some(2), None]);
+    assert_eq!(summary(tail(&scene, "t9").exactly(1)), "r1");
+    walpost.stop();
+}
+
+#[test]
+fn check_names_the_columns_whose_null_becomes_a_default() {
+    let mut scene = scene("null_default");
+    scene.sql("alter table orders add state text default 'new', add n int not null default 1");
+    let warnings = |connector: &Connector| check(&scene, connector).expect(0).warnings();
+    let text = "NULL is published as the column's default in public.orders (state),";
+    let connector = connector(&scene);
+    let found = warnings(&connector);
+    assert!(found.contains(text), "{found}");
+    assert!(found.contains("value.converter.replace.null.with.default=false"));
+    let connector = connector.set("value.converter.replace.null.with.default", "false");
+    assert!(!warnings(&connector).contains(text));
+    let rewriting = connector
+        .set("transforms", "u")
+        .set(
+            "transforms.u.type",
+            "io.debezium.transforms.ExtractNewRecordState",
+        )
+        .set("transforms.u.delete.tombstone.handling.mode", "rewrite");
+    assert!(warnings(&rewriting).contains("set transforms.u.replace.null.with.default=false"));
 }
 
 #[test]

@@ -154,3 +154,55 @@ fn leftover_client_and_driver_settings_load() {
     .expect(0)
     .says(&["ssl.protocol: has no effect"]);
 }
+
+#[test]
+fn the_ssl_mode_of_other_connectors_is_enforced_unless_it_conflicts() {
+    let mode = |lines: &str| format!("{:?}", source(debezium(lines)).database.tls.mode);
+    for (lines, expected) in [
+        ("database.ssl.mode=verify-full", "VerifyFull"),
+        ("database.ssl.mode=REQUIRED", "Require"),
+        (
+            "database.ssl.mode=verify_ca\ndatabase.sslmode=verify-ca",
+            "VerifyCa",
+        ),
+    ] {
+        assert_eq!(mode(lines), expected, "{lines}");
+    }
+    for other in ["database.sslmode", "driver.sslmode"] {
+        validate(debezium(&format!(
+            "database.ssl.mode=require\n{other}=disable"
+        )))
+        .expect(2)
+        .says(&["database.ssl.mode: contradicts", other]);
+    }
+    validate(debezium("database.ssl.mode=strict")).expect(2);
+}
+
+#[test]
+fn harmless_values_of_real_files_warn() {
+    let flushing = with_worker("offset.flush.interval.ms=0", MINIMAL);
+    assert_warns(flushing, "offset.flush.interval.ms: 0 counts as 50 ms");
+    let locking = r#""snapshot.locking.mode": "minimal", "database.server.name""#;
+    let old = VERSION_1.replace(r#""database.server.name""#, locking);
+    assert_warns(validate(old), "snapshot.locking.mode: ignored");
+    for line in ["flush.lsn.source=false", "lsn.flush.mode=manual"] {
+        assert_warns(validate(debezium(line)), "Postgres retains all WAL");
+    }
+}
+
+#[test]
+fn the_properties_of_other_connectors_share_one_warning() {
+    let history =
+        (0..17).map(|number| format!("schema.history.internal.option{number}=planted-\n"));
+    let lines = format!(
+        "{}database.server.id=1\ninvented=1",
+        String::from_iter(history)
+    );
+    let stderr = validate(debezium(&lines)).expect(0).stderr;
+    let ignored = Vec::from_iter(stderr.lines().filter(|line| line.contains("ignored")));
+    assert_eq!(ignored.len(), 2, "{stderr}");
+    assert!(
+        stderr.contains("14 more: only other connectors"),
+        "{stderr}"
+    );
+}

@@ -190,7 +190,7 @@ fn a_restriction_that_cannot_be_enforced_is_rejected() {
             ),
             "cannot be enforced",
         ),
-        ("database.ssl.mode=verify-full", "restricts the connection"),
+        ("database.ssl.truststore=ca.jks", "cannot be enforced"),
     ] {
         validate(lenient, connector).expect(2).says(&[text]);
     }

@@ -319,6 +319,19 @@ impl Kafka {
 
     /// Creates several topics in one request and waits until a broker knows them.
     pub(crate) fn create_topics(&self, topics: &[(String, i32)], settings: &[(&str, &str)]) {
+        self.request_topics(topics, settings);
+        let options = AdminOptions::new().request_timeout(Some(Duration::from_secs(30)));
+        for (name, _) in topics {
+            // After a metadata request, the client would serve the topic's partitions for the whole run.
+            wait::until("the broker has a new topic", wait::SOON, || {
+                self.config_matches(name, &options, |config| !config.entries.is_empty())
+                    .unwrap_or(false)
+            });
+        }
+    }
+
+    /// Returns when the controller has answered, which may be before the brokers have the topics.
+    pub(crate) fn request_topics(&self, topics: &[(String, i32)], settings: &[(&str, &str)]) {
         let controllers = self.nodes.iter().filter(|node| node.is_controller);
         let replicas = i32::try_from(controllers.count()).unwrap();
         let wanted: Vec<NewTopic<'_>> = topics
@@ -334,13 +347,6 @@ impl Kafka {
         let results = block_on(self.admin().create_topics(&wanted, &options)).unwrap();
         for result in results {
             result.unwrap_or_else(|(topic, code)| panic!("create topic {topic}: {code}"));
-        }
-        for (name, _) in topics {
-            // After a metadata request, the client would serve the topic's partitions for the whole run.
-            wait::until("the broker has a new topic", wait::SOON, || {
-                self.config_matches(name, &options, |config| !config.entries.is_empty())
-                    .unwrap_or(false)
-            });
         }
     }
 

@@ -19,6 +19,16 @@ pub(crate) fn upgrade_bin() -> &'static Path {
 }
 
 impl Postgres {
+    /// Debian's server, which has PostGIS.
+    pub(crate) fn with_postgis() -> Arc<Postgres> {
+        Self::installed(Path::new(DEBIAN_BIN), &[])
+    }
+
+    /// Postgres 17 with pgvector.
+    pub(crate) fn with_pgvector() -> Arc<Postgres> {
+        Self::installed(&reachable(services::installed("pgvector").join("bin")), &[])
+    }
+
     /// A stopped server of a new cluster.
     pub(crate) fn new_cluster(bin: &Path) -> Arc<Postgres> {
         Arc::new(Self::of(bin, &initialise(bin), &[]))

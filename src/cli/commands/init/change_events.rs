@@ -216,10 +216,19 @@ fn properties(name: &str, tables: &[Table]) -> Pairs {
         ("change.events", "true"),
         ("topic.prefix", name),
         ("table.include.list", list.as_str()),
+        // Any role can emit a logical message, whose topic nobody has created.
+        ("message.prefix.exclude.list", ".*"),
+        // Without schemas, nothing would tell the scale of a decimal or the unit of a time.
+        ("decimal.handling.mode", "string"),
+        ("time.precision.mode", "isostring"),
+        ("interval.handling.mode", "string"),
+        ("include.unknown.datatypes", "true"),
         ("key.converter", JSON_CONVERTER),
         ("key.converter.schemas.enable", "false"),
+        ("key.converter.replace.null.with.default", "false"),
         ("value.converter", JSON_CONVERTER),
         ("value.converter.schemas.enable", "false"),
+        ("value.converter.replace.null.with.default", "false"),
     ];
     Vec::from(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())))
 }

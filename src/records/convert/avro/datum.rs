@@ -44,6 +44,9 @@ pub(super) struct Source<'d> {
 enum Content<'d> {
     Connect(&'d Schema, &'d Value<'d>),
     Json(Json<'d>),
+    /// An entry of a map with number keys, with the schema of its value, and such a key.
+    Entry(&'d Schema, &'d (String, Value<'d>)),
+    NumberKey(&'d str),
 }
 
 #[derive(Clone, Copy)]
@@ -83,13 +86,14 @@ impl<'d> Source<'d> {
         match self.opened() {
             Content::Connect(schema, _) => schema.name.as_deref().unwrap_or(names::UNNAMED),
             Content::Json(json) => json.name,
+            Content::Entry(..) | Content::NumberKey(_) => names::MAP_ENTRY,
         }
     }
 
     fn member(self, members: &'d Struct<'d>, index: usize) -> Content<'d> {
         let schema = &*members.schema.fields()[index].schema;
         // With a registered schema, a column's NULL stays null. `source.snapshot` is no column.
-        let keeps_null = super::uses_registered_schema(self.options)
+        let keeps_null = self.options.uses_registered_schema()
             && members.schema.name.as_deref() != Some(SOURCE_SCHEMA);
         let replaces_null = !schema.optional || (self.options.null_to_default && !keeps_null);
         match (&members.values[index], &schema.default) {
@@ -103,6 +107,8 @@ impl<'d> Datum<'d> for Source<'d> {
     fn shape(self) -> Shape<'d> {
         match self.opened() {
             Content::Connect(schema, value) => connect_shape(schema, value),
+            Content::Entry(..) => Shape::Object(names::ENTRY_FIELDS.len()),
+            Content::NumberKey(text) => text.parse().map_or(Shape::Text(text), Shape::Int),
             Content::Json(json) => match json.node {
                 Node::Null => Shape::Null,
                 Node::Boolean(value) => Shape::Boolean(*value),
@@ -120,6 +126,9 @@ impl<'d> Datum<'d> for Source<'d> {
         let content = match self.opened() {
             Content::Connect(schema, value) => match value {
                 Value::List(items) => Content::Connect(item_schema(schema), &items[index]),
+                Value::Map(entries) if schema.has_number_keys() => {
+                    Content::Entry(item_schema(schema), &entries[index])
+                }
                 Value::Map(entries) => Content::Connect(item_schema(schema), &entries[index].1),
                 Value::Struct(members) => self.member(members, index),
                 _ => self.content,
@@ -132,6 +141,9 @@ impl<'d> Datum<'d> for Source<'d> {
                 };
                 Content::Json(Json { node, name, ..json })
             }
+            Content::Entry(_, (key, _)) if index == 0 => Content::NumberKey(key),
+            Content::Entry(schema, (_, value)) => Content::Connect(schema, value),
+            Content::NumberKey(_) => self.content,
         };
         Self { content, ..self }
     }
@@ -144,6 +156,7 @@ impl<'d> Datum<'d> for Source<'d> {
             }) => &members[index].0,
             Content::Connect(_, Value::Struct(members)) => &members.schema.fields()[index].name,
             Content::Connect(_, Value::Map(entries)) => &entries[index].0,
+            Content::Entry(..) => names::ENTRY_FIELDS[index],
             _ => "",
         }
     }
@@ -153,7 +166,7 @@ impl<'d> Datum<'d> for Source<'d> {
         let mode = match self.opened() {
             Content::Json(json) => json.field_names,
             Content::Connect(_, Value::Struct(members)) => document::adjustment(&members.schema),
-            Content::Connect(..) => NameAdjustment::None,
+            _ => NameAdjustment::None,
         };
         adjusts_to(mode, key, field)
             || (self.options.scrub_names && names::matches(self.options, key, field))
@@ -220,6 +233,7 @@ fn connect_shape<'d>(schema: &Schema, value: &'d Value<'d>) -> Shape<'d> {
         Value::Bytes(bytes) => Shape::Bytes(bytes),
         Value::Decimal(number) => Shape::Decimal(number.plain()),
         Value::List(items) => Shape::Array(items.len()),
+        Value::Map(entries) if schema.has_number_keys() => Shape::Array(entries.len()),
         Value::Map(entries) => Shape::Object(entries.len()),
         Value::Struct(members) => Shape::Object(members.values.len()),
         Value::Document(document) => {

@@ -111,7 +111,7 @@ impl AvroWriters {
     /// Whether values are written with a latest or fixed schema, and need no inferred one.
     pub(in crate::records) fn has_registered_schema(&self, side: Side) -> bool {
         let writer = side.pick(&self.key, &self.value).as_ref();
-        writer.is_some_and(|writer| uses_registered_schema(&writer.options))
+        writer.is_some_and(|writer| writer.options.uses_registered_schema())
     }
 
     pub(in crate::records) fn begin_event(&mut self, commit: Option<CommitInfo>) {
@@ -217,7 +217,7 @@ impl AvroWriters {
             (_, SchemaSelection::Latest { ttl: Some(ttl) }) => ttl.as_millis(),
             _ => u128::MAX,
         };
-        let key = if uses_registered_schema(&writer.options) {
+        let key = if writer.options.uses_registered_schema() {
             Key::Subject(&request.subject)
         } else {
             Key::Derived(topic, &request.schema)
@@ -226,14 +226,6 @@ impl AvroWriters {
             .cache
             .insert(&key, writer.cause, response, now_ms, ttl_ms);
     }
-}
-
-/// Whether the converter writes with a latest or fixed schema, instead of the event's own.
-fn uses_registered_schema(options: &AvroConverter) -> bool {
-    !matches!(
-        options.selection,
-        SchemaSelection::Register | SchemaSelection::Lookup
-    )
 }
 
 /// Whether the registry may return another schema later.
@@ -258,7 +250,8 @@ impl Writer {
     ) -> Result<Option<u64>, String> {
         let options = &*self.options;
         let side = self.side;
-        let subject = uses_registered_schema(options)
+        let subject = options
+            .uses_registered_schema()
             .then(|| names::subject(options, side, &record.topic, schema))
             .transpose()?;
         let key = subject
@@ -296,7 +289,7 @@ impl Writer {
     }
 
     fn request(&self, topic: &str, schema: &Arc<Schema>) -> Result<SchemaRequest, String> {
-        let text = if uses_registered_schema(&self.options) {
+        let text = if self.options.uses_registered_schema() {
             String::new()
         } else {
             schema::derive(&self.options, schema)?

@@ -10,6 +10,10 @@ use crate::records::schema::{Kind, Schema};
 /// The name of a struct that has none.
 pub(super) const UNNAMED: &str = "io.confluent.connect.avro.ConnectDefault";
 
+/// The record for an entry of a map whose keys are no strings, and its fields.
+pub(super) const MAP_ENTRY: &str = "io.confluent.connect.avro.MapEntry";
+pub(super) const ENTRY_FIELDS: [&str; 2] = ["key", "value"];
+
 /// Namespace and name.
 pub(super) fn split(full_name: &str) -> (&str, &str) {
     full_name.rsplit_once('.').unwrap_or(("", full_name))

@@ -2,6 +2,7 @@
 //! that of the Java converters, attribute order included.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use super::{datum, names};
 use crate::config::{AvroConverter, RegistryApi};
@@ -66,6 +67,9 @@ impl<'s> Printer<'s> {
         let (name, child) = match &schema.kind {
             Kind::Struct(fields) => return self.record(schema, fields, namespace),
             Kind::Array(item) => ("array", Some(("items", item))),
+            Kind::Map(key, item) if schema.has_number_keys() => {
+                return self.entries([key, item], namespace);
+            }
             Kind::Map(_, item) => ("map", Some(("values", item))),
             Kind::Boolean => ("boolean", None),
             Kind::Int8 | Kind::Int16 | Kind::Int32 => ("int", None),
@@ -86,6 +90,31 @@ impl<'s> Printer<'s> {
             self.any(item, namespace)?;
         }
         put(&mut self.out, format_args!("{attributes}}}"));
+        Ok(())
+    }
+
+    /// An array of records in place of a map, whose keys must be strings in Avro.
+    fn entries(&mut self, schemas: [&'s Arc<Schema>; 2], enclosing: &str) -> Derived {
+        self.out.push_str("{\"type\":\"array\",\"items\":");
+        let (namespace, name) = names::split(names::MAP_ENTRY);
+        let is_defined = self.defined.insert(names::MAP_ENTRY.to_owned(), &[]);
+        match (is_defined, namespace == enclosing) {
+            (Some(_), true) => write_string(&mut self.out, name),
+            (Some(_), false) => write_string(&mut self.out, names::MAP_ENTRY),
+            (None, is_enclosed) => {
+                self.out.push_str("{\"type\":\"record\"");
+                write_string(key(&mut self.out, "name"), name);
+                if !is_enclosed {
+                    write_string(key(&mut self.out, "namespace"), namespace);
+                }
+                key(&mut self.out, "fields").push('[');
+                self.field(names::ENTRY_FIELDS[0], schemas[0], namespace)?;
+                self.out.push(',');
+                self.field(names::ENTRY_FIELDS[1], schemas[1], namespace)?;
+                self.out.push_str("]}");
+            }
+        }
+        self.out.push('}');
         Ok(())
     }
 

@@ -1,0 +1,61 @@
+//! Which parts of a connector file publish a column's default in place of NULL.
+
+use crate::config::internal::{SourceConnector, Transform, TransformKind};
+use crate::config::{ChangeTransform, Converter, DeleteHandling, FieldAction, RegistryApi};
+
+const OPTION: &str = "replace.null.with.default=false";
+
+/// How to keep NULL in the values of change events; empty if nothing replaces it.
+pub(super) fn remedies(connector: &SourceConnector) -> Vec<String> {
+    let mut remedies = Vec::from_iter(of_converter(&connector.routing.converters.value));
+    // Until then, only Flatten reaches the columns.
+    let mut is_unwrapped = false;
+    for transform in &connector.routing.transforms {
+        is_unwrapped |= match &transform.kind {
+            TransformKind::Change(ChangeTransform::Unwrap(_)) => true,
+            TransformKind::Change(ChangeTransform::Flatten(it)) => !it.of_key,
+            _ => false,
+        };
+        remedies.extend(of_transform(transform).filter(|_| is_unwrapped));
+        is_unwrapped |= matches!(&transform.kind, TransformKind::Fields(it)
+            if !it.of_key && matches!(it.action, FieldAction::ExtractField(_)));
+    }
+    remedies
+}
+
+fn of_converter(converter: &Converter) -> Option<String> {
+    match converter {
+        Converter::Json(json) if json.null_to_default => {
+            Some(format!("set value.converter.{OPTION}"))
+        }
+        Converter::Avro(avro) if avro.null_to_default && !avro.uses_registered_schema() => {
+            Some(match avro.api {
+                RegistryApi::Confluent => {
+                    "set value.converter.ignore.default.for.nullables=true".to_owned()
+                }
+                _ => "use Confluent's converter with ignore.default.for.nullables=true".to_owned(),
+            })
+        }
+        _ => None,
+    }
+}
+
+fn of_transform(transform: &Transform) -> Option<String> {
+    let alias = &transform.alias;
+    let replaces = match &transform.kind {
+        TransformKind::Change(ChangeTransform::Flatten(it)) if !it.of_key => {
+            return Some(format!("do without the Flatten transform {alias}"));
+        }
+        TransformKind::Change(ChangeTransform::Unwrap(it)) => {
+            it.null_to_default && it.deletes == DeleteHandling::Rewrite
+        }
+        TransformKind::Change(ChangeTransform::Mask(it)) => it.null_to_default && !it.of_key,
+        TransformKind::Change(ChangeTransform::Timestamp(it)) => it.null_to_default && !it.of_key,
+        TransformKind::Fields(it) => {
+            let copies_fields = !matches!(it.action, FieldAction::HeaderFrom { remove: false, .. });
+            it.null_to_default && !it.of_key && copies_fields
+        }
+        _ => false,
+    };
+    replaces.then(|| format!("set transforms.{alias}.{OPTION}"))
+}

@@ -1,0 +1,97 @@
+//! Creates many topics with few requests. It is only a shortcut: whatever goes wrong here is tried again, and
+//! reported, at a topic's first record.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rdkafka::producer::Producer as _;
+use tracing::{debug, info};
+
+use super::client::Client;
+use super::topics::creation_group;
+use crate::common::error::Failure;
+use crate::common::foreign::TopicHandle;
+use crate::config::TopicCreation;
+use crate::kafka::{Inspector, Leaders, TopicSpec, list_topics, spawn_detached};
+
+/// A KRaft controller creates at most 10,000 partitions in one request.
+const TOPICS_PER_REQUEST: usize = 250;
+
+/// How long to wait for the next topic to appear.
+const PATIENCE: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Creates those of the `topics` that are missing, by the `topic.creation` groups or else by the broker. Returns
+/// the cluster's topics afterwards.
+pub(super) async fn create_missing(
+    mut topics: BTreeSet<String>,
+    producer: &Client,
+    creation: Option<(&TopicCreation, Inspector)>,
+) -> Result<Leaders, Failure> {
+    let client = Arc::clone(producer.client());
+    let listed = spawn_detached(move || list_topics(client.client()).ok());
+    let Ok(Some(listed)) = listed.await else {
+        return Ok(Leaders::new());
+    };
+    topics.retain(|topic| !listed.contains_key(topic));
+    if topics.is_empty() {
+        return Ok(listed);
+    }
+    info!(count = topics.len(), "creating the missing topics");
+    let asks_broker = creation.is_none();
+    if let Some((creation, admin)) = creation {
+        create_by_groups(&topics, creation, &admin).await?;
+    }
+    let client = Arc::clone(producer.client());
+    let appeared = spawn_detached(move || {
+        // librdkafka asks for all new handles in one metadata request, which creates their topics with the
+        // broker's defaults. CreateTopics would use those of the controller.
+        let wanted = topics.iter().filter(|_| asks_broker);
+        let _handles = Vec::from_iter(wanted.map(|topic| TopicHandle::new(&client, topic)));
+        wait_for(&topics, || list_topics(client.client()).unwrap_or_default())
+    });
+    Ok(appeared.await.unwrap_or_default())
+}
+
+async fn create_by_groups(
+    topics: &BTreeSet<String>,
+    creation: &TopicCreation,
+    admin: &Inspector,
+) -> Result<(), Failure> {
+    let mut groups = Vec::new();
+    for topic in topics {
+        groups.extend(creation_group(Some(creation), topic)?.map(|group| (topic, group)));
+    }
+    let plans = Vec::from_iter(groups.iter().map(|(topic, group)| TopicSpec {
+        topic,
+        partitions: group.partitions,
+        replication_factor: group.replication_factor,
+        settings: &group.settings,
+    }));
+    for plans in plans.chunks(TOPICS_PER_REQUEST) {
+        if let Err(error) = admin.create_all(plans).await {
+            debug!(code = ?error.code, "the topics are created one by one");
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Lists the topics until all have appeared, or no further one does. Blocks.
+fn wait_for(topics: &BTreeSet<String>, list: impl Fn() -> Leaders) -> Leaders {
+    let mut most = 0;
+    let mut progressed_at = Instant::now();
+    loop {
+        let listed = list();
+        let count = topics.iter().filter(|it| listed.contains_key(*it)).count();
+        if count > most {
+            most = count;
+            progressed_at = Instant::now();
+        }
+        if count == topics.len() || progressed_at.elapsed() > PATIENCE {
+            return listed;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

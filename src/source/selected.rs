@@ -1,0 +1,72 @@
+//! All selected tables as the stream would describe them, for the checks that look at each one. The number of
+//! queries does not grow with the tables.
+
+use super::catalog::{Catalog, Publication, Table, Types};
+use super::change_publication::by_partition;
+use super::resolved::{ResolvedTable, RuleNames, expected_relation};
+use super::row::Relation;
+use crate::common::error::Failure;
+use crate::config::internal::SourceConnector;
+use crate::postgres::Session;
+
+pub(crate) struct SelectedTables<'c> {
+    connector: &'c SourceConnector,
+    pub(crate) publication: Publication,
+    /// The partitions of one of these have its key.
+    pub(crate) tables: Vec<Table>,
+    types: Types,
+}
+
+impl<'c> SelectedTables<'c> {
+    pub(crate) async fn read(
+        session: &Session,
+        connector: &'c SourceConnector,
+    ) -> Result<Self, Failure> {
+        let tables = Catalog::new(session).selected_tables(&connector.tables);
+        Self::of(session, connector, tables.await?).await
+    }
+
+    /// For tables that were read already.
+    pub(crate) async fn of(
+        session: &Session,
+        connector: &'c SourceConnector,
+        mut tables: Vec<Table>,
+    ) -> Result<Self, Failure> {
+        let catalog = Catalog::new(session);
+        let publication = catalog.publication_of(connector).await?;
+        let types = catalog.types_of(&tables).await?;
+        if !publication.via_root {
+            tables = by_partition(connector, tables, |_| true);
+        }
+        Ok(Self {
+            connector,
+            publication,
+            tables,
+            types,
+        })
+    }
+
+    /// The tables under whose names the connector takes the rows of `table`, unless they are signals.
+    pub(crate) fn senders<'t>(&self, table: &'t Table) -> Vec<&'t Table> {
+        let connector = self.connector;
+        let mut senders = table.selected_senders(&connector.tables, self.publication.via_root);
+        senders.retain(|it| !connector.reads_only_signals(&it.name.0, &it.name.1));
+        senders
+    }
+
+    /// The relation of one of the table's [senders](SelectedTables::senders), and what decides on its records.
+    pub(crate) fn resolve(
+        &self,
+        table: &Table,
+        sender: &Table,
+    ) -> Result<(Relation, ResolvedTable), Failure> {
+        let connector = self.connector;
+        let name = sender.configured_name(&connector.tables);
+        let relation = expected_relation(table, &name, &self.publication);
+        let options = connector.change_events.as_ref();
+        let description = self.types.description(&relation, table, options)?;
+        let names = RuleNames::of(sender, &connector.tables);
+        let resolved = ResolvedTable::described(connector, &relation, description, &names);
+        Ok((relation, resolved))
+    }
+}
