@@ -102,7 +102,12 @@ impl Ownership {
             state.encoded = None;
         }
         let tables: BTreeSet<u32> = own.keys().chain(former.keys()).copied().collect();
-        let with_root = |oid: &u32| Some((*oid, state.root(*oid)?));
+        // A new partition may have been written before its root was renamed.
+        let root_of_new = |oid: &u32| match own.get(oid)? {
+            Own::PartitionOf(parent) => state.root(*parent).or_else(|| state.name(*parent)),
+            Own::Table(..) => None,
+        };
+        let with_root = |oid: &u32| Some((*oid, state.root(*oid).or_else(|| root_of_new(oid))?));
         let earlier_roots = Vec::from_iter(tables.iter().filter_map(with_root));
         state.own = own;
         state.former = former;
@@ -173,6 +178,20 @@ impl Ownership {
         Vec::from_iter(roots)
     }
 
+    /// The names under which waiting changes may have been written into any partitioned table.
+    pub(crate) fn root_names(&self) -> BTreeSet<(String, String)> {
+        let state = self.state();
+        let is_partition = |own: &Own| match own {
+            Own::PartitionOf(parent) => !state.unpartitioned.contains(parent),
+            Own::Table(..) => false,
+        };
+        let tables = state.own.iter().chain(&state.former);
+        let partitions = tables.filter(|(_, own)| is_partition(own));
+        let roots = partitions.filter_map(|(oid, _)| state.root(*oid));
+        let lost = state.pending_roots.values().flatten().cloned();
+        roots.chain(lost).collect()
+    }
+
     /// The current outbox tables, and the former ones whose rows may still arrive.
     pub fn all(&self) -> OwnTables {
         self.state().all()
@@ -229,6 +248,13 @@ impl Ownership {
 impl State {
     fn find(&self, oid: u32) -> Option<&Own> {
         self.own.get(&oid).or_else(|| self.former.get(&oid))
+    }
+
+    fn name(&self, oid: u32) -> Option<(String, String)> {
+        match self.find(oid)? {
+            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
+            Own::PartitionOf(_) => None,
+        }
     }
 
     fn root(&self, oid: u32) -> Option<(String, String)> {

@@ -81,12 +81,28 @@ pub(super) fn is_left_out(connector: &SourceConnector, table: &Table) -> bool {
 }
 
 /// The tables that the publication is to name. It must not name a root without a key, because Postgres would
-/// reject the updates and deletes of each new partition. One that it has already stays.
+/// reject the updates and deletes of each new partition. Nor must it name the root of partitions with column
+/// lists or row filters, which a new partition would lack. A root that it has already stays.
 pub(super) fn members(
     connector: &SourceConnector,
     publication: Option<&Publication>,
     tables: Vec<Table>,
 ) -> Vec<Table> {
+    let is_restricted = |root: &Table| {
+        let publication = publication.filter(|it| !it.via_root && !it.selects(root));
+        publication.is_some_and(|it| {
+            let mut leaves = root.leaves();
+            leaves.any(|leaf| it.has_column_list(leaf) || it.has_row_filter(leaf))
+        })
+    };
+    let split = |table: Table| {
+        if connector.change_events.is_some() && table.partitioned && is_restricted(&table) {
+            selected_partitions(connector, &table)
+        } else {
+            vec![table]
+        }
+    };
+    let tables = tables.into_iter().flat_map(split).collect();
     by_partition(connector, tables, |root| match publication {
         Some(it) => it.needs_identity && !it.via_root && !it.selects(root),
         None => needs_identity(connector) && !connector.publication.via_partition_root,
@@ -105,9 +121,7 @@ pub(super) fn by_partition(
         if connector.change_events.is_none() || !is_keyless || !applies(&table) {
             return vec![table];
         }
-        let leaves = table.selected_senders(&connector.tables, false).into_iter();
-        let leaves = leaves.filter(|leaf| !leaf.is_unpublishable);
-        let leaves = Vec::from_iter(leaves.map(|leaf| table.described_partition(leaf)));
+        let leaves = selected_partitions(connector, &table);
         if leaves.iter().all(Table::lacks_identity) {
             vec![table]
         } else {
@@ -115,6 +129,12 @@ pub(super) fn by_partition(
         }
     };
     tables.into_iter().flat_map(split).collect()
+}
+
+fn selected_partitions(connector: &SourceConnector, root: &Table) -> Vec<Table> {
+    let leaves = root.selected_senders(&connector.tables, false).into_iter();
+    let leaves = leaves.filter(|leaf| !leaf.is_unpublishable);
+    leaves.map(|leaf| root.described_partition(leaf)).collect()
 }
 
 fn selects_every_table(connector: &SourceConnector) -> bool {

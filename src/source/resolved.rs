@@ -1,6 +1,8 @@
 //! A table with everything that decides on its records. The stream, both snapshots and the commands take
 //! its key and the `column.*` rules from here, so that they cannot differ in what they hide.
 
+use tracing::warn;
+
 use super::catalog::{Catalog, Description, Hints, Publication, Table, TableName, text_type};
 use super::row::{PgTypeKind, Relation, TableFacts};
 use super::stream_facts::StreamFacts;
@@ -93,10 +95,13 @@ impl ResolvedTable {
                 lineage = catalog.lineage(root).await?;
             }
             let slot = stream.map(|_| connector.slot.name.as_str());
-            names.guessed = guess_roots(catalog, relation, &lineage, recorded, slot).await?;
             let roots = lineage.iter().skip(1).filter(|table| table.partitioned);
             let roots = roots.map(|table| &table.name).chain(recorded);
             names.add_roots(&connector.tables, roots);
+            if has_unknown_root(catalog, &lineage, recorded, slot).await? {
+                let guessed = guess_roots(catalog, relation, ownership).await?;
+                names.add_guesses(&connector.routing.columns, relation, guessed);
+            }
         }
         Ok(match stream {
             Some(_) => Self::described(connector, relation, description, &names),
@@ -214,6 +219,21 @@ impl RuleNames {
         }
     }
 
+    fn add_guesses(&mut self, rules: &ColumnRules, relation: &Relation, guessed: Vec<String>) {
+        let columns = relation.columns.iter().map(|it| it.name.as_str());
+        let certain = Vec::from_iter(columns.map(|name| (name, self.rule(rules, name))));
+        self.guessed = guessed;
+        for (column, certain) in certain {
+            let rule = self.rule(rules, column);
+            if let Some(path) = rule.hidden_as.filter(|_| certain.hidden_as.is_none()) {
+                warn!(
+                    "{} may have been a partition, so the rule for {path} applies to its waiting changes",
+                    self.names[0]
+                );
+            }
+        }
+    }
+
     fn rules(&self, connector: &SourceConnector, relation: &Relation) -> Vec<ColumnRule> {
         let rules = &connector.routing.columns;
         let columns = relation.columns.iter();
@@ -247,32 +267,41 @@ impl RuleNames {
     }
 }
 
-/// The names of the tables that the relation may have been a partition of, unless the `recorded` roots tell.
-/// `lineage` is empty if its table is gone. A table that was detached only counts for its waiting changes.
-async fn guess_roots(
+/// Whether a table may have been a partition of another than its `recorded` roots. Its `lineage` is empty if it
+/// is gone. A table that was detached only counts for its waiting changes.
+async fn has_unknown_root(
     catalog: Catalog<'_>,
-    relation: &Relation,
     lineage: &[Table],
     recorded: &[TableName],
     slot: Option<&str>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<bool, Failure> {
     let is_former = |name: &TableName| lineage.iter().all(|table| table.name != *name);
     let oids = Vec::from_iter(lineage.iter().map(|table| table.oid));
-    let is_unknown = if recorded.iter().any(is_former) {
+    Ok(if recorded.iter().any(is_former) {
         false
     } else if lineage.is_empty() {
         true
     } else {
         slot.is_some() && !catalog.possibly_detached(oids, slot).await?.is_empty()
-    };
-    if !is_unknown {
-        return Ok(Vec::new());
-    }
+    })
+}
+
+/// The names of the tables that the relation may have been a partition of. A root that was dropped or renamed
+/// has no columns to compare, so it always counts.
+async fn guess_roots(
+    catalog: Catalog<'_>,
+    relation: &Relation,
+    ownership: Option<&Ownership>,
+) -> Result<Vec<String>, Failure> {
     let columns = relation.columns.iter();
     let columns = Vec::from_iter(columns.map(|it| (it.name.as_str(), it.type_oid)));
-    let mut roots = catalog.partitioned_tables().await?;
-    roots.retain(|root| root.may_be_root_of(&columns));
-    Ok(roots.iter().map(Table::label).collect())
+    let present = catalog.partitioned_tables().await?;
+    let mut vanished = ownership.map(Ownership::root_names).unwrap_or_default();
+    vanished.retain(|name| present.iter().all(|root| root.name != *name));
+    let vanished = vanished.iter();
+    let vanished = vanished.map(|(schema, table)| format!("{schema}.{table}"));
+    let similar = present.iter().filter(|root| root.may_be_root_of(&columns));
+    Ok(similar.map(Table::label).chain(vanished).collect())
 }
 
 fn first_length(rules: &[(usize, Vec<Pattern>)], path: &str) -> Option<usize> {

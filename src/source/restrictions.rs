@@ -32,6 +32,10 @@ impl LastListing {
         self.tables.is_some()
     }
 
+    fn has(&self, oid: u32) -> bool {
+        self.tables.as_ref().is_some_and(|it| it.contains(&oid))
+    }
+
     /// The restrictions that tables have lost since.
     pub(crate) async fn losses(
         &self,
@@ -56,6 +60,10 @@ impl LastListing {
 #[serde(untagged)]
 pub(crate) enum Restriction {
     Table(TableRestriction),
+    /// Of a partitioned table whose partitions are sent under their own names, for those that it gains.
+    Root {
+        root: TableRestriction,
+    },
     Exclusions(Exclusions),
 }
 
@@ -99,6 +107,8 @@ struct Part {
     sender: (u32, String),
     /// The selected table that it is or belongs to.
     selected: String,
+    /// The OIDs of the tables that it is a partition of.
+    ancestors: Vec<u32>,
 }
 
 /// A restriction that a table or its predecessor had, and that it lacks now.
@@ -119,6 +129,8 @@ pub(crate) struct Loss {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Restrictions {
     parts: Vec<Part>,
+    /// See [`Restriction::Root`].
+    roots: Vec<Part>,
     /// All tables of the database.
     existing: HashSet<u32>,
     filter: TableFilter,
@@ -137,32 +149,47 @@ impl Restrictions {
     ) -> Result<Self, Failure> {
         let filter = &connector.tables;
         let mut parts = Vec::new();
+        let mut roots = Vec::new();
         for table in tables.iter().filter(|it| it.listed_parent.is_none()) {
             let columns = table.columns.iter().map(|it| (it.number, it.name.clone()));
             let columns: Arc<[NumberedColumn]> = columns.collect();
-            for sender in table.selected_senders(filter, publication.via_root) {
-                if !is_change_table(connector, routing, &sender.configured_name(filter)) {
-                    continue;
-                }
+            let part_of = |sender: &Table, part: &Table| {
                 let names = RuleNames::of(sender, filter);
                 let rules = &connector.routing.columns;
-                let named_columns = NamedColumns::find(rules, &names, table.oid, &columns);
-                let rule_names = names.into_names();
-                parts.extend(sender.with_partitions().map(|part| Part {
+                Part {
                     restriction: TableRestriction {
                         oid: part.oid,
                         name: part.label(),
-                        rule_names: rule_names.clone(),
+                        named_columns: NamedColumns::find(rules, &names, table.oid, &columns),
+                        rule_names: names.into_names(),
                         column_list: publication.has_column_list(sender),
                         row_filter: publication.has_row_filter(sender),
-                        named_columns: named_columns.clone(),
                         is_guess: false,
                     },
                     selected_oid: table.oid,
                     columns: Arc::clone(&columns),
                     sender: (sender.oid, sender.label()),
                     selected: table.label(),
-                }));
+                    ancestors: part.ancestors.clone(),
+                }
+            };
+            let has_change_events =
+                |it: &&Table| is_change_table(connector, routing, &it.configured_name(filter));
+            let senders = table.selected_senders(filter, publication.via_root);
+            for sender in senders.into_iter().filter(has_change_events) {
+                parts.extend(sender.with_partitions().map(|part| part_of(sender, part)));
+            }
+            let partitioned = table.with_partitions();
+            let partitioned = partitioned.filter(|it| it.partitioned && !publication.via_root);
+            for root in partitioned.filter(has_change_events) {
+                let mut part = part_of(root, root);
+                // Whoever has published its partitions one by one has not decided on the next one.
+                let listed = table.leaves().filter(|it| it.ancestors.contains(&root.oid));
+                let listed = Vec::from_iter(listed.filter(|_| !publication.selects(root)));
+                let restriction = &mut part.restriction;
+                restriction.column_list = listed.iter().any(|it| publication.has_column_list(it));
+                restriction.row_filter = listed.iter().any(|it| publication.has_row_filter(it));
+                roots.push(part);
             }
         }
         let selected = parts.iter().map(|part| part.selected.as_str());
@@ -171,6 +198,7 @@ impl Restrictions {
             exclusions,
             filter: filter.clone(),
             parts,
+            roots,
             existing: selection.existing.clone(),
             possible_roots: possible_roots(catalog, connector, publication, tables).await?,
         })
@@ -179,10 +207,15 @@ impl Restrictions {
     pub(crate) fn losses(&self, rules: &ColumnRules, earlier: &LastListing) -> Vec<Loss> {
         let mut by_oid: HashMap<u32, Vec<&TableRestriction>> = HashMap::new();
         let mut by_name: HashMap<&String, Vec<&TableRestriction>> = HashMap::new();
+        let mut roots = HashMap::new();
         let mut exclusions = Vec::new();
         for restriction in &earlier.restrictions {
             let restriction = match restriction {
                 Restriction::Table(restriction) => restriction,
+                Restriction::Root { root } => {
+                    roots.insert(root.oid, root);
+                    continue;
+                }
                 Restriction::Exclusions(earlier) => {
                     exclusions.push(earlier);
                     continue;
@@ -208,12 +241,13 @@ impl Restrictions {
             let known = losses.len();
             losses.extend(found.into_iter().filter_map(|it| part.loss(rules, it)));
             if losses.len() == known && !by_oid.contains_key(&now.oid) {
-                let mut roots = unlisted
-                    .get(&part.selected_oid)
-                    .copied()
-                    .into_iter()
-                    .flatten();
-                losses.extend(roots.find_map(|root| part.loss(rules, &part.under(root))));
+                let is_new = !earlier.has(now.oid);
+                let certain = part.ancestors.iter().filter_map(|oid| roots.get(oid));
+                let certain = certain.filter(|_| is_new).map(|root| part.under(root));
+                let possible = unlisted.get(&part.selected_oid).copied();
+                let possible = possible.into_iter().flatten();
+                let mut before = certain.chain(possible.map(|root| part.possibly_under(root)));
+                losses.extend(before.find_map(|before| part.loss(rules, &before)));
             }
             let lost = |earlier: &&Exclusions| part.lost_exclusion(&self.filter, earlier);
             losses.extend(exclusions.iter().filter_map(lost));
@@ -246,6 +280,10 @@ impl Restrictions {
         let hiding = self.parts.iter().filter(|part| part.hides(rules));
         let hiding = hiding.map(|part| Restriction::Table(part.restriction.clone()));
         let mut kept: BTreeSet<Restriction> = hiding.collect();
+        let hiding = self.roots.iter().filter(|root| root.hides(rules));
+        kept.extend(hiding.map(|it| Restriction::Root {
+            root: it.restriction.clone(),
+        }));
         if !self.exclusions.is_empty() {
             kept.insert(Restriction::Exclusions(self.exclusions.clone()));
         }
@@ -261,7 +299,7 @@ impl Restrictions {
             .iter()
             .filter_map(|restriction| match restriction {
                 Restriction::Table(restriction) => Some(restriction),
-                Restriction::Exclusions(_) => None,
+                Restriction::Root { .. } | Restriction::Exclusions(_) => None,
             });
         for before in of_tables.filter(|it| !names.contains(&it.name)) {
             let was_sender = before.rule_names.first() == Some(&before.name);
@@ -330,8 +368,17 @@ impl Part {
             || (rules.can_hide() && self.columns.iter().any(is_hidden))
     }
 
+    /// What would have hidden its values while its `root` was as last listed.
+    fn under(&self, root: &TableRestriction) -> TableRestriction {
+        let own_name = self.restriction.rule_names.iter().take(1);
+        TableRestriction {
+            rule_names: own_name.chain(&root.rule_names).cloned().collect(),
+            ..root.clone()
+        }
+    }
+
     /// What hid its values if it was a partition of `root`.
-    fn under(&self, root: &PossibleRoot) -> TableRestriction {
+    fn possibly_under(&self, root: &PossibleRoot) -> TableRestriction {
         let mut before = self.restriction.clone();
         before.rule_names.extend_from_slice(&root.rule_names);
         before.column_list = root.column_list;
@@ -436,7 +483,7 @@ impl Loss {
     pub(crate) fn without_snapshot(&self) -> String {
         format!(
             "{}, so walpost takes no snapshot of it, although its new changes are published; {}, or leave it \
-             out of the table lists, or publish all its rows with \"walpost snapshot\"",
+             out of the table lists, or publish all its rows with \"walpost snapshot\" and its exact name",
             self.cause, self.remedy
         )
     }
@@ -462,6 +509,7 @@ mod tests {
             columns: Arc::from([(1, "id".to_owned()), (2, "ssn".to_owned())]),
             sender: (oid, name.to_owned()),
             selected: name.to_owned(),
+            ancestors: Vec::new(),
         }
     }
 

@@ -6,6 +6,9 @@ use crate::observability::SnapshotReceipt;
 
 const OUTBOX: &str = "a snapshot would repeat the events of this outbox out of order; to accept that, give its exact name";
 
+const WITHHELD: &str =
+    "this table has lost what hid its values; to publish them, give its exact name";
+
 const NO_MATCH: &str = "no table that is selected and published matches it";
 
 #[derive(Default)]
@@ -19,6 +22,8 @@ pub(super) struct Outcome {
 pub(super) enum Refusal {
     /// This outbox table matches only as a regular expression.
     Outbox(String),
+    /// The same for a table that has lost a restriction.
+    Withheld(String),
     /// The snapshot has failed at once, and the queue has logged that.
     Failed { table: String, cause: String },
     /// This expression matches no table.
@@ -29,6 +34,7 @@ impl Outcome {
     pub(super) fn into_receipt(self) -> SnapshotReceipt {
         let refused = self.refusals.into_iter().map(|refusal| match refusal {
             Refusal::Outbox(table) => format!("{table}: {OUTBOX}"),
+            Refusal::Withheld(table) => format!("{table}: {WITHHELD}"),
             Refusal::Failed { table, cause } => format!("{table}: {cause}"),
             Refusal::Unmatched(text) => format!("{text}: {NO_MATCH}"),
         });
@@ -43,6 +49,9 @@ impl Outcome {
         for refusal in &self.refusals {
             match refusal {
                 Refusal::Outbox(table) => warn!("a signal starts no snapshot of {table}: {OUTBOX}"),
+                Refusal::Withheld(table) => {
+                    warn!("a signal starts no snapshot of {table}: {WITHHELD}")
+                }
                 Refusal::Failed { .. } => {}
                 Refusal::Unmatched(text) => warn!("ignoring {text:?} in a signal: {NO_MATCH}"),
             }

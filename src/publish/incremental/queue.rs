@@ -95,6 +95,8 @@ pub(super) struct Queue {
     pub(super) work: Work,
     known: Option<Arc<str>>,
     ended: Vec<Ended>,
+    /// The OIDs of the tables that have lost a restriction.
+    withheld: HashSet<u32>,
     /// Where the stream has started.
     start: Lsn,
 }
@@ -116,6 +118,7 @@ impl Queue {
             work,
             known: stored.known,
             ended,
+            withheld: HashSet::new(),
             start,
         }
     }
@@ -141,7 +144,7 @@ impl Queue {
     }
 
     /// Queues the tables whose earlier changes were not streamed, unless they have lost a restriction.
-    /// A request for all rows of a table accepts that loss: those tables are `requested`.
+    /// A request for all rows of a table by its name accepts that loss: those tables are `requested`.
     pub(super) fn discover(
         &mut self,
         connector: &SourceConnector,
@@ -154,6 +157,7 @@ impl Queue {
             .restrictions
             .losses(&connector.routing.columns, earlier);
         let accepted = Vec::from_iter(losses.extract_if(.., |it| requested.contains(&it.sender)));
+        self.withheld = losses.iter().map(|loss| loss.sender).collect();
         let mut now = Known::new(connector, captured, earlier, &losses);
         if let Some(before) = &mut before {
             before.pass_attached(&mut now, captured, self.start);
@@ -236,9 +240,13 @@ impl Queue {
                 continue;
             }
             let label = table.label.clone();
-            let is_named = request.tables.iter().any(|it| names.contains(&it.as_str()));
+            let is_named = is_named(request, table);
             if table.is_outbox && !is_named {
                 outcome.refusals.push(Refusal::Outbox(label));
+                continue;
+            }
+            if self.withheld.contains(&table.origin.oid) && !is_named {
+                outcome.refusals.push(Refusal::Withheld(label));
                 continue;
             }
             let wanted = match matcher.condition(&names) {
@@ -405,7 +413,13 @@ impl Queue {
     }
 }
 
-/// The tables of which the requests want all rows.
+/// Whether the request has the table's exact name, and not only an expression that matches it.
+fn is_named(request: &SnapshotRequest, table: &CapturedTable) -> bool {
+    let mut names = request.tables.iter();
+    names.any(|name| *name == table.label || *name == table.selected_as)
+}
+
+/// The tables of which the requests want all rows, by their exact names.
 pub(super) fn wholly_requested<'r>(
     requests: impl Iterator<Item = &'r SnapshotRequest>,
     tables: &[CapturedTable],
@@ -415,7 +429,7 @@ pub(super) fn wholly_requested<'r>(
         let matcher = request.matcher();
         for table in tables {
             let names = [table.label.as_str(), table.selected_as.as_str()];
-            if matcher.selects(&names) && matcher.condition(&names).is_none() {
+            if is_named(request, table) && matcher.condition(&names).is_none() {
                 requested.insert(table.origin.oid);
             }
         }

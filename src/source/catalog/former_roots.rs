@@ -14,7 +14,9 @@ const ATTEMPT: &str = "look for detached partitions";
 const ATTRIBUTES: &str = "FROM pg_attribute a, pg_attribute created WHERE a.attrelid = c.oid \
     AND a.attnum > 0 AND created.attrelid = c.oid AND created.attnum = -1";
 
-const IS_AS_CREATED: &str = "(a.xmin = created.xmin AND a.cmin = created.cmin)";
+/// Storing a default rewrites the column's row too, in the command that inserts the default.
+const IS_AS_CREATED: &str = "(a.xmin = created.xmin AND (a.cmin = created.cmin OR EXISTS (SELECT \
+    FROM pg_attrdef d WHERE d.adrelid = c.oid AND d.adnum = a.attnum AND d.xmin = a.xmin AND d.cmin = a.cmin)))";
 
 fn is_recent(slot: &str) -> String {
     format!(

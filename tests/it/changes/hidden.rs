@@ -259,6 +259,17 @@ fn a_table_that_has_lost_a_rule_waits_for_the_rule_or_a_request() {
     let mut walpost = start(&scene, &connector);
     tail(&scene, "item_b").at_least(2);
     assert_eq!(rows(&scene, "item_b"), [4, 4].map(masked));
+    let url = format!("127.0.0.1:{}", walpost.port());
+    run(&[
+        "snapshot",
+        &scene.name,
+        "--url",
+        &url,
+        "--table",
+        "public.ol.",
+    ])
+    .says(&["public.old: this table has lost what hid its values"]);
+    assert_eq!(verdict(&mut walpost)["level"], "attention");
     snapshot(&scene, &mut walpost, "public.old");
     assert_eq!(summary(tail(&scene, "old").complete()), "r1");
     assert_eq!(verdict(&mut walpost)["level"], "well");
@@ -394,8 +405,10 @@ fn dropped_subpartitions_keep_the_rules_and_a_renamed_table_its_exclusion() {
     }
 }
 
-/// Partitions of `item` that no listing has seen, and a copy that never was one.
-const UNSEEN: [&str; 8] = [
+/// Partitions of `item` that no listing has seen, and tables that never were any.
+const UNSEEN: [&str; 9] = [
+    "create table defaults (id int primary key default 1, ssn text default 'a', card text default 'b');
+     insert into defaults default values",
     "create table copied (like item including all); insert into copied values (1, 'a', 'b')",
     "create table item_c partition of item for values in (7)",
     "create table item_d partition of item for values in (8) partition by list (id);
@@ -411,7 +424,10 @@ const UNSEEN: [&str; 8] = [
 fn a_partition_that_came_and_went_between_two_listings_keeps_the_rules_of_its_root() {
     let mut scene = scene("unseen");
     scene.sql(ITEM);
-    create_topics(&scene, &["item_c", "item_d_8", "item_e", "copied"]);
+    create_topics(
+        &scene,
+        &["item_c", "item_d_8", "item_e", "copied", "defaults"],
+    );
     let connector = hiding(&scene);
     start(&scene, &connector).stop();
     UNSEEN.iter().for_each(|statement| scene.sql(statement));
@@ -422,8 +438,10 @@ fn a_partition_that_came_and_went_between_two_listings_keeps_the_rules_of_its_ro
             let text = format!("public.{table} may be a detached partition");
             wait_attention(&mut walpost, &text);
         }
-        let copied = json(&tail(&scene, "copied").at_least(1)[0].value);
-        assert_eq!(copied["after"]["ssn"], "a");
+        for table in ["copied", "defaults"] {
+            let event = json(&tail(&scene, table).at_least(1)[0].value);
+            assert_eq!(event["after"]["ssn"], "a", "{table}");
+        }
         for (table, id) in [("item_c", 7), ("item_d_8", 8), ("item_e", 9)] {
             assert_eq!(rows(&scene, table), [masked(id)], "{table}");
         }
@@ -435,6 +453,66 @@ fn a_partition_that_came_and_went_between_two_listings_keeps_the_rules_of_its_ro
     let follow = DryRun::start("preview --follow --rows 1", &scene.worker(), &connector);
     scene.sql("insert into orders values (1)");
     follow.finish().expect(0).says(&["public.orders"]);
+}
+
+#[test]
+fn a_new_partition_keeps_the_rules_of_a_root_that_was_renamed_or_dropped() {
+    let mut scene = scene("lost_root");
+    scene.sql(ITEM);
+    scene.sql(&ITEM.replace("item", "gone").replace("ssn", "tax"));
+    create_topics(&scene, &["item_c", "gone_c"]);
+    let connector = hiding(&scene)
+        .set("column.exclude.list", "public.item.ssn,public.gone.tax")
+        .set("column.mask.with.3.chars", "public.(item|gone).card");
+    start(&scene, &connector).stop();
+    for root in ["item", "gone"] {
+        scene.sql(&format!(
+            "create table {root}_c partition of {root} for values in (7);
+             insert into {root} values (7, 'marker', 'marker')"
+        ));
+    }
+    scene.sql("drop table gone; alter table item rename to old; alter table old add note text");
+    // The second start has only the offset of the first.
+    for start_number in 0..2 {
+        let mut walpost = start(&scene, &connector);
+        wait_attention(&mut walpost, "public.item_c has lost the rule for column");
+        if start_number == 0 {
+            walpost
+                .wait_complaint(&["the rule for public.gone.tax applies to its waiting changes"]);
+        }
+        for table in ["item_c", "gone_c"] {
+            tail(&scene, table).at_least(1);
+            assert_eq!(rows(&scene, table), [masked(7)], "{table}");
+        }
+        walpost.stop();
+    }
+}
+
+#[test]
+fn the_root_of_partitions_with_column_lists_is_not_added() {
+    let mut scene = Scene::bare("listed_parts", Postgres::at_least(15, &[]), Kafka::shared());
+    let name = scene.name.clone();
+    scene.sql(ITEM);
+    scene.sql(&format!(
+        "create publication {name} for table item_a (id), item_b (id)"
+    ));
+    create_topics(&scene, &["item_a", "item_c"]);
+    let connector = connector(&scene)
+        .set("table.include.list", "public.item")
+        .set("publication.autocreate.mode", "filtered");
+    start(&scene, &connector).stop();
+    scene.sql(
+        "create table item_c partition of item for values in (7);
+         insert into item values (7, 'marker', 'marker'), (1, 'marker', 'marker')",
+    );
+    for _ in 0..2 {
+        let mut walpost = start(&scene, &connector);
+        wait_attention(&mut walpost, "public.item_c has lost the column list");
+        tail(&scene, "item_a").at_least(1);
+        assert_eq!(rows(&scene, "item_a"), [json!({ "id": 1 })]);
+        assert_eq!(summary(tail(&scene, "item_c").complete()), "");
+        walpost.stop();
+    }
 }
 
 #[test]

@@ -58,10 +58,11 @@ impl Migrated {
         id.is_none_or(|id| !self.is_detached(id - id % SPARE_ROWS))
     }
 
-    /// Whether `label` is a former partition, whose snapshot may have failed for that reason.
+    /// Whether `label` is a former partition or a former name, whose snapshot may have failed for that reason.
     pub(super) fn has_left(&self, label: &str) -> bool {
-        let first = label.strip_prefix("public.events_");
-        first.is_some_and(|first| first.parse().is_ok_and(|first| self.is_detached(first)))
+        let number = |prefix| label.strip_prefix(prefix)?.parse::<u32>().ok();
+        number("public.events_").is_some_and(|first| self.is_detached(first))
+            || number("public.ledger_").is_some_and(|suffix| suffix != self.ledger)
     }
 
     fn is_detached(&self, first: u32) -> bool {
