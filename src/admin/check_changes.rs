@@ -8,7 +8,9 @@ use crate::common::error::Failure;
 use crate::config::internal::{SourceConnector, TransformKind};
 use crate::config::{ChangeTransform, SnapshotMode};
 use crate::postgres::Session;
-use crate::records::{ChangeColumns, UnchangedToast, fixed_change_topic, route_table};
+use crate::records::{
+    ChangeColumns, UnchangedToast, fixed_change_topic, route_table, unknown_type_remedy,
+};
 use crate::source::catalog::{Key, Publication, Storage, Table};
 use crate::source::{
     Catalog, ReplicationSlot, RuleNames, SelectedTables, TableRouting, full_identity_conflict,
@@ -180,7 +182,8 @@ enum Surprise {
     RootIdentity,
     DeferrableKey,
     Generated,
-    UnknownType,
+    /// With the remedy.
+    UnknownType(&'static str),
     /// With the remedy.
     NullAsDefault(String),
     Toast(UnchangedToast),
@@ -225,7 +228,10 @@ fn surprises<'c>(
     let unknown = columns.unknown.iter().map(String::as_str).collect();
     let mut found = vec![
         (Surprise::KeyOutsideIdentity, key),
-        (Surprise::UnknownType, unknown),
+        (
+            Surprise::UnknownType(unknown_type_remedy(connector)),
+            unknown,
+        ),
     ];
     found.extend(omitted);
     found.retain(|(_, names)| !names.is_empty());
@@ -291,10 +297,8 @@ impl Surprise {
                  them in column.exclude.list, or, for stored ones from Postgres 18, set the publication's \
                  publish_generated_columns = stored"
             ),
-            Self::UnknownType => format!(
-                "columns of unknown types are left out of the change events of {tables}; set \
-                 include.unknown.datatypes=true to publish them as bytes, or name them in \
-                 column.exclude.list"
+            Self::UnknownType(remedy) => format!(
+                "columns of unknown types are left out of the change events of {tables}; for each, {remedy}"
             ),
             Self::NullAsDefault(remedy) => format!(
                 "NULL is published as the column's default in {tables}, and as a zero or the start of 1970 \

@@ -361,7 +361,11 @@ impl BoundColumn {
 
     /// The value as it is stored; a NULL stays one.
     pub(super) fn read<'a>(&'a self, row: &Row<'a>) -> Result<Value<'a>, RowProblem> {
-        self.read_as(row, row.origin)
+        // Debezium's snapshot encodes infinite and BC dates differently, so that a delete would miss its row.
+        match row.origin {
+            ValueSource::Snapshot if self.is_record_key => self.read_as(row, ValueSource::Stream),
+            origin => self.read_as(row, origin),
+        }
     }
 
     /// `None` for a masked column, which needs no value.

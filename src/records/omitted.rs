@@ -51,6 +51,16 @@ pub(super) fn key_problem(
     Some(RowProblem::column(&column.name, reason))
 }
 
+/// What to do about a column that is left out for its type.
+pub(crate) fn unknown_type_remedy(connector: &SourceConnector) -> &'static str {
+    if connector.routing.values.include_unknown {
+        "include.unknown.datatypes does not cover such an array, so change its type, or name it in \
+         column.exclude.list"
+    } else {
+        "set include.unknown.datatypes=true to publish it as bytes, or name it in column.exclude.list"
+    }
+}
+
 /// A warning for each column that is left out, and for a key that is not known.
 pub(crate) fn omission_warnings(
     connector: &SourceConnector,
@@ -72,9 +82,10 @@ pub(crate) fn omission_warnings(
         let is_published = table.columns.iter().any(|it| it.index == index);
         if rule.is_shown && !is_published && is_wanted(&column.name) {
             warnings.push(format!(
-                "column {label}.{} is left out, because its type {} is not supported; set \
-                 include.unknown.datatypes=true to publish it as bytes, or name it in column.exclude.list",
-                column.name, facts.pg_type.name
+                "column {label}.{} is left out, because its type {} is not supported; {}",
+                column.name,
+                facts.pg_type.name,
+                unknown_type_remedy(connector)
             ));
         }
     }

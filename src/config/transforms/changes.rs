@@ -249,3 +249,26 @@ pub(super) fn warn_of_columns_in_envelopes(
         }
     }
 }
+
+/// `PartitionRouting` passes a record that is no longer an envelope, so it would do nothing.
+pub(super) fn warn_of_late_partition_routing(
+    settings: &Settings,
+    chain: &[Transform],
+    findings: &mut Findings,
+) {
+    let unwraps = |transform: &Transform| match &transform.kind {
+        _ if transform.predicate.is_some() => false,
+        TransformKind::Change(ChangeTransform::Unwrap(_)) => true,
+        TransformKind::Change(ChangeTransform::Flatten(it)) => !it.of_key,
+        _ => false,
+    };
+    for transform in chain.iter().skip_while(|it| !unwraps(it)) {
+        if let TransformKind::Change(ChangeTransform::Partition(_)) = transform.kind {
+            findings.warn(
+                settings.origin(),
+                &format!("transforms.{}.type", transform.alias),
+                "has no effect without the envelope; put it before ExtractNewRecordState and Flatten",
+            );
+        }
+    }
+}

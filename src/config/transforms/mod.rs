@@ -76,6 +76,7 @@ pub(super) fn read(settings: &Settings, findings: &mut Findings) -> Vec<Transfor
         );
     }
     changes::warn_of_columns_in_envelopes(settings, &transforms, findings);
+    changes::warn_of_late_partition_routing(settings, &transforms, findings);
     transforms
 }
 

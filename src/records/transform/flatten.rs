@@ -91,3 +91,20 @@ fn add_values<'a>(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_struct_that_is_still_a_document_is_rejected() {
+        let schema = Schema::record("Payload", [("id", Schema::new(Kind::Int32))]);
+        let problem = add_values(&schema, Value::String("{}".into()), &mut Vec::new());
+        assert!(
+            problem
+                .unwrap_err()
+                .reason
+                .contains("registered Avro schema")
+        );
+    }
+}

@@ -111,7 +111,7 @@ fn a_record_that_a_transform_cannot_read_is_rejected() {
     let header = "InsertHeader header=h value.literal=text";
     let text = "TimestampConverter$Value field=text target.type=unix";
     let two_digit_year = format!("{text} format=yy");
-    let cases: [(&[&str], &str); 11] = [
+    let cases: [(&[&str], &str); 12] = [
         (&["ReplaceField$Value exclude=after", UNWRAP], "no such"),
         (&["ReplaceField$Value exclude=before", LOGICAL], "no such"),
         (&["ExtractNewRecordState add.fields=a.b"], "no such"),
@@ -131,6 +131,10 @@ fn a_record_that_a_transform_cannot_read_is_rejected() {
         (&[UNWRAP, "MaskField$Value fields=bytes"], "cannot mask"),
         (&["TimestampConverter$Value target.type=unix"], "reads only"),
         (&[UNWRAP, text], "needs the option format"),
+        (
+            &["PartitionRouting partition.payload.fields=after partition.topic.num=2"],
+            "no stable hash",
+        ),
         (&[UNWRAP, &two_digit_year], "two-digit year"),
     ];
     for (chain, reason) in cases {

@@ -18,10 +18,12 @@ pub(crate) struct Storage {
 }
 
 /// Only rows above about 2 kB are toasted, so a `char` or `varchar` of up to 500 characters does not count.
+/// Neither do `cidr`, `inet` and `numeric`, which have the storage `main`, like PostGIS's large values.
 const FIELDS: &str = "oid::bigint, coalesce(pg_relation_size(oid), 0) AS bytes, \
     coalesce(pg_relation_size(nullif(reltoastrelid, 0)), 0) AS toast_bytes, \
     ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND reltoastrelid <> 0 AND attnum > 0 \
-    AND attstorage IN ('x', 'e') AND NOT (atttypid IN (1042, 1043) AND atttypmod BETWEEN 0 AND 504)) AS toastable";
+    AND attstorage <> 'p' AND NOT (attstorage = 'm' AND (SELECT typcategory IN ('I', 'N') FROM pg_type \
+    WHERE oid = atttypid)) AND NOT (atttypid IN (1042, 1043) AND atttypmod BETWEEN 0 AND 504)) AS toastable";
 
 impl Catalog<'_> {
     /// By OID. Reading a size locks the table for a moment.

@@ -67,11 +67,32 @@ fn no_message_advises_a_full_identity_beside_a_column_list() {
 }
 
 #[test]
+fn an_infinite_date_has_one_key_and_an_unsupported_array_a_remedy_that_works() {
+    let mut scene = scene("infinite_key");
+    scene.sql(
+        "alter table orders add until date, add waits interval[], drop constraint orders_pkey,
+           add primary key (id, until);
+         insert into orders (id, until) values (1, 'infinity')",
+    );
+    let connector = connector(&scene).set("include.unknown.datatypes", "true");
+    let remedy = "include.unknown.datatypes does not cover such an array";
+    check(&scene, &connector).expect(0).warns(&[remedy]);
+    let mut walpost = start(&scene, &connector);
+    walpost.wait_complaint(&["public.orders.waits is left out", remedy]);
+    scene.sql("delete from orders");
+    let mut tail = tail(&scene, "orders");
+    let records = tail.exactly(3);
+    assert_eq!(records[0].key_text(), records[1].key_text());
+    walpost.stop();
+}
+
+#[test]
 fn check_predicts_each_unchanged_toast_value_and_finds_an_identity_without_effect() {
     let mut scene = scene("predictions");
     scene.sql(
         "create table docs (id int primary key, words text[], counts int[], weights float8[],
-                            flags bool[] not null, card text);
+                            flags bool[] not null, card text, total numeric, address inet);
+         alter table docs alter weights set storage main;
          create table parts (id int primary key) partition by range (id);
          create table part partition of parts default; alter table parts replica identity full",
     );

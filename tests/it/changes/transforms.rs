@@ -114,6 +114,21 @@ fn options_that_surprise_are_warned_of() {
     ] {
         assert_warns(validate(file(&[chain])), text);
     }
+    let routing = "PartitionRouting partition.topic.num=2 partition.payload.fields";
+    for (first, fields, text) in [
+        (
+            "Flatten$Value",
+            "change.id",
+            "has no effect without the envelope",
+        ),
+        ("Flatten$Key", "after.id", "write change instead of after"),
+        ("Flatten$Key", "id", "for a column, write change.id"),
+    ] {
+        assert_warns(
+            validate(file(&[first, &format!("{routing}={fields}")])),
+            text,
+        );
+    }
     let quiet = file(&[
         "MaskField$Key fields=email",
         "TimestampConverter$Value field=ts_ms target.type=string format=ss.SSS",

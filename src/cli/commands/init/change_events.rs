@@ -125,10 +125,15 @@ fn problem(table: &Table, publications: &[Publication]) -> Option<String> {
     let conflict = full_identity_conflict(table, &Publication::default(), publications);
     let statement = table.identity_statement().filter(|_| conflict.is_none());
     let or_run = statement.map_or(String::new(), |statement| format!(", or run: {statement}"));
+    let by_partition = if table.partitioned {
+        "; a connector file without init can also publish partitions that have their own keys"
+    } else {
+        ""
+    };
     table.lacks_identity().then(|| {
         format!(
             "table {label} has no usable replica identity, so its updates and deletes would fail \
-             once it is published; give it a primary key{or_run}"
+             once it is published; give it a primary key{or_run}{by_partition}"
         )
     })
 }
