@@ -23,16 +23,24 @@ const COMMAND_TARGET_MB: u64 = 200;
 
 /// The name, type and value of each kind of id. Ascending UUIDs keep the index cheap to fill.
 const IDS: [(&str, &str, &str); 2] = [
-    ("serial ids", "bigint", "n"),
-    ("UUIDs", "uuid", "lpad(to_hex(n), 32, '0')::uuid"),
+    ("serial", "bigint", "n"),
+    ("uuid", "uuid", "lpad(to_hex(n), 32, '0')::uuid"),
 ];
+
+/// The state of the rows, and what measures it.
+type Case = (&'static str, fn(Table));
 
 pub(crate) fn measure(stage: &Stage, options: &Options) {
     let rows = options.memory_rows;
     for (name, id_type, id) in IDS {
-        report::headline(&format!("memory: {rows} rows with {name}"));
-        old_sent_rows(Table::fill(stage, id_type, id, rows));
-        published_rows(Table::fill(stage, id_type, id, rows));
+        let cases: [Case; 2] = [("sent", old_sent_rows), ("published", published_rows)];
+        for (state, measure) in cases {
+            let name = format!("{name}-{state}");
+            if options.memory_tables.is_empty() || options.memory_tables.contains(&name) {
+                report::headline(&format!("memory: {name}, {rows} rows"));
+                measure(Table::fill(stage, id_type, id, rows));
+            }
+        }
     }
 }
 

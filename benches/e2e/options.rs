@@ -49,6 +49,8 @@ pub(crate) struct Options {
     pub(crate) read_back_rows: [u64; 3],
     /// The size of the tables in `memory`.
     pub(crate) memory_rows: u64,
+    /// The tables of `memory` to measure; all if empty.
+    pub(crate) memory_tables: Vec<String>,
     /// Rows of the bulk job, and events of the single transaction, in `bulk`.
     pub(crate) bulk_rows: u64,
     pub(crate) bulk_events: u64,
@@ -90,6 +92,7 @@ impl Options {
                 let largest = number("BENCH_READ_BACK_ROWS").unwrap_or(10_000_000);
                 [largest / 10, largest / 2, largest]
             },
+            memory_tables: list("BENCH_MEMORY"),
             memory_rows: number("BENCH_MEMORY_ROWS").unwrap_or(10_000_000),
             bulk_rows: number("BENCH_BULK_ROWS").unwrap_or(6_000_000),
             bulk_events: number("BENCH_BULK_EVENTS").unwrap_or(5_000_000),
