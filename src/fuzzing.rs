@@ -1,6 +1,7 @@
 //! The private parsers that the targets in `fuzz/` call. It is no part of the API.
 
 use crate::avro::{Digits, TimeUnit, number};
+use crate::config::key_list::{self, KeyColumn};
 use crate::config::{DatePattern, SnapshotRequest};
 pub use crate::sink::check_commit_metadata;
 use crate::source::pgoutput::streamed::{self, StreamMessage};
@@ -44,6 +45,19 @@ pub fn check_snapshot_requests(text: &str) {
         let stored = serde_json::to_string(&request).expect("a request is JSON");
         assert_eq!(serde_json::from_str(&stored).ok().as_ref(), Some(&request));
         request.matcher().unmatched(&["public.orders"]);
+    }
+}
+
+/// Panics unless each key of a list has a line of the list and a text for each column.
+pub fn check_key_list(bytes: &[u8]) {
+    let columns = [("id", false), ("code", true)].map(|(name, is_text)| KeyColumn {
+        name: name.to_owned(),
+        is_text,
+    });
+    for columns in [&columns[..1], &columns[1..], &columns] {
+        for (line, key) in key_list::parse(bytes, columns).unwrap_or_default() {
+            assert!((1..=bytes.len()).contains(&line) && key.len() == columns.len());
+        }
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod dlq;
 pub(crate) mod findings;
 pub(crate) mod load;
 pub(crate) mod locate;
+pub(crate) mod named_keys;
 mod newer_records;
 mod null_defaults;
 pub(crate) mod offsets;

@@ -1,12 +1,17 @@
 //! The arguments of `snapshot`.
 
+use std::path::PathBuf;
+
 use clap::Args;
+
+use crate::config::key_list::DEFAULT_MAX_DELETES;
 
 pub(super) const CODES: &str = "\
 Exit codes:
-  0  the request is stored; with --wait, the snapshots are complete
-  2  the request, the URL or the credentials are wrong
-  3  some tables were refused; with --wait, a snapshot has failed or was stopped
+  0  the request is stored; with --wait or --keys, the snapshots are complete
+  2  the request, the keys, the URL or the credentials are wrong
+  3  some tables were refused; with --wait or --keys, a snapshot has failed or was stopped;
+     more keys have no row than --max-deletes allows
   5  walpost is unreachable, or does not stream the connector";
 
 #[derive(Debug, Args)]
@@ -19,6 +24,12 @@ pub(crate) struct Snapshot {
     /// Only the rows that meet this SQL condition.
     #[arg(long = "where", value_name = "SQL", requires = "tables")]
     pub(super) condition: Option<String>,
+    /// Only the keys in this CSV or JSON file, of one table. A key without a row gets a delete. Implies --wait.
+    #[arg(long, value_name = "FILE", requires = "tables", conflicts_with_all = ["condition", "stop"])]
+    pub(super) keys: Option<PathBuf>,
+    /// The most deletes that --keys may publish.
+    #[arg(long, value_name = "N", requires = "keys", default_value_t = DEFAULT_MAX_DELETES)]
+    pub(super) max_deletes: u64,
     /// Wait until Kafka has the rows.
     #[arg(long, requires = "tables")]
     pub(super) wait: bool,

@@ -24,6 +24,7 @@ mod hosts;
 pub(crate) mod jaas;
 mod java;
 mod kafka;
+pub(crate) mod key_list;
 mod legacy;
 mod limits;
 mod marking;

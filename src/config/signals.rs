@@ -4,6 +4,7 @@ use fancy_regex::escape;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::key_list::NamedKeys;
 use super::problem::Findings;
 use super::settings::View;
 use super::validated::{NameFilter, Pattern, TableFilter};
@@ -84,6 +85,9 @@ pub(crate) struct SnapshotRequest {
     pub(crate) tables: Vec<String>,
     /// Such expressions, each with an SQL condition for the rows. The first that matches applies.
     conditions: Vec<(String, String)>,
+    /// Only these keys of the one table, whose exact name is in `tables`. No signal has any.
+    #[serde(skip)]
+    pub(crate) keys: Option<Box<NamedKeys>>,
 }
 
 impl SnapshotRequest {
@@ -101,8 +105,19 @@ impl SnapshotRequest {
             is_stop,
             tables,
             conditions,
+            keys: None,
         }
         .validated()
+    }
+
+    /// For the table with this `schema.table`.
+    pub(crate) fn for_keys(table: String, keys: NamedKeys) -> Self {
+        Self {
+            is_stop: false,
+            tables: vec![table],
+            conditions: Vec::new(),
+            keys: Some(Box::new(keys)),
+        }
     }
 
     /// The bytes of its texts.

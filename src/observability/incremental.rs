@@ -45,6 +45,9 @@ pub(crate) struct TableSnapshot {
     pub(crate) table: String,
     pub(crate) state: SnapshotPhase,
     pub(crate) rows: u64,
+    /// Of named keys without a row.
+    #[serde(default)]
+    pub(crate) deletes: u64,
     pub(crate) estimated_rows: Option<u64>,
     /// Why it waits or has failed.
     pub(crate) cause: Option<String>,

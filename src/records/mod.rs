@@ -45,7 +45,7 @@ mod tests;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-pub(crate) use changes::{ChangeRecords, Op, SOURCE_VERSION};
+pub(crate) use changes::{ChangeRecords, Op, SOURCE_VERSION, delete_refusal};
 pub(crate) use columns::UnchangedToast;
 pub(crate) use convert::avro::Pending;
 pub(crate) use exposed::exposed_columns;

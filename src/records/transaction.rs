@@ -36,7 +36,8 @@ impl RecordBuilder {
             {
                 metadata.add(MESSAGES);
             }
-            Event::Change(change) => {
+            // A snapshot's rows and deletes belong to no transaction.
+            Event::Change(change) if change.commit.is_some() => {
                 let Some(bound) = described(&self.tables, &self.by_oid, change.relation.oid) else {
                     return;
                 };

@@ -10,7 +10,7 @@ mod tree;
 
 use std::path::Path;
 
-pub(super) use text::{Pairs, limit, properties};
+pub(super) use text::{Pairs, decode, limit, properties};
 
 use super::connector::{POSTGRES_CLASSES, is_connector_property};
 use super::problem::Findings;

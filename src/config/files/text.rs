@@ -32,7 +32,7 @@ pub(in crate::config) fn limit(properties: usize) -> Result<(), String> {
 
 /// The text of a UTF-8 or UTF-16 file. The error holds the file read as Latin-1, as Java reads
 /// `.properties`.
-pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Cow<'_, str>> {
+pub(in crate::config) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Cow<'_, str>> {
     let (encoding, mark) = Encoding::for_bom(bytes).unwrap_or(match bytes {
         [_, 0, _, 0, ..] => (UTF_16LE, 0),
         [0, _, 0, _, ..] => (UTF_16BE, 0),

@@ -11,8 +11,9 @@ use super::queue::wholly_requested;
 use super::{Active, Asked, IncrementalSnapshots};
 use crate::common::error::Failure;
 use crate::observability::{ConcernKind, SnapshotPhase};
+use crate::records::delete_refusal;
 use crate::source::incremental::{
-    Answer, CapturedTables, Command, Plan, Scan, Window, is_transient,
+    Answer, CapturedTables, Command, Plan, Wanted, Window, is_transient,
 };
 
 /// The pause after a query that has failed.
@@ -88,6 +89,7 @@ impl IncrementalSnapshots {
             (Some(Asked::Tables { signals, calls }), Ok(Answer::Tables(tables, next_xid))) => {
                 self.listing_warning.log_if_new(Ok(()));
                 self.on_tables(&tables, next_xid, (signals, calls));
+                self.listed = tables;
             }
             (Some(Asked::Tables { .. }), Err(failure)) => {
                 // A lost server is the stream's to report.
@@ -170,7 +172,24 @@ impl IncrementalSnapshots {
         self.is_dirty |= discovery.must_be_stored;
     }
 
+    /// Why the first job may no longer delete its named keys. The configuration may have changed, too.
+    fn key_refusal(&self, plan: &Plan) -> Option<String> {
+        let Wanted::Keys(terms) = &self.queue.work.jobs.front()?.wanted else {
+            return None;
+        };
+        if (&terms.columns, &terms.order) != (&plan.key, &plan.order) {
+            return Some(
+                "the table was replaced or rewritten, or its key has changed; name the keys again"
+                    .to_owned(),
+            );
+        }
+        delete_refusal(&self.connector, plan, &self.listed.tables)
+    }
+
     fn on_plan(&mut self, plan: Arc<Plan>, unproven: u64) {
+        if let Some(cause) = self.key_refusal(&plan) {
+            return self.end_job(SnapshotPhase::Failed, Some(&cause));
+        }
         let Some(job) = self.queue.work.jobs.front_mut() else {
             return;
         };
@@ -223,7 +242,7 @@ impl IncrementalSnapshots {
         }
         job.obstacle = Some((cause, since.unwrap_or_else(Instant::now)));
         if has_others && job.scan.rows == 0 {
-            job.scan = Scan::default();
+            job.scan.suspend();
             jobs.rotate_left(1);
             self.uncommitted.scan = None;
             self.is_dirty = true;

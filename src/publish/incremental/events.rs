@@ -13,7 +13,7 @@ use crate::postgres::Session;
 use crate::postgres::row::OwnedTuple;
 use crate::publish::pipeline::{BatchEnd, EventSource, Exclusion, Pipeline};
 use crate::publish::slot_reader::SlotReader;
-use crate::source::incremental::{Plan, RowChange};
+use crate::source::incremental::{Plan, Publishable, RowChange, Wanted};
 use crate::source::row::{Change, Details, Event, Operation, SnapshotPlace, SnapshotRow};
 use crate::source::{Source, Unfinished};
 
@@ -25,6 +25,8 @@ const MAX_SIGNAL_BYTES: usize = 256 << 10;
 pub(super) struct Outgoing {
     plan: Arc<Plan>,
     rows: Vec<OwnedTuple>,
+    /// The rows from this index on are the old rows of deletes.
+    first_delete: usize,
     taken: usize,
     lsn: Lsn,
     last_commit: Lsn,
@@ -126,9 +128,19 @@ impl IncrementalSnapshots {
         if let (Some(active), Some(job)) = (&mut self.active, self.queue.work.jobs.front_mut())
             && let Some(window) = active.window.take()
             && let Some(lsn) = window.closes_at()
-            && let Some(rows) = job.scan.advance(window)
+            && let Some(Publishable { mut rows, deletes }) = job.scan.advance(window)
         {
             job.obstacle = None;
+            if let Wanted::Keys(terms) = &job.wanted
+                && job.scan.deletes > terms.max_deletes
+            {
+                job.scan.rows -= rows.len() as u64;
+                job.scan.deletes -= deletes.len() as u64;
+                let cause = "more of its keys have no row than --max-deletes allows";
+                return self.end_job(SnapshotPhase::Failed, Some(cause));
+            }
+            let first_delete = rows.len();
+            rows.extend(deletes.iter().map(|key| active.plan.deleted_row(key)));
             if !std::mem::replace(&mut active.is_bound, true)
                 && let Err(failure) =
                     pipeline.bind_chunks(&active.plan.relation, &active.plan.resolved)
@@ -139,6 +151,7 @@ impl IncrementalSnapshots {
             self.outgoing = Some(Outgoing {
                 plan: Arc::clone(&active.plan),
                 rows,
+                first_delete,
                 taken: 0,
                 lsn,
                 last_commit: self.last_commit,
@@ -315,16 +328,21 @@ impl EventSource for ChunkRows<'_, '_> {
         let Some(row) = chunk.rows.get(chunk.taken) else {
             return Ok(None);
         };
+        let deleted = (chunk.taken >= chunk.first_delete).then(|| row.as_tuple());
         chunk.taken += 1;
         let change = Change {
             relation: &chunk.plan.relation,
-            operation: Operation::Read {
-                new: row.as_tuple(),
+            operation: match deleted {
+                Some(_) => Operation::Delete,
+                None => Operation::Read {
+                    new: row.as_tuple(),
+                },
             },
             lsn: chunk.lsn,
             commit: None,
         };
         let details = Details {
+            deleted,
             previous_commit: Some(chunk.last_commit),
             snapshot: Some(SnapshotRow {
                 place: SnapshotPlace::Incremental,

@@ -33,7 +33,8 @@ use crate::offset::OffsetStore;
 use crate::records::route_table;
 use crate::source::LastListing;
 use crate::source::incremental::{
-    Answer, ChunkReader, Command, LatestKeys, Plan, Scan, StreamedXids, Window, captured_tables,
+    Answer, CapturedTables, ChunkReader, Command, LatestKeys, Plan, Scan, StreamedXids, Window,
+    captured_tables,
 };
 use events::Outgoing;
 pub(super) use handover::Handover;
@@ -164,6 +165,7 @@ pub(super) struct IncrementalSnapshots {
     catalog_change: Arc<Notify>,
     must_list: bool,
     has_listed: bool,
+    listed: Arc<CapturedTables>,
     incoming: mpsc::Receiver<SnapshotCall>,
     calls: Vec<SnapshotCall>,
     /// Each is sent once the state with its number is durable.
@@ -226,6 +228,7 @@ impl IncrementalSnapshots {
             catalog_change: Arc::clone(&context.catalog_change),
             must_list: true,
             has_listed: false,
+            listed: Arc::default(),
             incoming,
             calls: Vec::new(),
             receipts: Vec::new(),

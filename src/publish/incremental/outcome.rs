@@ -24,7 +24,7 @@ pub(super) enum Refusal {
     Outbox(String),
     /// The same for a table that has lost a restriction.
     Withheld(String),
-    /// The snapshot has failed at once, and the queue has logged that.
+    /// The snapshot has failed at once, and the queue has logged that; or named keys are refused.
     Failed { table: String, cause: String },
     /// This expression matches no table.
     Unmatched(String),

@@ -14,12 +14,16 @@ use crate::common::lsn::Lsn;
 use crate::common::redact::redact;
 use crate::config::SnapshotRequest;
 use crate::config::internal::SourceConnector;
+use crate::config::key_list::NamedKeys;
 use crate::observability::{SnapshotPhase, TableSnapshot};
 use crate::offset::SnapshotMembers;
 use crate::source::incremental::{CapturedTable, CapturedTables, Scan, Wanted};
 
 /// How many failures are stored, so that a restart does not hide them.
 const STORED_FAILURES: usize = 20;
+
+/// How many jobs may have named keys, which are stored in each offset.
+const MAX_KEY_JOBS: usize = 4;
 
 const ANOTHER: &str = "another snapshot of this table has failed: ";
 
@@ -203,7 +207,7 @@ impl Queue {
             }
             for wanted in unsent {
                 // A failure is logged, and shows in the status.
-                drop(self.add(table, wanted));
+                drop(self.add(table, wanted, Scan::default()));
             }
         }
         discovery
@@ -224,8 +228,37 @@ impl Queue {
     pub(super) fn apply(&mut self, request: &SnapshotRequest, tables: &[CapturedTable]) -> Outcome {
         if request.is_stop {
             self.stop(request, tables)
+        } else if let Some(keys) = &request.keys {
+            self.start_keys(&request.tables.concat(), keys, tables)
         } else {
             self.start(request, tables)
+        }
+    }
+
+    fn start_keys(&mut self, label: &str, named: &NamedKeys, tables: &[CapturedTable]) -> Outcome {
+        let key_jobs = self.work.jobs.iter();
+        let key_jobs = key_jobs.filter(|it| matches!(it.wanted, Wanted::Keys(_)));
+        let refused = |cause: &str| Refusal::Failed {
+            table: label.to_owned(),
+            cause: cause.to_owned(),
+        };
+        let added = match tables.iter().find(|it| it.label == label && !it.is_outbox) {
+            None => Err(Refusal::Unmatched(label.to_owned())),
+            Some(table) if self.withheld.contains(&table.origin.oid) => Err(refused(
+                "this table has lost what hid its values; restore that, or take a snapshot of all its rows",
+            )),
+            Some(_) if key_jobs.count() >= MAX_KEY_JOBS => Err(refused(
+                "too many requests with keys are waiting; repeat this one later",
+            )),
+            Some(table) => {
+                let scan = Scan::of_keys(named.keys.clone());
+                let adding = self.add(table, Wanted::Keys(named.terms.clone()), scan);
+                adding.map_err(|cause| refused(&cause))
+            }
+        };
+        Outcome {
+            tables: Vec::from_iter(added.is_ok().then(|| label.to_owned())),
+            refusals: Vec::from_iter(added.err()),
         }
     }
 
@@ -253,7 +286,7 @@ impl Queue {
                 Some(sql) => Wanted::Where(sql.to_owned()),
                 None => Wanted::All,
             };
-            match self.add(table, wanted) {
+            match self.add(table, wanted, Scan::default()) {
                 Ok(()) => outcome.tables.push(label),
                 Err(cause) => outcome.refusals.push(Refusal::Failed {
                     table: label,
@@ -294,7 +327,7 @@ impl Queue {
     }
 
     /// The same snapshot starts over, because the client that asks again may have missed its first rows.
-    fn add(&mut self, table: &CapturedTable, wanted: Wanted) -> Result<(), String> {
+    fn add(&mut self, table: &CapturedTable, wanted: Wanted, scan: Scan) -> Result<(), String> {
         let outlasts = |it: &Ended| it.has_failed() && it.needs_all_rows && wanted != Wanted::All;
         self.ended
             .retain(|it| it.view.table != table.label || outlasts(it));
@@ -303,7 +336,7 @@ impl Queue {
             oid: table.origin.oid,
             wanted,
             estimated_rows: table.estimated_rows,
-            scan: Scan::default(),
+            scan,
             obstacle: None,
         };
         let jobs = &mut self.work.jobs;
@@ -336,7 +369,8 @@ impl Queue {
         }
         let mut ended = Ended {
             view: job.view(state, cause),
-            needs_all_rows: cause.is_some() && !matches!(job.wanted, Wanted::Where(_)),
+            needs_all_rows: cause.is_some()
+                && !matches!(job.wanted, Wanted::Where(_) | Wanted::Keys(_)),
             recorded: None,
         };
         // Other rows do not make up for those that a failure has left out.
@@ -393,6 +427,7 @@ impl Queue {
                 table: signal.tables.join(","),
                 state: SnapshotPhase::Queued,
                 rows: 0,
+                deletes: 0,
                 estimated_rows: None,
                 cause: None,
                 waiting_seconds: None,
@@ -425,7 +460,7 @@ pub(super) fn wholly_requested<'r>(
     tables: &[CapturedTable],
 ) -> HashSet<u32> {
     let mut requested = HashSet::new();
-    for request in requests.filter(|it| !it.is_stop) {
+    for request in requests.filter(|it| !it.is_stop && it.keys.is_none()) {
         let matcher = request.matcher();
         for table in tables {
             let names = [table.label.as_str(), table.selected_as.as_str()];
@@ -443,6 +478,7 @@ impl Job {
             table: self.table.clone(),
             state,
             rows: self.scan.rows,
+            deletes: self.scan.deletes,
             estimated_rows: self.estimated_rows.filter(|_| self.wanted == Wanted::All),
             cause: cause.map(|cause| redact(cause).into_owned()),
             waiting_seconds: None,

@@ -4,6 +4,7 @@
 //! chain reads only its own columns.
 
 mod envelope;
+mod identity;
 mod key;
 mod message;
 mod template;
@@ -19,6 +20,7 @@ use smallvec::SmallVec;
 
 pub(crate) use envelope::VERSION as SOURCE_VERSION;
 pub(super) use envelope::{Blocks, Body, Envelope, Metadata, SOURCE_SCHEMA, TableSchemas};
+pub(crate) use identity::delete_refusal;
 pub(super) use key::with_record_key;
 use template::Template;
 pub(super) use unavailable::ToastGaps;

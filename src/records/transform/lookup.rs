@@ -112,6 +112,30 @@ pub(in crate::records) fn final_topic(chain: &[Transform], topic: String) -> Opt
         })
 }
 
+/// The transforms that may apply to some record of this topic.
+pub(in crate::records) fn possible_transforms(
+    chain: &[Transform],
+    topic: String,
+) -> Vec<&Transform> {
+    // `None` once it depends on the record.
+    let mut topic = Some(topic);
+    let mut possible = Vec::new();
+    for transform in chain {
+        let predicate = transform.predicate.as_ref();
+        let is_by_topic =
+            predicate.is_none_or(|it| matches!(it.test, PredicateTest::TopicNameMatches(_)));
+        if is_by_topic && topic.as_ref().is_some_and(|it| !takes_all(predicate, it)) {
+            continue;
+        }
+        possible.push(transform);
+        topic = topic.and_then(|old| match renamed(&transform.kind, &old)? {
+            Some(new) => is_by_topic.then_some(new),
+            None => Some(old),
+        });
+    }
+    possible
+}
+
 /// The topic that a transform's regular expression gives, if any. The outer `None` is a failure.
 fn renamed(kind: &TransformKind, topic: &str) -> Option<Option<String>> {
     match kind {

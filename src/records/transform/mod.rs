@@ -21,7 +21,9 @@ use std::borrow::Cow;
 
 use cache::{ByTopic, SchemaCache};
 use logical_table::Route;
-pub(super) use lookup::{final_topic, first_router, router_for, routers, sole_router};
+pub(super) use lookup::{
+    final_topic, first_router, possible_transforms, router_for, routers, sole_router,
+};
 pub(super) use message::subject;
 use record::ChainRecord;
 pub(super) use record::{Raw, RawContent};

@@ -97,6 +97,25 @@ pub(super) enum ValueSource {
 pub(super) struct Unconvertible;
 
 impl Codec {
+    /// Whether different values of the column are known to stay different.
+    pub(super) fn keeps_values_apart(&self) -> bool {
+        match self {
+            Codec::Numeric(numeric) => numeric.mode != DecimalMode::Double,
+            Codec::Time(mode, precision) | Codec::Timestamp(mode, precision) => {
+                (*mode, *precision) != (TimeMode::Connect, Precision::Micros)
+            }
+            Codec::Text
+            | Codec::Boolean
+            | Codec::Int16
+            | Codec::Int32
+            | Codec::Int64
+            | Codec::Bytea(_)
+            | Codec::Date(_)
+            | Codec::TimestampZoned { .. } => true,
+            _ => false,
+        }
+    }
+
     /// Whether a StringConverter would write the very text that Postgres sends.
     pub(super) fn is_plain(&self) -> bool {
         matches!(

@@ -10,13 +10,15 @@ mod order;
 mod plan;
 mod reader;
 mod scan;
+mod spelling;
 mod tables;
 mod visibility;
 mod window;
 
 pub(crate) use plan::Plan;
 pub(crate) use reader::{Answer, ChunkReader, Command, is_transient};
-pub(crate) use scan::Scan;
+pub(crate) use scan::{Publishable, Scan};
+pub(crate) use spelling::{KeySpeller, Spelling};
 pub(crate) use tables::{CapturedTable, CapturedTables, Origin, Renamed, captured_tables};
 pub(crate) use visibility::StreamedXids;
 pub(crate) use window::{RowChange, Window};
@@ -24,6 +26,7 @@ pub(crate) use window::{RowChange, Window};
 use serde::{Deserialize, Serialize};
 
 use crate::common::lsn::Lsn;
+use crate::config::key_list::KeyTerms;
 use crate::postgres::row::{Cell, OwnedTuple, Tuple};
 use visibility::Visibility;
 
@@ -39,6 +42,8 @@ pub(crate) enum Wanted {
     Where(String),
     /// Those of the partition with this OID.
     Partition(u32),
+    /// Those of the keys in its [`Scan`], and a delete for each key without a row.
+    Keys(KeyTerms),
 }
 
 /// The rows that a chunk is read from.

@@ -83,6 +83,7 @@ struct World {
     rng: fastrand::Rng,
     omit: Omit,
     is_standby: bool,
+    names_keys: bool,
     initial: Table,
     log: Vec<Commit>,
     next_xid: u32,
@@ -104,6 +105,7 @@ impl World {
         Self {
             initial: ids.map(|id| (id, (0, Some(id)))).collect(),
             is_standby: rng.u8(..3) == 0,
+            names_keys: false,
             rng,
             omit,
             log: Vec::new(),
@@ -115,6 +117,14 @@ impl World {
             window: None,
             chunk: None,
         }
+    }
+
+    /// The topic has every key, also those without a row, and the snapshot names all of them.
+    fn with_missed_deletes(mut self) -> Self {
+        self.topic = (0..KEYS).map(|id| (id, (0, Some(id)))).collect();
+        self.names_keys = true;
+        self.scan = Scan::of_keys((0..KEYS).map(key).collect());
+        self
     }
 
     fn table(&self, has: impl Fn(usize, &Commit) -> bool) -> Table {
@@ -230,7 +240,12 @@ impl World {
         let Some((mut window, range, must_see)) = self.window.take() else {
             // The reader adds the latest keys, which need not have been moved to.
             let latest_keys = [(); 2].map(|()| key(self.rng.u32(..KEYS)));
+            let limit = self.rng.usize(1..7);
+            let follows_moves = !self.names_keys;
             let with_latest_keys = |range| match range {
+                Range::Keys(keys) if !follows_moves => {
+                    Range::Keys(keys.into_iter().take(limit).collect())
+                }
                 Range::Keys(keys) => Range::Keys([&keys[..], &latest_keys].concat()),
                 range => range,
             };
@@ -247,7 +262,16 @@ impl World {
             }
             (Some(lsn), _) if has_passed(lsn) || self.omit == Omit::WaitForLsn => {
                 let current = self.table(|at, _| at < self.streamed);
-                for (id, row) in self.scan.advance(window).iter().flatten().map(row) {
+                let Some(chunk) = self.scan.advance(window) else {
+                    return Ok(());
+                };
+                for id in chunk.deletes.iter().map(id) {
+                    if current.contains_key(&id) {
+                        return Err(format!("{id}: a live row is deleted"));
+                    }
+                    self.topic.remove(&id);
+                }
+                for (id, row) in chunk.rows.iter().map(row) {
                     if current.get(&id) != Some(&row) {
                         return Err(format!("{id}: {row:?} for {:?}", current.get(&id)));
                     }
@@ -293,6 +317,16 @@ fn the_folded_topic_equals_the_table() {
     for seed in 0..3_000 {
         assert_eq!(World::new(seed, Omit::Nothing).run(), Ok(()), "seed {seed}");
     }
+}
+
+#[test]
+fn named_keys_remove_each_orphan_and_no_live_row() {
+    let run = |seed, omit| World::new(seed, omit).with_missed_deletes().run();
+    for seed in 0..3_000 {
+        assert_eq!(run(seed, Omit::Nothing), Ok(()), "seed {seed}");
+    }
+    let deletes_live_row = |seed| run(seed, Omit::Changes).is_err_and(|it| it.contains("live row"));
+    assert!((0..3_000).any(deletes_live_row));
 }
 
 #[test]

@@ -7,8 +7,8 @@ use super::tables::{CapturedTable, Exposure, usable_key};
 use super::{Key, Range, Wanted};
 use crate::common::error::Failure;
 use crate::config::internal::{Database, SourceConnector};
-use crate::postgres::row::Column;
-use crate::postgres::{Session, identifier, literal};
+use crate::postgres::row::{Cell, Column, OwnedTuple};
+use crate::postgres::{Connection, Doing, Purpose, Session, identifier, literal};
 use crate::source::catalog::changes::shows_all_rows;
 use crate::source::catalog::{Catalog, Table, oid_array, with_descendants};
 use crate::source::resolved::{ResolvedTable, RuleNames};
@@ -34,9 +34,9 @@ pub(crate) struct Plan {
     /// The transactions that were writing to the table after the plan was made.
     pub(crate) writers: Vec<u32>,
     pub(super) label: String,
-    pub(super) database: Database,
+    database: Database,
     /// Prepares a session.
-    pub(super) settings: String,
+    settings: String,
     /// Locks the table. It takes no snapshot, so the next statement sees the result of a rewrite.
     pub(super) lock: String,
     /// An SQL expression: whether the plan still applies.
@@ -119,7 +119,7 @@ impl Plan {
         let only = if table.partitioned { "" } else { "ONLY " };
         let all_rows = format!("{only}{}", table.qualified());
         let condition = match wanted {
-            Wanted::All => "true".to_owned(),
+            Wanted::All | Wanted::Keys(_) => "true".to_owned(),
             Wanted::Where(sql) => sql.clone(),
             Wanted::Partition(oid) => partition_bounds(session, *oid).await?,
         };
@@ -171,6 +171,40 @@ impl Plan {
             relation: Arc::new(relation),
             key,
         }))
+    }
+
+    /// A connection for its statements.
+    pub(super) async fn connect(&self) -> Result<Connection, Failure> {
+        let mut connection = Connection::open(&self.database, Purpose::Snapshot).await?;
+        connection.buffer.disable_delay();
+        let statements = self.database.initial_statements.iter();
+        for statement in statements.chain([&self.settings]) {
+            connection
+                .query("configure the session", Doing::Anything, statement)
+                .await?;
+        }
+        Ok(connection)
+    }
+
+    /// The old row of a delete, which has only its key, as under the default replica identity.
+    pub(crate) fn deleted_row(&self, key: &Key) -> OwnedTuple {
+        let cell = |index| {
+            let part = self.key_positions.iter().position(|it| *it == index);
+            part.map_or(Cell::Null, |part| Cell::Text(key[part].as_bytes()))
+        };
+        OwnedTuple::from_cells((0..self.relation.columns.len()).map(cell))
+    }
+
+    /// An SQL expression for whether a wanted row has the key of these expressions.
+    pub(super) fn has_row(&self, key: &[String]) -> String {
+        let parts = key.iter().zip(&self.suffixes);
+        let parts = Vec::from_iter(parts.map(|(part, suffix)| format!("{part}{suffix}")));
+        format!(
+            "EXISTS (SELECT FROM {} AND ({}) = ({}))",
+            self.wanted_rows,
+            self.key_list(""),
+            parts.join(", ")
+        )
     }
 
     /// Whether the stream's rows of `relation` have the same cells as a chunk's.

@@ -17,9 +17,7 @@ use crate::common::lsn::Lsn;
 use crate::config::internal::SourceConnector;
 use crate::postgres::protocol::parse_data_row;
 use crate::postgres::row::{OwnedTuple, Span, Tuple};
-use crate::postgres::{
-    Connection, Doing, Purpose, Session, TextRow, condition_failure, number, sqlstate,
-};
+use crate::postgres::{Connection, Doing, Session, TextRow, condition_failure, number, sqlstate};
 use crate::source::replication::first;
 use crate::source::{RouteTable, SessionFactory, follow_outboxes};
 
@@ -188,21 +186,10 @@ impl ChunkReader {
     }
 
     async fn connect(&mut self, plan: &Plan) -> Result<&mut Connection, Failure> {
-        if let Some(connection) = self.connection.take() {
-            return Ok(self.connection.insert(connection));
-        }
-        let mut connection = Connection::open(&plan.database, Purpose::Snapshot).await?;
-        connection.buffer.disable_delay();
-        for statement in plan
-            .database
-            .initial_statements
-            .iter()
-            .chain([&plan.settings])
-        {
-            connection
-                .query("configure the session", Doing::Anything, statement)
-                .await?;
-        }
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => plan.connect().await?,
+        };
         Ok(self.connection.insert(connection))
     }
 
@@ -292,7 +279,8 @@ impl ChunkReader {
             }
             Range::Between(_, last) => Some(last.clone()),
             Range::Keys(keys) => {
-                keys.truncate(limit);
+                // A delete and its tombstone are two records.
+                keys.truncate(limit.min(self.max_rows.div_ceil(2)));
                 if let Some(mut latest_keys) = latest_keys {
                     // By then they include the keys that the rows have in this snapshot.
                     let lsn = Some(self.chunk_lsn(plan, end).await?);
@@ -314,7 +302,7 @@ impl ChunkReader {
         // Half of the size, so that few chunks are cut.
         self.limit = (rows.len() * (CHUNK_BYTES / 2))
             .checked_div(bytes)
-            .unwrap_or(limit);
+            .unwrap_or(usize::MAX);
         self.limit = self
             .limit
             .clamp(1, self.max_rows.min(limit.saturating_mul(8)));

@@ -30,6 +30,18 @@ pub(crate) struct Scan {
     /// How many of those rows `errors.tolerance=all` has skipped.
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) skipped: u64,
+    /// For [`Wanted::Keys`](super::Wanted::Keys): the keys that are left. Such a scan has no cursor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    named: Option<BTreeSet<Key>>,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) deletes: u64,
+}
+
+/// What a chunk publishes.
+pub(crate) struct Publishable {
+    pub(crate) rows: Vec<OwnedTuple>,
+    /// Named keys without a row.
+    pub(crate) deletes: Vec<Key>,
 }
 
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
@@ -37,6 +49,13 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
 }
 
 impl Scan {
+    pub(crate) fn of_keys(keys: BTreeSet<Key>) -> Self {
+        Self {
+            named: Some(keys),
+            ..Self::default()
+        }
+    }
+
     /// Starts over if the cursor belongs to another key or order. Returns whether it was kept.
     pub(crate) fn use_key(&mut self, key: &[String], order: &str) -> bool {
         let is_same = self.key == key && self.order == order;
@@ -48,8 +67,11 @@ impl Scan {
         is_same
     }
 
-    /// An open window must be spoiled, too.
+    /// An open window must be spoiled, too. Named keys do not depend on each other, so they only go on.
     pub(crate) fn restart(&mut self) {
+        if self.named.is_some() {
+            return;
+        }
         *self = Self {
             key: std::mem::take(&mut self.key),
             order: std::mem::take(&mut self.order),
@@ -57,8 +79,17 @@ impl Scan {
         };
     }
 
+    /// Restarts, and follows no change until the table has been looked at again.
+    pub(crate) fn suspend(&mut self) {
+        self.restart();
+        self.key.clear();
+    }
+
     /// What to read next; `None` once the table is complete.
     pub(crate) fn next_range(&self) -> Option<Range> {
+        if let Some(named) = &self.named {
+            return (!named.is_empty()).then(|| Range::Keys(named.iter().cloned().collect()));
+        }
         match self.cursor.clone() {
             _ if !self.moved.is_empty() && (self.was_by_cursor || self.has_reached_end) => {
                 Some(Range::Keys(self.moved.iter().cloned().collect()))
@@ -69,10 +100,14 @@ impl Scan {
         }
     }
 
+    fn has_unread_rows(&self) -> bool {
+        !self.has_reached_end && self.named.is_none()
+    }
+
     /// Whether [`Scan::on_change`] has anything to do.
     pub(crate) fn is_affected_by(&self, change: &RowChange) -> bool {
         change.left().is_some_and(|key| self.moved.contains(key))
-            || (!self.has_reached_end && change.incomplete_arrival().is_some())
+            || (self.has_unread_rows() && change.incomplete_arrival().is_some())
     }
 
     /// Follows a row that may escape the cursor. After the end, all other rows are in Kafka, so nothing is
@@ -80,7 +115,7 @@ impl Scan {
     #[must_use]
     pub(crate) fn on_change(&mut self, change: &RowChange) -> bool {
         let was_moved = change.left().is_some_and(|key| self.moved.remove(key));
-        let is_unread = was_moved || !self.has_reached_end;
+        let is_unread = was_moved || self.has_unread_rows();
         let Some(key) = change.incomplete_arrival().filter(|_| is_unread) else {
             return true;
         };
@@ -89,9 +124,9 @@ impl Scan {
         self.moved.len() == 1 || parts.map(|part| part.len() + 16).sum::<usize>() <= MAX_MOVED_BYTES
     }
 
-    /// Closes a window between two transactions, after the stream has passed its LSN. Returns the rows to
-    /// publish before any further change; `None` if they must be read again.
-    pub(crate) fn advance(&mut self, window: Window) -> Option<Vec<OwnedTuple>> {
+    /// Closes a window between two transactions, after the stream has passed its LSN. Returns what to
+    /// publish before any further change; `None` if the chunk must be read again.
+    pub(crate) fn advance(&mut self, window: Window) -> Option<Publishable> {
         let (mut chunk, key) = window.close()?;
         if !self.moved.is_empty() {
             chunk.build_index(&key);
@@ -99,6 +134,16 @@ impl Scan {
                 self.moved.remove(key);
             }
         }
+        let mut deletes = Vec::new();
+        if let Some(named) = &mut self.named {
+            chunk.build_index(&key);
+            deletes.extend(chunk.absent_keys().cloned());
+            deletes.sort();
+            for key in chunk.settled_keys() {
+                named.remove(key);
+            }
+        }
+        self.deletes += deletes.len() as u64;
         self.was_by_cursor = !matches!(chunk.extent, Extent::Keys(_));
         match chunk.extent {
             Extent::Until(after, last) => self.cursor = Some((after, last)),
@@ -110,6 +155,6 @@ impl Scan {
         }
         let rows = Vec::from_iter(chunk.states.into_iter().filter_map(|state| state.row));
         self.rows += rows.len() as u64;
-        Some(rows)
+        Some(Publishable { rows, deletes })
     }
 }

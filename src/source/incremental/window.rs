@@ -218,6 +218,14 @@ impl Rows {
         settled.map(|(key, _)| key)
     }
 
+    /// The keys that the chunk has found without a row, and that no change has touched since. After a change,
+    /// the stream has published what became of the key.
+    pub(super) fn absent_keys(&self) -> impl Iterator<Item = &Key> {
+        let is_absent = |state: &KeyState| state.row.is_none() && !state.is_changed;
+        let index = self.index.iter();
+        index.filter_map(move |(key, at)| is_absent(&self.states[*at]).then_some(key))
+    }
+
     /// The state of `key`, if a change with this visibility has to be applied to it.
     fn changed_state(&mut self, key: &Key, visibility: XidVisibility) -> Option<&mut KeyState> {
         let state = &mut self.states[*self.index.get(key)?];

@@ -1,12 +1,16 @@
 //! Passes a request for incremental snapshots to the connector's stream.
 
-use tokio::sync::oneshot;
+use serde_json::value::RawValue;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::letters::resolved;
+use super::offsets::apart_from;
 use super::{Herder, PATIENCE, Refusal};
+use crate::admin::named_keys::{Lookup, look_up};
 use crate::config::SnapshotRequest;
 use crate::config::internal::Connector;
-use crate::observability::SnapshotReceipt;
+use crate::observability::{SnapshotCall, SnapshotReceipt};
 
 impl Herder {
     /// The worker that runs the connector, if that is another one of the cluster.
@@ -19,13 +23,7 @@ impl Herder {
         Ok((!is_here).then(|| worker.clone()))
     }
 
-    /// Returns once the request is stored with the offset. `by` is who asks, for the log.
-    pub(crate) async fn snapshot(
-        &self,
-        name: &str,
-        request: SnapshotRequest,
-        by: String,
-    ) -> Result<SnapshotReceipt, Refusal> {
+    async fn snapshot_calls(&self, name: &str) -> Result<mpsc::Sender<SnapshotCall>, Refusal> {
         let Some(calls) = self.observability().snapshot_calls(name) else {
             return Err(match self.connector(name).await?.1 {
                 Connector::Source(source) if source.change_events.is_some() => Refusal::Exists(
@@ -36,6 +34,35 @@ impl Herder {
                 _ => Refusal::Invalid("incremental snapshots need a source with change.events=true".to_owned()),
             });
         };
+        Ok(calls)
+    }
+
+    /// Looks up the `keys` in the one table of the `request`, and publishes nothing.
+    pub(crate) async fn look_up_keys(
+        &self,
+        name: &str,
+        request: SnapshotRequest,
+        keys: Vec<Box<RawValue>>,
+        max_deletes: u64,
+    ) -> Result<Lookup, Refusal> {
+        self.snapshot_calls(name).await?;
+        let definition = self.definition_of(name)?;
+        let looking_up = apart_from(move || async move {
+            look_up(&resolved(&definition).await?, &request, &keys, max_deletes).await
+        });
+        timeout(PATIENCE, looking_up).await.map_err(|_| {
+            Refusal::Starting("Postgres has not looked up the keys in time".to_owned())
+        })?
+    }
+
+    /// Returns once the request is stored with the offset. `by` is who asks, for the log.
+    pub(crate) async fn snapshot(
+        &self,
+        name: &str,
+        request: SnapshotRequest,
+        by: String,
+    ) -> Result<SnapshotReceipt, Refusal> {
+        let calls = self.snapshot_calls(name).await?;
         let is_stop = request.is_stop;
         let tables = request.tables.join(",");
         tracing::info!(connector = name, by, tables, is_stop, "snapshot request");

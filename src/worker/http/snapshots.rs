@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::connect::{Answer, Body, Of, Query, encoded};
@@ -13,9 +14,15 @@ use super::gather::see;
 use super::letters::requester;
 use super::peers::Peers;
 use super::users::LoggedIn;
+use crate::admin::named_keys::Lookup;
 use crate::config::SnapshotRequest;
+use crate::config::key_list::{
+    DEFAULT_MAX_DELETES, MAX_REQUEST_BYTES, MAX_REQUEST_KEYS, key_bytes,
+};
 use crate::observability::SnapshotReceipt;
 use crate::worker::herder::{Herder, Refusal};
+
+const TOO_MANY_KEYS: &str = "it has more than 1,000 keys, or more than 48 KiB of them";
 
 pub(super) fn routes() -> Router<Herder> {
     Router::new()
@@ -31,6 +38,25 @@ pub(super) fn routes() -> Router<Herder> {
 struct Selection {
     tables: Vec<String>,
     condition: Option<String>,
+    keys: Option<Vec<Box<RawValue>>>,
+    max_deletes: Option<u64>,
+    dry_run: bool,
+}
+
+impl Selection {
+    fn fault(&self, is_stop: bool) -> Option<&'static str> {
+        match &self.keys {
+            None if self.dry_run || self.max_deletes.is_some() => {
+                Some("dry_run and max_deletes need keys")
+            }
+            None => None,
+            Some(_) if is_stop || self.condition.is_some() => {
+                Some("keys go with neither a stop nor a condition")
+            }
+            Some(keys) if keys.len() > MAX_REQUEST_KEYS => Some(TOO_MANY_KEYS),
+            Some(keys) => (keys.is_empty() && !self.dry_run).then_some("it names no key"),
+        }
+    }
 }
 
 async fn list(
@@ -56,12 +82,15 @@ async fn change<const IS_STOP: bool>(
     let selection = match body.0.trim_ascii() {
         b"" => Selection::default(),
         json => serde_json::from_slice(json).map_err(|_| {
-            let text = r#"the body must be {"tables": ["schema.table", …]}, optionally with a "condition""#;
+            let text = r#"the body must be {"tables": ["schema.table", …]}, optionally with a "condition" or "keys""#;
             Refusal::Invalid(text.to_owned())
         })?,
     };
-    let request = SnapshotRequest::new(IS_STOP, selection.tables, selection.condition)
-        .map_err(|cause| Refusal::Invalid(format!("invalid request: {cause}")))?;
+    if let Some(cause) = selection.fault(IS_STOP) {
+        return Err(invalid(cause));
+    }
+    let mut request = SnapshotRequest::new(IS_STOP, selection.tables, selection.condition)
+        .map_err(|cause| invalid(&cause))?;
     if let Some(worker) = herder
         .other_worker(&name)?
         .filter(|_| !query.says("forward", "false"))
@@ -82,6 +111,31 @@ async fn change<const IS_STOP: bool>(
         )];
         return Ok((code, json, body).into_response());
     }
+    if let Some(keys) = selection.keys {
+        let max_deletes = selection.max_deletes.unwrap_or(DEFAULT_MAX_DELETES);
+        let found = match herder
+            .look_up_keys(&name, request, keys, max_deletes)
+            .await?
+        {
+            Lookup::Found(found) => found,
+            Lookup::Invalid(index, cause) => return Ok(invalid_key(index, &cause)),
+        };
+        // Postgres may spell a key longer than the client did.
+        if found.named.keys.iter().map(key_bytes).sum::<usize>() > 4 * MAX_REQUEST_BYTES {
+            return Err(invalid(TOO_MANY_KEYS));
+        }
+        let absent = found.absent;
+        if selection.dry_run {
+            let answer =
+                json!({ "tables": [found.table], "key_columns": found.columns, "absent": absent });
+            return Ok(Json(answer).into_response());
+        } else if absent > max_deletes {
+            return Err(Refusal::Invalid(format!(
+                "{absent} of the keys have no row, and max_deletes allows {max_deletes}"
+            )));
+        }
+        request = SnapshotRequest::for_keys(found.table, found.named);
+    }
     let SnapshotReceipt { tables, refused } =
         herder.snapshot(&name, request, requester(user)).await?;
     let mut message = match (IS_STOP, tables.join(", ")) {
@@ -97,4 +151,18 @@ async fn change<const IS_STOP: bool>(
     };
     let answer = json!({ "message": message, "tables": tables, "refused": refused });
     Ok((code, Json(answer)).into_response())
+}
+
+fn invalid(cause: &str) -> Refusal {
+    Refusal::Invalid(format!("invalid request: {cause}"))
+}
+
+/// The index lets a client name the key, which no message does.
+fn invalid_key(index: usize, cause: &str) -> Response {
+    let code = StatusCode::BAD_REQUEST;
+    let message = format!("the key at index {index} {cause}");
+    let answer = json!({
+        "error_code": code.as_u16(), "message": message, "key_index": index, "cause": cause,
+    });
+    (code, Json(answer)).into_response()
 }

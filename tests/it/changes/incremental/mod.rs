@@ -3,6 +3,7 @@
 mod changed;
 mod debezium;
 mod incomplete;
+mod keys;
 mod requests;
 mod rule;
 mod tables;

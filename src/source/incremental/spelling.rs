@@ -1,0 +1,145 @@
+//! Lets Postgres spell the keys that a user names. A [`Window`](super::Window) compares keys as text, so another
+//! spelling of a live row's key would count as a key without a row, and be deleted.
+
+use std::collections::BTreeSet;
+
+use super::plan::Plan;
+use super::tables::CapturedTable;
+use super::{Key, Wanted};
+use crate::common::error::Failure;
+use crate::config::internal::SourceConnector;
+use crate::config::key_list::KeyColumn;
+use crate::postgres::{Connection, Doing, Session, literal, sqlstate};
+
+/// For the column `$2` of the table `$1`: its base type with and without the modifier, whether it is a string,
+/// and whether equal values have one text. They do not with `citext`, floats, or a `numeric` without a scale.
+const KEY_TYPE: &str = "WITH RECURSIVE types (oid, modifier) AS (SELECT atttypid, atttypmod FROM pg_attribute \
+    WHERE attrelid = $1 AND attname = $2 UNION ALL SELECT typbasetype, greatest(modifier, typtypmod) \
+    FROM types JOIN pg_type USING (oid) WHERE typtype = 'd') \
+    SELECT format_type(oid, modifier), format_type(oid, -1), typcategory IN ('S', 'E'), (typtype = 'e' \
+    OR oid = ANY ('{int2,int4,int8,oid,bool,uuid,text,varchar,bytea,date,time,timestamp,timestamptz,inet,cidr,\
+    macaddr}'::regtype[]) OR oid = ANY ('{numeric,bpchar}'::regtype[]) AND modifier >= 0) AND NOT EXISTS (\
+    SELECT FROM pg_collation WHERE NOT collisdeterministic AND oid IN (SELECT attcollation FROM pg_attribute \
+    WHERE attrelid = $1 AND attname = $2 UNION SELECT unnest(indcollation::oid[]) FROM pg_index \
+    WHERE indrelid = $1 AND indisunique)) FROM types JOIN pg_type USING (oid) WHERE typtype <> 'd'";
+
+/// The class of SQLSTATEs for a value that its type rejects. Their messages quote it.
+const DATA_EXCEPTION: &str = "22";
+
+pub(crate) struct KeySpeller {
+    pub(crate) plan: Plan,
+    pub(crate) columns: Vec<KeyColumn>,
+    /// Each column's type with and without its modifier.
+    types: Vec<(String, String)>,
+    connection: Connection,
+}
+
+pub(crate) enum Spelling {
+    /// The keys, and how many of them have no row now.
+    Valid(BTreeSet<Key>, u64),
+    /// The key at this index is no value of the key columns.
+    Invalid(usize),
+}
+
+impl KeySpeller {
+    pub(crate) async fn open(
+        session: &Session,
+        connector: &SourceConnector,
+        table: &CapturedTable,
+    ) -> Result<Self, Failure> {
+        const ATTEMPT: &str = "read the key's types";
+        let changed = || Failure::retriable("the table has just changed; try again");
+        let plan = Plan::new(session, connector, table, &Wanted::All).await?;
+        let plan = plan.ok_or_else(changed)?;
+        let mut connection = plan.connect().await?;
+        let mut columns = Vec::new();
+        let mut types = Vec::new();
+        for name in &plan.key {
+            let sql = KEY_TYPE.replace("$1", &plan.oid.to_string());
+            let sql = sql.replace("$2", &literal(name));
+            let rows = connection.query(ATTEMPT, Doing::Anything, &sql).await?;
+            let row = Vec::from_iter(rows.into_iter().flatten().flatten());
+            let [exact, base, is_text, has_one_text] = row.try_into().map_err(|_| changed())?;
+            if has_one_text != "t" {
+                return Err(Failure::config(format!(
+                    "equal keys can have different texts in column {name}, with type {exact} and its \
+                     collation, so a delete could hit a live row"
+                )));
+            }
+            columns.push(KeyColumn {
+                name: name.clone(),
+                is_text: is_text == "t",
+            });
+            types.push((exact, base));
+        }
+        Ok(Self {
+            plan,
+            columns,
+            types,
+            connection,
+        })
+    }
+
+    /// Each of the `keys` has a text for each column.
+    pub(crate) async fn spell(&mut self, keys: &[Key]) -> Result<Spelling, Failure> {
+        if let Some(spelled) = self.try_spell(keys).await? {
+            let absent = spelled.iter().filter(|(_, has_row)| !has_row).count();
+            let keys = spelled.into_iter().map(|(key, _)| key);
+            return Ok(Spelling::Valid(keys.collect(), absent as u64));
+        }
+        // Postgres names only the value, so bisect for its index.
+        let (mut valid, mut end) = (0, keys.len());
+        while end - valid > 1 {
+            let middle = usize::midpoint(valid, end);
+            match self.try_spell(&keys[valid..middle]).await? {
+                Some(_) => valid = middle,
+                None => end = middle,
+            }
+        }
+        Ok(Spelling::Invalid(valid))
+    }
+
+    /// The keys, each with whether it has a row; `None` if one is invalid.
+    async fn try_spell(&mut self, keys: &[Key]) -> Result<Option<BTreeSet<(Key, bool)>>, Failure> {
+        if keys.is_empty() {
+            return Ok(Some(BTreeSet::new()));
+        } else if keys.iter().flatten().any(|part| part.contains('\0')) {
+            return Ok(None);
+        }
+        let sql = self.statement(keys);
+        let querying = self
+            .connection
+            .query("look up the keys", Doing::Anything, &sql);
+        let rows = match querying.await {
+            Err(failure) if sqlstate(&failure).is_some_and(|it| it.starts_with(DATA_EXCEPTION)) => {
+                return Ok(None);
+            }
+            rows => rows?,
+        };
+        let spelled = rows.into_iter().map(|row| {
+            let mut cells = row.into_iter().flatten();
+            let (is_exact, has_row) = (cells.next()? == "t", cells.next()? == "t");
+            is_exact.then(|| (cells.collect(), has_row))
+        });
+        Ok(spelled.collect())
+    }
+
+    /// A cast cuts or rounds a value to fit the column, which would give the key of another row.
+    fn statement(&self, keys: &[Key]) -> String {
+        let mut values = Vec::new();
+        let mut checks = Vec::new();
+        for (number, (exact, base)) in (1..).zip(&self.types) {
+            let given = format!("named.column{number}");
+            values.push(format!("{given}::{exact}"));
+            checks.push(format!("{given}::{exact}::{base} = {given}::{base}"));
+        }
+        let row = |key: &Key| Vec::from_iter(key.iter().map(|it| literal(it))).join(", ");
+        format!(
+            "SELECT {}, {}, {} FROM (VALUES ({})) named",
+            checks.join(" AND "),
+            self.plan.has_row(&values),
+            values.join(", "),
+            Vec::from_iter(keys.iter().map(row)).join("), (")
+        )
+    }
+}
