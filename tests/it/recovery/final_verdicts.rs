@@ -8,7 +8,13 @@ use crate::support::tls::Authority;
 use crate::support::verification::{through_now, wait_for};
 use crate::support::{Kafka, Postgres, Scene, Walpost, wait};
 
+/// A run that is under way may have listed the columns before a migration, and the offset gets a run's position
+/// only after the status. So the restart waits for a whole run, and for its offset.
 fn restart_postgres(outbox: &mut Outbox, walpost: &mut Walpost) {
+    through_now(walpost);
+    through_now(walpost);
+    outbox.scene.sql("select pg_current_xact_id()");
+    outbox.catch_up();
     outbox.scene.postgres.restart(Shutdown::Fast);
     outbox.scene.reconnect();
     through_now(walpost);
@@ -34,7 +40,6 @@ fn neither_a_migration_nor_a_converter_nor_a_restart_questions_a_verdict() {
     assert_eq!(proven(&mut walpost), "verified 8");
     outbox.expire();
     outbox.scene.sql("alter table outbox drop seq");
-    through_now(&mut walpost);
     restart_postgres(&mut outbox, &mut walpost);
     assert_eq!(proven(&mut walpost), "verified 8");
     walpost.stop();
