@@ -11,11 +11,7 @@ pub(super) fn remedies(connector: &SourceConnector) -> Vec<String> {
     // Until then, only Flatten reaches the columns.
     let mut is_unwrapped = false;
     for transform in &connector.routing.transforms {
-        is_unwrapped |= match &transform.kind {
-            TransformKind::Change(ChangeTransform::Unwrap(_)) => true,
-            TransformKind::Change(ChangeTransform::Flatten(it)) => !it.of_key,
-            _ => false,
-        };
+        is_unwrapped |= transform.kind.unwraps_envelope();
         remedies.extend(of_transform(transform).filter(|_| is_unwrapped));
         is_unwrapped |= matches!(&transform.kind, TransformKind::Fields(it)
             if !it.of_key && matches!(it.action, FieldAction::ExtractField(_)));

@@ -18,6 +18,15 @@ pub enum Own {
     PartitionOf(u32),
 }
 
+impl Own {
+    fn name(&self) -> Option<(String, String)> {
+        match self {
+            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
+            Own::PartitionOf(_) => None,
+        }
+    }
+}
+
 /// By OID, the schema and name of each table that it was a partition of.
 pub(super) type Roots = BTreeMap<u32, BTreeSet<(String, String)>>;
 
@@ -128,13 +137,9 @@ impl Ownership {
     /// The configured name of `oid`, if it is an outbox table that is not partitioned.
     pub(crate) fn unpartitioned_name(&self, oid: u32) -> Option<(String, String)> {
         let state = self.state();
-        match state
-            .find(oid)
-            .filter(|_| state.unpartitioned.contains(&oid))?
-        {
-            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
-            Own::PartitionOf(_) => None,
-        }
+        state
+            .name(oid)
+            .filter(|_| state.unpartitioned.contains(&oid))
     }
 
     /// Adds an outbox table that appeared in the stream, unless it is already known.
@@ -251,10 +256,7 @@ impl State {
     }
 
     fn name(&self, oid: u32) -> Option<(String, String)> {
-        match self.find(oid)? {
-            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
-            Own::PartitionOf(_) => None,
-        }
+        self.find(oid)?.name()
     }
 
     fn root(&self, oid: u32) -> Option<(String, String)> {
@@ -263,10 +265,7 @@ impl State {
             Own::Table(..) => None,
         };
         let ancestors = std::iter::successors(self.find(oid).and_then(parent), |own| parent(own));
-        match ancestors.take(DEPTH_MAX).last()? {
-            Own::Table(schema, table) => Some((schema.clone(), table.clone())),
-            Own::PartitionOf(_) => None,
-        }
+        ancestors.take(DEPTH_MAX).last()?.name()
     }
 
     fn lose_root(&mut self, oid: u32, root: (String, String)) {

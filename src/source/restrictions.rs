@@ -153,13 +153,13 @@ impl Restrictions {
         for table in tables.iter().filter(|it| it.listed_parent.is_none()) {
             let columns = table.columns.iter().map(|it| (it.number, it.name.clone()));
             let columns: Arc<[NumberedColumn]> = columns.collect();
-            let part_of = |sender: &Table, part: &Table| {
+            let part_of = |sender: &Table| {
                 let names = RuleNames::of(sender, filter);
                 let rules = &connector.routing.columns;
                 Part {
                     restriction: TableRestriction {
-                        oid: part.oid,
-                        name: part.label(),
+                        oid: sender.oid,
+                        name: sender.label(),
                         named_columns: NamedColumns::find(rules, &names, table.oid, &columns),
                         rule_names: names.into_names(),
                         column_list: publication.has_column_list(sender),
@@ -170,20 +170,22 @@ impl Restrictions {
                     columns: Arc::clone(&columns),
                     sender: (sender.oid, sender.label()),
                     selected: table.label(),
-                    ancestors: part.ancestors.clone(),
+                    ancestors: sender.ancestors.clone(),
                 }
             };
             let has_change_events =
                 |it: &&Table| is_change_table(connector, routing, &it.configured_name(filter));
             let senders = table.selected_senders(filter, publication.via_root);
             for sender in senders.into_iter().filter(has_change_events) {
-                parts.extend(sender.with_partitions().map(|part| part_of(sender, part)));
+                let sent = part_of(sender);
+                parts.extend(sender.with_partitions().map(|it| sent.for_partition(it)));
             }
             let partitioned = table.with_partitions();
             let partitioned = partitioned.filter(|it| it.partitioned && !publication.via_root);
             for root in partitioned.filter(has_change_events) {
-                let mut part = part_of(root, root);
-                // Whoever has published its partitions one by one has not decided on the next one.
+                let mut part = part_of(root);
+                // If the publication lists the partitions and not their root, a new one lacks their column
+                // lists and row filters.
                 let listed = table.leaves().filter(|it| it.ancestors.contains(&root.oid));
                 let listed = Vec::from_iter(listed.filter(|_| !publication.selects(root)));
                 let restriction = &mut part.restriction;
@@ -358,6 +360,15 @@ impl NamedColumns {
 }
 
 impl Part {
+    /// The same for a partition whose rows are sent under its name.
+    fn for_partition(&self, partition: &Table) -> Self {
+        let mut part = self.clone();
+        part.restriction.oid = partition.oid;
+        part.restriction.name = partition.label();
+        part.ancestors.clone_from(&partition.ancestors);
+        part
+    }
+
     fn hides(&self, rules: &ColumnRules) -> bool {
         let now = &self.restriction;
         let names = RuleNames::from_names(now.rule_names.clone());

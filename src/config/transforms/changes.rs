@@ -226,10 +226,8 @@ pub(super) fn warn_of_columns_in_envelopes(
             TransformKind::Change(ChangeTransform::Timestamp(it)) if !it.of_key => {
                 ("field", it.field.as_slice(), "is not converted;")
             }
-            TransformKind::EventRouter(_) | TransformKind::Change(ChangeTransform::Unwrap(_)) => {
-                return;
-            }
-            TransformKind::Change(ChangeTransform::Flatten(it)) if !it.of_key => return,
+            TransformKind::EventRouter(_) => return,
+            kind if kind.unwraps_envelope() => return,
             TransformKind::Fields(fields) if !fields.of_key => match &fields.action {
                 FieldAction::ExtractField(_) => return,
                 FieldAction::ReplaceField { renames, .. } if !renames.is_empty() => return,
@@ -256,12 +254,7 @@ pub(super) fn warn_of_late_partition_routing(
     chain: &[Transform],
     findings: &mut Findings,
 ) {
-    let unwraps = |transform: &Transform| match &transform.kind {
-        _ if transform.predicate.is_some() => false,
-        TransformKind::Change(ChangeTransform::Unwrap(_)) => true,
-        TransformKind::Change(ChangeTransform::Flatten(it)) => !it.of_key,
-        _ => false,
-    };
+    let unwraps = |it: &Transform| it.predicate.is_none() && it.kind.unwraps_envelope();
     for transform in chain.iter().skip_while(|it| !unwraps(it)) {
         if let TransformKind::Change(ChangeTransform::Partition(_)) = transform.kind {
             findings.warn(

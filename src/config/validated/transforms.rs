@@ -104,6 +104,17 @@ pub(crate) enum TransformKind {
     Change(ChangeTransform),
 }
 
+impl TransformKind {
+    /// Whether it makes the columns of a change event fields of the value itself.
+    pub(crate) fn unwraps_envelope(&self) -> bool {
+        match self {
+            Self::Change(ChangeTransform::Unwrap(_)) => true,
+            Self::Change(ChangeTransform::Flatten(it)) => !it.of_key,
+            _ => false,
+        }
+    }
+}
+
 /// Something with the members of the key, or of the value.
 #[derive(Debug, Clone)]
 pub struct FieldTransform {

@@ -89,7 +89,7 @@ impl IncrementalSnapshots {
             (Some(Asked::Tables { signals, calls }), Ok(Answer::Tables(tables, next_xid))) => {
                 self.listing_warning.log_if_new(Ok(()));
                 self.on_tables(&tables, next_xid, (signals, calls));
-                self.listed = tables;
+                self.listed = Some(tables);
             }
             (Some(Asked::Tables { .. }), Err(failure)) => {
                 // A lost server is the stream's to report.
@@ -140,10 +140,9 @@ impl IncrementalSnapshots {
             .set_concerns(ConcernKind::WithheldSnapshot, discovery.withheld);
         self.telemetry
             .set_concerns(ConcernKind::UnsentPartition, discovery.unsent_partitions);
-        if discovery.has_other_tables || !self.has_listed {
+        if discovery.has_other_tables || self.listed.is_none() {
             self.streamed.distrust_before(next_xid);
         }
-        self.has_listed = true;
         for _ in 0..discovery.late_tables {
             self.telemetry.late_table();
         }
@@ -183,7 +182,8 @@ impl IncrementalSnapshots {
                     .to_owned(),
             );
         }
-        delete_refusal(&self.connector, plan, &self.listed.tables)
+        let tables = self.listed.as_ref().map_or(&[][..], |it| &it.tables);
+        delete_refusal(&self.connector, plan, tables)
     }
 
     fn on_plan(&mut self, plan: Arc<Plan>, unproven: u64) {

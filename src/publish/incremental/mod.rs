@@ -164,8 +164,8 @@ pub(super) struct IncrementalSnapshots {
     listing_warning: LastWarning,
     catalog_change: Arc<Notify>,
     must_list: bool,
-    has_listed: bool,
-    listed: Arc<CapturedTables>,
+    /// `None` before the first listing.
+    listed: Option<Arc<CapturedTables>>,
     incoming: mpsc::Receiver<SnapshotCall>,
     calls: Vec<SnapshotCall>,
     /// Each is sent once the state with its number is durable.
@@ -227,8 +227,7 @@ impl IncrementalSnapshots {
             listing_warning: LastWarning::default(),
             catalog_change: Arc::clone(&context.catalog_change),
             must_list: true,
-            has_listed: false,
-            listed: Arc::default(),
+            listed: None,
             incoming,
             calls: Vec::new(),
             receipts: Vec::new(),

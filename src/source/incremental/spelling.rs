@@ -88,7 +88,8 @@ impl KeySpeller {
             return Ok(Spelling::Valid(keys.collect(), absent as u64));
         }
         // Postgres names only the value, so bisect for its index.
-        let (mut valid, mut end) = (0, keys.len());
+        let mut valid = 0;
+        let mut end = keys.len();
         while end - valid > 1 {
             let middle = usize::midpoint(valid, end);
             match self.try_spell(&keys[valid..middle]).await? {
@@ -118,7 +119,8 @@ impl KeySpeller {
         };
         let spelled = rows.into_iter().map(|row| {
             let mut cells = row.into_iter().flatten();
-            let (is_exact, has_row) = (cells.next()? == "t", cells.next()? == "t");
+            let is_exact = cells.next()? == "t";
+            let has_row = cells.next()? == "t";
             is_exact.then(|| (cells.collect(), has_row))
         });
         Ok(spelled.collect())
