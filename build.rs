@@ -1,16 +1,41 @@
-//! Sets `WALPOST_COMMIT` for `walpost --version`, unless the environment has set it.
-//!
-//! Development builds do not ask Git, because every commit would then recompile the crate.
+//! Lists the manual's files for the web UI, and names the commit for `walpost --version`.
 
-use std::env;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::Command;
+use std::{env, fs};
 
 /// The files that the binary is built from.
 const INPUTS: [&str; 6] = ["build.rs", "Cargo.lock", "Cargo.toml", "docs", "sql", "src"];
 
 fn main() -> io::Result<()> {
+    list_manual()?;
+    set_commit()
+}
+
+/// Writes `manual.rs`: a slice with the name and text of each Markdown and SVG file in `docs/`.
+fn list_manual() -> io::Result<()> {
+    writeln!(io::stdout(), "cargo::rerun-if-changed=docs")?;
+    let mut entries = Vec::new();
+    for file in fs::read_dir("docs")? {
+        let name = file?.file_name().to_string_lossy().into_owned();
+        // Editors keep their lock files under hidden names.
+        if !name.starts_with('.') && (name.ends_with(".md") || name.ends_with(".svg")) {
+            let path = format!(r#"concat!(env!("CARGO_MANIFEST_DIR"), "/docs/", {name:?})"#);
+            entries.push(format!("({name:?}, include_str!({path})),\n"));
+        }
+    }
+    // The order of a directory differs between hosts, and releases are reproducible.
+    entries.sort();
+    let directory = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set"))?;
+    let list = format!("&[\n{}]\n", entries.concat());
+    fs::write(Path::new(&directory).join("manual.rs"), list)
+}
+
+/// Sets `WALPOST_COMMIT`, unless the environment has set it.
+///
+/// Development builds do not ask Git, because every commit would then recompile the crate.
+fn set_commit() -> io::Result<()> {
     let mut cargo = io::stdout();
     writeln!(cargo, "cargo::rerun-if-env-changed=WALPOST_COMMIT")?;
     let is_given = env::var("WALPOST_COMMIT").is_ok_and(|commit| !commit.is_empty());

@@ -8,6 +8,7 @@ mod procedures;
 pub(crate) mod references;
 mod regressions;
 mod samples;
+mod web_ui;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -9,7 +9,7 @@ mod actions;
 mod chart;
 mod connector;
 mod letters;
-mod runbooks;
+mod manual;
 mod search;
 mod view;
 
@@ -33,7 +33,10 @@ use view::Row;
 
 /// Nothing from elsewhere, nothing written into the page, and no other page around it.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
-                      img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+                      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// A picture that is opened on its own is a document: it has its styles, and runs no script.
+const PICTURE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 /// The root of the pages below `page/connectors/` and `page/docs/`.
 const TWO_UP: &str = "../../";
@@ -47,7 +50,7 @@ pub(super) fn routes() -> Router<Herder> {
         .route("/page/connectors/{name}", get(connector::page))
         .route("/page/connectors/{name}/dead-letters", get(letters::list))
         .route("/page/connectors/{name}/search", post(search::find))
-        .route("/page/docs/{file}", get(runbook))
+        .route("/page/docs/{file}", get(manual_file))
         .route(
             "/page/style.css",
             get(async || file("text/css", include_str!("style.css"))),
@@ -88,9 +91,16 @@ async fn fleet(
     html(&Fleet::see(&herder, "", statuses(&herder), may, peers, &headers).await)
 }
 
-async fn runbook(Of(file): Of<String>) -> Response {
-    match runbooks::render(&file) {
-        Some((title, content)) => html(&Text::new(title, content)),
+async fn manual_file(Of(name): Of<String>) -> Response {
+    match manual::file(&name) {
+        Some(picture) if name.ends_with(".svg") => {
+            let policy = [(header::CONTENT_SECURITY_POLICY, PICTURE_POLICY)];
+            (policy, file("image/svg+xml", picture)).into_response()
+        }
+        Some(markdown) => {
+            let page = manual::render(markdown);
+            html(&Text::new(&page.title, page.html))
+        }
         None => not_found().await,
     }
 }
@@ -127,19 +137,22 @@ struct Page {
     fleet: Fleet,
 }
 
-/// A runbook or an error.
+/// A page of the manual, or an error.
 #[derive(Template)]
 #[template(path = "text.html", config = "src/worker/http/page/askama.toml")]
 struct Text {
     root: &'static str,
-    title: &'static str,
+    title: String,
     html: String,
 }
 
 impl Text {
-    fn new(title: &'static str, html: String) -> Self {
-        let root = TWO_UP;
-        Self { root, title, html }
+    fn new(title: &str, html: String) -> Self {
+        Self {
+            root: TWO_UP,
+            title: title.to_owned(),
+            html,
+        }
     }
 }
 

@@ -1,0 +1,131 @@
+//! The manual, compiled in: its runbooks then match the version, and need no internet access.
+
+use std::collections::HashSet;
+
+use pulldown_cmark::{Alignment, Event, Options, Parser, Tag, TagEnd, html};
+
+/// The name and text of each Markdown and SVG file in `docs/`, as listed by `build.rs`.
+const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manual.rs"));
+
+/// The extensions of Markdown that both GitHub and mdBook have.
+const EXTENSIONS: Options = Options::ENABLE_TABLES
+    .union(Options::ENABLE_FOOTNOTES)
+    .union(Options::ENABLE_STRIKETHROUGH)
+    .union(Options::ENABLE_GFM);
+
+/// The text of a file.
+pub(super) fn file(name: &str) -> Option<&'static str> {
+    let (_, text) = FILES.iter().find(|(file, _)| *file == name)?;
+    Some(text)
+}
+
+/// A rendered page.
+#[derive(Default)]
+pub(super) struct Page {
+    /// The text of the first heading.
+    pub(super) title: String,
+    pub(super) html: String,
+}
+
+/// Renders a page. Raw HTML loses its tags, and a link or image whose file is not compiled in becomes text.
+pub(super) fn render(markdown: &str) -> Page {
+    let mut page = Page::default();
+    let mut anchors = HashSet::new();
+    let mut events = Vec::new();
+    // The indexes in `events` of the elements that have not ended yet.
+    let mut open = Vec::new();
+    for event in Parser::new_ext(markdown, EXTENSIONS) {
+        match event {
+            Event::Start(_) => {
+                open.push(events.len());
+                events.push(event);
+            }
+            Event::End(_) => {
+                let content = events.split_off(open.pop().unwrap_or_default());
+                if page.title.is_empty() && matches!(event, Event::End(TagEnd::Heading(_))) {
+                    page.title = text(&content);
+                }
+                events.extend(element(content, &mut anchors));
+            }
+            Event::InlineHtml(tag) if tag.starts_with("<br") => events.push(Event::HardBreak),
+            Event::InlineHtml(_) => {}
+            Event::Html(line) => events.push(Event::Text(line)),
+            _ => events.push(event),
+        }
+    }
+    html::push_html(&mut page.html, events.into_iter());
+    page
+}
+
+/// Adapts an element to the web UI, and ends it. `content` begins with the element's start tag.
+fn element<'a>(mut content: Vec<Event<'a>>, anchors: &mut HashSet<String>) -> Vec<Event<'a>> {
+    let Event::Start(mut tag) = content.remove(0) else {
+        return content;
+    };
+    match &mut tag {
+        Tag::Heading { id, .. } => *id = Some(anchor(&text(&content), anchors).into()),
+        // An alignment is an inline style, which the content security policy forbids.
+        Tag::Table(columns) => columns.fill(Alignment::None),
+        Tag::HtmlBlock => {
+            content = vec![Event::Text(without_tags(&text(&content)).into())];
+            tag = Tag::Paragraph;
+        }
+        Tag::Image { dest_url, .. } if file(dest_url).is_none() => return content,
+        Tag::Link { dest_url, .. } if !is_reachable(dest_url) => {
+            let path = repository_path(dest_url);
+            if !text(&content).contains(&path) {
+                content.push(Event::Text(format!(" ({path})").into()));
+            }
+            return content;
+        }
+        _ => {}
+    }
+    content.push(Event::End(tag.to_end()));
+    content.insert(0, Event::Start(tag));
+    content
+}
+
+fn text(events: &[Event<'_>]) -> String {
+    let parts = events.iter().filter_map(|event| match event {
+        Event::Text(part) | Event::Code(part) => Some(&**part),
+        _ => None,
+    });
+    parts.collect()
+}
+
+/// The anchor that GitHub and mdBook derive from a heading. A repeated one gets a number.
+fn anchor(heading: &str, taken: &mut HashSet<String>) -> String {
+    let mut stem = heading.trim().to_lowercase().replace(' ', "-");
+    stem.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
+    let mut anchor = stem.clone();
+    let mut repetition = 0;
+    while !taken.insert(anchor.clone()) {
+        repetition += 1;
+        anchor = format!("{stem}-{repetition}");
+    }
+    anchor
+}
+
+fn without_tags(mut html: &str) -> String {
+    let mut text = String::new();
+    while let Some((before, tag)) = html.split_once('<') {
+        text.push_str(before);
+        let end = if tag.starts_with("!--") { "-->" } else { ">" };
+        html = tag.split_once(end).map_or("", |(_, after)| after);
+    }
+    text + html
+}
+
+fn is_reachable(target: &str) -> bool {
+    let name = target.split_once('#').map_or(target, |(name, _)| name);
+    name.is_empty() || file(name).is_some() || name.starts_with("https://")
+}
+
+/// Where a reader finds the target of a link that the web UI cannot serve.
+fn repository_path(target: &str) -> String {
+    match target.strip_prefix("../") {
+        Some(path) => path.to_owned(),
+        None if target.contains(':') => target.to_owned(),
+        None => format!("docs/{target}"),
+    }
+}
