@@ -22,10 +22,10 @@ export WALPOST_CACHE ?= $(or $(XDG_CACHE_HOME),$(shell echo ~/.cache))/walpost
 INSTALL = @tests/services/install.sh
 FOR_TESTS = aws kubernetes debezium old_debezium mirror_maker registry pgbouncer prometheus debian drivers collector watermill browser image helm patroni pg_upgrade postgis pgvector 14 17 18 19
 
-# A test's #[ignore] attribute moves it from `make test` to `make test-extended`. These three have
-# it too, but are tools: two record fixtures, and one is the child process of another test.
+# A test's #[ignore] attribute moves it from `make test` to `make test-extended`. These four have
+# it too, but are tools: two record fixtures, one takes screenshots, and one is the child process of another test.
 NO_TESTS = $(addprefix --skip ,upgrade::record_a_release avro::golden::record_new_cases \
-    observability::logging::panics_behind_a_long_line)
+    manual::screenshots::take observability::logging::panics_behind_a_long_line)
 
 # Demo, tests and torture share one build; PROFILE=release optimises it.
 PROFILE ?= dev
@@ -40,7 +40,7 @@ export ROUNDS SEED FROM MODE DELIVERY JOBS BROKER_FAULTS RECOVERY EVERY SOAK_SEC
 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help build image manifests demo demo-takeover test test-extended test-all test-long test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny fuzz fuzz-check sbom release services clean
+.PHONY: help build docs screenshots image manifests demo demo-takeover test test-extended test-all test-long test-times semver torture torture-check mutants mutants-check soak test-matrix bench lint deny fuzz fuzz-check sbom release services clean
 
 help:
 	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } /^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -152,6 +152,15 @@ test-times: ## `make test` with each test's time; then the tests that use the mo
 build: ## the release binary, target/release/walpost
 	$(CARGO) build --release --locked
 
+docs: ## the manual as a book with search, target/book/index.html; checks its links and anchors
+	$(INSTALL) book
+	@packaging/book target/book
+
+screenshots: ## retake the pictures of the web UI in docs/, after 9 minutes of load (LOAD_SECONDS=60)
+	$(INSTALL) browser pngquant
+	@$(TEST) --test it -- --ignored manual::screenshots::take
+	pngquant --force --strip --nofs --ext .png docs/connector-*.png
+
 image: ## the container image IMAGE, built with docker, podman or buildah (BUILDER=podman)
 	@docker/build $(IMAGE)
 
@@ -166,8 +175,8 @@ sbom: ## the software bill of materials, as CycloneDX: walpost.cdx.json
 
 # OpenSSL embeds its build time, which would make the binary irreproducible.
 release: export SOURCE_DATE_EPOCH = $(shell git log -1 --format=%ct)
-release: ## archives and Debian packages for x86-64 and arm64, with checksums and sbom, in dist/ (MACHINES=x86_64)
-	$(INSTALL) zig
+release: ## archives and Debian packages for x86-64 and arm64, with the book, checksums and sbom, in dist/ (MACHINES=x86_64)
+	$(INSTALL) zig book
 	PYTHONPATH="$$WALPOST_CACHE/drivers/zig" "$$WALPOST_CACHE/drivers/zig/bin/cargo-zigbuild" zigbuild --release --locked \
 	    --target-dir target $(MACHINES:%=--target %-unknown-linux-gnu.$(GLIBC))
 	packaging/release $(MACHINES:%=target/%-unknown-linux-gnu/release/walpost)
@@ -175,7 +184,7 @@ release: ## archives and Debian packages for x86-64 and arm64, with checksums an
 ##@ Setup
 
 services: ## install all test dependencies
-	$(INSTALL) $(FOR_TESTS) torture_kafka faketime semver
+	$(INSTALL) $(FOR_TESTS) torture_kafka faketime semver book
 
 clean: ## remove build results; downloads in $WALPOST_CACHE stay
 	$(CARGO) clean

@@ -23,9 +23,11 @@
 #       collector            what the OpenTelemetry Collector receives spans with; needs Go
 #       watermill            an application with Watermill's outbox, relay and consumer; needs Go
 #       browser              Chromium with its WebDriver, and an accessibility checker
+#       pngquant             shrinks the screenshots
 #       image                buildah, and the packages that the container image's base consists of
 #       zig                  a C compiler for other machines and older C libraries, for `make release`
 #       helm                 Helm and the schemas of Kubernetes; needs Go and Python
+#       book                 mdBook and the link checker lychee, from conda-forge; needs micromamba
 #       semver               cargo-semver-checks, compiled with Cargo
 #       14 | 15 | ... | 19   that version of Postgres
 #
@@ -46,6 +48,8 @@ compose_go_version=2.16.0
 etcd_version=3.4.16
 helm_version=3.17.3.post1
 kubernetes_validate_version=1.37.0
+lychee_version=0.23.0
+mdbook_version=0.5.2
 prometheus_operator_version=0.93.0
 semver_checks_version=0.51.0
 zig_version=0.17.1
@@ -245,6 +249,13 @@ kubernetes() {
     conda "$folder" kubernetes-server=1.34.3 "etcd=$etcd_version"
 }
 
+book() {
+    local folder=$cache/book
+    [ "$("$folder/bin/mdbook" --version 2>/dev/null)" = "mdbook v$mdbook_version" ] &&
+        [ "$("$folder/bin/lychee" --version 2>/dev/null)" = "lychee $lychee_version" ] && return
+    conda "$folder" "mdbook=$mdbook_version" "lychee=$lychee_version"
+}
+
 # Maven's builds of Postgres have no tools besides initdb and pg_ctl.
 debian_postgres() {
     [ -x /usr/lib/postgresql/15/bin/pg_controldata ] || install_postgres
@@ -300,6 +311,10 @@ pgvector() {
 
 valgrind() {
     type -P valgrind >/dev/null || apt_install valgrind
+}
+
+pngquant() {
+    type -P pngquant >/dev/null || apt_install pngquant
 }
 
 faketime() {
@@ -501,8 +516,8 @@ for part in "$@"; do
     case $part in
         debezium | pgbouncer | faketime | valgrind | prometheus | debian | drivers | collector | browser | image | helm | zig) "$part" ;;
         old_debezium | mirror_maker | aws | kubernetes | patroni | pg_upgrade | postgis | pgvector) "$part" ;;
-        registry | semver | watermill | torture_kafka) "$part" ;;
+        book | pngquant | registry | semver | watermill | torture_kafka) "$part" ;;
         [0-9]*) postgres "$part" ;;
-        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, semver, and versions of Postgres" ;;
+        *) die "unknown component $part; choose from torture_kafka, debezium, old_debezium, mirror_maker, registry, aws, kubernetes, patroni, pg_upgrade, postgis, pgvector, pgbouncer, faketime, valgrind, prometheus, debian, drivers, collector, watermill, browser, image, helm, zig, book, pngquant, semver, and versions of Postgres" ;;
     esac
 done

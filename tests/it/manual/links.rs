@@ -82,13 +82,13 @@ fn references_in_alerts_errors_and_the_web_ui_resolve() {
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
-    let readme = read("README.md");
+fn the_table_of_contents_lists_every_page() {
+    let summary = read("docs/SUMMARY.md");
     for page in files("docs").iter().filter(|path| is_markdown(path)) {
-        let page = page.strip_prefix(root()).unwrap().display();
+        let page = page.file_name().unwrap().to_str().unwrap();
         assert!(
-            readme.contains(&format!("]({page})")),
-            "README.md does not link to {page}"
+            page == "SUMMARY.md" || summary.contains(&format!("]({page})")),
+            "SUMMARY.md does not list {page}"
         );
     }
 }

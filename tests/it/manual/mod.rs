@@ -8,6 +8,7 @@ mod procedures;
 pub(crate) mod references;
 mod regressions;
 mod samples;
+mod screenshots;
 mod web_ui;
 
 use std::fs;
