@@ -10,6 +10,13 @@
 //!
 //! Before a verification reports a loss, it repeats the scan from the start of the topics, in case
 //! the time column is wrong.
+//!
+//! A comparison that publishes nothing keeps 8 bytes for each row. It reads rows and topics again for each
+//! range of keys whose records fit into memory (`bounded`), so a large compacted topic costs time instead.
+//!
+//! A comparison needs its snapshot, and so its transaction, while it reads Kafka. Unless it is a recovery, it
+//! rolls back to a savepoint after each table, which releases the locks, and a second session ends it if it
+//! still blocks a lock request.
 
 mod absent;
 mod background;

@@ -2,6 +2,8 @@
 //!
 //! Owns every property name, default and error text of the configuration. Opens nothing but the
 //! files it is given and the ones that placeholders name, and never prints a secret.
+//!
+//! The unresolved `Definition` is kept, so that `credentials` can fetch remote values again.
 
 mod assemble;
 mod change_events;

@@ -7,6 +7,14 @@
 //! The dead-letter topic only grows. What became of a letter is said in a topic beside it, the audit
 //! topic, by naming the letter; a letter *waits* until it is named there. So the two topics together
 //! are the whole state, whatever order they are read in, and a restart rebuilds it from them.
+//!
+//! In a source, dead-letter records pass through the producer in place of their events, so acknowledgements and
+//! offsets need no special case. Only the running connector releases an aggregate, because only it knows which
+//! records are in flight.
+//!
+//! The pending count comes from the two topics, not from the pipeline, so it is the same in every mode and
+//! process. `fleet` runs it on its own thread, also for a stopped connector. It reads only new records, and
+//! starts over after a deletion.
 
 mod audit;
 mod json;

@@ -1,5 +1,9 @@
 //! Routes the events that a connector has yet to deliver, to find a poison event and the topics that
 //! they need. A row that was deleted or corrected is still in the WAL, so only the slot can tell.
+//!
+//! `check` and `locate` therefore read a temporary copy of the slot, for a limited time; a stored result would
+//! outlast its remedy. They copy no active slot, because the copy spills large transactions to disk, and the
+//! connector finds poison events itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

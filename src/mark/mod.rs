@@ -3,6 +3,13 @@
 //! `publish` passes the ids of delivered rows through a bounded queue, and never waits for it. Ids
 //! that a crash or a full queue has lost are found again by a *sweep*, which marks the unsent rows
 //! whose records are in Kafka.
+//!
+//! The queue is not durable, because the table and Kafka already hold that state. A sweep follows each start,
+//! an overflow, and an attempt that ends with unacknowledged rows. Without an unsent condition, the horizon
+//! stores the transaction id from which rows may be unmarked.
+//!
+//! Marking must not cause events. Updates are therefore never events with marking, and `insert_guard` covers
+//! inserts.
 
 mod ids;
 mod insert_guard;

@@ -4,6 +4,9 @@
 //! "ready". It is told through [`Telemetry`] and never asks: nothing here touches Postgres, Kafka
 //! or the loop, so a probe answers at once whatever else is stuck. Never: a payload, a key, a
 //! secret; no function here takes one.
+//!
+//! Lag uses the server's clock, and stall timers survive retries. So does an error, until delivery makes
+//! progress or nothing is left to deliver. Standbys are ready, or a rolling update would deadlock.
 
 mod board;
 mod clock;

@@ -1,4 +1,7 @@
 //! Stores offsets in a compacted topic in Connect's format, which Connect workers may share.
+//!
+//! With exactly-once delivery, the lookup of renamed tables precedes fencing. It therefore tries the last
+//! stable offset first, instead of waiting for an open transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};

@@ -2,6 +2,9 @@
 //!
 //! The state depends on the stream, so an offset must have the one that held at its LSN, neither an older
 //! nor a newer one. Publishing a chunk changes the state without moving the LSN.
+//!
+//! A replay applies signals and key changes to that state again. A chunk's progress is stored once a later LSN
+//! or everything has been acknowledged, or in its Kafka transaction.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,7 @@
 //! Creates many topics with few requests. It is only a shortcut: whatever goes wrong here is tried again, and
 //! reported, at a topic's first record.
+//!
+//! It runs before the initial snapshot, for the tables that have pages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

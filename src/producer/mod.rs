@@ -8,6 +8,13 @@
 //! whenever there is nothing else to do. With transactions, call [`Producer::fence`] first, and
 //! pass offsets to [`Producer::commit`] instead of [`Producer::seal`]. After its first failure a
 //! producer is unusable: the caller drops it and restarts from the stored offset.
+//!
+//! - The producer is idempotent, with `acks=all` and no delivery timeout. The offsets topic reveals whether a
+//!   commit with a lost response succeeded.
+//! - Nothing overtakes a rejected record. Gapless mode stops the producer, and `queue` has the other rules.
+//! - Only an error that the record itself causes is poison. After a broker rejection, the next attempt stops
+//!   right before that event and stores its offset there. The first event of an attempt is acknowledged before
+//!   any other is sent, so a later start repeats nothing.
 
 mod ack;
 mod backlog;

@@ -4,6 +4,8 @@
 //! change with a TOAST placeholder would take the value of whichever row has the old key by then.
 //!
 //! They count as a part of the snapshot, so no offset is stored and the slot is not confirmed.
+//!
+//! Such a snapshot takes its LSN from a temporary slot.
 
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};

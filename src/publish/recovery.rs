@@ -1,6 +1,13 @@
 //! Closes a gap: publishes the rows that Kafka lacks, under the snapshot from which the stream continues.
 //! The stored offset stays until that is complete, so an interrupted recovery starts over and finds its
 //! own records in Kafka.
+//!
+//! - A recovery is a filtered, sorted snapshot through the usual pipeline. It never predicts that a row is
+//!   poison, but lets the pipeline decide.
+//! - For a table that was published late, the stream skips only that table's commits, so that other tables keep
+//!   their commit order and their deleted rows.
+//! - Such a recovery is postponed while the role cannot read every outbox table, because waiting for the grant
+//!   would stop the other tables.
 
 use std::collections::BTreeMap;
 

@@ -8,6 +8,9 @@
 //! The first pass merges sorted streams in constant memory. The second rechecks suspects by key, in
 //! batches, so window boundaries cause no false differences. Keys keep their native type to use
 //! indexes.
+//!
+//! One statement reads business rows and events, so they share a snapshot. Cleanup records its cutoff before
+//! deleting, and reconcile reads it after finding an event absent, so both can run at once.
 
 mod check;
 mod compare;

@@ -1,4 +1,6 @@
 //! Finds the columns that records lack although no rule hides them.
+//!
+//! It alone decides that a key lacks a column, for `check`, the first start and each row.
 
 use super::changes::with_record_key;
 use super::columns::Table;

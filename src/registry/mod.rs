@@ -2,6 +2,10 @@
 //!
 //! Only a verdict of the registry on one schema is poison. Anything else, such as a proxy's error
 //! page, says nothing about the event.
+//!
+//! `records` encodes with cached schema ids. On a miss it returns the unwritten parts, and the record is held
+//! as for an unknown topic while the id is fetched. A sink likewise stops polling at a record with an unknown
+//! id.
 
 mod apicurio;
 mod auth;

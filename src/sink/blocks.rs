@@ -4,6 +4,15 @@
 //! `event_id` is `aggregate:letter id`, and its `digest` says where the dead-letter record is. It is
 //! inserted with the offset that passes the event, and deleted with the event's effect. The row's lock
 //! thus decides between concurrent replays and discards.
+//!
+//! - Rows of `inbox` need no change of the schema or the privileges.
+//! - The record is written first. The row names that copy, which gives the order of a replay even after a crash
+//!   or restore has left other copies.
+//! - A replay fails if the row is gone. A discard writes its audit record first.
+//! - The check for blocked keys shares the round trip of the batch. A batch that meets one is rolled back, and
+//!   repeated by partition.
+//! - To catch up with a busy key, a replay pauses the sink with a row that expires. A lock would not work
+//!   through a pooler, or would keep a transaction open while it waits for Kafka.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;

@@ -1,4 +1,6 @@
 //! What a sink needs of its records: for each parameter of `apply.statement`, and for each mode.
+//!
+//! `check` and the tasks apply this one list. An unmet need only warns: a statement may handle NULL on purpose.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;

@@ -1,6 +1,8 @@
 //! Change events are published only under the name that their table had when they were written. Two
 //! tables in one topic would overwrite and delete each other's records, so neither a renamed table nor a
 //! child by `INHERITS` takes another table's name, as it does for an outbox.
+//!
+//! A rename stops nothing, because the new name is a new topic, which needs a snapshot anyway.
 
 use super::catalog::TableName;
 use super::{Inventory, RouteTable, TableRouting};

@@ -4,6 +4,9 @@
 //! statement no longer fits. So each table is locked and checked before it is read. One that has changed is
 //! left to an incremental snapshot. If it cannot have one, it is read after all others, as it is by then: the
 //! stream then repeats the changes that those rows already have.
+//!
+//! Such a table is removed from the offset's list, so the offset that ends the snapshot also calls for the
+//! incremental one. Locking all tables at the start would block the application's migrations for longer.
 
 use std::collections::{BTreeSet, HashSet};
 

@@ -2,6 +2,14 @@
 //!
 //! Owns: the format of the stream, the slot and the publication, the catalog, the snapshot. Never: a
 //! topic, a Kafka client, a position that was not stored first.
+//!
+//! - `Change` and `LogicalMessage` are released types, so what only change events need travels beside them, in
+//!   `Details`.
+//! - A snapshot or recovery keeps its locks, which protect unread rows. A second session warns when it blocks
+//!   another.
+//! - Children of an outbox by `INHERITS` are stored in the offset like partitions. They take their parent's
+//!   name, because Postgres has no `publish_via_partition_root` for them, and the parent's predicates and
+//!   column masks must apply.
 
 mod added_columns;
 pub(crate) mod catalog;

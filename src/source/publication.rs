@@ -1,4 +1,11 @@
 //! Creating the publication, and the statements that change it.
+//!
+//! - The publication stays narrow, and is compared with the selected tables at startup and every 10 s. Periodic
+//!   work that locks tables opens its own session, because the stream awaits the shared one.
+//! - An outbox table without a replica identity gets `REPLICA IDENTITY FULL` in the transaction that publishes
+//!   it. Publications of keyed tables keep all operations, so that updates are noticed.
+//! - Nothing is removed from a publication while the database has another logical slot, or another connector
+//!   holds its setup lock to create one: the catalog does not say who reads a publication.
 
 use super::catalog::{Catalog, Publication, Table, TableName};
 use super::change_publication::{Operations, comment_statement, is_left_out, members};

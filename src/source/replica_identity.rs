@@ -1,6 +1,9 @@
 //! The replica identities of tables with change events: what to advise, and what
 //! `replica.identity.autoset.values` sets. An identity is never set if Postgres would then reject updates
 //! or deletes, under any publication of the database.
+//!
+//! Only code that asks this module may advise `REPLICA IDENTITY FULL`. `records` cannot, so the pipeline logs
+//! that advice beside the error of `records`.
 
 use tracing::info;
 

@@ -1,5 +1,9 @@
 //! A table with everything that decides on its records. The stream, both snapshots and the commands take
 //! its key and the `column.*` rules from here, so that they cannot differ in what they hide.
+//!
+//! A partition is selected by its root, so the root's rules apply too. They come from the catalog and from the
+//! offset, because a partition may be detached while its changes wait. The offset keeps a lost root until it
+//! has passed those changes.
 
 use tracing::warn;
 

@@ -2,6 +2,10 @@
 //!
 //! Postgres streams a commit before queries see it, for as long as it waits for a synchronous standby. If
 //! that transaction has altered a table, the catalog still has the old definition.
+//!
+//! Each lookup therefore waits for a limited time, if that transaction holds a DDL lock on the table. Postgres
+//! sends a Relation message only once, so after a lookup that was too early, the stream repeats it before the
+//! table's next row in a later transaction.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -3,6 +3,8 @@
 //! `fleet` runs a thread for each connector. `herder` manages the connectors, from files or from the
 //! topics that `cluster` follows. `verdict` sums up their state for an operator. `http` and `systemd` are
 //! the interfaces to the outside.
+//!
+//! One access check governs both changing connectors and reading secrets.
 
 pub(crate) mod cluster;
 pub(crate) mod fleet;

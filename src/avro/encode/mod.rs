@@ -1,5 +1,9 @@
 //! Encodes a value by walking it together with a schema. A consumer decodes the same value, or the
 //! result is a [`Mismatch`].
+//!
+//! With a latest or fixed schema, a JSON payload stays a parsed document, because an inferred Connect schema in
+//! between would lose values. Transforms of fields see one level of the document as a struct. Columns and
+//! inferred values reach the same encoder through the trait `Datum`.
 
 mod defaults;
 mod mismatch;

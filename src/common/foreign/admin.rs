@@ -1,5 +1,8 @@
 //! Admin requests through any kind of client. rdkafka sends them only through a client of their own,
 //! with its own connections, and discards the broker's error messages.
+//!
+//! librdkafka reconnects without backoff while an admin request waits, so a request first waits for the
+//! connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString, c_char};

@@ -6,6 +6,15 @@
 //!
 //! A verdict is final. It is questioned only on evidence: a log that has lost records, or a restarted server that
 //! lacks the newest verified row.
+//!
+//! - The position is kept in the horizon. `publish/observers/verifier` schedules the runs, and
+//!   `publish/observers/causes` keeps the causes of a possible loss until a run has covered them.
+//! - No index serves the runs: it could not advance the position. One scan locates the new rows, and later
+//!   statements read only their blocks. The server's time for that scan spaces the runs. Time for new rows does
+//!   not count, or runs would fall ever further behind.
+//! - Rows that the records since the last run do not match are searched for in batches.
+//! - Missing events are not searched for by every run, since a repair appends a record that the next run reads.
+//!   `walpost verify` reads them from the offset, so that a repair publishes what a run has found.
 
 mod absence;
 mod beginning;

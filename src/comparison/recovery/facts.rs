@@ -1,4 +1,8 @@
 //! What a startup decision is based on. `run`, `check`, `recover` and `verify` gather it here.
+//!
+//! Changes from a time without the publication are a gap. The catalog cannot show one, so a start decodes the
+//! slot without confirming it: after a stream has failed that way, and before a recovery that would keep the
+//! stored offset. `check` never occupies the slot.
 
 use crate::common::error::Failure;
 use crate::common::lsn::Lsn;

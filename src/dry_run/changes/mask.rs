@@ -2,6 +2,8 @@
 //!
 //! They are found by their values in our own record, not by their names. So they are found wherever a
 //! transform has put them, and a column named `version` or `ts_ms` is still compared.
+//!
+//! The same places are cut from the live record, so Avro needs no decoding.
 
 use std::borrow::Cow;
 

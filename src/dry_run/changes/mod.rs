@@ -2,6 +2,10 @@
 //!
 //! The slot is read until the very end. Only that shows whether a late live record belongs to a change
 //! after the window, or is one that walpost would not publish.
+//!
+//! A live record that is not the next event of its key may be a duplicate or from before the window. It counts
+//! as a different version of that event only once the live connector has confirmed the window, or the grace
+//! time is over.
 
 mod mask;
 mod pairing;

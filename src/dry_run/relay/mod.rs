@@ -1,5 +1,8 @@
 //! Compares the records that a connector makes of recently sent rows with those that the old polling
 //! relay wrote for them. `init` and `check` use it.
+//!
+//! A row is matched to its record by content, because the topic, key or id may be what differs. Records that
+//! have the row's `id` header are ignored, because walpost itself may have written them.
 
 mod compare;
 mod differences;

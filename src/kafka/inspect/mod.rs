@@ -7,6 +7,9 @@
 //! Managed services limit new connections, so callers with equal settings and credentials share one
 //! client. Keys and certificates are compared by content. A client gets no new caller after a
 //! failed question.
+//!
+//! A question is retried on the same client. Commands other than `run` and `shadow` stop after one try if every
+//! bootstrap server refuses or does not resolve.
 
 mod admin;
 mod metadata;

@@ -2,6 +2,9 @@
 //!
 //! Requests to issuers run on one background thread, which starts at the first of them, and their
 //! results are cached for all connectors. An unreachable issuer is a retriable error.
+//!
+//! A Kafka client keeps its password and certificates, so an attempt restarts if the client is failing and they
+//! have changed. MSK IAM tokens are instead pushed into each client.
 
 pub(crate) mod aws;
 mod cache;

@@ -2,6 +2,8 @@
 //!
 //! A record that Kafka rejects fails the producer, which then cannot store that the snapshot has failed. Left
 //! at that, each attempt would publish the same chunk, and neither the stream nor a stop would get past it.
+//!
+//! So the next attempt fails the snapshot, and no chunk is published before the offset has its job.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

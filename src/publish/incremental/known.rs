@@ -1,4 +1,17 @@
 //! Finds the tables and partitions that have rows which the stream has not sent.
+//!
+//! - A table or partition that the offset does not list gets a snapshot, unless it was created since the last
+//!   listing, and no catalog row that names or publishes it is newer than the table. Any doubt only costs
+//!   duplicates.
+//! - The same list has each table's restrictions (`source/restrictions`), and the excluded tables
+//!   (`source/exclusions`). A table that has lost one is neither added nor read until it is restored or a
+//!   request accepts that. A partitioned table has an entry of its own, for the partitions that it gains. A
+//!   table whose column names, roots or restrictions differ from the last listing is listed again before it is
+//!   read.
+//! - The list has each table's highest column number and its file, for `source/added_columns`. The stream would
+//!   show a filled column only with the table's next change, and not across a restart.
+//! - The walsender of Postgres 14 does not notice that a table was attached. The list has the LSN from which a
+//!   new stream has the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 

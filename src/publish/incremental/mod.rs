@@ -3,6 +3,9 @@
 //! A thread runs the queries, so the stream never waits for one. `commands` talks to that
 //! thread, `queue` has what is stored with the offset, `known` finds new tables, `events` joins chunks and
 //! the stream, and `handover` outlasts an attempt.
+//!
+//! A request without a signal table goes through the process. A logical message would be a write, and any role
+//! could send a condition.
 
 mod commands;
 mod events;

@@ -1,5 +1,7 @@
 //! Change events. A row can have several records, and an offset counts rows. So all records of a row are
 //! enqueued without yielding, after everything that could reject one of them.
+//!
+//! A row that the broker rejects cannot be skipped, because the rows of a `COPY` share an LSN and have no id.
 
 use smallvec::SmallVec;
 use tracing::warn;

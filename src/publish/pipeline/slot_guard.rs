@@ -3,6 +3,8 @@
 //! Without Kafka transactions nothing fences that process. The replication connection does not show the loss:
 //! it can be half-open, and its buffers outlive the walsender. So records are sent only shortly after
 //! Postgres has said that this process still has the slot, and are discarded otherwise.
+//!
+//! Discarding leaves no offset inside a transaction, so a large one stores its delivered part every second.
 
 use std::time::Duration;
 

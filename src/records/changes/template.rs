@@ -2,6 +2,8 @@
 //!
 //! It writes the same bytes as the envelope and JsonConverter, which handle whatever is unusual and report
 //! every error.
+//!
+//! A test compares both on random rows.
 
 use std::borrow::Cow;
 

@@ -2,6 +2,9 @@
 //!
 //! A replayed dead-letter record counts as pending while the inbox lacks its event, unless cleanup
 //! can explain that.
+//!
+//! A replay never applies an event that the sink will read again, because earlier events of its key may precede
+//! it.
 
 mod overtaken;
 mod pending;

@@ -1,4 +1,8 @@
 //! What the stream does not say of a table: its key, nullability and defaults.
+//!
+//! A change can outlive its table. The key is then that of the table of the same name, unless the replica
+//! identity in the WAL contradicts it. That table says nothing of other columns, because a wrong NOT NULL or
+//! default would replace a NULL.
 
 use std::collections::HashMap;
 

@@ -3,6 +3,10 @@
 //!
 //! A table's system columns date its creation, because nothing rewrites their rows in `pg_attribute`. A row is
 //! *recent* if the slot's `catalog_xmin` has not passed it, so that waiting changes may be older.
+//!
+//! A partition may come and go between two listings. Its possible roots are found by their columns, and a
+//! detached table differs from a copy because a detach rewrites every column. Such a guess only hides,
+//! withholds or warns. An outbox also publishes by it, because losing events is worse than a duplicate.
 
 use super::{COLUMNS, Catalog, LISTED, Table, oid_array, select};
 use crate::common::error::Failure;

@@ -4,6 +4,9 @@
 //! out `pg_publication_tables`, `pg_partition_tree`, and `pg_get_expr` with a table; what they return is
 //! derived here. The exceptions are [`Catalog::row_filters`], [`Catalog::may_have_missed_rows`] and
 //! [`Catalog::storage`].
+//!
+//! Postgres itself says whether a table can be published at all (`pg_relation_is_publishable`).
+//! `pg_publication_tables` is only the oracle of a test; it also lists unlogged and foreign partitions.
 
 pub(super) mod changes;
 mod deleted_rows;

@@ -1,4 +1,6 @@
 //! The types of a relation's columns, also those that the catalog no longer has.
+//!
+//! A dropped type is read by the name in its Type message, or as text.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

@@ -2,6 +2,19 @@
 //!
 //! [`ChunkReader`] runs the queries. What may be published is decided without I/O: a [`Window`] brings a
 //! chunk up to the stream's position, and a [`Scan`] knows what is left to read.
+//!
+//! - A chunk must see every transaction that was streamed before it was requested, and waits for that. Those of
+//!   an earlier process are unknown, but a commit that is not visible yet still holds its table lock, so the
+//!   snapshot waits for those writers. That also covers a writer whose changes precede the table's publication.
+//! - Only Postgres orders keys. So every key that a row moves to with a placeholder is read again, wherever the
+//!   cursor is. Once the cursor has reached the end, no further row is added to those, which lets the snapshot
+//!   complete under load. For the last ones, the transaction waits briefly for the stream, which tells it their
+//!   keys as of its snapshot.
+//! - Named keys are read like moved ones. A key gets a delete only if the chunk has no row for it and no change
+//!   has touched it since. Keys must be of types whose equal values have one text, and
+//!   `records/changes/identity` is asked again for each plan.
+//! - Each chunk verifies that row-level security hides nothing, and compares keys as their index does, because
+//!   a tie would skip rows.
 
 mod attached;
 #[cfg(test)]

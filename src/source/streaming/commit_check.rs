@@ -10,6 +10,9 @@
 //! loses the DDL of others. Rows are then missing or wrong, and the stream does not show it. Each
 //! commit, even an empty one, therefore waits until it is visible, and checks the catalog for written
 //! and for deleted rows. That check does not rely on Stream Abort either.
+//!
+//! Written catalog rows show in their `xmin`, and deleted ones in the index entries that Postgres keeps for the
+//! slot. Postgres does not promise to keep those, so major versions above `NEWEST_TESTED_MAJOR` use version 1.
 
 use std::time::Duration;
 

@@ -10,6 +10,13 @@
 //!
 //! The buffer holds up to 8 MiB in total. The source falls back at once, because waiting for the
 //! commit would have the server send everything twice.
+//!
+//! - An idle offset may pass buffered rows. Their commit is later, so the next stream sends them again.
+//! - A reported rollback to a savepoint causes a fallback too, so the buffer never has to undo a row.
+//! - A fallback reconnects within the same attempt. It holds the setup lock meanwhile, which standbys respect
+//!   in both delivery modes.
+//! - A temporary slot cannot reconnect, and the recheck of a poison event reads one event, so both use version
+//!   1.
 
 mod buffer;
 mod commit_check;

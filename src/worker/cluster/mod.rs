@@ -4,6 +4,9 @@
 //! Owns: what these topics say, which of their connectors run here, and moving the fleet to what is
 //! asked for. Never: the work of a connector, or the order between processes with the same topics: each
 //! runs every connector, and the slot lets one of them in.
+//!
+//! There is no leader or group protocol. To spread load, a process that already holds slots waits briefly
+//! before taking another. Running connectors never move, because the interruption costs more than uneven load.
 
 mod configs;
 mod controller;
