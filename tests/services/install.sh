@@ -367,7 +367,7 @@ browser() {
     echo "$axe_version" >"$folder/complete"
 }
 
-# The programs of docs/inbox.md need them, and those that manage connectors as people's tools do. Java's
+# The programs of docs/inbox-examples.md need them, and those that manage connectors as people's tools do. Java's
 # for Postgres and Kafka come with Debezium.
 drivers() {
     driver python pip3 'psycopg[binary]==3.3.10' confluent-kafka==2.16.2 kafka-connect-py==1.0.0

@@ -187,8 +187,8 @@ fn the_manual_leads_from_debezium_to_walpost_and_back_under_writes() {
     let folder = cleanup::folder("switch");
     worker.write(&folder);
     let page = Page::of(
-        "change-events.md",
-        "Switching from Debezium",
+        "change-events-from-debezium.md",
+        "One connector",
         folder,
         &java.address,
         &file.name,

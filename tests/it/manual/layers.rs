@@ -84,6 +84,6 @@ fn queries_are_not_methods_of_the_session() {
     assert_eq!(
         strays,
         [src.join("compat/methods.rs")],
-        "see Source in docs/architecture.md"
+        "see Threads and queries in docs/architecture.md"
     );
 }

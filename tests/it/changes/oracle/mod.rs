@@ -188,7 +188,7 @@ fn cells(records: &[Record]) -> BTreeMap<[String; 5], String> {
     cells
 }
 
-/// The differences that `docs/change-events.md` lists.
+/// The differences that `docs/change-events-records.md` lists.
 fn is_listed(sql_type: &str, event: &str, part: &str, debezium: Option<&String>) -> bool {
     let debezium = debezium.map_or("", String::as_str);
     part != "schema"

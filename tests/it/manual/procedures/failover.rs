@@ -4,11 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{Procedure, expect_recovery, shop_on, write_to};
+use crate::changes;
 use crate::support::cleanup::{self, Signal};
 use crate::support::outbox::Outbox;
 use crate::support::patroni::{PATIENCE, Patroni};
 use crate::support::postgres::{DEBIAN_BIN, PASSWORD, Shutdown, USER};
-use crate::support::{Postgres, wait};
+use crate::support::{Postgres, consumer, wait};
 
 const PAGE: &str = "docs/failover.md";
 
@@ -41,9 +42,37 @@ fn pair(page: &mut Procedure, major: u32) -> (Outbox, Arc<Postgres>) {
     standby.start();
     let mut outbox = with_hosts(shop_on(&primary), [&primary, &standby]);
     page.name_server("$PRIMARY", &primary, &outbox);
-    page.name_server("$STANDBY", &standby, &outbox);
+    page.name_server("$REPLICA", &standby, &outbox);
+    page.name_slot("shop_outbox", &outbox);
+    page.name_slot("shop_changes", &outbox);
     wait_replayed(&mut outbox, &standby);
     (outbox, standby)
+}
+
+fn verify_outbox(outbox: &Outbox) {
+    Procedure::open(PAGE, "After you have failed over").run(2, outbox);
+}
+
+/// Makes the connector publish the change events of `orders`, which has the rows 1 and 2.
+fn with_change_events(mut shop: Outbox, servers: [&Postgres; 2]) -> Outbox {
+    shop.scene.sql(&format!(
+        "{}; insert into orders values (1, 'old'), (2, 'old');
+         grant select on orders to walpost; create publication {} for table orders",
+        changes::ORDERS,
+        shop.scene.name
+    ));
+    let topic = changes::topic(&shop.scene, "orders");
+    shop.scene.kafka.create_topic(&topic, 1, &[]);
+    shop.connector = changes::connector(&shop.scene)
+        .without("publication.autocreate.mode")
+        .set("database.user", "walpost")
+        .set("snapshot.mode", "when_needed");
+    with_hosts(shop, servers)
+}
+
+fn change_events(shop: &Outbox) -> String {
+    let topic = changes::topic(&shop.scene, "orders");
+    changes::summary(&consumer::read(&shop.scene.kafka.bootstrap(), &[&topic]))
 }
 
 #[test]
@@ -64,14 +93,36 @@ fn a_synchronized_slot() {
     write_to(&mut outbox, &standby);
     outbox.insert(7..=9);
     outbox.catch_up();
-    page.run(7, &outbox);
+    verify_outbox(&outbox);
     outbox.assert_exactly(1..=9);
 }
 
 #[test]
 #[ignore = "extended: needs the tools that the manual names"]
+fn a_synchronized_slot_with_change_events() {
+    let mut page = Procedure::open(PAGE, "Postgres 17 and later");
+    let (shop, standby) = pair(&mut page, 17);
+    let primary = Arc::clone(&shop.scene.postgres);
+    let mut shop = with_change_events(shop, [&primary, &standby]).set("slot.failover", "true");
+    for step in 1..=3 {
+        page.run(step, &shop);
+    }
+    let _walpost = page.start(4, &shop);
+    page.run(5, &shop);
+    shop.scene.sql("insert into orders values (3, 'new')");
+    shop.catch_up();
+    primary.stop(Shutdown::Immediate);
+    page.run(6, &shop);
+    write_to(&mut shop, &standby);
+    shop.scene.sql("delete from orders where id = 2");
+    shop.catch_up();
+    assert_eq!(change_events(&shop), "r1 r2 c3 d2 -2");
+}
+
+#[test]
+#[ignore = "extended: needs the tools that the manual names"]
 fn no_slot_synchronization() {
-    let mut page = Procedure::open(PAGE, "Without slot synchronization");
+    let mut page = Procedure::open(PAGE, "With an outbox");
     let (outbox, standby) = pair(&mut page, 14);
     let mut outbox = outbox.set("offset.gap.strategy", "recover");
     let mut walpost = page.start(1, &outbox);
@@ -85,9 +136,32 @@ fn no_slot_synchronization() {
     outbox.insert(7..=9);
     walpost.signal(Signal::CONT);
     expect_recovery(&mut walpost, "\"published\":3");
-    page.run(3, &outbox);
-    page.run(4, &outbox);
+    verify_outbox(&outbox);
     outbox.assert_exactly(1..=9);
+}
+
+#[test]
+#[ignore = "extended: needs the tools that the manual names"]
+fn no_slot_synchronization_with_change_events() {
+    let mut page = Procedure::open(PAGE, "With change events");
+    let (shop, standby) = pair(&mut page, 14);
+    let primary = Arc::clone(&shop.scene.postgres);
+    let mut shop = with_change_events(shop, [&primary, &standby]);
+    let mut walpost = page.start(1, &shop);
+    shop.catch_up();
+    primary.stop(Shutdown::Fast);
+    // The applications reach the new primary first.
+    walpost.signal(Signal::STOP);
+    page.run(2, &shop);
+    write_to(&mut shop, &standby);
+    let gap = "delete from orders where id = 2; insert into orders values (3, 'new')";
+    shop.scene.sql(gap);
+    walpost.signal(Signal::CONT);
+    walpost.wait_log("taking a new snapshot");
+    page.run(3, &shop);
+    shop.scene.sql("insert into orders values (4, 'new')");
+    shop.catch_up();
+    assert_eq!(change_events(&shop), "r1 r2 r1 r3 c4");
 }
 
 #[test]
@@ -104,9 +178,10 @@ fn patroni_switches_over_recreates_the_slot_and_promotes_a_lagging_replica() {
     let mut outbox = with_hosts(shop_on(&db1), [&db1, &db2])
         .set("offset.gap.strategy", "recover")
         .set("snapshot.existing.slot", "snapshot");
+    page.name_slot("shop_outbox", &outbox);
     page.replace("patronictl", patroni.patronictl());
     page.name_server("$PRIMARY", &db1, &outbox);
-    page.name_server("$STANDBY", &db2, &outbox);
+    page.name_server("$REPLICA", &db2, &outbox);
     outbox.insert(1..=3);
     page.run(1, &outbox);
     page.run(2, &outbox);
@@ -121,7 +196,7 @@ fn patroni_switches_over_recreates_the_slot_and_promotes_a_lagging_replica() {
     write_to(&mut outbox, &db2);
     outbox.insert(7..=9);
     outbox.catch_up();
-    page.run(5, &outbox);
+    verify_outbox(&outbox);
     outbox.assert_exactly(1..=9);
     assert!(!walpost.log().contains("recovered"), "{}", walpost.log());
 

@@ -1,14 +1,20 @@
-//! `docs/getting-started.md`, from an empty database.
+//! The tutorials, from an empty database.
 
 use std::fs;
+use std::path::Path;
+
+use serde_json::json;
 
 use super::expect_recovery;
 use super::steps::Procedure;
+use crate::manual::root;
 use crate::manual::samples::sample;
 use crate::support::outbox::Outbox;
 use crate::support::{Kafka, Postgres, Record, Scene, Tail, kafka, wait};
 
 const PAGE: &str = "docs/getting-started.md";
+const SINK_PAGE: &str = "docs/getting-started-sink.md";
+const CHANGES_PAGE: &str = "docs/getting-started-change-events.md";
 
 /// What Kafka's script of that name runs, without its messages on stderr.
 fn console_consumer() -> String {
@@ -24,7 +30,7 @@ fn console_consumer() -> String {
 
 #[test]
 #[ignore = "extended: needs the tools that the manual names"]
-fn from_init_to_an_event_a_poison_event_and_a_recovery() {
+fn from_init_to_an_event_a_poison_event_a_recovery_and_a_sink() {
     // `check` reports on the default topics, which other tests create on the shared broker.
     let cluster = Kafka::start(&kafka::Options::default());
     let scene = Scene::bare("tutorial", Postgres::private(&[]), cluster);
@@ -59,10 +65,7 @@ fn from_init_to_an_event_a_poison_event_and_a_recovery() {
     walpost.expect_exit(4, &["larger than the topic's limit"]);
     poison.run_with_exit_code(2, &outbox, 4);
     let file = poison.file("shop.json", &outbox);
-    let added = sample(PAGE, "json").replace("shop", &name);
-    let text = fs::read_to_string(&file).unwrap();
-    let config = "\"config\": {";
-    fs::write(&file, text.replace(config, &format!("{config}{added}"))).unwrap();
+    add_properties(&file, &sample(PAGE, "json").replace("shop", &name));
     let mut walpost = poison.start_with_own_file(3, &outbox);
     walpost.allow("goes to the dead-letter topic");
     poison.run(4, &outbox);
@@ -88,6 +91,84 @@ fn from_init_to_an_event_a_poison_event_and_a_recovery() {
     open("Clean up").run(1, &outbox);
     let slots = "select count(*) from pg_replication_slots";
     assert_eq!(outbox.scene.number(slots), Some(0));
+
+    build_a_read_model(&outbox, &publish);
+}
+
+/// The sink's tutorial, which continues with the files and the topic of `publish`.
+fn build_a_read_model(outbox: &Outbox, publish: &Procedure) {
+    let scene = &outbox.scene;
+    let mut page = Procedure::open(SINK_PAGE, "Build a read model").in_a_terminal();
+    page.share_directory(publish);
+    page.replace("sql/inbox.sql", root().join("sql/inbox.sql").display());
+    page.run(1, outbox);
+    let database = format!("127.0.0.1:{}/{}", scene.postgres.port(), scene.name);
+    let secret = page.file("shop.secret", outbox);
+    let view = sample(SINK_PAGE, "json")
+        .replace("kafka:9092", &scene.kafka.bootstrap())
+        .replace("event.order", &format!("event.{}", scene.name))
+        .replace("localhost/shop", &database)
+        .replace("shop.secret", secret.to_str().unwrap());
+    fs::write(page.file("view.json", outbox), view).unwrap();
+    let mut sink = page.start_with_own_file(3, outbox);
+    page.run(4, outbox);
+    page.run(5, outbox);
+    sink.stop();
+}
+
+#[test]
+#[ignore = "extended: needs the tools that the manual names"]
+fn from_init_to_change_events_without_a_column() {
+    let scene = Scene::bare("tutorial", Postgres::private(&[]), Kafka::shared());
+    let mut shop = Outbox {
+        worker: scene.worker(),
+        connector: scene.connector(),
+        scene,
+    };
+    let bootstrap = shop.scene.kafka.bootstrap();
+    // The page shows the order of a single partition.
+    let topic = format!("{}.changes.public.customers", shop.scene.name);
+    shop.scene.kafka.create_topic(&topic, 1, &[]);
+    let open = |heading| {
+        let mut page = Procedure::open(CHANGES_PAGE, heading).in_a_terminal();
+        page.replace("kafka:9092", &bootstrap);
+        page.replace("kafka-console-consumer.sh", console_consumer());
+        page
+    };
+
+    let mut publish = open("Publish a table");
+    publish.run(1, &shop);
+    publish.run(2, &shop);
+    let mut walpost = publish.start_with_own_file(3, &shop);
+    publish.run(4, &shop);
+    publish.run(5, &shop);
+
+    let mut hide = open("Leave out the email address");
+    hide.share_directory(&publish);
+    walpost.stop();
+    let file = hide.file("shop.changes.json", &shop);
+    add_properties(&file, &sample(CHANGES_PAGE, "json"));
+    hide.run(1, &shop);
+    let mut walpost = hide.start_with_own_file(2, &shop);
+    let wait_at = format!("--wait --url 127.0.0.1:{}", walpost.port());
+    hide.replace("--wait", wait_at);
+    hide.run(3, &shop);
+    let mut tail = Tail::new(&bootstrap, &[&topic]);
+    let latest = tail.at_least(6)[5].json();
+    assert_eq!(latest["after"], json!({"id": 1, "name": "Anne"}));
+
+    walpost.stop();
+    wait_until_the_slot_is_free(&mut shop.scene);
+    open("Clean up").run(1, &shop);
+    let slots = "select count(*) from pg_replication_slots";
+    assert_eq!(shop.scene.number(slots), Some(0));
+}
+
+/// Adds lines of JSON at the top of a connector file's `config`.
+fn add_properties(file: &Path, lines: &str) {
+    let text = fs::read_to_string(file).unwrap();
+    let config = "\"config\": {";
+    fs::write(file, text.replace(config, &format!("{config}{lines}"))).unwrap();
 }
 
 fn wait_until_the_slot_is_free(scene: &mut Scene) {

@@ -1,4 +1,4 @@
-//! The move to another Kafka cluster in `docs/upgrades.md`, with MirrorMaker 2.
+//! `docs/move-kafka.md`, with MirrorMaker 2.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::support::kafka::{self, Options};
 use crate::support::outbox::Outbox;
 use crate::support::{Connector, Kafka, Record, Walpost, consumer, scene, services, wait};
 
-const PAGE: &str = "docs/upgrades.md";
+const PAGE: &str = "docs/move-kafka.md";
 
 /// For a JVM to start or stop on a loaded machine.
 const LONG: Duration = Duration::from_secs(240);
@@ -182,7 +182,7 @@ fn move_complete_copy(
     mut mirror: MirrorMaker,
     new: &Arc<Kafka>,
 ) {
-    let mut page = Procedure::open(PAGE, "Move to another Kafka cluster");
+    let mut page = Procedure::open(PAGE, "Copy the topics");
     let folder = cleanup::folder("view");
     page.replace("view.json", view_files(&outbox, view, &folder));
     page.run(2, &outbox);

@@ -21,7 +21,7 @@ fn create_role(server: &Postgres) {
     server.connect("postgres").batch_execute(&create).unwrap();
 }
 
-/// The set-up of `docs/postgres.md` on a running server.
+/// The set-up of `docs/outbox.md` on a running server.
 fn shop_on(server: &Arc<Postgres>) -> Outbox {
     create_role(server);
     let mut outbox = Outbox::on("manual", Arc::clone(server), "outbox.sql");
@@ -61,7 +61,7 @@ fn expect_recovery(walpost: &mut Walpost, cause: &str) -> String {
 #[test]
 #[ignore = "extended: needs the tools that the manual names"]
 fn a_lost_slot() {
-    let mut page = Procedure::open("docs/recovery.md", "Recover from a lost slot");
+    let mut page = Procedure::open("docs/recovery.md", "With an outbox");
     let mut outbox = shop();
     outbox.deliver(1..=6);
     outbox.insert(7..=9);
@@ -77,7 +77,7 @@ fn a_lost_slot() {
 #[test]
 #[ignore = "extended: needs the tools that the manual names"]
 fn an_event_did_not_arrive() {
-    let mut page = Procedure::open("docs/recovery.md", "An event did not arrive");
+    let mut page = Procedure::open("docs/missing-event.md", "A consumer lacks an outbox event");
     let mut outbox = shop();
     outbox.deliver(1..=8);
     outbox.lose(9..=9);
@@ -97,7 +97,7 @@ fn an_event_did_not_arrive() {
 #[test]
 #[ignore = "extended: needs the tools that the manual names"]
 fn one_schema_per_tenant() {
-    let mut page = Procedure::open("docs/postgres.md", "One schema per tenant");
+    let mut page = Procedure::open("docs/several-outboxes.md", "One schema per tenant");
     let mut outbox = shop()
         .set("table.include.list", r"public\.outbox,t\d+\.outbox")
         .set("offset.gap.strategy", "recover");

@@ -19,7 +19,8 @@ use crate::support::plain::plain;
 use crate::support::postgres::{USER, as_server};
 use crate::support::{Postgres, Walpost, cleanup, command, wait};
 
-const START: &str = "walpost run shop.json &";
+/// The file of the connector in each mode.
+const FILES: [&str; 2] = ["shop.json", "shop.changes.json"];
 
 const ANY_PORT: [(&str, &str); 1] = [("CONNECT_LISTENERS", "http://127.0.0.1:0")];
 
@@ -63,7 +64,7 @@ impl Procedure {
         }
     }
 
-    /// The page writes its own `shop.json`, and its output includes stderr, except for INFO lines.
+    /// The page writes its own connector file, and its output includes stderr, except for INFO lines.
     pub(super) fn in_a_terminal(mut self) -> Self {
         self.is_terminal = true;
         self
@@ -86,6 +87,11 @@ impl Procedure {
             variable,
             format!("host={host} port={port} dbname={database}"),
         );
+    }
+
+    /// Makes the page's slot that of the outbox's connector, which is named after its database.
+    pub(super) fn name_slot(&mut self, slot: &str, outbox: &Outbox) {
+        self.replace(&self.adapt(slot, outbox), &outbox.scene.name);
     }
 
     /// Runs a step whose commands must succeed.
@@ -111,7 +117,8 @@ impl Procedure {
     #[track_caller]
     pub(super) fn start(&mut self, number: usize, outbox: &Outbox) -> Walpost {
         let commands = &self.steps[number - 1].commands;
-        assert!(commands.iter().map(|one| &one.command).eq([START]));
+        let starts = FILES.map(|file| format!("walpost run {file} &"));
+        assert!(matches!(&commands[..], [one] if starts.contains(&one.command)));
         self.remaining.remove(&number);
         outbox.start()
     }
@@ -183,18 +190,17 @@ impl Procedure {
         ))
     }
 
-    /// Puts in the test's files and names. Its slot is named after its database.
+    /// Puts in the test's files and names.
     fn adapt(&self, text: &str, outbox: &Outbox) -> String {
         let name = &outbox.scene.name;
-        let files = if self.is_terminal {
-            format!("{name}.json")
+        let mut text = if self.is_terminal {
+            text.replace("shop", name)
         } else {
-            write_files(&outbox.worker, &[&outbox.connector]).join(" ")
+            let files = write_files(&outbox.worker, &[&outbox.connector]).join(" ");
+            let mark = |text: String, file| text.replace(file, "\0");
+            let marked = FILES.into_iter().fold(text.to_owned(), mark);
+            marked.replace("shop", name).replace('\0', &files)
         };
-        let mut text = (text.replace("shop.json", "\0"))
-            .replace("shop", name)
-            .replace("debezium", name)
-            .replace('\0', &files);
         if let Some(arguments) = text.strip_prefix("walpost ") {
             text = format!(
                 "exec -a walpost '{}' {arguments}",

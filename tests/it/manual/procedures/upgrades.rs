@@ -1,4 +1,4 @@
-//! `docs/upgrades.md`.
+//! `docs/upgrade-postgres.md`.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use super::{Procedure, create_role, shop, shop_on, write_to};
 use crate::support::Postgres;
 use crate::support::postgres::{DEBIAN_BIN, upgrade_bin};
 
-const PAGE: &str = "docs/upgrades.md";
+const PAGE: &str = "docs/upgrade-postgres.md";
 
 fn upgrade_from(old_bin: &Path) {
     let mut page = Procedure::open(PAGE, "Major Postgres upgrades");
@@ -62,6 +62,7 @@ fn another_postgres_server() {
     new.start();
     create_role(&new);
     new.create_database(&outbox.scene.name);
+    page.name_slot("shop_outbox", &outbox);
     page.name_server("$OLD", &old, &outbox);
     page.name_server("$NEW", &new, &outbox);
     page.replace("pg_dump", old.bin().join("pg_dump").display());
