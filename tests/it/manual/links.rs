@@ -34,7 +34,7 @@ fn anchor(heading: &str) -> String {
     anchor
 }
 
-fn resolves(page: &Path, link: &str) -> bool {
+pub(super) fn resolves(page: &Path, link: &str) -> bool {
     let (path, fragment) = link.split_once('#').unwrap_or((link, ""));
     let target = match path {
         "" => page.to_owned(),

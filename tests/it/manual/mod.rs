@@ -1,6 +1,7 @@
 //! The manual matches the product: its links resolve, its error texts exist and its samples run.
 
 pub(crate) mod connector_configs;
+mod contents;
 mod layers;
 mod links;
 mod messages;
